@@ -38,7 +38,7 @@ pub enum RouteError {
     /// The keys of one operation lie in several shards: of a read, or of a write while the cluster has the format of an
     /// older release. Without effect.
     #[error(
-        "the keys of an atomic batch lie in more than one shard, which needs a complete upgrade: `flotilla upgrade finish`"
+        "{}", flotilla_shard::until_upgraded!("the keys of an atomic batch lie in more than one shard, which is refused")
     )]
     CrossShard,
     /// A write over several shards took effect in some of them, and not or perhaps not in others.
@@ -97,8 +97,9 @@ pub enum RouteError {
 impl RouteError {
     /// For a request that the cluster's format does not have.
     pub(crate) fn older_format() -> RouteError {
-        let text = "watches, scans in transactions, and batches with conditions, expiries, counters or ranges need a complete \
-                    upgrade: `flotilla upgrade finish`, or `Engine::upgrade`";
+        let text = flotilla_shard::until_upgraded!(
+            "watches, scans in transactions, and batches with conditions, expiries, counters or ranges wait"
+        );
         RouteError::Unfit(text.to_owned())
     }
 

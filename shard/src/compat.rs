@@ -3,6 +3,7 @@
 //! Each module here is re-exported, hidden from the documentation, by the module that its name refers to.
 
 pub(crate) mod root {
+    pub use super::in_format::*;
     pub use super::in_lanes::*;
     pub use crate::lanes::PostponedEvents as Postponed;
     pub use crate::lifecycle::creation_record::CreationRecord as Birth;
@@ -58,6 +59,35 @@ pub(crate) mod in_diagnosis {
 
 pub(crate) mod in_effects {
     pub use crate::effects::OperatorEvent as Happening;
+}
+
+/// The formats between 10 and 19 were never released. Their features are gated by `FORMAT_19`.
+#[allow(missing_docs)]
+pub(crate) mod in_format {
+    use crate::format::{FORMAT_OLDEST, FRAMES_NEWEST, Format};
+
+    pub const FORMAT_WITH_INQUIRIES: Format = 11;
+    pub const FORMAT_WITH_LIMITS: Format = 11;
+    pub const FORMAT_WITH_LONG_ENTRIES: Format = 12;
+    pub const FORMAT_WITH_LEVELS: Format = 13;
+    pub const FORMAT_WITH_TRANSACTIONS: Format = 15;
+    pub const FORMAT_WITH_SPLITS: Format = 16;
+    pub const FORMAT_WITH_WATCHES: Format = 17;
+    pub const FORMAT_WITH_CLIENTS: Format = 17;
+    pub const FORMAT_WITH_ADMIN_QUESTIONS: Format = 18;
+    pub const FORMAT_WITH_COLLECTIONS: Format = 19;
+
+    const FRAMES_ONLY: [Format; 2] = [FORMAT_WITH_INQUIRIES, FORMAT_WITH_ADMIN_QUESTIONS];
+
+    pub fn stored_format(reads: Format) -> Format {
+        let stored = (FORMAT_OLDEST..=reads).rev().find(|format| !FRAMES_ONLY.contains(format));
+        stored.unwrap_or(reads)
+    }
+
+    pub fn frames_format(stored: Format) -> Format {
+        let later = (stored + 1..=FRAMES_NEWEST).take_while(|format| FRAMES_ONLY.contains(format));
+        later.last().unwrap_or(stored)
+    }
 }
 
 pub(crate) mod in_lanes {

@@ -71,11 +71,8 @@ pub use flotilla_raft::{Message, ReplicaId};
 pub use flotilla_storage::store::{PinnedChunk, Row};
 pub use flotilla_storage::{GroupId, KeyRange, pages};
 pub use format::{
-    ALIAS_TOO_EARLY, FORMAT_10, FORMAT_20, FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST,
-    FORMAT_WITH_ADMIN_QUESTIONS, FORMAT_WITH_CLIENTS, FORMAT_WITH_COLLECTIONS,
-    FORMAT_WITH_INQUIRIES, FORMAT_WITH_LIMITS, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_SPLITS,
-    FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USERS, FORMAT_WITH_WATCHES, FRAMES_NEWEST, Format,
-    frames_format, is_readable, stored_format,
+    ALIAS_TOO_EARLY, FORMAT_10, FORMAT_19, FORMAT_20, FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST,
+    FORMAT_WITH_USERS, FRAMES_NEWEST, Format, is_readable,
 };
 pub use heartbeats::{
     Contact, Cover, Departures, LaneGeneration, LaneGenerations, LaneHeartbeat, Liveness,

@@ -632,7 +632,7 @@ proptest! {
 fn a_shard_record_with_locks_and_owed_rows_round_trips_only_whole() {
     use steps::{commit, deleted, lock_of, row, take};
     let mut shard = Fixture::new();
-    shard.log(Change::RaiseFormat { format: FORMAT_WITH_TRANSACTIONS });
+    shard.log(Change::RaiseFormat { format: FORMAT_19 });
     let smallest = |n| {
         let transaction = Transaction { anchor: Bytes::new(), ..steps::transaction(n) };
         take(Lock { transaction, ..lock_of(n, &[]) })

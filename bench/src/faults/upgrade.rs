@@ -130,7 +130,7 @@ impl RollingUpgrade<'_> {
         let aside = directory.with_extension("aside");
         std::fs::rename(&directory, &aside)?;
         copy_directory(copy, &directory)?;
-        let line = self.logged_by(id, &["cluster has risen"]).await?;
+        let line = self.logged_by(id, &["run a newer release"]).await?;
         println!("  refusal of the older release with an older copy of its directory:\n    {line}");
         self.runner.cluster.kill(id);
         std::fs::remove_dir_all(&directory)?;

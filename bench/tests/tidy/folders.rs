@@ -18,6 +18,16 @@ use crate::tidy::tree::Tree;
 /// The most uses that a message lists for one pair of folders.
 const USES_SHOWN: usize = 6;
 
+/// Sibling folders that may use each other, because they are aspects of one type.
+const ASPECTS: [(&str, &[&str]); 3] = [
+    // The methods of a Raft node, by the chapters of the Raft thesis.
+    ("shard/raft/src/", &["log", "quorum", "replication", "role"]),
+    // The store's file, and the work that replaces it while it is open.
+    ("shard/storage/src/store/", &["file", "maintenance"]),
+    // The checkpoint thread, which also runs the steps of an import.
+    ("shard/storage/src/store/", &["checkpoint", "transfer"]),
+];
+
 /// For each folder and each sibling that it uses: a description of every use.
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, Vec<String>>>;
 
@@ -31,6 +41,12 @@ pub fn check(tree: &Tree, report: &mut Report) {
 fn check_sources(sources: &[Source], report: &mut Report) {
     let graph = graph(sources);
     for circle in circles(&graph) {
+        let is_among = |parent: &str, names: &[&str]| {
+            circle.iter().all(|it| it.strip_prefix(parent).is_some_and(|it| names.contains(&it)))
+        };
+        if ASPECTS.iter().any(|(parent, names)| is_among(parent, names)) {
+            continue;
+        }
         let mut edges = Vec::new();
         for from in &circle {
             let inside = graph[from].iter().filter(|(to, _)| circle.contains(*to));

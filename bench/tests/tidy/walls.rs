@@ -79,12 +79,9 @@ const RAFT_DEPENDENCIES: [&str; 3] = ["bytes", "flotilla-mutation", "thiserror"]
 
 /// Folders and files that must stay free of IO, clocks, threads and random order: a simulation
 /// replays them byte for byte. A name that ends with `/` covers all files below the folder.
-const IO_FREE: [&str; 15] = [
-    "router/src/nodes/absence.rs",
-    "router/src/nodes/changes.rs",
-    "router/src/nodes/meter.rs",
-    "router/src/nodes/placement",
-    "router/src/nodes/progress.rs",
+const IO_FREE: [&str; 12] = [
+    "router/src/cluster/membership/",
+    "router/src/cluster/planner/",
     "shard/raft/src/",
     "shard/src/codec.rs",
     "shard/src/collection/",
@@ -148,6 +145,12 @@ pub fn check(tree: &Tree, report: &mut Report) {
                     report,
                 );
             }
+        }
+    }
+    for prefix in IO_FREE {
+        let mut sources = tree.packages.iter().flat_map(|package| &package.sources);
+        if !sources.any(|source| source.path.starts_with(prefix)) {
+            report.problem(file!(), 0, "walls", format!("no file is in {prefix}: name its new path"));
         }
     }
     check_names(tree, report);

@@ -185,12 +185,12 @@ fn aborted(abort: Abort, protocol: Protocol) -> CallEnd {
         Abort::Refused(error) => failed(protocol, &error.text),
         Abort::Killed(text) => failed(protocol, text.as_bytes()),
         Abort::Panicked => failed(protocol, PANICKED),
-        Abort::Trial(OverlayError::Elsewhere(key)) => CallEnd::Elsewhere(key),
-        Abort::Trial(OverlayError::Locked(holder)) => CallEnd::Locked(holder),
-        Abort::Trial(OverlayError::Unread(error)) => CallEnd::Unread(error),
-        Abort::Trial(OverlayError::TooLong) => CallEnd::TooLong,
-        Abort::Trial(OverlayError::Restoring) => CallEnd::Restoring,
-        Abort::Trial(OverlayError::TooLarge) => failed(
+        Abort::Overlay(OverlayError::Elsewhere(key)) => CallEnd::Elsewhere(key),
+        Abort::Overlay(OverlayError::Locked(holder)) => CallEnd::Locked(holder),
+        Abort::Overlay(OverlayError::Unread(error)) => CallEnd::Unread(error),
+        Abort::Overlay(OverlayError::TooLong) => CallEnd::TooLong,
+        Abort::Overlay(OverlayError::Restoring) => CallEnd::Restoring,
+        Abort::Overlay(OverlayError::TooLarge) => failed(
             protocol,
             b"ERR nothing was written: it would be more than one entry of the log can hold",
         ),

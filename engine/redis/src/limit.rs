@@ -60,10 +60,10 @@ pub enum Limit {
     )]
     Lcs { lengths: [usize; 2], cells_max: usize },
     #[error(
-        "values other than strings wait until the upgrade is complete: `flotilla upgrade finish`"
+        "{}", flotilla_shard::until_upgraded!("values other than strings wait")
     )]
     FormatWithoutCollections,
-    #[error("databases 1 to 15 wait until all nodes are upgraded: `flotilla upgrade`")]
+    #[error("{}", flotilla_shard::until_upgraded!("databases 1 to 15 wait"))]
     FormatWithoutDatabases,
     #[error("the stream is damaged")]
     DamagedStream,

@@ -13,9 +13,8 @@ use crate::route::attempt::{self, Attempt, Destination, RequestParams};
 use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::{
-    Answer, Consistency, CutAnswer, CutStep, Descriptor, Epoch, FORMAT_10,
-    FORMAT_WITH_TRANSACTIONS, GroupId, KeyRange, NodeId, Operation, Origin, PinnedChunk,
-    PinnedShard, Refusal,
+    Answer, Consistency, CutAnswer, CutStep, Descriptor, Epoch, FORMAT_10, FORMAT_19, GroupId,
+    KeyRange, NodeId, Operation, Origin, PinnedChunk, PinnedShard, Refusal,
 };
 use futures_util::future::{join_all, try_join_all};
 use std::collections::BTreeSet;
@@ -179,7 +178,7 @@ impl Router {
     /// its turn, and is not repeated.
     fn read_each(&self, shards: &[Descriptor], deadline: Instant) -> Vec<Pending> {
         // No lock holds up a read of no keys, but older releases only have the other one.
-        let has_locks = self.core.cluster.risen() >= FORMAT_WITH_TRANSACTIONS;
+        let has_locks = self.core.cluster.has_format(FORMAT_19);
         let reads = shards.iter().map(|it| match has_locks {
             true => Operation::Restoring { range: KeyRange::only(&it.range.start) },
             false => Operation::Get { key: it.range.start.clone() },
@@ -195,7 +194,7 @@ impl Router {
         lost: Vec<KeyRange>,
         deadline: Instant,
     ) -> Result<(), BackupPointError> {
-        if self.core.cluster.risen() < FORMAT_WITH_TRANSACTIONS {
+        if !self.core.cluster.has_format(FORMAT_19) {
             return Ok(());
         }
         let until = deadline.min(self.core.environment.now() + DRAIN_TIMEOUT);
@@ -511,9 +510,9 @@ impl PinnedReplicas<'_> {
             is_meta: false,
         };
         // Writes that wait for this moment may use up the budget: it must not wait for them.
-        let permit = attempt::readmit(&core, &operation, Some(group));
+        let permit = attempt::readmit(core, &operation, Some(group));
         let (prepared, reply) =
-            attempt::prepare(&core, operation, &terms, Destination { node, group, epoch }, permit);
+            attempt::prepare(core, operation, &terms, Destination { node, group, epoch }, permit);
         match prepared {
             Attempt::Local(request) => core.lanes.submit(request),
             Attempt::InProcess { node, request } => core.submit_in_process(node, request),

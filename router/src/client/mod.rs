@@ -23,7 +23,7 @@ use crate::router::{Router, RouterOptions};
 use crate::transport::tls::Tls;
 use crate::transport::{SharedSettings, decode_settings};
 use connector::Connector;
-use flotilla_shard::{Budget, FORMAT_WITH_CLIENTS, GroupId, META_GROUP, NodeId, supervise};
+use flotilla_shard::{Budget, FORMAT_19, GroupId, META_GROUP, NodeId, supervise};
 use links::{Links, NoShards};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -96,7 +96,7 @@ impl Client {
         let router =
             Router::new(RouterOptions::new(CLIENT), shards, links.clone(), budget, metrics);
         // No node admits a client before.
-        router.cluster().note_risen(FORMAT_WITH_CLIENTS);
+        router.cluster().note_risen(FORMAT_19);
         let (news, mut reported) = watch::channel(());
         tokio::spawn(tls.clone().watch());
         let connector = Arc::new(Connector {

@@ -28,4 +28,4 @@ pub mod rpc;
 pub mod upgrade;
 pub mod users;
 
-pub use crate::metadata::cluster_view::ClusterView;
+pub use crate::metadata::cluster_view::{ClusterView, FormatMissing};

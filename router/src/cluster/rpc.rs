@@ -17,7 +17,7 @@ use crate::router::Router;
 use crate::transport::{ADMIN_TAG, PeerMessage, RECOVERY_TAGS};
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use flotilla_shard::{FORMAT_10, FORMAT_WITH_ADMIN_QUESTIONS, Format, NodeId};
+use flotilla_shard::{FORMAT_10, FORMAT_19, Format, NodeId};
 use futures_util::future::{Either, FutureExt, join_all};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -88,7 +88,7 @@ impl Topic {
             },
             Topic::Admin => TopicRules {
                 framing: Framing::Prefix(ADMIN_TAG),
-                format_min: Some(FORMAT_WITH_ADMIN_QUESTIONS),
+                format_min: Some(FORMAT_19),
                 needs_connection: true,
                 timeout: None,
                 retry_pause: None,

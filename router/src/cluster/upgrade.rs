@@ -25,7 +25,7 @@
 pub use crate::metadata::format_report::Report;
 
 use flotilla_mutation::{Mutation, planted};
-use flotilla_shard::{FORMAT_OLDEST, Format, NodeId, frames_format, stored_format};
+use flotilla_shard::{FORMAT_OLDEST, Format, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -80,7 +80,7 @@ pub enum Waiting {
 /// Why a node cannot go back: the format to which the cluster has risen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "too late: the cluster has risen to format {0}, which older releases cannot read; go on with this one"
+    "too late: the cluster was upgraded to format {0}, which older releases cannot read; keep this release"
 )]
 pub struct TooLate(pub Format);
 
@@ -144,7 +144,7 @@ impl Upgrade {
     /// Updates the state of the connection to a member. `speaks` comes from its last handshake.
     pub fn observe(&mut self, node: NodeId, speaks: Option<Format>, is_connected: bool) {
         let Some(member) = self.others.get_mut(&node) else { return };
-        let speaks = speaks.map(stored_format).or(member.speaks);
+        let speaks = speaks.or(member.speaks);
         self.changes += u64::from((is_connected, speaks) != (member.is_connected, member.speaks));
         (member.is_connected, member.speaks) = (is_connected, speaks);
         // Another release runs there now.
@@ -159,9 +159,8 @@ impl Upgrade {
     }
 
     /// Processes a report from the member `from`.
-    pub fn receive(&mut self, from: NodeId, mut report: Report) {
+    pub fn receive(&mut self, from: NodeId, report: Report) {
         let Some(member) = self.others.get_mut(&from) else { return };
-        report.speaks = stored_format(report.speaks);
         if member.report.is_some_and(|known| known.serial > report.serial) {
             return;
         }
@@ -181,7 +180,7 @@ impl Upgrade {
         Report {
             serial: self.serial,
             acknowledged: last.map_or(0, |report| report.serial),
-            speaks: frames_format(self.newest),
+            speaks: self.newest,
             marked: if is_held { risen } else { marked },
             risen,
             wanted: self.wanted,

@@ -13,6 +13,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 
+/// Why a feature that needs a newer data format cannot be used yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FormatMissing {
+    /// The upgrade is about to complete, or this node is about to learn that it has. Wait and retry.
+    Imminent,
+    /// The upgrade waits for a node, an operator or a delay. Refuse with `until_upgraded!`.
+    UntilUpgrade,
+}
+
 /// The nodes and shards of the cluster, as known to this node.
 #[derive(Debug, Default)]
 pub struct ClusterView {
@@ -79,6 +88,29 @@ impl ClusterView {
     /// True if a request that needs a newer format should wait for it.
     pub fn is_rising(&self) -> bool {
         self.is_rising.load(Relaxed)
+    }
+
+    /// The gate of all features that need `format`.
+    ///
+    /// # Errors
+    ///
+    /// [`FormatMissing`] if the cluster is not known to have been upgraded to `format`.
+    pub fn require_format(&self, format: Format) -> Result<(), FormatMissing> {
+        match self.has_format(format) {
+            true => Ok(()),
+            false if self.is_rising() => Err(FormatMissing::Imminent),
+            false => Err(FormatMissing::UntilUpgrade),
+        }
+    }
+
+    /// True if [`ClusterView::require_format`] succeeds.
+    pub fn has_format(&self, format: Format) -> bool {
+        self.require_format(format).is_ok()
+    }
+
+    /// False if [`ClusterView::require_format`] fails until an upgrade is completed.
+    pub fn may_have_format(&self, format: Format) -> bool {
+        self.require_format(format) != Err(FormatMissing::UntilUpgrade)
     }
 
     /// The users of the cluster.

@@ -58,6 +58,7 @@
 
 use crate::core::RouterCore;
 use crate::error::RouteError;
+use crate::metadata::cluster_view::FormatMissing;
 use crate::metrics::{Cause, Outcome};
 use crate::route::attempt::{self, Attempt, Destination, ReplyReceiver, RequestParams};
 use crate::route::session::Ticket;
@@ -67,9 +68,9 @@ use crate::route::transaction::writes::{self, WriteId};
 use flotilla_shard::calls::NO_INTERPRETER;
 use flotilla_shard::request::OperationKind;
 use flotilla_shard::{
-    Admission, Answer, CommandFailure, Consistency, Descriptor, ENTRY_BYTES_MAX, FORMAT_20,
-    FORMAT_WITH_COLLECTIONS, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_TRANSACTIONS, GroupId,
-    META_GROUP, NodeId, Operation, Origin, Permit, Refusal, Waiting, Write, WriteOutcome,
+    Admission, Answer, CommandFailure, Consistency, Descriptor, ENTRY_BYTES_MAX, FORMAT_19,
+    FORMAT_20, GroupId, META_GROUP, NodeId, Operation, Origin, Permit, Refusal, Waiting, Write,
+    WriteOutcome,
 };
 use std::future::Future;
 use std::pin::Pin;
@@ -252,12 +253,19 @@ impl Pending {
             self.fail(self.out_of_time());
             return None;
         }
-        if format_to_await(&self.operation).is_some_and(|it| self.core.cluster.risen() < it) {
-            self.await_format(RouteError::older_format());
+        if let Some(format) = format_to_await(&self.operation)
+            && let Err(missing) = self.core.cluster.require_format(format)
+        {
+            self.await_format(missing, RouteError::older_format());
             return None;
         }
-        if self.core.cluster.risen() < FORMAT_20 && writes_alias(&self.operation) {
-            self.await_format(RouteError::Unfit(flotilla_shard::ALIAS_TOO_EARLY.to_owned()));
+        if let Err(missing) = self.core.cluster.require_format(FORMAT_20)
+            && writes_alias(&self.operation)
+        {
+            self.await_format(
+                missing,
+                RouteError::Unfit(flotilla_shard::ALIAS_TOO_EARLY.to_owned()),
+            );
             return None;
         }
         let has_ranges =
@@ -288,9 +296,9 @@ impl Pending {
                 None
             }
             Target::Never(RouteError::CrossShard) if self.may_span_shards() => {
-                match self.core.cluster.risen() < FORMAT_WITH_TRANSACTIONS {
-                    true => self.await_format(RouteError::CrossShard),
-                    false => self.coordinate(),
+                match self.core.cluster.require_format(FORMAT_19) {
+                    Err(missing) => self.await_format(missing, RouteError::CrossShard),
+                    Ok(()) => self.coordinate(),
                 }
                 None
             }
@@ -321,8 +329,11 @@ impl Pending {
     }
 
     /// A new cluster rises in its first moments. An upgrade may take days: then the request fails with `error`.
-    fn await_format(&mut self, error: RouteError) {
-        if self.core.cluster.is_rising() { self.pause(Cause::Rising) } else { self.fail(error) }
+    fn await_format(&mut self, missing: FormatMissing, error: RouteError) {
+        match missing {
+            FormatMissing::Imminent => self.pause(Cause::Rising),
+            FormatMissing::UntilUpgrade => self.fail(error),
+        }
     }
 
     /// Makes the next attempt as a transaction.
@@ -593,9 +604,9 @@ fn format_to_await(operation: &Operation) -> Option<flotilla_shard::Format> {
             write @ (Write::Conditional { .. } | Write::Steps { .. } | Write::Watch { .. }),
         ) => Some(write.format()),
         Operation::Write(write) if write.is_commit() || matches!(write, Write::Restore { .. }) => {
-            Some(write.format()).filter(|format| *format == FORMAT_WITH_COLLECTIONS)
+            Some(write.format()).filter(|format| *format == FORMAT_19)
         }
-        Operation::Wait(_) => Some(FORMAT_WITH_COLLECTIONS),
+        Operation::Wait(_) => Some(FORMAT_19),
         _ => None,
     }
 }
@@ -828,6 +839,6 @@ impl Pending {
         let cluster = &self.core.cluster;
         self.operation.is_write()
             && (bytes_max < bytes && bytes <= ENTRY_BYTES_MAX)
-            && (cluster.is_rising() || cluster.risen() >= FORMAT_WITH_LONG_ENTRIES)
+            && cluster.may_have_format(FORMAT_19)
     }
 }

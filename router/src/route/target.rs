@@ -62,10 +62,10 @@ pub(crate) fn choose_target(
         return Target::Never(RouteError::Shutdown);
     }
     if terms.is_meta {
-        return choose_meta(&core, tries);
+        return choose_meta(core, tries);
     }
     if let Some(shard) = tries.addressee.take() {
-        return choose_in(&core, shard, tries);
+        return choose_in(core, shard, tries);
     }
     let mut map = core.map.load();
     let mut found = locate(&map, operation);
@@ -83,9 +83,9 @@ pub(crate) fn choose_target(
     };
     tries.group = Some(descriptor.group);
     let any = terms.consistency != Consistency::Linearizable && !operation.is_write();
-    let node = match any.then(|| any_replica(&core, descriptor, tries)).flatten() {
+    let node = match any.then(|| any_replica(core, descriptor, tries)).flatten() {
         Some(node) => Some(node),
-        None => likely_leader(&core, descriptor, tries),
+        None => likely_leader(core, descriptor, tries),
     };
     let Some(node) = node else { return Target::NoneNow(Cause::NoLeader) };
     Target::Replica(Destination { node, group: descriptor.group, epoch: descriptor.epoch })
@@ -103,7 +103,7 @@ fn choose_in(core: &RouterCore, mut shard: Box<Descriptor>, tries: &mut RetrySta
         };
         *shard = Descriptor { replicas: replicas.clone(), ..newer };
     }
-    let (group, epoch, leader) = (shard.group, shard.epoch, likely_leader(&core, &shard, tries));
+    let (group, epoch, leader) = (shard.group, shard.epoch, likely_leader(core, &shard, tries));
     (tries.group, tries.addressee) = (Some(group), Some(shard));
     leader.map_or(Target::NoneNow(Cause::NoLeader), |node| {
         Target::Replica(Destination { node, group, epoch })
@@ -120,7 +120,7 @@ fn choose_meta(core: &RouterCore, tries: &mut RetryState) -> Target {
         return Target::NoneNow(Cause::NoRoute);
     };
     tries.group = Some(descriptor.group);
-    match likely_leader(&core, &descriptor, tries) {
+    match likely_leader(core, &descriptor, tries) {
         Some(node) => {
             Target::Replica(Destination { node, group: descriptor.group, epoch: descriptor.epoch })
         }
@@ -201,5 +201,5 @@ fn likely_leader(
     let count = others().count();
     let other = others().nth(tries.attempt as usize % count.max(1));
     // The only replica is tried even if it does not lead: its refusal says why.
-    other.or_else(|| is_only_replica(&core, group, me).then_some(me))
+    other.or_else(|| is_only_replica(core, group, me).then_some(me))
 }

@@ -220,10 +220,14 @@ async fn a_release_that_reads_less_than_the_cluster_has_risen_to() {
     // Older releases send 0 instead of the highest format that they read.
     let greeting = Hello::good(2, 1).bytes();
     let (_stream, answer) = greet(one.transport.local_address(), &greeting).await;
-    says(&refusal(answer), 10, &["has risen to format 2", "node 2 reads up to 1", "newer release"]);
+    says(
+        &refusal(answer),
+        10,
+        &["was upgraded to format 2", "node 2 reads up to 1", "newer release"],
+    );
     let _welcomed = peer.welcome().await;
     eventually_async("the dialer reports the format", async || {
-        one.transport.peers()[0].last_error.as_ref().is_some_and(|it| it.contains("risen"))
+        one.transport.peers()[0].last_error.as_ref().is_some_and(|it| it.contains("upgraded"))
     })
     .await;
 }

@@ -169,7 +169,7 @@ async fn members_refuse_with_words() {
     let alone = start(too_old, listen().0);
     let old_release = JoinRequest { reads: FRAMES_NEWEST - 1, ..newcomer(2, "a:1") };
     let error = join_at(&[&address(&alone)], old_release).await.unwrap_err();
-    says(&error, &["has risen to format", "newer release on the new node"]);
+    says(&error, &["was upgraded to format", "newer release on the new node"]);
     let error = join_at(&[&address(&alone)], newcomer(2, "a:1")).await.unwrap_err();
     says(&error, &["node 1 cannot admit nodes", "another member"]);
     until_metric(&alone.metrics, "flotilla_peer_rejected_handshakes_total", 2.0).await;

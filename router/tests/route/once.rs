@@ -5,8 +5,8 @@ use flotilla_router::RouteError;
 use flotilla_shard::calls::{CallEnd, NO_INTERPRETER, RunCalls};
 use flotilla_shard::machine::Overlay;
 use flotilla_shard::{
-    Answer, Call, CommandFailure, FORMAT_WITH_TRANSACTIONS, GroupId, NodeId, Operation, Origin,
-    Refusal, Write, WriteOutcome,
+    Answer, Call, CommandFailure, FORMAT_19, GroupId, NodeId, Operation, Origin, Refusal, Write,
+    WriteOutcome,
 };
 use flotilla_testkit::{eventually_async, such_that};
 use rand::rngs::StdRng;
@@ -150,7 +150,7 @@ impl RunCalls for Interpreter {
 async fn a_call_becomes_a_transaction_if_only_its_own_node_can_run_it() {
     let world = World::new(&[]);
     let refuse = |why: &str| world.fault(1, Fault::Refuse(Refusal::Storage(why.to_owned())));
-    world.router(2).cluster().note_risen(FORMAT_WITH_TRANSACTIONS);
+    world.router(2).cluster().note_risen(FORMAT_19);
     refuse(NO_INTERPRETER);
     let refused = world.router(2).start(call(), late()).await;
     assert_eq!(refused, Err(RouteError::Storage(NO_INTERPRETER.to_owned())));

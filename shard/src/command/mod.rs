@@ -122,7 +122,7 @@ mod known_format {
     pub(super) fn decode(input: &mut Reader) -> Result<Format, DecodeError> {
         let format = Format::try_from(input.u64()?).ok();
         let known = format.filter(|format| *format <= FORMAT_NEWEST);
-        known.ok_or(DecodeError("the shard has risen to a format of a newer release"))
+        known.ok_or(DecodeError("the shard was upgraded to a format of a newer release"))
     }
 }
 

@@ -4,10 +4,7 @@ use super::{
     BatchChange, Condition, Expect, Expiry, Guard, Lock, RestoreStep, Step, StepOutcome,
     TransactionStep, Write, WriteOutcome,
 };
-use crate::format::{
-    FORMAT_OLDEST, FORMAT_WITH_COLLECTIONS, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS,
-    FORMAT_WITH_WATCHES, Format,
-};
+use crate::format::{FORMAT_19, FORMAT_OLDEST, Format};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
@@ -53,14 +50,14 @@ impl Write {
     /// The format that a shard needs for writes that wait until it has risen.
     pub fn format(&self) -> Format {
         match self {
-            Write::Sweep { .. } => FORMAT_WITH_COLLECTIONS,
-            Write::Called(called) if called.has_collections() => FORMAT_WITH_COLLECTIONS,
-            Write::Transaction { step, .. } if step.has_collections() => FORMAT_WITH_COLLECTIONS,
-            Write::Handover(step) if step.has_collections() => FORMAT_WITH_COLLECTIONS,
-            Write::Restore { step, .. } if step.has_collections() => FORMAT_WITH_COLLECTIONS,
-            Write::Conditional { .. } | Write::Transaction { .. } => FORMAT_WITH_TRANSACTIONS,
-            Write::Handover(_) => FORMAT_WITH_SPLITS,
-            Write::Steps { .. } | Write::Watch { .. } => FORMAT_WITH_WATCHES,
+            Write::Sweep { .. } => FORMAT_19,
+            Write::Called(called) if called.has_collections() => FORMAT_19,
+            Write::Transaction { step, .. } if step.has_collections() => FORMAT_19,
+            Write::Handover(step) if step.has_collections() => FORMAT_19,
+            Write::Restore { step, .. } if step.has_collections() => FORMAT_19,
+            Write::Conditional { .. } | Write::Transaction { .. } => FORMAT_19,
+            Write::Handover(_) => FORMAT_19,
+            Write::Steps { .. } | Write::Watch { .. } => FORMAT_19,
             _ => FORMAT_OLDEST,
         }
     }

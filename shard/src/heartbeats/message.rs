@@ -51,7 +51,7 @@ pub struct LaneHeartbeat {
     /// The leaders' generation, and on a reply the followers'.
     pub generations: LaneGenerations,
     /// The generations of the sending lane directly before its present one, oldest first. `None`:
-    /// one of the two nodes does not read [`FORMAT_WITH_SPLITS`](crate::FORMAT_WITH_SPLITS).
+    /// one of the two nodes does not read [`FORMAT_19`](crate::FORMAT_19).
     pub departures: Option<Vec<Departures>>,
 }
 

@@ -196,10 +196,10 @@ impl Inventory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::BytesMut;
-
+    use crate::codec::{Reader, Writer};
     use crate::descriptor::{Epoch, ReplicaDescriptor};
     use crate::machine::ShardMeta;
+    use bytes::BytesMut;
     use flotilla_storage::KeyRange;
     use flotilla_storage::journal::{Corruption, RecoveredGroup};
 

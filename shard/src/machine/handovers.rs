@@ -16,7 +16,7 @@ use super::{History, Machine};
 use crate::codec::{DecodeError, Reader};
 use crate::command::{Claim, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep};
 use crate::descriptor::{Descriptor, Epoch};
-use crate::format::{FORMAT_20, FORMAT_WITH_WATCHES};
+use crate::format::{FORMAT_19, FORMAT_20};
 use HandoverOutcome::{Done, Later, Refused};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_storage::store::RowChange;
@@ -141,7 +141,7 @@ impl Machine {
             return Refused;
         };
         // A record of an earlier format has no room for it: then watchers have to read again.
-        if self.format >= FORMAT_WITH_WATCHES {
+        if self.format >= FORMAT_19 {
             self.history.absorb(history, &piece.range);
         }
         self.change_range(range, self.descriptor.epoch.version.max(piece.range_version) + 1);

@@ -8,10 +8,7 @@ use crate::codec::{Codec, DecodeError, Reader, Writer};
 use crate::command::HandoverRole;
 use crate::command::Restores;
 use crate::descriptor::Descriptor;
-use crate::format::{
-    FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS,
-    FORMAT_WITH_WATCHES, Format, is_readable,
-};
+use crate::format::{FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, Format, is_readable};
 use crate::machine::sessions::SessionTable;
 use crate::machine::{History, Transactions};
 use crate::members::Members;
@@ -52,6 +49,11 @@ pub struct ShardMeta {
 /// The version with the shard's format, of shards that have risen.
 const META_VERSION: u8 = 3;
 const META_VERSION_WITHOUT_FORMAT: u8 = 2;
+
+// The format numbers from which a record has these tables. All three came with format 19.
+const RECORD_WITH_TRANSACTIONS: Format = 15;
+const RECORD_WITH_HANDOVERS: Format = 16;
+const RECORD_WITH_HISTORY: Format = 17;
 
 /// What a shard keeps about handovers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -138,13 +140,13 @@ impl ShardMeta {
             self.restores.encode(&mut out);
         }
         self.sessions.encode(&mut out);
-        if self.format >= FORMAT_WITH_TRANSACTIONS {
+        if self.format >= RECORD_WITH_TRANSACTIONS {
             self.transactions.encode(&mut out);
         }
-        if self.format >= FORMAT_WITH_SPLITS {
+        if self.format >= RECORD_WITH_HANDOVERS {
             self.handovers.encode(&mut out);
         }
-        if self.format >= FORMAT_WITH_WATCHES {
+        if self.format >= RECORD_WITH_HISTORY {
             self.history.encode(&mut out);
         }
         buffer.freeze()
@@ -201,13 +203,13 @@ impl ShardMeta {
             meta.restores = Restores::decode(&mut input)?;
         }
         meta.sessions = SessionTable::decode(&mut input)?;
-        if format >= FORMAT_WITH_TRANSACTIONS {
+        if format >= RECORD_WITH_TRANSACTIONS {
             meta.transactions = Transactions::decode(&mut input)?;
         }
-        if format >= FORMAT_WITH_SPLITS {
+        if format >= RECORD_WITH_HANDOVERS {
             meta.handovers = Handovers::decode(&mut input)?;
         }
-        if format >= FORMAT_WITH_WATCHES {
+        if format >= RECORD_WITH_HISTORY {
             meta.history = History::decode(&mut input)?;
         }
         input.finish()?;

@@ -71,7 +71,7 @@ use crate::command::{
     Restores, Write, WriteOutcome,
 };
 use crate::descriptor::Descriptor;
-use crate::format::{FORMAT_10, FORMAT_20, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format};
+use crate::format::{FORMAT_10, FORMAT_19, FORMAT_20, FORMAT_NEWEST, Format};
 use crate::members::Members;
 use bytes::{Bytes, BytesMut};
 use execution::{Execution, MissingRows};
@@ -134,14 +134,14 @@ pub struct Machine {
 impl Machine {
     /// A state machine over rows that were opened or created with `meta`.
     pub fn new(meta: ShardMeta, mut shard: Shard) -> Machine {
-        shard.set_pages_since((meta.format >= FORMAT_WITH_COLLECTIONS).then_some(0));
+        shard.set_pages_since((meta.format >= FORMAT_19).then_some(0));
         Machine {
             descriptor: meta.descriptor,
             format: meta.format,
             newest: FORMAT_NEWEST,
             pages_written_at: 0,
             may_have_legacy_keys: false,
-            may_have_pages: shard.version() > 0 && meta.format >= FORMAT_WITH_COLLECTIONS,
+            may_have_pages: shard.version() > 0 && meta.format >= FORMAT_19,
             shard,
             stamp_ms: meta.stamp_ms,
             ceiling_ms: meta.ceiling_ms,
@@ -166,7 +166,7 @@ impl Machine {
     pub fn of_release(self, newest: Format) -> Machine {
         assert!(
             self.format <= newest,
-            "the shard has risen to format {}, beyond {newest}",
+            "the shard was upgraded to format {}, beyond {newest}",
             self.format
         );
         Machine { newest, ..self }
@@ -314,7 +314,7 @@ impl Machine {
             }
             Change::RaiseFormat { format } => {
                 self.expect_format(*format);
-                if self.format < FORMAT_WITH_COLLECTIONS && *format >= FORMAT_WITH_COLLECTIONS {
+                if self.format < FORMAT_19 && *format >= FORMAT_19 {
                     self.allow_pages();
                 }
                 self.format = self.format.max(*format);
@@ -497,7 +497,7 @@ impl Machine {
 
     /// These keys are about to be written.
     fn note_pages<'a>(&mut self, mut keys: impl Iterator<Item = &'a Bytes>) {
-        if self.format >= FORMAT_WITH_COLLECTIONS && keys.any(|key| pages::is_name(key)) {
+        if self.format >= FORMAT_19 && keys.any(|key| pages::is_name(key)) {
             (self.may_have_pages, self.pages_written_at) = (true, self.shard.version() + 1);
         }
     }
@@ -520,7 +520,7 @@ impl Machine {
         // Rows that were given, or pages that have come ahead of their heads.
         let keeps_other_rows = match self.handovers.role {
             HandoverRole::Giving(_) => true,
-            HandoverRole::Taking(_) => self.format >= FORMAT_WITH_COLLECTIONS,
+            HandoverRole::Taking(_) => self.format >= FORMAT_19,
             HandoverRole::Idle | HandoverRole::Ended => false,
         };
         let version = match range.clip(&self.descriptor.range) {

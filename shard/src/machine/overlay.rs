@@ -17,7 +17,7 @@ use crate::collection::{CollectionWrite, Head, Kind, Node};
 use crate::command::{
     Called, CalledRow, Claim, Entry, Expiry, Guard, NewRow, Step, StepOutcome, TransactionId,
 };
-use crate::format::{FORMAT_20, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format};
+use crate::format::{FORMAT_19, FORMAT_20, FORMAT_NEWEST, Format};
 use crate::machine::execution::{Execution, MissingRows, RowSource};
 use crate::machine::locks::Locks;
 use bytes::Bytes;
@@ -597,7 +597,7 @@ impl Overlay {
 
     /// False while the shard has a format without collections.
     pub fn has_collections(&self) -> bool {
-        self.format >= FORMAT_WITH_COLLECTIONS
+        self.format >= FORMAT_19
     }
 
     /// The kind and the bytes of the value of `key`.

@@ -637,7 +637,7 @@ impl Replica {
         let is_over = |request: &mut Request| request.deadline <= now.instant + RISE_MARGIN;
         let mut waiting = Vec::from(std::mem::take(&mut self.calls.waiting));
         for request in waiting.extract_if(.., is_over) {
-            let text = "scripts wait until the upgrade is complete: `flotilla upgrade finish`";
+            let text = crate::until_upgraded!("scripts wait");
             refuse(request.reply, request.permit, Refusal::Storage(text.to_owned()), effects);
         }
         self.calls.waiting = waiting.into();

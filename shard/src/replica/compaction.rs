@@ -30,7 +30,7 @@
 
 use super::Replica;
 use crate::descriptor::NodeId;
-use crate::format::{FORMAT_20, FORMAT_WITH_LEVELS};
+use crate::format::{FORMAT_19, FORMAT_20};
 use crate::machine::{Machine, ShardMeta};
 use crate::replica::effects::{Effects, Now, Observed, SnapshotOrder, refuse};
 use crate::request::Refusal;
@@ -336,7 +336,7 @@ impl Replica {
         let stamp_ms = self.machine.stamp_ms();
         let applied_at = (applied.index.0, applied.term.0);
         // No earlier release opens this store any more.
-        if self.machine.format() >= FORMAT_WITH_LEVELS {
+        if self.machine.format() >= FORMAT_19 {
             self.machine.shard().use_levels();
         }
         if self.machine.format() >= FORMAT_20 {

@@ -230,7 +230,7 @@ fn what_the_steps_produce_is_bounded() {
 
 #[test]
 fn a_step_that_is_too_large_fails_all_from_format_20_on() {
-    for format in [FORMAT_WITH_COLLECTIONS, FORMAT_20] {
+    for format in [FORMAT_19, FORMAT_20] {
         let mut fixture = Fixture::new();
         fixture.log(Change::RaiseFormat { format });
         fixture.set("big", &"x".repeat(VALUE_BYTES_MAX as usize), Expiry::Never);

@@ -10,7 +10,7 @@ use flotilla_shard::machine::sessions::SessionTable;
 use flotilla_shard::*;
 use std::time::Duration;
 
-const FORMATS: [Format; 2] = [FORMAT_WITH_COLLECTIONS, FORMAT_NEWEST];
+const FORMATS: [Format; 2] = [FORMAT_19, FORMAT_NEWEST];
 
 struct Shard {
     group: Group,

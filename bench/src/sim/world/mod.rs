@@ -22,8 +22,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flotilla_shard::effects::Now;
 use flotilla_shard::{
-    Descriptor, Epoch, FORMAT_WITH_COLLECTIONS, GroupId, KeyRange, META_GROUP, NodeId,
-    ReplicaDescriptor, ReplicaId,
+    Descriptor, Epoch, FORMAT_19, GroupId, KeyRange, META_GROUP, NodeId, ReplicaDescriptor,
+    ReplicaId,
 };
 use flotilla_storage::store::NextTurn;
 use tokio::runtime::Handle;
@@ -548,8 +548,7 @@ impl World {
         let mut lives = present.map(|node| node.life.as_ref());
         let has_risen = |life: Option<&Incarnation>| {
             let replicas = life.map(|life| life.replicas.values());
-            replicas
-                .is_some_and(|mut all| all.all(|it| it.replica.format() >= FORMAT_WITH_COLLECTIONS))
+            replicas.is_some_and(|mut all| all.all(|it| it.replica.format() >= FORMAT_19))
         };
         self.keys.keep_time |= lives.all(has_risen);
         for node in &self.nodes {

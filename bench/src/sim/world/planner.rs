@@ -16,8 +16,8 @@ use std::time::Duration;
 use flotilla_router::transport::{PeerMessage, Transport};
 use flotilla_shard::effects::Event;
 use flotilla_shard::{
-    Descriptor, Epoch, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format, GroupId, Members, NodeId,
-    Placement, ReplicaDescriptor, Role, ShardReport,
+    Descriptor, Epoch, FORMAT_19, FORMAT_NEWEST, Format, GroupId, Members, NodeId, Placement,
+    ReplicaDescriptor, Role, ShardReport,
 };
 
 use super::{Death, World};
@@ -33,7 +33,7 @@ const LOST: u64 = 300;
 impl World {
     /// True if members may change, and shards split and merge.
     pub(super) fn may_reconfigure(&self) -> bool {
-        self.have_all_risen_to(FORMAT_WITH_COLLECTIONS)
+        self.have_all_risen_to(FORMAT_19)
     }
 
     fn have_all_risen_to(&self, format: Format) -> bool {

@@ -4,8 +4,6 @@
 
 use std::time::Duration;
 
-use flotilla_shard::frames_format;
-
 use super::{Death, SWEEP_INTERVAL, World};
 use crate::sim::state::{Phase, SimEvent, name};
 
@@ -114,7 +112,7 @@ impl World {
             self.network.set_connection(a, b, wanted);
             for (at, life, other, reads) in [(a, low, b, releases.1), (b, high, a, releases.0)] {
                 self.with_life(at, Some(life), |life, _, _| {
-                    life.mailbox.greeted(name(other), frames_format(reads));
+                    life.mailbox.greeted(name(other), reads);
                     life.mailbox.set_connected(name(other), true);
                     life.sink.connected(name(other));
                     life.sink.bulk_connected(name(other));

@@ -6,7 +6,7 @@
 use super::BackupError;
 use crate::splits::escape_key;
 use bytes::Bytes;
-use flotilla_shard::FORMAT_WITH_COLLECTIONS;
+use flotilla_shard::FORMAT_19;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_storage::pages;
 use flotilla_storage::store::{row_of, stored_form};
@@ -17,7 +17,7 @@ type StoredRow = (Bytes, Bytes);
 
 /// False if the shard with this record has a format without collections.
 pub(crate) fn allows_pages(record: &Bytes) -> bool {
-    !ShardMeta::decode(record.clone()).is_ok_and(|meta| meta.format < FORMAT_WITH_COLLECTIONS)
+    !ShardMeta::decode(record.clone()).is_ok_and(|meta| meta.format < FORMAT_19)
 }
 
 /// The key of a row in memory, given that in a file or from a node.

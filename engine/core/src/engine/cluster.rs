@@ -9,9 +9,7 @@ use crate::node::{Node, PlacementState};
 use bytes::Bytes;
 use flotilla_router::cluster::handover::{HandoverError, SplitAt};
 use flotilla_router::cluster::planner::Step;
-use flotilla_shard::{
-    FORMAT_WITH_SPLITS, GroupId, HandoverRole, HandoverState, KeyRange, NodeId, ShardReport,
-};
+use flotilla_shard::{GroupId, HandoverRole, HandoverState, KeyRange, NodeId, ShardReport};
 use futures_util::StreamExt;
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
@@ -369,9 +367,9 @@ impl PlacementPlan {
             reason: reason.to_string(),
         };
         let waits_for = match outlook.silent().first() {
-            _ if !placement_state.is_possible() => Some(format!(
-                "the cluster has not risen to data format {FORMAT_WITH_SPLITS}: see `flotilla upgrade`"
-            )),
+            _ if !placement_state.is_possible() => {
+                Some(flotilla_shard::until_upgraded!("automatic placement waits").to_owned())
+            }
             Some(node) => Some(format!("node {node} has not reported its shards yet")),
             None => None,
         };

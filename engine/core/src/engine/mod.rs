@@ -340,8 +340,7 @@ impl Engine {
 
     /// False while the cluster stays at a format without collections.
     fn may_have_pages(&self) -> bool {
-        let cluster = self.shared.router.cluster();
-        cluster.is_rising() || cluster.risen() >= flotilla_shard::FORMAT_WITH_COLLECTIONS
+        self.shared.router.cluster().may_have_format(flotilla_shard::FORMAT_19)
     }
 
     /// The write for a batch, if it is valid.

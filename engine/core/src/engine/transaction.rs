@@ -22,8 +22,8 @@ use flotilla_router::{Page, PageOptions, RouteError};
 use flotilla_shard::machine::parse_integer;
 use flotilla_shard::pages::alias;
 use flotilla_shard::{
-    Condition, Entry, Expect, Expiry, FORMAT_WITH_TRANSACTIONS, Guard, KeyRange, Kind, NewRow,
-    Requirement, Step, Write, WriteOutcome, detach_value,
+    Condition, Entry, Expect, Expiry, FORMAT_19, Guard, KeyRange, Kind, NewRow, Requirement, Step,
+    Write, WriteOutcome, detach_value,
 };
 use futures_util::FutureExt;
 use std::collections::BTreeMap;
@@ -441,9 +441,7 @@ impl Attempt {
         let (router, conflict) = (self.engine.router(), Error::Conflict { attempts: self.number });
         let mut locks = match self.locks.take() {
             Some(locks) => locks,
-            None if router.cluster().risen() < FORMAT_WITH_TRANSACTIONS
-                && self.ranges.is_empty() =>
-            {
+            None if !router.cluster().has_format(FORMAT_19) && self.ranges.is_empty() => {
                 return if Instant::now() < self.deadline { Ok(None) } else { Err(conflict) };
             }
             None => router.coordinate(self.footprint(), self.stores(), self.deadline).await?,

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use flotilla_router::route::transaction::Footprint;
 use flotilla_shard::pages::alias;
 use flotilla_shard::{
-    Answer, Condition, ExpireCondition, Expiry, FORMAT_WITH_TRANSACTIONS, Guard, Kind, NewRow,
-    Operation, Step, StepOutcome, Write, WriteOutcome,
+    Answer, Condition, ExpireCondition, Expiry, FORMAT_19, Guard, Kind, NewRow, Operation, Step,
+    StepOutcome, Write, WriteOutcome,
 };
 use std::time::{Duration, Instant, SystemTime};
 
@@ -551,7 +551,7 @@ impl Engine {
 
     /// False before an upgrade is complete: then updates try again until their deadline.
     fn has_locks(&self) -> bool {
-        self.router().cluster().risen() >= FORMAT_WITH_TRANSACTIONS
+        self.router().cluster().has_format(FORMAT_19)
     }
 
     /// Runs `change` while the key is locked. Returns what it wrote.

@@ -87,25 +87,25 @@ impl ServerInfo for Engine {
     }
 
     fn has_calls(&self) -> bool {
-        Host::router(self).cluster().risen() >= FORMAT_10 || self.has_databases()
+        Host::router(self).cluster().has_format(FORMAT_10) || self.has_databases()
     }
 
     fn has_whole_steps(&self) -> bool {
-        Host::router(self).cluster().risen() >= FORMAT_20
+        Host::router(self).cluster().has_format(FORMAT_20)
     }
 
     fn leaders_read(&self, format: Format) -> bool {
         // A member that was never connected is down, unless this node has yet to learn who leads.
         let knows_leaders = || self.status().shards.iter().all(|shard| shard.leader.is_some());
         let reads = |reads: Option<Format>| reads.map_or_else(knows_leaders, |it| it >= format);
-        Host::router(self).cluster().risen() >= format
+        Host::router(self).cluster().has_format(format)
             || self.upgrade_status().iter().all(|node| {
                 node.is_new || node.risen >= format || node.members.iter().all(|(_, it)| reads(*it))
             })
     }
 
     fn has_notifications(&self) -> bool {
-        let has_risen = |risen| risen >= flotilla_shard::FORMAT_WITH_COLLECTIONS;
+        let has_risen = |risen| risen >= flotilla_shard::FORMAT_19;
         self.upgrade_status().iter().all(|node| node.is_new || has_risen(node.risen))
     }
 

@@ -5,7 +5,7 @@
 
 use flotilla_router::Router;
 use flotilla_router::transport::{ClientService, HandshakeRefusal, Layout, RefusalReason};
-use flotilla_shard::{Budget, FORMAT_WITH_CLIENTS, GroupId, Lanes, ShardReport};
+use flotilla_shard::{Budget, FORMAT_19, GroupId, Lanes, ShardReport};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -51,12 +51,11 @@ impl ClientService for NodeForClients {
         }
         // Before, a shard could be led by a release that serves no clients.
         let risen = cluster.risen();
-        if risen < FORMAT_WITH_CLIENTS && risen != 0 && !cluster.is_rising() {
-            let text = "the cluster has not risen to the data format that clients without data need: \
-                        upgrade all nodes, then run `flotilla upgrade finish`";
+        if risen < FORMAT_19 && risen != 0 && !cluster.is_rising() {
+            let text = flotilla_shard::until_upgraded!("clients without data are refused");
             return refuse(RefusalReason::OtherFormat, text);
         }
-        let Some(list) = cluster.users().list().filter(|_| risen >= FORMAT_WITH_CLIENTS) else {
+        let Some(list) = cluster.users().list().filter(|_| risen >= FORMAT_19) else {
             return refuse(RefusalReason::NotReady, "the node is starting: try again");
         };
         if !is_certified && (self.has_password || !list.users.is_empty()) {

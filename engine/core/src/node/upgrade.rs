@@ -303,7 +303,7 @@ impl Driver {
                 if marks.risen > before.risen {
                     tracing::info!(
                         format = marks.risen,
-                        "all members are marked: the shards rise to this format"
+                        "all members are marked: the shards are upgraded to this format"
                     );
                 }
                 Ok(())

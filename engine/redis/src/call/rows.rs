@@ -60,7 +60,7 @@ impl From<Limit> for RunError {
 
 impl From<OverlayError> for Abort {
     fn from(error: OverlayError) -> Abort {
-        Abort::Trial(error)
+        Abort::Overlay(error)
     }
 }
 

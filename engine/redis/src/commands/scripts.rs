@@ -24,8 +24,6 @@ use std::time::Instant;
 const NO_SCRIPT: CommandError =
     CommandError::fixed("NOSCRIPT No matching script. Please use EVAL.");
 
-const SCRIPT: &[&str] = &["noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
-
 const A_SCRIPT: &str = "That of the script, and one round of the keys' group";
 
 /// Where a script is taken from.

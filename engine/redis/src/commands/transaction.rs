@@ -35,9 +35,7 @@ use crate::context::{ServerContext, ServerState};
 use crate::error::CommandError;
 use crate::limit::Limit;
 use bytes::{Bytes, BytesMut};
-use flotilla_shard::{
-    FORMAT_20, FORMAT_WITH_COLLECTIONS, Guard, Operation, StepOutcome, Write, WriteOutcome,
-};
+use flotilla_shard::{FORMAT_19, FORMAT_20, Guard, Operation, StepOutcome, Write, WriteOutcome};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Instant;
@@ -181,7 +179,7 @@ fn needs_call(server: &ServerState, queued: &[(&Command, Arguments)]) -> Result<
     // Until the shard has collections, the first release that knows them refuses only the command that creates one.
     if has(&|it| matches!(it.planner, Planner::Call(_)))
         && !info.leaders_read(FORMAT_20)
-        && (!info.leaders_read(FORMAT_WITH_COLLECTIONS)
+        && (!info.leaders_read(FORMAT_19)
             || has(&|it| it.may_create_collection()) && !info.has_notifications())
     {
         return Err(Limit::FormatWithoutCollections);

@@ -133,11 +133,11 @@ pub struct RaftSettings {
     #[serde(with = "text_values::duration")]
     pub clock_skew_max: Duration,
     /// How linearizable reads prove that they are current: `lease` or `read_index`.
-    #[serde(with = "text")]
+    #[serde(with = "text_values")]
     pub reads: ReadMode,
     /// Maximum deviation of the clocks' speed from true time, as a ratio. Leases depend on it. The same on
     /// all nodes.
-    #[serde(with = "text")]
+    #[serde(with = "text_values")]
     pub clock_drift_max: ClockDrift,
     /// Transfers leaderships back to nodes that have returned from a restart or a failure.
     #[serde(deserialize_with = "text_values::switch")]

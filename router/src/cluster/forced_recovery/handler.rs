@@ -61,7 +61,7 @@ fn serve(core: &RouterCore, request: Bytes, respond: impl FnOnce(Bytes) + Send +
     let me = core.options.node;
     match RecoveryRequest::decode(request) {
         Ok(RecoveryRequest::Inventory { lost, prepares, with_handovers }) => {
-            serve_inventory(&core, lost, prepares, with_handovers, respond)
+            serve_inventory(core, lost, prepares, with_handovers, respond)
         }
         Ok(RecoveryRequest::GoOn { token, orders }) => {
             let order = |(group, order)| (group, Event::GoOnAlone(Box::new(order)));
@@ -80,7 +80,7 @@ fn serve(core: &RouterCore, request: Bytes, respond: impl FnOnce(Bytes) + Send +
             respond(done(true));
         }
         Ok(RecoveryRequest::SetAside { group, keys }) => {
-            set_aside::serve_set_aside(&core, group, keys, respond)
+            set_aside::serve_set_aside(core, group, keys, respond)
         }
         Ok(RecoveryRequest::ResumeHandovers) => {
             core.recovery.resume_handovers();

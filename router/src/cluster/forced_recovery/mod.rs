@@ -101,7 +101,7 @@ impl Router {
             return Err(ForcedRecoveryError::NoneLeft);
         }
         if core.cluster.nodes().is_some()
-            && let Some(node) = lost.difference(&known_nodes(&core)).next()
+            && let Some(node) = lost.difference(&known_nodes(core)).next()
         {
             let known = asked.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
             return Err(ForcedRecoveryError::UnknownNode { node: *node, known });

@@ -90,13 +90,13 @@ impl Router {
             let mut present = core.lanes.descriptors();
             present.retain(|it| it.group != META_GROUP && groups.contains(&it.group));
             let states =
-                try_join_all(present.iter().map(|it| requests::state_of(&core, it, deadline)))
+                try_join_all(present.iter().map(|it| requests::state_of(core, it, deadline)))
                     .await?;
             let steps = next_steps(&states, 0, false);
             if steps.is_empty() {
                 return Ok(());
             }
-            let take = |(state, step)| requests::step(&core, descriptor(state), step, deadline);
+            let take = |(state, step)| requests::step(core, descriptor(state), step, deadline);
             try_join_all(steps.into_iter().map(take)).await?;
         }
     }
@@ -124,8 +124,7 @@ impl RangeRepair<'_> {
         let shards: Vec<Descriptor> = plan.stored().cloned().collect();
         let living: Vec<GroupId> = shards.iter().map(|shard| shard.group).collect();
         let core = &self.router.core;
-        let groups =
-            group_ids::renew_groups(&core, plan.next_group, &living, self.deadline).await?;
+        let groups = group_ids::renew_groups(core, plan.next_group, &living, self.deadline).await?;
         let request = RecoveryRequest::Learn { groups, shards };
         let answers = self.router.call_each(&plan.left, |_| request.clone(), self.deadline).await;
         let is_silent = |error: RpcError| error != RpcError::Unserved;
@@ -176,14 +175,14 @@ impl RangeRepair<'_> {
     /// What the leaders of the shards with a copy say; `None` unless all answer in time.
     async fn states(&self, plan: &Plan) -> Option<Vec<HandoverState>> {
         let core = &self.router.core;
-        let deadline = requests::step_deadline(&core).min(self.deadline);
+        let deadline = requests::step_deadline(core).min(self.deadline);
         let asked = plan.stored().map(async |stored| {
             let copies = plan.shards[&stored.group].copies.iter();
             let replicas =
                 copies.map(|it| ReplicaDescriptor { node: it.node, replica: it.replica });
             let epoch = plan.shards[&stored.group].epoch;
             let shard = Descriptor { replicas: replicas.collect(), epoch, ..stored.clone() };
-            requests::state_of(&core, &shard, deadline).await
+            requests::state_of(core, &shard, deadline).await
         });
         try_join_all(asked.collect::<Vec<_>>()).await.ok()
     }

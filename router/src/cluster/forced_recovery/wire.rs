@@ -282,7 +282,7 @@ mod tests {
             RecoveryRequest::Withdraw { token: 7 },
         ] {
             let bytes = request.encode();
-            assert!(is_question(&bytes));
+            assert!(crate::transport::RECOVERY_TAGS.contains(&bytes[0]));
             assert_eq!(RecoveryRequest::decode(bytes.clone()), Ok(request));
             for length in 0..bytes.len() {
                 assert!(RecoveryRequest::decode(bytes.slice(..length)).is_err(), "cut at {length}");

@@ -80,21 +80,21 @@ pub(crate) fn sweep_handovers(core: &Arc<RouterCore>, now: Instant) {
             owned.handovers.running.lock().remove(&shard.group);
         });
     }
-    group_ids::check_for_ended_groups(&core, now);
+    group_ids::check_for_ended_groups(core, now);
 }
 
 async fn resume(core: &Arc<RouterCore>, shard: &Descriptor) -> Result<(), RouteError> {
-    let state = requests::state_of(&core, shard, requests::step_deadline(&core)).await?;
-    announce(&core, &state);
+    let state = requests::state_of(core, shard, requests::step_deadline(core)).await?;
+    announce(core, &state);
     let taker = state.report.descriptor;
     match state.role {
         HandoverRole::Idle if taker.range.is_empty() => {
-            requests::step(&core, &taker, HandoverStep::Retire, requests::step_deadline(&core))
+            requests::step(core, &taker, HandoverStep::Retire, requests::step_deadline(core))
                 .await
                 .map(drop)
         }
         HandoverRole::Idle | HandoverRole::Giving(_) => Ok(()),
-        HandoverRole::Ended => group_ids::end_group(&core, taker.group).await,
+        HandoverRole::Ended => group_ids::end_group(core, taker.group).await,
         HandoverRole::Taking(handover) => {
             let (core, giver, begun) =
                 (core.clone(), handover.giver.clone(), core.environment.now());
@@ -186,7 +186,7 @@ impl HandoverDriver {
 
     /// True if no more rows should come to this node, and the shards know how to end a handover early.
     fn must_stop(&self) -> bool {
-        self.core.lanes.lacks_space() && self.core.cluster.risen() >= FORMAT_20
+        self.core.lanes.lacks_space() && self.core.cluster.has_format(FORMAT_20)
     }
 
     async fn refresh_taker(&mut self) -> Result<HandoverState, RouteError> {
@@ -206,13 +206,13 @@ impl HandoverDriver {
         if core.cluster.has_ended(self.giver.group) {
             return Ok(None);
         }
-        match requests::state_of(&core, &self.giver, requests::step_deadline(&core)).await {
+        match requests::state_of(core, &self.giver, requests::step_deadline(core)).await {
             Ok(state) => {
                 self.giver = state.report.descriptor.clone();
                 Ok(Some(state))
             }
             Err(error) => {
-                group_ids::read_groups(&core, requests::step_deadline(&core)).await.and(Err(error))
+                group_ids::read_groups(core, requests::step_deadline(core)).await.and(Err(error))
             }
         }
     }
@@ -350,16 +350,16 @@ impl HandoverDriver {
         let core = &self.core;
         if !self.handover.is_merge() {
             requests::step(
-                &core,
+                core,
                 &self.giver,
                 HandoverStep::Finish(self.handover.clone()),
-                requests::step_deadline(&core),
+                requests::step_deadline(core),
             )
             .await?;
         } else if giver.is_pinned {
             return Ok(Continue(BLOCKED_PAUSE));
         } else {
-            group_ids::end_group(&core, self.giver.group).await?;
+            group_ids::end_group(core, self.giver.group).await?;
         }
         self.finish().await
     }
@@ -388,10 +388,10 @@ impl HandoverDriver {
     async fn finish_as(&mut self, is_whole: bool) -> Result<ControlFlow<(), Duration>, RouteError> {
         let core = &self.core;
         requests::step(
-            &core,
+            core,
             &self.taker,
             HandoverStep::Finish(self.handover.clone()),
-            requests::step_deadline(&core),
+            requests::step_deadline(core),
         )
         .await?;
         let (end, words) = match (is_whole, self.handover.is_merge()) {

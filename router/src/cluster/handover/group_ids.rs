@@ -8,7 +8,7 @@ use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metadata::group_list::{self, GroupList};
 use crate::router::Router;
-use flotilla_shard::{FORMAT_WITH_SPLITS, GroupId, META_GROUP};
+use flotilla_shard::{FORMAT_19, GroupId, META_GROUP};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::ops::ControlFlow::Continue;
@@ -34,18 +34,18 @@ pub(super) async fn reserve_groups(
         if core.environment.now() >= deadline {
             return Err(RouteError::NoLeader { group: None });
         }
-        requests::pause(&core, core.options.backoff_max).await?;
+        requests::pause(core, core.options.backoff_max).await?;
     }
     let mapped = core.map.load().pieces().iter().map(|piece| piece.descriptor.group.0).max();
     let above = mapped.unwrap_or(0) + 1;
     let list =
-        change_groups(&core, |list| list.next = list.next.max(above) + count, deadline).await?;
+        change_groups(core, |list| list.next = list.next.max(above) + count, deadline).await?;
     Ok(GroupId(list.next - count))
 }
 
 /// Lists a group as ended, in which no key can be any more.
 pub(crate) async fn end_group(core: &Arc<RouterCore>, group: GroupId) -> Result<(), RouteError> {
-    change_groups(&core, |list| list.end(group), requests::step_deadline(&core)).await.map(drop)
+    change_groups(core, |list| list.end(group), requests::step_deadline(core)).await.map(drop)
 }
 
 /// After a lost majority: skips the numbers from `next` on that lost nodes may have used, and takes the `living` groups
@@ -58,7 +58,7 @@ pub(crate) async fn renew_groups(
 ) -> Result<GroupList, RouteError> {
     // The meta group may have gone on with a copy that knows less.
     let known = core.cluster.group_list();
-    change_groups(&core, |list| list.begin_era(&known, next, living), deadline).await
+    change_groups(core, |list| list.begin_era(&known, next, living), deadline).await
 }
 
 async fn change_groups(
@@ -67,7 +67,7 @@ async fn change_groups(
     deadline: Instant,
 ) -> Result<GroupList, RouteError> {
     let change = |stored: Option<GroupList>| {
-        stored.iter().for_each(|list| learn_groups(&core, list));
+        stored.iter().for_each(|list| learn_groups(core, list));
         let mut list = stored.unwrap_or_default();
         change(&mut list);
         Continue::<Infallible, _>(list)
@@ -75,7 +75,7 @@ async fn change_groups(
     // If a retried write is applied twice, some ids are skipped.
     let router = Router { core: core.clone() };
     let Continue(list) = ROW.update(&router, deadline, change).await.map_err(route_error)?;
-    learn_groups(&core, &list);
+    learn_groups(core, &list);
     Ok(list)
 }
 
@@ -86,7 +86,7 @@ pub(super) async fn read_groups(
 ) -> Result<(), RouteError> {
     let router = Router { core: core.clone() };
     if let Some(row) = ROW.read(&router, deadline).await.map_err(route_error)? {
-        learn_groups(&core, &row.value);
+        learn_groups(core, &row.value);
     }
     Ok(())
 }
@@ -94,12 +94,12 @@ pub(super) async fn read_groups(
 /// Forgets the groups that have ended, and ends their replicas here.
 fn learn_groups(core: &Arc<RouterCore>, list: &GroupList) {
     core.cluster.receive_groups(list);
-    replica_cleanup::end_replicas(&core);
+    replica_cleanup::end_replicas(core);
 }
 
 /// Reads the list if it is time, and a group may have ended.
 pub(super) fn check_for_ended_groups(core: &Arc<RouterCore>, now: Instant) {
-    if core.cluster.risen() < FORMAT_WITH_SPLITS {
+    if !core.cluster.has_format(FORMAT_19) {
         return;
     }
     let (mut last, changed_at) = (core.handovers.checked_at.lock(), *core.map_changed_at.lock());

@@ -19,11 +19,12 @@ mod replica_cleanup;
 pub(super) mod requests;
 
 use crate::error::RouteError;
+use crate::metadata::cluster_view::FormatMissing;
 use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::effects::Event;
 use flotilla_shard::{
-    Descriptor, Epoch, FORMAT_WITH_SPLITS, GroupId, Handover, HandoverAnswer, HandoverOutcome,
+    Descriptor, Epoch, FORMAT_19, GroupId, Handover, HandoverAnswer, HandoverOutcome,
     HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, NodeId, ReplicaDescriptor,
     ReplicaId,
 };
@@ -66,7 +67,7 @@ pub enum SplitAt {
 #[non_exhaustive]
 pub enum HandoverError {
     /// The upgrade is not complete.
-    #[error("shards split and merge once the upgrade is complete: `flotilla upgrade finish`")]
+    #[error("{}", flotilla_shard::until_upgraded!("splits and merges wait"))]
     OlderFormat,
     /// No shard has this number.
     #[error("there is no shard {}: `flotilla shard list` shows them", .0.0)]
@@ -131,7 +132,7 @@ impl Router {
         let key = match at {
             SplitAt::Key(key) => key,
             SplitAt::Middle => {
-                match requests::query(&core, &giver, HandoverQuery::Middle, deadline).await? {
+                match requests::query(core, &giver, HandoverQuery::Middle, deadline).await? {
                     HandoverAnswer::Middle(Some(key)) => key,
                     _ => return Err(HandoverError::TooSmall(group)),
                 }
@@ -143,12 +144,8 @@ impl Router {
         self.await_nodes(&giver, deadline).await?;
         let node = core.options.node;
         let child = Descriptor {
-            group: group_ids::reserve_groups(
-                &core,
-                1,
-                requests::step_deadline(&core).min(deadline),
-            )
-            .await?,
+            group: group_ids::reserve_groups(core, 1, requests::step_deadline(core).min(deadline))
+                .await?,
             range: KeyRange::empty(),
             epoch: Epoch::FIRST,
             replicas: vec![ReplicaDescriptor { node, replica: ReplicaId(node.0) }],
@@ -159,7 +156,7 @@ impl Router {
             core.lanes.found(child.clone());
             core.lanes.tell(vec![(child.group, Event::RaiseFormat(core.cluster.risen()))]);
             let until = deadline.min(core.environment.now() + FOUNDING_INTERVAL);
-            match requests::step(&core, &child, HandoverStep::Expect(handover.clone()), until).await
+            match requests::step(core, &child, HandoverStep::Expect(handover.clone()), until).await
             {
                 Ok(HandoverOutcome::Done) => break,
                 Ok(_) => return Err(HandoverError::Withdrawn(group)),
@@ -218,20 +215,22 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// [`HandoverError`] if there is no such shard, if it cannot be reached, or before the upgrade to format 16.
+    /// [`HandoverError`] if there is no such shard, if it cannot be reached, or before the upgrade to format 19.
     pub async fn shard_state(
         &self,
         group: GroupId,
         deadline: Instant,
     ) -> Result<HandoverState, HandoverError> {
         let core = &self.core;
-        while core.cluster.risen() < FORMAT_WITH_SPLITS {
-            if !core.cluster.is_rising() || self.await_next_poll(group, deadline).await.is_err() {
+        while let Err(missing) = core.cluster.require_format(FORMAT_19) {
+            if missing == FormatMissing::UntilUpgrade
+                || self.await_next_poll(group, deadline).await.is_err()
+            {
                 return Err(HandoverError::OlderFormat);
             }
         }
-        let known = requests::descriptor_of(&core, group).ok_or(HandoverError::NoShard(group))?;
-        Ok(requests::state_of(&core, &known, deadline).await?)
+        let known = requests::descriptor_of(core, group).ok_or(HandoverError::NoShard(group))?;
+        Ok(requests::state_of(core, &known, deadline).await?)
     }
 
     /// The present descriptor of a shard that has keys and can take part in a handover.
@@ -282,8 +281,7 @@ impl Router {
         // A new shard that gets no keys ends.
         while !core.cluster.has_ended(taker.group) {
             if let Ok(state) =
-                requests::state_of(&core, &taker, requests::step_deadline(&core).min(deadline))
-                    .await
+                requests::state_of(core, &taker, requests::step_deadline(core).min(deadline)).await
             {
                 taker = state.report.descriptor;
                 has_begun |= taker.range.clip(&handover.range).is_some();
@@ -306,10 +304,10 @@ impl Router {
         }
         // So that the caller finds its node knowing the result.
         match handover.is_merge() {
-            true => drop(group_ids::read_groups(&core, requests::step_deadline(&core)).await),
-            false => drop(
-                requests::state_of(&core, &handover.giver, requests::step_deadline(&core)).await,
-            ),
+            true => drop(group_ids::read_groups(core, requests::step_deadline(core)).await),
+            false => {
+                drop(requests::state_of(core, &handover.giver, requests::step_deadline(core)).await)
+            }
         }
         Ok(())
     }

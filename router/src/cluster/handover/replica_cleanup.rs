@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 /// Ends the replicas of ended groups whose rows are not needed any more. The next look tries the others again.
 pub(super) fn end_replicas(core: &Arc<RouterCore>) {
     let present = core.lanes.descriptors().into_iter().map(|shard| shard.group);
-    for group in present.filter(|group| may_end(&core, *group)) {
+    for group in present.filter(|group| may_end(core, *group)) {
         if !core.handovers.cleaning_up.lock().insert(group) {
             continue;
         }
@@ -51,7 +51,7 @@ async fn is_replaced(core: &Arc<RouterCore>, group: GroupId) -> bool {
     // Only a leader that has these keys answers, and no lock holds it up.
     let read = |range: &KeyRange| {
         let read = Operation::Restoring { range: range.clone() };
-        Pending::step(core.clone(), read, None, requests::step_deadline(&core))
+        Pending::step(core.clone(), read, None, requests::step_deadline(core))
     };
     if try_join_all(parts.iter().map(read)).await.is_err() {
         return false;

@@ -65,7 +65,7 @@ pub(crate) async fn state_of(
     shard: &Descriptor,
     deadline: Instant,
 ) -> Result<HandoverState, RouteError> {
-    let HandoverAnswer::State(state) = query(&core, shard, HandoverQuery::State, deadline).await?
+    let HandoverAnswer::State(state) = query(core, shard, HandoverQuery::State, deadline).await?
     else {
         unreachable!("the router has checked the type")
     };

@@ -16,6 +16,7 @@ use super::latches::Latch;
 use super::{Shards, resolution};
 use crate::core::RouterCore;
 use crate::error::RouteError;
+use crate::metadata::cluster_view::FormatMissing;
 use crate::metrics::TransactionEnd;
 use crate::route::pending::Pending;
 use crate::route::scan::{Page, PageOptions, remaining};
@@ -25,8 +26,8 @@ use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::machine::LockedRows;
 use flotilla_shard::{
-    Answer, CommandFailure, Decision, FORMAT_WITH_TRANSACTIONS, KeyRange, Lock, NewRow, Operation,
-    Origin, Transaction, TransactionOutcome, TransactionStep, WriteOutcome,
+    Answer, CommandFailure, Decision, FORMAT_19, KeyRange, Lock, NewRow, Operation, Origin,
+    Transaction, TransactionOutcome, TransactionStep, WriteOutcome,
 };
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
@@ -106,8 +107,8 @@ impl Router {
             return Err(core.refusal());
         }
         let coordinator = Coordinator::new(core.clone(), footprint, stores, deadline);
-        while core.cluster.risen() < FORMAT_WITH_TRANSACTIONS {
-            if !core.cluster.is_rising() {
+        while let Err(missing) = core.cluster.require_format(FORMAT_19) {
+            if missing == FormatMissing::UntilUpgrade {
                 return Err(RouteError::older_format());
             }
             coordinator.pause(core.options.backoff_max, RouteError::older_format()).await?;
@@ -340,8 +341,8 @@ impl Coordinator {
         };
         let core = &self.core;
         match may_have_committed && !planted(Mutation::UnlockBeforeAnchor) {
-            true => core.spawn(resolution::resolve(&core, transaction, shards)),
-            false => core.spawn(resolution::release(&core, transaction, shards, None)),
+            true => core.spawn(resolution::resolve(core, transaction, shards)),
+            false => core.spawn(resolution::release(core, transaction, shards, None)),
         }
     }
 
@@ -462,7 +463,7 @@ fn lock_shard(
     let waits = lock.waits;
     let step = TransactionStep::Lock(lock);
     let (asked, core) = (
-        resolution::start_step(&core, Some(Origin::default()), shard.clone(), step, until),
+        resolution::start_step(core, Some(Origin::default()), shard.clone(), step, until),
         core.clone(),
     );
     async move {

@@ -42,7 +42,7 @@ pub(super) fn start_step(
 
 fn start_end(core: &Arc<RouterCore>, shard: KeyRange, step: TransactionStep) -> Pending {
     let deadline = core.environment.now() + STEP_TIMEOUT;
-    start_step(&core, Some(Origin::default()), shard, step, deadline)
+    start_step(core, Some(Origin::default()), shard, step, deadline)
 }
 
 /// Ends the locks in `shards`, and in those that get rows. What the anchor has `decided` has ended its own locks.
@@ -54,7 +54,7 @@ pub(super) fn release(
     decided: Option<Decision>,
 ) -> impl Future<Output = ()> + Send + 'static {
     let (core, mut started) =
-        (core.clone(), start_releases(&core, &transaction, &shards, decided.as_ref()));
+        (core.clone(), start_releases(core, &transaction, &shards, decided.as_ref()));
     async move {
         for attempt in 1.. {
             let Some(releases) = started else { return };
@@ -101,7 +101,7 @@ fn start_releases(
     let release = |(range, rows): (&KeyRange, Vec<NewRow>)| {
         let decision = Decision { version: decided.map_or(0, |it| it.version), rows };
         start_end(
-            &core,
+            core,
             range.clone(),
             TransactionStep::Release { name: transaction.name, decision },
         )
@@ -116,7 +116,7 @@ pub(super) fn resolve(
     shards: Shards,
 ) -> impl Future<Output = ()> + Send + 'static {
     let anchor = KeyRange::only(&transaction.anchor);
-    let asked = start_end(&core, anchor, TransactionStep::Resolve { name: transaction.name });
+    let asked = start_end(core, anchor, TransactionStep::Resolve { name: transaction.name });
     let core = core.clone();
     async move {
         let Ok(Answer::Written(WriteOutcome::Transaction(outcome))) = asked.await else {
@@ -135,7 +135,7 @@ pub(crate) fn sweep_transactions(core: &Arc<RouterCore>, now: Instant) {
     core.transactions.latches.sweep(now);
     let delivered = std::mem::take(&mut *core.transactions.delivered.lock());
     for (anchor, ids) in delivered.into_values() {
-        let forgotten = start_end(&core, anchor, TransactionStep::Forget(ids));
+        let forgotten = start_end(core, anchor, TransactionStep::Forget(ids));
         core.spawn(async move { drop(forgotten.await) });
     }
     for OverdueTransaction { shard, transaction } in core.lanes.take_overdue() {
@@ -144,7 +144,7 @@ pub(crate) fn sweep_transactions(core: &Arc<RouterCore>, now: Instant) {
             continue;
         }
         core.metrics.transaction_ended(TransactionEnd::Overdue);
-        let resolved = resolve(&core, transaction, vec![shard]);
+        let resolved = resolve(core, transaction, vec![shard]);
         let owned = core.clone();
         core.spawn(async move {
             resolved.await;

@@ -18,8 +18,8 @@ use bytes::Bytes;
 use flotilla_shard::calls::{CallEnd, RunCalls};
 use flotilla_shard::machine::{LockedRows, Overlay, UnlockedReads};
 use flotilla_shard::{
-    Answer, BatchChange, Call, CommandFailure, FORMAT_WITH_TRANSACTIONS, Guard, NewRow, Origin,
-    Permit, Step, StepOutcome, TransactionOutcome, Write, WriteOutcome,
+    Answer, BatchChange, Call, CommandFailure, FORMAT_19, Guard, NewRow, Origin, Permit, Step,
+    StepOutcome, TransactionOutcome, Write, WriteOutcome,
 };
 use std::sync::Arc;
 use std::time::Instant;
@@ -57,8 +57,7 @@ impl Router {
 
 /// True if this node can run a program as a transaction.
 pub(crate) fn can_run_calls(core: &RouterCore) -> bool {
-    core.cluster.risen() >= FORMAT_WITH_TRANSACTIONS
-        && core.transactions.interpreter.load().is_some()
+    core.cluster.has_format(FORMAT_19) && core.transactions.interpreter.load().is_some()
 }
 
 /// True if `call` holds code of a client. Only the interpreter can read it.
@@ -106,7 +105,7 @@ async fn write_locked(
     loop {
         coordinator.lock().await?;
         let Some(TrialRun { outcome, rows, is_cut_off, stores, .. }) =
-            run_locked(&core, coordinator, write).await?
+            run_locked(core, coordinator, write).await?
         else {
             continue;
         };
@@ -141,7 +140,7 @@ async fn run_locked(
     while let Some(rows) = coordinator.rows().cloned() {
         let guards_hold = coordinator.guards_hold();
         let ran = match write {
-            Write::Call(call) => run_call(&core, call, guards_hold, rows).await?,
+            Write::Call(call) => run_call(core, call, guards_hold, rows).await?,
             write => run_write(write, guards_hold, rows),
         };
         if ran.unlocked == UnlockedReads::default() {

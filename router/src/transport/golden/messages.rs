@@ -17,7 +17,7 @@ use flotilla_shard::snapshot::TransferId;
 use flotilla_shard::{
     Answer, Consistency, DecodeError, Epoch, GroupId, GroupMessage, LaneGeneration,
     LaneGenerations, LaneHeartbeat, Message, NodeId, Operation, Origin, Piggyback, Placement,
-    Reader, Refusal, ReplicaId, ReplicaNews, ReplicaNote, SnapshotMessage, Writer,
+    Reader, Refusal, ReplicaId, ReplicaNews, ReplicaNote, SnapshotMessage,
 };
 use flotilla_testkit::every_variant;
 use flotilla_testkit::golden::{Golden, Samples};

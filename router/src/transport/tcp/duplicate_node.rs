@@ -32,7 +32,7 @@ use crate::transport::wire::handshake::{
 };
 use crate::transport::wire::inquiry::{Finding, Inquiry};
 use flotilla_mutation::{Mutation, planted};
-use flotilla_shard::{FORMAT_WITH_INQUIRIES, FRAMES_NEWEST, Format, NodeId};
+use flotilla_shard::{FORMAT_19, FRAMES_NEWEST, Format, NodeId};
 use futures_util::future::{BoxFuture, FutureExt, try_join_all};
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicU64;
@@ -126,7 +126,7 @@ impl TransportCore {
             met.into_iter().flatten().for_each(|met| inquiry.add(met));
         }
         inquiry.add(known);
-        if reads < FORMAT_WITH_INQUIRIES {
+        if reads < FORMAT_19 {
             return Ok(inquiry
                 .met
                 .iter()
@@ -217,7 +217,7 @@ impl TransportCore {
     fn may_know(&self, other: &Peer, node: NodeId) -> bool {
         let reads = other.reads();
         !other.address().is_empty()
-            && (reads == 0 || reads >= FORMAT_WITH_INQUIRIES)
+            && (reads == 0 || reads >= FORMAT_19)
             && (other.node == node
                 || other.outbox.is_connected()
                 || self.started.elapsed() < RECENT_START)

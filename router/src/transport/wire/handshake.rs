@@ -194,7 +194,7 @@ pub enum HandshakeError {
     },
     /// The release of the other side does not read the format of the cluster.
     #[error(
-        "its release reads formats up to {theirs}, and the cluster has risen to {risen}: run a newer release there"
+        "its release reads formats up to {theirs}, and the cluster was upgraded to {risen}: run a newer release there"
     )]
     OlderFormat {
         /// The highest format that it reads.
@@ -515,7 +515,7 @@ pub(crate) fn judge_format(
     Err(HandshakeRefusal {
         reason: RefusalReason::OtherFormat,
         text: format!(
-            "the cluster has risen to format {risen}, and the release of {from} reads up to {reads}: run a \
+            "the cluster was upgraded to format {risen}, and the release of {from} reads up to {reads}: run a \
              newer release on {from}"
         ),
     })

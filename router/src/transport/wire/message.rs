@@ -14,8 +14,7 @@ use crate::metadata::order::Order;
 use crate::metadata::user_list::UserList;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_shard::{
-    Answer, Codec, Consistency, CutStep, DecodeError, Epoch, FORMAT_10, FORMAT_OLDEST,
-    FORMAT_WITH_CLIENTS, FORMAT_WITH_LIMITS, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS,
+    Answer, Codec, Consistency, CutStep, DecodeError, Epoch, FORMAT_10, FORMAT_19, FORMAT_OLDEST,
     FORMAT_WITH_USERS, Format, GroupId, GroupMessage, LaneHeartbeat, NodeId, Operation, Origin,
     OutboundMessage, Placement, Reader, Refusal, ReplicaNote, ShardReport, SnapshotMessage, Write,
     Writer, codec, is_counted,
@@ -231,9 +230,9 @@ kinds! {
     [17] FORMAT_10 => Question { id, question },
     [18] FORMAT_10 => Answer { id, answer },
     [19] FORMAT_WITH_USERS => Users(list),
-    [20] FORMAT_WITH_SPLITS => Figures { node, shards } size(node.payload_len() + list_bytes(shards)),
-    [21] FORMAT_WITH_SPLITS => Orders(orders) size(list_bytes(orders)),
-    [22] FORMAT_WITH_CLIENTS => Leading { risen, is_rising, groups } size(list_bytes(groups)),
+    [20] FORMAT_19 => Figures { node, shards } size(node.payload_len() + list_bytes(shards)),
+    [21] FORMAT_19 => Orders(orders) size(list_bytes(orders)),
+    [22] FORMAT_19 => Leading { risen, is_rising, groups } size(list_bytes(groups)),
     [] FORMAT_OLDEST => Raft(message via raft_message) size(message.message.encoded_len()),
 }
 
@@ -247,7 +246,7 @@ impl PeerMessage {
         match self {
             PeerMessage::Request { body, .. } => return fit_operation(&mut body.operation, reads),
             PeerMessage::Raft(message) if reads < FORMAT_10 => message.piggyback = None,
-            PeerMessage::LaneHeartbeat(heartbeat) if reads < FORMAT_WITH_SPLITS => {
+            PeerMessage::LaneHeartbeat(heartbeat) if reads < FORMAT_19 => {
                 heartbeat.departures = None;
             }
             PeerMessage::Reply { result: Ok(answer), .. } if reads < FORMAT_10 => {
@@ -344,23 +343,21 @@ fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
             *operation = Operation::GetMany { keys: std::mem::take(keys) };
             true
         }
-        Operation::GetWithin { keys, .. } if reads < FORMAT_WITH_LIMITS => {
+        Operation::GetWithin { keys, .. } if reads < FORMAT_19 => {
             *operation = Operation::GetMany { keys: std::mem::take(keys) };
             true
         }
         // No shard has locks while such a node is a member.
-        Operation::GetMarked { keys, bytes_max, keys_only } if reads < FORMAT_WITH_TRANSACTIONS => {
+        Operation::GetMarked { keys, bytes_max, keys_only } if reads < FORMAT_19 => {
             let (keys, bytes_max, keys_only) = (std::mem::take(keys), *bytes_max, *keys_only);
             *operation = Operation::GetWithin { keys, bytes_max, keys_only };
             fit_operation(operation, reads)
         }
-        Operation::Handover(_) | Operation::Write(Write::Handover(_)) => {
-            reads >= FORMAT_WITH_SPLITS
-        }
+        Operation::Handover(_) | Operation::Write(Write::Handover(_)) => reads >= FORMAT_19,
         Operation::LockedPage { .. }
         | Operation::Cut { step: CutStep::Drain { .. }, .. }
         | Operation::Write(Write::Conditional { .. } | Write::Transaction { .. }) => {
-            reads >= FORMAT_WITH_TRANSACTIONS
+            reads >= FORMAT_19
         }
         Operation::Cut { .. }
         | Operation::HasKeys { .. }
@@ -380,7 +377,7 @@ fn remove_aliases(operation: &mut Operation, reads: Format) -> bool {
         | Operation::Watch { keys } => keys,
         _ => return true,
     };
-    if reads >= flotilla_shard::FORMAT_WITH_COLLECTIONS {
+    if reads >= flotilla_shard::FORMAT_19 {
         return !keys.iter().any(|key| flotilla_shard::pages::is_alias(key));
     }
     for key in keys {

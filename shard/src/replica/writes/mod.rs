@@ -31,7 +31,7 @@ use crate::command::{
     HandoverOutcome, HandoverStep, Origin, TransactionStep, Write, WriteOutcome,
 };
 use crate::descriptor::META_GROUP;
-use crate::format::{FORMAT_10, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_SPLITS, Format};
+use crate::format::{FORMAT_10, FORMAT_19, Format};
 use crate::machine::sessions::SessionLookup;
 use crate::machine::{Fetched, is_lost, lost_row};
 use crate::replica::effects::{Effects, Now, RowRead, RowsUnread, answer, refuse};
@@ -388,7 +388,7 @@ impl Replica {
     /// guard is decided.
     pub(super) fn log_mark(&self) -> u64 {
         let mark = (self.group.0 % LOG_MARKS + 1) << LOG_MARK_SHIFT;
-        if self.machine.format() >= FORMAT_WITH_SPLITS { mark } else { 0 }
+        if self.machine.format() >= FORMAT_19 { mark } else { 0 }
     }
 
     /// See [`AbsentKeys::decide`](absent_keys::AbsentKeys::decide). An absence in another log counts as ended.
@@ -432,7 +432,7 @@ impl Replica {
             {
                 self.entry_bytes_max()
             }
-            _ if self.machine.format() < FORMAT_WITH_LONG_ENTRIES => {
+            _ if self.machine.format() < FORMAT_19 => {
                 usize::try_from(self.options.old_entry_bytes_max).unwrap_or(usize::MAX)
             }
             // Raft has a limit, too.
@@ -454,7 +454,7 @@ impl Replica {
     /// value.
     pub(super) fn entry_bytes_max(&self) -> usize {
         let ReplicaOptions { value_bytes_max, entry_bytes_max, .. } = self.options;
-        let is_old = self.machine.format() < FORMAT_WITH_LONG_ENTRIES;
+        let is_old = self.machine.format() < FORMAT_19;
         let bytes_max =
             if is_old { value_bytes_max + ENTRY_OVERHEAD_BYTES } else { entry_bytes_max };
         usize::try_from(bytes_max).unwrap_or(usize::MAX)

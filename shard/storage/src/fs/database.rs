@@ -11,6 +11,10 @@ use redb::{BackendError, StorageBackend};
 use super::naming;
 use super::sectors::read_at;
 
+/// Opens the store's file: once when the store is opened and once per reopening. The previous
+/// backend is closed by then.
+pub type OpenBackend = Box<dyn Fn() -> io::Result<Box<dyn StorageBackend>> + Send + Sync>;
+
 /// An open file that redb locks, reads and writes.
 #[derive(Debug)]
 pub(crate) struct DatabaseFile {

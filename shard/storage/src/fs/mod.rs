@@ -29,6 +29,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub(crate) use database::DatabaseFile;
+pub use database::OpenBackend;
 pub use lock::{DirectoryLock, LOCK_FILE, LockError};
 pub(crate) use overlay::Overlay;
 pub use overlay::read_only;

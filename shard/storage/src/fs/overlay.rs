@@ -11,8 +11,7 @@ use std::path::PathBuf;
 use parking_lot::Mutex;
 use redb::StorageBackend;
 
-use super::{DatabaseFile, naming};
-use crate::store::OpenBackend;
+use super::{DatabaseFile, OpenBackend, naming};
 
 /// Unit of changed data in memory.
 const BLOCK_BYTES: u64 = 4096;

@@ -11,7 +11,7 @@ use flotilla_router::cluster::planner::Meter;
 use flotilla_router::cluster::planner::{NodeStats, ShardStats};
 use flotilla_router::transport::{PeerMessage, Transport};
 use flotilla_shard::diagnosis::EventKind;
-use flotilla_shard::{FORMAT_WITH_SPLITS, NodeId};
+use flotilla_shard::{FORMAT_19, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
@@ -89,7 +89,7 @@ impl LoadReporter {
             news = self.look(now, own);
         }
         for node in connected {
-            if changes.transport.reads(node) < Some(FORMAT_WITH_SPLITS) {
+            if changes.transport.reads(node) < Some(FORMAT_19) {
                 continue;
             }
             if self.informed.insert(node) {

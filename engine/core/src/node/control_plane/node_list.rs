@@ -132,8 +132,7 @@ impl NodeChanges {
     pub(super) fn check_can_change(&self) -> Result<(), Error> {
         if !self.can_change() {
             return Err(Error::Cluster(
-                "the nodes of this cluster cannot change before it has risen to data format 6: run \
-                 `flotilla upgrade finish`, or wait until it happens by itself"
+                flotilla_shard::until_upgraded!("the nodes of this cluster cannot change")
                     .to_owned(),
             ));
         }

@@ -13,8 +13,8 @@ use flotilla_router::cluster::planner::PlanView;
 use flotilla_router::cluster::planner::PlannerInput;
 use flotilla_router::cluster::planner::Policy;
 use flotilla_shard::{
-    Answer, Expect, Expiry, FORMAT_WITH_SPLITS, GroupId, Lanes, NodeId, Operation, ShardReport,
-    Write, WriteOutcome,
+    Answer, Expect, Expiry, FORMAT_19, GroupId, Lanes, NodeId, Operation, ShardReport, Write,
+    WriteOutcome,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
@@ -62,7 +62,7 @@ impl PlacementState {
 
     /// True once the cluster has risen to the format that automatic placement needs.
     pub(crate) fn is_possible(&self) -> bool {
-        self.changes.risen.load(Relaxed) >= FORMAT_WITH_SPLITS
+        self.changes.risen.load(Relaxed) >= FORMAT_19
     }
 
     /// True if only repairs are to be done.
@@ -82,10 +82,9 @@ impl PlacementState {
     pub(crate) async fn set_paused(&self, paused: bool, deadline: Instant) -> Result<(), Error> {
         self.changes.await_rise(deadline).await?;
         if !self.is_possible() {
-            return Err(Error::Cluster(format!(
-                "placement cannot be paused or resumed before the cluster has risen to data format \
-                 {FORMAT_WITH_SPLITS}: run `flotilla upgrade finish`, or wait until it happens by itself"
-            )));
+            return Err(Error::Cluster(
+                flotilla_shard::until_upgraded!("placement cannot be paused or resumed").to_owned(),
+            ));
         }
         loop {
             let swap = Write::CompareAndSwap {

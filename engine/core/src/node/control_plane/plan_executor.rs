@@ -29,7 +29,7 @@ const RECOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The kinds of orders that are executed side by side.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum OrderKind {
+enum OrderClass {
     Transfer,
     Split,
     Merge,
@@ -80,7 +80,8 @@ impl PlanExecutor {
         self.recount(meter);
         for order in self.placement_state.changes.router.cluster().survey().take_orders() {
             let competes = |(other, _): &(Order, _)| {
-                other.group == order.group || OrderKind::of(other.duty) == OrderKind::of(order.duty)
+                other.group == order.group
+                    || OrderClass::of(other.duty) == OrderClass::of(order.duty)
             };
             let is_wanted = meter.declined(order.group).is_some_and(|it| !it.includes(order.duty));
             if is_wanted && !self.running.iter().any(competes) && self.is_current(order) {
@@ -122,12 +123,12 @@ impl Drop for PlanExecutor {
     }
 }
 
-impl OrderKind {
-    fn of(duty: OrderKind) -> OrderKind {
+impl OrderClass {
+    fn of(duty: OrderKind) -> OrderClass {
         match duty {
-            OrderKind::Transfer(_) => OrderKind::Transfer,
-            OrderKind::SplitBySize | OrderKind::SplitByLoad => OrderKind::Split,
-            OrderKind::Merge(_) => OrderKind::Merge,
+            OrderKind::Transfer(_) => OrderClass::Transfer,
+            OrderKind::SplitBySize | OrderKind::SplitByLoad => OrderClass::Split,
+            OrderKind::Merge(_) => OrderClass::Merge,
         }
     }
 }

@@ -166,10 +166,7 @@ fn set_user(users: &UserSet, arguments: &Arguments) -> Result<UsersEdit, Command
 fn change(server: &ServerState, change: UsersChange) -> Result<Plan, CommandError> {
     match server.info.has_users() {
         true => Ok(Plan::Compound(Compound::Users(change))),
-        false => Err(CommandError::fixed(
-            "ERR users wait until all nodes are upgraded, since earlier releases would let everyone in: `flotilla upgrade \
-             status` names the nodes",
-        )),
+        false => Err(CommandError::fixed(flotilla_shard::until_upgraded!("ERR users wait"))),
     }
 }
 

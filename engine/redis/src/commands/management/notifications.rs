@@ -21,9 +21,9 @@ pub fn check_available(server: &ServerState) -> Result<(), CommandError> {
     match &server.loading {
         Some(reason) => Err(CommandError::loading(reason)),
         None if server.info.has_notifications() => Ok(()),
-        None => Err(CommandError::fixed(
-            "ERR notifications and tracking wait until the upgrade is complete: `flotilla upgrade finish`",
-        )),
+        None => Err(CommandError::fixed(flotilla_shard::until_upgraded!(
+            "ERR notifications and tracking wait"
+        ))),
     }
 }
 

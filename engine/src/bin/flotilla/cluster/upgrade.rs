@@ -218,7 +218,7 @@ fn wait_until_back(
     while view.marked > format {
         if view.risen > format {
             return Err(format!(
-                "too late for releases that read only format {format}: the cluster has just risen to format {}",
+                "too late for releases that read only format {format}: the cluster was just upgraded to format {}",
                 view.risen
             ));
         }

@@ -18,7 +18,7 @@ use super::collections::part::PartSequence;
 use super::line::Line;
 use super::redis::{Redis, RedisArgs};
 use super::selection::Selection;
-use super::writer::{Refused, WriteOptions, Writer};
+use super::writer::{RejectedWrite, WriteOptions, Writer};
 use crate::client::target::TargetArgs;
 use crate::client::target::db_number;
 use crate::files::secret::ReadSecretArgs;
@@ -205,9 +205,9 @@ fn import_lines(
     }
 }
 
-fn stop_at_refusal(name: &str, refused: Vec<Refused>) -> Result<(), Failure> {
+fn stop_at_refusal(name: &str, refused: Vec<RejectedWrite>) -> Result<(), Failure> {
     match refused.first() {
-        Some(Refused { number, reason, .. }) => Err(bad_line(name, *number, reason)),
+        Some(RejectedWrite { number, reason, .. }) => Err(bad_line(name, *number, reason)),
         None => Ok(()),
     }
 }

@@ -21,8 +21,8 @@ use crate::route::map::RangeMap;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::forced_recovery::{ForcedReconfiguration, Survivor};
 use flotilla_shard::{
-    Descriptor, Epoch, FORMAT_OLDEST, FORMAT_WITH_SPLITS, Format, GroupId, KeyRange, Members,
-    NodeId, ReplicaDescriptor, ReplicaId, ShardReport,
+    Descriptor, Epoch, FORMAT_19, FORMAT_OLDEST, Format, GroupId, KeyRange, Members, NodeId,
+    ReplicaDescriptor, ReplicaId, ShardReport,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -125,7 +125,7 @@ impl Plan {
         let holdings: Vec<HeldKeys<'_>> = shards.values().filter_map(ShardPlan::holding).collect();
         let mut ranges =
             divide(&holdings, without_copy.map(|(group, it)| it.descriptor(*group)).collect());
-        if self.risen >= FORMAT_WITH_SPLITS {
+        if self.risen >= FORMAT_19 {
             self.unowned = KeyRange::gaps_between(ranges.values());
         }
         let known = known.unwrap_or_default();

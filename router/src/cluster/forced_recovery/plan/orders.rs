@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Shards that begin empty count their versions from here, and from [`VERSIONS_PER_MS`] more for each millisecond since the
 /// Unix epoch: above all that they have ever given, also if they have begun empty before.
-const VERSIONS_ANEW: u64 = SKIPPED << 16;
+pub(super) const VERSIONS_ANEW: u64 = SKIPPED << 16;
 const VERSIONS_PER_MS: u64 = 1 << 10;
 
 impl Plan {

@@ -1,10 +1,12 @@
 //! Plans for replicas with various logs, members and key ranges.
 
+use super::orders::VERSIONS_ANEW;
 use super::*;
 use crate::cluster::forced_recovery::key_ownership::tests::{range, shard};
 use crate::metadata::node_list::{ListedNode, MemberState, NodeList};
 use flotilla_shard::ReplicaNews;
 use flotilla_shard::forced_recovery::{Condition, SKIPPED};
+use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::raft::{Index, Position, Term};
 
 /// A replica of shard 1 on the node with its number. `runs`: where each term begins; the log ends at `last`.

@@ -17,9 +17,7 @@ use redb::{BackendError, StorageBackend};
 
 use crate::store::metrics::StoreMetrics;
 
-/// Opens the store's file: once when the store is opened and once per reopening. The previous
-/// backend is closed by then.
-pub type OpenBackend = Box<dyn Fn() -> io::Result<Box<dyn StorageBackend>> + Send + Sync>;
+pub use crate::fs::OpenBackend;
 
 /// State shared by all backends that a store opens one after another.
 #[derive(Debug)]

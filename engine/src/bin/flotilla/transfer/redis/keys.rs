@@ -14,7 +14,7 @@ use crate::transfer::collections::from_server::{self, Collections, Server as _};
 use crate::transfer::collections::part::{Item, kind_named};
 use crate::transfer::line::Row;
 use crate::transfer::line::now_ms;
-use crate::transfer::writer::{Refused, Writer};
+use crate::transfer::writer::{RejectedWrite, Writer};
 
 /// Keys in one call of `SCAN`.
 const PAGE_KEYS: &[u8] = b"500";
@@ -84,7 +84,7 @@ impl Server<'_> {
             };
             if bytes > VALUE_BYTES_MAX {
                 let reason = format!("the value of {bytes} bytes is too large");
-                writer.name_refused(&[Refused { number: 0, key, reason }]);
+                writer.name_refused(&[RejectedWrite { number: 0, key, reason }]);
                 continue;
             }
             if group_bytes + bytes > VALUES_BYTES {
@@ -115,7 +115,7 @@ impl Server<'_> {
         }
         for key in keys {
             let reason = "its expiry changes all the time".to_owned();
-            writer.name_refused(&[Refused { number: 0, key, reason }]);
+            writer.name_refused(&[RejectedWrite { number: 0, key, reason }]);
         }
         Ok(())
     }

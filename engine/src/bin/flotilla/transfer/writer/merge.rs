@@ -27,7 +27,7 @@ impl Batch<'_> {
         let replies = pipeline.request(&requests)?;
         let judge = |(part, reply): (&&Part, Reply)| match reply {
             Reply::Error(error) => match permanent(&error) {
-                Some(reason) => Ok(MergeOutcome::RejectedWrite(reason.to_owned())),
+                Some(reason) => Ok(MergeOutcome::Refused(reason.to_owned())),
                 None => Err(pipeline.refused(&error)),
             },
             Reply::List(replies) => {
@@ -59,7 +59,7 @@ impl Writer<'_> {
                     self.end_merge(&part, &PartialMerge { is_new, added: count })?;
                 }
                 MergeOutcome::OtherType => self.keep_existing(&part),
-                MergeOutcome::RejectedWrite(reason) => {
+                MergeOutcome::Refused(reason) => {
                     refused.push(RejectedWrite { number, key: part.key, reason })
                 }
             }
@@ -95,7 +95,7 @@ impl Writer<'_> {
                 self.end_merge(&part, &merging)?;
             }
             Some(MergeOutcome::OtherType) | None => self.keep_existing(&part),
-            Some(MergeOutcome::RejectedWrite(reason)) => {
+            Some(MergeOutcome::Refused(reason)) => {
                 refused.push(RejectedWrite { number, key: part.key.clone(), reason });
             }
         }

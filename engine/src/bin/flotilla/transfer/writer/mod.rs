@@ -117,18 +117,18 @@ impl Batch<'_> {
         let mut stored = BatchOutcome::default();
         for ((number, key, filling), reply) in names.into_iter().zip(pipeline.request(&commands)?) {
             let filled = match (reply, filling) {
-                (Reply::Simple(_), None) => Some(StoreOutcome::BatchOutcome { unclaimed: 0 }),
+                (Reply::Simple(_), None) => Some(StoreOutcome::Stored { unclaimed: 0 }),
                 // Also if the reply to the first attempt was lost: then this import stored it.
                 (Reply::Bulk(None), None) => Some(StoreOutcome::Existing),
                 (Reply::List(replies), Some(filling)) => filling.judge(&replies),
                 (Reply::Error(error), _) => match permanent(&error) {
-                    Some(reason) => Some(StoreOutcome::RejectedWrite(reason.to_owned())),
+                    Some(reason) => Some(StoreOutcome::Refused(reason.to_owned())),
                     None => return Err(pipeline.refused(&error)),
                 },
                 _ => None,
             };
             match filled.ok_or_else(|| pipeline.confused("a write"))? {
-                StoreOutcome::BatchOutcome { unclaimed } => {
+                StoreOutcome::Stored { unclaimed } => {
                     stored.written += 1;
                     stored.unclaimed += unclaimed;
                 }
@@ -136,7 +136,7 @@ impl Batch<'_> {
                     Some(part) => stored.to_merge.push((number, part)),
                     None => stored.existing += 1,
                 },
-                StoreOutcome::RejectedWrite(reason) => {
+                StoreOutcome::Refused(reason) => {
                     stored.refused.push(RejectedWrite { number, key, reason })
                 }
                 StoreOutcome::Incomplete(reason) => {

@@ -1,8 +1,8 @@
 //! The journal: writes of many groups with one sync, on a real file and on files that discard their
 //! content.
 //!
-//! The first measures disk and journal, the second the journal alone. Both append and compact like a
-//! node with regular checkpoints, so that segments are recycled.
+//! The real file measures disk and journal, the discarding files the journal alone. Both benchmarks
+//! append and compact like a node with regular checkpoints, so that segments are recycled.
 
 mod sink;
 
@@ -22,7 +22,7 @@ const VALUE_BYTES: usize = 256;
 /// Number of rounds after which a group's log is compacted.
 const COMPACTED_EVERY: u64 = 64;
 
-/// Writes to a journal: one entry for group after group.
+/// Appends entries to a journal, for one group after another.
 struct Writers {
     journal: Journal,
     lasts: Vec<u64>,
@@ -41,7 +41,7 @@ impl Writers {
         Writers { journal, lasts: vec![0; GROUPS as usize], next: 0, rounds: 0 }
     }
 
-    /// One round: `entries` entries, each of another group, one sync.
+    /// Appends `entries` entries, each to a different group, and syncs once.
     fn round(&mut self, entries: usize, value: &Bytes) {
         self.rounds += 1;
         let mut writes = Vec::with_capacity(entries + GROUPS as usize);

@@ -1,5 +1,5 @@
-//! The store: rows into a memtable, memtables into the file, and rows back out of memtable, merged
-//! memtable and file.
+//! Benchmarks of the store: inserts into a memtable, merges of memtables into the file, and reads
+//! from the memtable, the merged memtable and the file.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use flotilla_storage::{GroupId, KeyRange};
 use tempfile::TempDir;
 
 const VALUE_BYTES: usize = 256;
-/// Rows of the shard.
+/// Number of rows in the shard.
 const ROWS: u64 = 100_000;
-/// Rows of each memtable that is merged.
+/// Number of rows in each memtable that is merged.
 const MERGED_ROWS: u64 = 10_000;
 const SCANNED_ROWS: usize = 100;
 

@@ -10,19 +10,21 @@
 //! * [`benchmark`]: the commands that measure: one workload, a series, other stores, regressions.
 //! * [`cluster`]: starts, kills and restarts server processes, with proxies between them.
 //! * [`clients`]: clients that record every reply, for use under faults.
-//! * [`faults`]: the commands that break a cluster under load and check its promises.
-//! * [`alerts`]: the shipped alert rules and dashboards, with a real Prometheus.
-//! * [`judge`]: histories, the linearizability checker and a simpler model for keys with one writer.
-//! * [`sim`]: simulated lives of whole clusters, replayed from a seed.
-//! * [`placement`]: the planner on a large cluster that exists only as numbers.
+//! * [`faults`]: the commands that break a cluster under load and check its guarantees.
+//! * [`alerts`]: checks the shipped alert rules and dashboards with a real Prometheus.
+//! * [`judge`]: histories, the linearizability checker and a simpler model for keys with one
+//!   writer.
+//! * [`sim`]: deterministic simulation of whole clusters, reproducible from a seed.
+//! * [`placement`]: runs the planner on a numerical model of a large cluster.
 //! * [`spec_trace`]: traces of the Raft core as events of a TLA+ specification.
 //!
-//! Folders use each other in one direction: [`load`] knows no other folder, [`judge`] and [`report`]
-//! build on it, [`measure`] on the results, then come [`cluster`] and [`clients`], and the commands last.
+//! Dependencies between modules go in one direction: [`load`] uses no other module, [`judge`] and
+//! [`report`] build on it, [`measure`] on the results, then come [`cluster`] and [`clients`], and
+//! the commands last.
 //!
-//! What is absent: knowledge of Raft, journal or store, except in [`sim`] and [`spec_trace`], which run
-//! the product's parts themselves. A harness that shared code with the product would share its mistakes:
-//! the judges there share none.
+//! What is absent: knowledge of Raft, journal or store, except in [`sim`] and [`spec_trace`], which
+//! run the product's own components. A checker that shared code with the product would share its
+//! bugs, so even the checkers in those modules share none.
 #![forbid(unsafe_code)]
 
 pub mod alerts;

@@ -1,8 +1,8 @@
 //! The harness binary: one subcommand for each measurement, fault test or check.
 //!
 //! Exit codes: 0 success, 1 a check failed or an error occurred, 2 invalid command line, 130 ended
-//! by a signal. All servers that it started are stopped, unless the harness itself is killed with
-//! SIGKILL.
+//! by a signal. All servers that the harness started are stopped, unless the harness itself is
+//! killed with SIGKILL.
 #![forbid(unsafe_code)]
 
 use std::pin::pin;
@@ -26,7 +26,7 @@ use flotilla_bench::measure::disk;
 use flotilla_bench::{alerts, placement, sim};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The allocator of the server's binary, because this program also runs as server.
+/// The same allocator as in the server binary, because this program also runs as a server.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -48,7 +48,7 @@ enum Command {
     Scale(Box<scale::ScaleArgs>),
     /// Measure the CPU time and memory of idle shards: after the start, later, and with a dead node.
     Idle(idle::IdleArgs),
-    /// Measure the engine inside of a program, beside redb and fjall; and check its watches.
+    /// Compare the embedded engine with redb and fjall, or check its watches.
     Embedded(embedded::EmbeddedArgs),
     /// Check for regressions between two stored results, or two builds that run alternately.
     Compare(Box<compare::CompareArgs>),
@@ -63,7 +63,7 @@ enum Command {
     Crash(crash::CrashArgs),
     /// Increment counters under kills and network faults: every increment must count once.
     Increments(increments::IncrementsArgs),
-    /// Inject all kinds of faults by a schedule from a seed, and check the recorded history.
+    /// Inject all kinds of faults from a seeded schedule, and check the recorded history.
     Chaos(Box<chaos::ChaosArgs>),
     /// Keep a node down while much data is written, and kill it while it catches up.
     Absence(absence::AbsenceArgs),
@@ -72,19 +72,19 @@ enum Command {
     /// Offer a multiple of the capacity: excess requests must wait or be refused, memory must stay
     /// bounded, and recovery be fast.
     Overload(overload::OverloadArgs),
-    /// Restart node after node under load, as in the manual: no write may wait longer than an
+    /// Do a rolling restart under load, as in the manual: no write may wait longer than an
     /// election.
     Restart(restart::RestartArgs),
     /// Upgrade a running cluster node by node, with a downgrade in between, then switch to the new
     /// format: no write may be lost.
     Upgrade(upgrade::UpgradeArgs),
-    /// Let nodes join a single one, replace a lost one, and drain another, under load: clients may notice
-    /// nothing but slower calls and requests to retry.
+    /// Grow a single node into a cluster, replace a lost node, and drain another, under load:
+    /// clients may see only higher latency and retryable errors.
     Elastic(elastic::ElasticArgs),
-    /// Measure what clients notice while shards split, merge and move.
+    /// Measure the effect of shard splits, merges and moves on clients.
     Shards(shards::ShardsArgs),
-    /// Back up a cluster while clients write, and restore it into a new one of five nodes: every key must be as of
-    /// one moment.
+    /// Back up a cluster under write load, and restore it into a new five-node cluster: all keys
+    /// must be from one point in time.
     Backup(backups::BackupArgs),
     /// Test large values among small ones, clients that do not read, and short-lived connections.
     Edges(edges::EdgesArgs),
@@ -237,7 +237,7 @@ fn start(command: Command) -> anyhow::Result<ExitCode> {
     code
 }
 
-/// For `cluster` a signal is the normal end.
+/// The exit code after a signal. For `cluster`, a signal is the normal way to end.
 fn ended(keeps: bool) -> ExitCode {
     if keeps { ExitCode::SUCCESS } else { ExitCode::from(130) }
 }

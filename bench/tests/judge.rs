@@ -29,7 +29,8 @@ enum Manners {
     ClosesAfter,
     /// Drops the write, and closes the connection.
     ClosesBefore,
-    /// Reports an unknown outcome, and applies the write much later: at the next one.
+    /// Reports an unknown outcome, and applies the write much later, when the next such fault
+    /// occurs.
     Late,
 }
 
@@ -41,7 +42,8 @@ struct Store {
     late: Option<(Vec<u8>, Vec<u8>)>,
     /// The keys whose last write was forgotten, or applied although refused.
     wrong_keys: HashSet<Vec<u8>>,
-    /// A client has read such a key. Before that no judge can know, since the next write of the key hides the fault.
+    /// True once a client has read one of `wrong_keys`. Until then no checker can detect the fault,
+    /// since the next write of the key hides it.
     has_shown_fault: bool,
 }
 

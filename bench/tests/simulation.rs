@@ -1,5 +1,5 @@
-//! A few simulated lives, short enough for every test run. `flotilla-bench sim` runs more and
-//! longer ones.
+//! A few simulation runs, short enough for every test run. `flotilla-bench sim` does more and
+//! longer runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,7 +33,7 @@ fn lives_of_any_kind_break_no_rule() {
     assert!(counts["operations done"] > 10_000, "{counts:?}");
 }
 
-/// Too rare for a few lives of any kind.
+/// Torn journal tails are too rare in a few general runs, so this test provokes them.
 #[test]
 fn torn_tails_are_cut() {
     let is_torn = |seed| {

@@ -25,9 +25,9 @@ const VOLUME_BYTES_MAX: i64 = 1 << 40;
 #[derive(Clone)]
 struct Store {
     db: Engine,
-    /// By volume and id: the size.
+    /// Maps volume and file id to the file's size.
     files: Typed<(String, u64), u32>,
-    /// By id: the volume.
+    /// Maps a file id to its volume.
     index: Typed<u64, String>,
     used: Keyspace,
 }
@@ -54,7 +54,7 @@ impl Store {
         Ok(Some(size))
     }
 
-    /// An error undoes the whole transaction.
+    /// Adds a file to a volume. An error, such as a full volume, rolls back the whole transaction.
     async fn insert(
         &self,
         tx: &Transaction,
@@ -151,7 +151,7 @@ async fn check(State(store): State<Store>) -> Reply<Json<Value>> {
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let usage = "usage: file_store DIRECTORY ADDRESS";
     let (directory, address) = std::env::args().nth(1).zip(std::env::args().nth(2)).ok_or(usage)?;
-    // One shard would do. These show that nothing depends on it.
+    // One shard would do. The split keys show that the code does not depend on shard boundaries.
     let borders = ["files/b", "files/c", "files/d", "index/", "used/", "used/b", "used/c"];
     let db = Engine::builder(directory).split_at(borders).start().await?;
     let (files, index) = (db.keyspace("files").typed(), db.keyspace("index").typed());

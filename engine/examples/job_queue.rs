@@ -9,8 +9,9 @@
 //! curl localhost:8080/counts
 //! ```
 //!
-//! Each open job has one row in `due`, under the time from which a worker may take it. Taking moves the row to the end of the
-//! lease. So that time names the lease, and the job of a dead worker comes up again by itself.
+//! Each open job has one row in `due`, keyed by the time from which a worker may take it. Taking
+//! the job moves the row to the end of the lease. So that time also identifies the lease, and the
+//! job of a dead worker becomes due again by itself.
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -31,7 +32,7 @@ const ATTEMPTS_MAX: u32 = 5;
 struct Queue {
     db: Engine,
     work: Typed<u64, String>,
-    /// By time and id: the attempts so far.
+    /// Maps due time and job id to the number of attempts so far.
     due: Typed<(u64, u64), u32>,
     /// Jobs that have ended: `done` or `dead`.
     ended: Typed<u64, String>,
@@ -43,7 +44,8 @@ fn now_ms() -> u64 {
 }
 
 impl Queue {
-    /// A batch that takes effect only for the first who has the job under `time`.
+    /// A batch that removes the job's row under `time`. It succeeds only for the first worker that
+    /// writes it.
     fn claim(&self, time: u64, id: u64, attempts: u32) -> WriteBatch {
         let (mut batch, row) = (WriteBatch::new(), self.due.key(&(time, id)));
         batch.require(&row, Expect::Value(attempts.to_string().as_bytes())).delete(&row);
@@ -74,7 +76,7 @@ impl Queue {
                         json!({ "id": id, "lease": lease, "attempt": attempt, "work": work }),
                     ));
                 }
-                // Dead, or another worker was faster.
+                // The job has used up its attempts, or another worker was faster.
                 Ok(false) | Err(Error::Unmet { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -82,7 +84,8 @@ impl Queue {
         Ok(None)
     }
 
-    /// The claim of a worker whose lease no other one has taken over, and its attempt.
+    /// Returns the claim of a worker's lease, and its attempt number. The claim fails if another
+    /// worker has taken the job over.
     async fn held(&self, id: u64, lease: u64) -> Result<(WriteBatch, u32), Error> {
         let attempt = self.due.get(&(lease, id)).await?.unwrap_or_default();
         Ok((self.claim(lease, id, attempt), attempt))
@@ -103,7 +106,7 @@ async fn add(
     }
 }
 
-/// Waits a second at most: for a new job, or for a lease that ends.
+/// Leases a job. If none is due, waits up to a second for a new job or an expiring lease.
 async fn take(State(queue): State<Queue>) -> Result<Response, Failure> {
     let mut job = queue.lease().await?;
     if job.is_none() {
@@ -168,7 +171,7 @@ impl IntoResponse for Failure {
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let usage = "usage: job_queue DIRECTORY ADDRESS";
     let (directory, address) = std::env::args().nth(1).zip(std::env::args().nth(2)).ok_or(usage)?;
-    // One shard would do. These show that nothing depends on it.
+    // One shard would do. The split keys show that the code does not depend on shard boundaries.
     let borders = ["counts/done", "counts/open", "due/", "ended/", "f", "work/", "x"];
     let db = Engine::builder(directory).split_at(borders).start().await?;
     let (work, due) = (db.keyspace("work").typed(), db.keyspace("due").typed());

@@ -21,13 +21,14 @@
 //! # }).unwrap();
 //! ```
 //!
-//! A call that fails returns an [`Error`], which says whether a write may have taken effect, and whether
-//! the call can be repeated.
+//! A call that fails returns an [`Error`], which says whether a write may have taken effect, and
+//! whether the call can be retried.
 //!
-//! An engine runs on its own threads, and several can live in one process. Its metrics are in its own
-//! [`Registry`], [`Engine::registry`], or in one of the program through [`Engine::collector`]. The feature
-//! `server` adds the servers and settings of the `flotilla` binary. It is on by default in the package `flotilla`, and
-//! off in `flotilla-db`, the same library for registries: `flotilla = { package = "flotilla-db", version = "0.2" }`.
+//! An engine runs on its own threads, and a process can have several engines. Each has its own
+//! [`Registry`] of metrics, [`Engine::registry`]; to add the metrics to the program's registry, use
+//! [`Engine::collector`]. The feature `server` adds the servers and settings of the `flotilla`
+//! binary. It is on by default in the package `flotilla`, and off in `flotilla-db`, the same
+//! library for registries: `flotilla = { package = "flotilla-db", version = "0.2" }`.
 #![forbid(unsafe_code)]
 
 #[doc(inline)]
@@ -94,7 +95,7 @@ struct Readme;
 #[doc = include_str!("../../docs/rust/guide.md")]
 struct EmbeddingGuide;
 
-/// The same for its reference.
+/// The examples of the embedder's reference, compiled and run as tests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/rust/reference.md")]
 struct EmbeddingReference;

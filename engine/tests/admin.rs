@@ -59,7 +59,7 @@ fn shard(group: u64, start: &'static [u8], end: Option<&'static [u8]>) -> ShardS
     }
 }
 
-/// A server with its fake node and its runtime, stopped at the end.
+/// An admin server with its fake node and its runtime, stopped on drop.
 struct TestServer {
     node: Arc<FakeNode>,
     server: Option<AdminServer>,
@@ -243,7 +243,7 @@ fn upgrades_are_reported_and_ordered_by_json_only() {
     assert_eq!(refused.code, 409);
     assert!(refused.text().contains("does not support upgrade orders"));
     assert_eq!(ask("{\"order\":\"sink\"}").code, 422);
-    // As an HTML form on another site would send it.
+    // The request as a cross-site HTML form would send it.
     let (form, order) = (["Content-Type: text/plain"], r#"{"order":"finish"}"#);
     assert_eq!(http::request(&server.address, "POST /upgrade", &form, order).unwrap().code, 415);
 }
@@ -274,7 +274,7 @@ fn nodes_are_listed_and_ordered_by_json_only() {
     ] {
         assert_eq!(ask(order).code, 422, "{order}");
     }
-    // As an HTML form on another site would send it.
+    // The request as a cross-site HTML form would send it.
     let (form, order) = (["Content-Type: text/plain"], r#"{"order":"drain","node":3}"#);
     assert_eq!(http::request(&server.address, "POST /nodes", &form, order).unwrap().code, 415);
 }

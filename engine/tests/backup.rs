@@ -40,8 +40,8 @@ async fn number(db: &Engine, key: [u8; 1]) -> u64 {
     u64::from_be_bytes(value[..].try_into().unwrap())
 }
 
-/// A counter grows in all shards in turn. No moment shows it in a later shard before an earlier one, and
-/// none misses more than the write that was under way.
+/// A counter is incremented in each shard in turn. No backup may show a higher count in a later
+/// shard than in an earlier one, or miss more than the write that was in flight.
 #[tokio::test]
 async fn all_shards_are_as_of_one_moment() {
     let directory = tempfile::tempdir().unwrap();
@@ -116,18 +116,18 @@ async fn a_restored_cluster_knows_versions_expiry_and_sessions_and_grows() {
     let found = first_node.get_with("lasting", &ReadOptions::default()).await.unwrap().unwrap();
     assert_eq!((found.version, &found.value), (entry.version, &entry.value));
     let (was, is) = (entry.expires_at.unwrap(), found.expires_at.unwrap());
-    // The time of the cluster may stand still between the backup and the start.
+    // The cluster's clock may stand still between the backup and the start of the restored node.
     let apart = was.duration_since(is).unwrap_or_else(|late| late.duration());
     assert!(apart < read_at.elapsed().max(Duration::from_secs(2)), "{apart:?}");
     assert_eq!(first_node.get("brief").await.unwrap(), None);
     assert_eq!(first_node.get("later").await.unwrap(), None);
-    // The write was done before the backup: it is recognized, and not done again.
+    // The session's write was applied before the backup, so its retry is deduplicated.
     let again = first_node.session(session.name()).put(first, "named", "twice").await.unwrap();
     assert_eq!(again, version);
     assert_eq!(first_node.get("named").await.unwrap().as_deref(), Some(&b"once"[..]));
     assert_ne!(first_node.put("named", "new").await.unwrap(), version);
 
-    // Replicas that join get the rows, which no log contains.
+    // Replicas that join must get the restored rows, although no Raft log contains them.
     let others = [cluster.start(2).await, cluster.start(3).await];
     await_three_copies(&others).await;
     first_node.shutdown().await.unwrap();
@@ -139,7 +139,7 @@ async fn a_restored_cluster_knows_versions_expiry_and_sessions_and_grows() {
     shut_down(others).await;
 }
 
-/// Whatever happened to the file, nothing of it is served.
+/// However a backup file is damaged, none of its keys are served.
 #[tokio::test]
 async fn what_is_no_whole_backup_is_refused() {
     let directory = tempfile::tempdir().unwrap();
@@ -197,14 +197,14 @@ async fn later_backups_in_a_folder_have_only_what_changed() {
             0 => {}
             1 => put_all(&db, 100..150, "changed").await,
             2 => {
-                // Deleted, changed and new ones, next to each other.
+                // Deleted, changed and new keys, next to each other.
                 for number in 140..160u32 {
                     db.delete(number.wrapping_mul(0x9e37_79b9).to_be_bytes()).await.unwrap();
                 }
                 put_all(&db, 155..170, "again").await;
                 put_all(&db, 5000..5010, "new").await;
             }
-            // A whole shard and more.
+            // Delete a whole shard's keys, and some more.
             _ => db.delete_range(vec![0]..vec![0x70]).await.unwrap(),
         }
         let file = db.backup_to(&folder, BackupOptions::default()).await.unwrap();
@@ -227,7 +227,8 @@ async fn later_backups_in_a_folder_have_only_what_changed() {
     let verified = verify(&folder).unwrap();
     assert_eq!(keys(&verified[3]), states[3].0.len() as u64);
 
-    // Without one of those that it is based on, the newest cannot be restored, and the next backup is full.
+    // If a backup in its chain is missing, the newest backup cannot be restored, and the next
+    // backup is full.
     std::fs::rename(&states[1].1.path, directory.path().join("elsewhere")).unwrap();
     let verified = verify(&folder).unwrap();
     let missing = verified[2].info.as_ref().unwrap_err();
@@ -239,7 +240,8 @@ async fn later_backups_in_a_folder_have_only_what_changed() {
     let file = db.backup_to(&folder, BackupOptions::default()).await.unwrap();
     assert_eq!(file.info.as_ref().unwrap().base, None);
 
-    // A backup that cannot be restored is no base, even if only its last byte is missing.
+    // A backup that cannot be restored is not used as a base, even if only its last byte is
+    // missing.
     let full = std::fs::File::options().write(true).open(&file.path).unwrap();
     full.set_len(file.file_bytes - 1).unwrap();
     let file = db.backup_to(&folder, BackupOptions::default()).await.unwrap();
@@ -248,7 +250,8 @@ async fn later_backups_in_a_folder_have_only_what_changed() {
     db.shutdown().await.unwrap();
 }
 
-/// With other shards the writes of sessions are not known: repeated, they are refused, and never done twice.
+/// A restore into other shards loses the sessions' results. A retry of an earlier write is then
+/// refused, and never applied twice.
 #[tokio::test]
 async fn a_backup_can_be_restored_into_other_shards() {
     let directory = tempfile::tempdir().unwrap();
@@ -274,8 +277,9 @@ async fn a_backup_can_be_restored_into_other_shards() {
     }
 }
 
-/// `backups/version-1` has a full backup and one of changes, as the first release with backups wrote them. They must
-/// be read for ever: add folders for later versions, and never replace one.
+/// `backups/version-1` has a full and an incremental backup, as the first release with backups
+/// wrote them. They must stay readable forever: add folders for later versions, and never replace
+/// one.
 #[tokio::test]
 async fn backups_of_earlier_releases_are_restored() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/backups/version-1");
@@ -313,7 +317,8 @@ async fn versions(db: &Engine) -> Vec<(Vec<u8>, Version)> {
     rows
 }
 
-/// Into other shards and on more nodes, and then below a prefix beside the keys that are there.
+/// Restores into a cluster with other shards and more nodes, and then under a prefix beside the
+/// existing keys.
 #[tokio::test]
 async fn a_backup_is_restored_into_a_running_cluster() {
     let directory = tempfile::tempdir().unwrap();
@@ -351,13 +356,13 @@ async fn a_backup_is_restored_into_a_running_cluster() {
     assert_eq!(db.get("lasting").await.unwrap().as_deref(), Some(&b"new"[..]));
     assert_eq!(all(&db).await.len(), 2 * rows.len());
     assert_eq!(db.cancel_restore().await.unwrap(), Cancelled::None);
-    // Restored rows have old versions: the next backup has them all the same.
+    // Restored rows keep their old versions, but the next incremental backup must include them.
     let file = db.backup_to(&folder, BackupOptions::default()).await.unwrap();
     assert_eq!(file.info.unwrap().keys, 2 * rows.len() as u64);
     db.shutdown().await.unwrap();
 }
 
-/// A backup whose damage shows at its end leaves nothing.
+/// A restore that finds damage at the end of the backup leaves no keys behind.
 #[tokio::test]
 async fn nothing_is_left_of_a_damaged_backup() {
     let directory = tempfile::tempdir().unwrap();
@@ -374,7 +379,8 @@ async fn nothing_is_left_of_a_damaged_backup() {
     db.shutdown().await.unwrap();
 }
 
-/// Whatever begins together, each restore ends with all its keys or none, and nothing stays closed.
+/// However concurrent restores interleave, each ends with all its keys or none, and no key range
+/// stays closed.
 #[tokio::test]
 async fn restores_that_run_at_once_harm_no_other() {
     let directory = tempfile::tempdir().unwrap();
@@ -396,9 +402,9 @@ async fn restores_that_run_at_once_harm_no_other() {
         third.unwrap();
         let succeeded = [first, second].iter().filter(|ended| ended.is_ok()).count();
         total += succeeded;
-        // The second one may find that the first has restored the same keys.
+        // The second restore may find that the first has restored the same keys.
         let copies = if round % 3 == 0 { succeeded.min(1) } else { succeeded };
-        // Nothing is closed: this would fail.
+        // This scan would fail if a key range were still closed.
         let found = all(&db).await.len();
         assert_eq!(found, copies * rows.len(), "round {round}");
         db.put("free", "value").await.unwrap();

@@ -1,4 +1,5 @@
-//! Certificates and keys of other tools, and files that would fail later: they work, or are refused when they are given.
+//! Certificates and keys from other tools, and files that would fail later: each either works, or
+//! is refused at once.
 
 use crate::kit::{
     Ended, Node, Process, TestCluster, await_success, eventually, path_text, run_with, such_that,
@@ -32,7 +33,7 @@ fn authority(name: &str, days: u32, above: Option<&Authority>) -> Authority {
     }
 }
 
-/// Writes the files of a node: those of a sound one, but for `change`.
+/// Writes a node's certificate files into `folder`. They are valid, except for what `change` does.
 fn issue(folder: &Path, by: &Authority, change: impl FnOnce(&mut CertificateParams)) {
     let (mut params, key) = (params("node", 365), KeyPair::generate().unwrap());
     params.subject_alt_names = names("flotilla://flotilla/node");
@@ -138,7 +139,7 @@ fn a_renewal_that_would_fail_at_the_restart_is_refused() {
         await_words(node, &folders[0], "status", &["new certificates are not used", cause]);
         node.process.await_log(cause);
     }
-    // It has run before, so it starts, and says why the others refuse it.
+    // A node that has run before starts anyway, and logs why the other nodes refuse it.
     drop(first);
     start(1).await_log("lacks the extended key usage clientAuth");
 }
@@ -172,7 +173,7 @@ fn the_ends_of_intermediates_and_of_the_authority_are_watched() {
         let middle = authority("middle", middle_days, Some(&root));
         issue(&certs, &middle, |_| {});
         write(&certs.join("tls.crt"), read(certs.join("tls.crt")) + &middle.pem());
-        // Neither of the others has signed this chain.
+        // Neither of these two authorities has signed this chain.
         let others = [authority("former", 2, None), authority("root", 5000, None)];
         write(&certs.join("ca.crt"), others[0].pem() + &others[1].pem() + &root.pem());
         let flags = ["--certs", path_text(&certs), "--insecure"];

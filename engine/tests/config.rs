@@ -146,7 +146,7 @@ fn what_is_printed_reads_back_as_the_same_settings() {
             ("peers", "1=127.0.0.1:7101,2=b:7102".to_owned()),
             ("split_at", "a\\\\b,k\\xff".to_owned()),
             ("limits.value_bytes_max", "1000001".to_owned()),
-            // Exceeds TOML's integers.
+            // This value exceeds the range of TOML's integers.
             ("limits.connections_max", u64::MAX.to_string()),
         ],
         ..Layers::default()
@@ -339,7 +339,8 @@ fn data_stays_where_an_earlier_release_put_it() {
 #[test]
 fn every_key_refuses_nonsense_with_an_example_that_works() {
     for key in load(&Layers::default()).unwrap().origins.keys() {
-        // Any text is valid for these, or is refused as a contradiction.
+        // For these keys any text parses, or is refused only because it contradicts another
+        // setting.
         if ["cluster_name", "log", "split_at", "certs", "password_file", "audit_log"].contains(key)
             || key.ends_with("_addr")
             || ["resp_announce", "peer_announce", "placement.zone"].contains(key)
@@ -484,7 +485,7 @@ fn addresses_beyond_loopback_need_consent() {
     assert!(from_file(mapped).is_ok(), "a container's port has another number outside");
     let container = "insecure = true\npeer_addr = '0.0.0.0:7101'\n[peers]\n1 = 'flotilla-0:7101'\n";
     from_file(container).unwrap();
-    // A peer with a name that is not loopback listens under that name.
+    // If a node's own entry in `peers` is not a loopback name, the node listens on that name.
     let words = refusal(from_file("[peers]\n1 = 'flotilla-0:7101'\n"));
     assert!(words.contains("peer_addr flotilla-0:7101"), "{words}");
 }

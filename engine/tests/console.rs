@@ -14,7 +14,7 @@ use crate::kit::{Node, TestCluster, http, run_with};
 use crate::zones::{await_rest, cluster_in, kill};
 use browser::Browser;
 
-/// In the first shard.
+/// A key with HTML markup. It lies in the first shard.
 const HOSTILE_KEY: &str = "<img src=x onerror=alert(1)>";
 const HOSTILE_NAME: &str = "<script>alert(2)</script><b>a-name-wider-than-a-phone</b>";
 
@@ -135,7 +135,8 @@ fn the_console_shows_a_lost_zone_and_a_lost_majority() {
     a_thousand_shards_make_no_pattern(&browser);
 }
 
-/// An expression that is true if exactly these of the five rows of replicas have strong red in them.
+/// A JavaScript expression that is true if exactly these of the five replica rows in the canvas
+/// contain strong red.
 fn alarming_rows(rows: &[usize]) -> String {
     format!(
         "(() => {{
@@ -150,7 +151,8 @@ fn alarming_rows(rows: &[usize]) -> String {
     )
 }
 
-/// Leaders that take turns must give each node one even colour, however many shards fall into a column.
+/// With leaders assigned round-robin, each node's row must have one even colour, however many
+/// shards fall into a pixel column.
 fn a_thousand_shards_make_no_pattern(browser: &Browser) {
     let colours = browser.evaluate(
         "Promise.all(['history', 'paint'].map((name) => import(`./console/${name}.js`))).then(([{ History }, { Painter }]) => {
@@ -190,7 +192,8 @@ fn load_appears_and_what_clients_chose_stays_text(browser: &Browser) {
     browser.await_text("#clients", HOSTILE_NAME);
     browser.await_text("#shard", "busiest");
     assert_eq!(browser.evaluate("$('main img, main script, main b')"), json!(null));
-    // The newest load of the first shard is darker than that of the last. A copy is read, of which Chromium does not warn.
+    // The newest load of the first shard must be darker than that of the last. Read a copy of the
+    // canvas, to avoid Chromium's readback warning.
     browser.await_true(
         "(() => {
             const { width, height } = $('#strip');
@@ -203,7 +206,7 @@ fn load_appears_and_what_clients_chose_stays_text(browser: &Browser) {
 }
 
 fn the_keyboard_selects_shards(browser: &Browser) {
-    // Past pause, theme and the measures.
+    // Tab past the controls for pause, theme and the measures.
     browser.press(&TAB.repeat(4));
     assert_eq!(browser.evaluate("document.activeElement.id"), "strip");
     browser.press(END);
@@ -263,7 +266,7 @@ fn a_hidden_page_asks_for_nothing(browser: &Browser, node: &Node) {
     browser.command("window/minimize", &json!({}));
     browser.await_true("document.hidden && document.title.startsWith('Paused')");
     browser.requests();
-    // A visible page would ask as often meanwhile.
+    // These two requests take as long as two polls of a visible page.
     (0..2).for_each(|_| assert_eq!(node.get("/overview").code, 200));
     assert_eq!(browser.requests(), [""; 0]);
     browser.command("window/maximize", &json!({}));

@@ -1,5 +1,5 @@
 //! Damaged data directories: what a node serves, how it recovers its rows, and which losses it
-//! names if no replica has them.
+//! reports if no replica has the rows.
 #![cfg(feature = "server")]
 
 use crate::kit::{
@@ -13,8 +13,8 @@ use std::process::Output;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// A boundary between two shards; long enough to be found in a file, where it is in the records of
-/// both.
+/// A boundary between two shards. It is long enough to be found in a file, where it occurs in the
+/// records of both shards.
 const LOW: &str = "k-the-lower-boundary";
 const HIGH: &str = "t-the-upper-boundary";
 
@@ -79,8 +79,8 @@ fn store_file(directory: &Path) -> PathBuf {
     directory.join("store/store.redb")
 }
 
-/// A cluster, or one node, that was stopped after its logs were compacted: the data is in the rows
-/// alone. Returns the nodes' directories.
+/// Writes data to a cluster or a single node, and stops it after its logs were compacted, so that
+/// the data is only in the store. Returns the nodes' directories.
 async fn written(directory: &TempDir, replicas: u64) -> Vec<PathBuf> {
     let nodes: Vec<PathBuf> = match replicas {
         1 => vec![directory.path().to_owned()],
@@ -128,7 +128,7 @@ async fn a_store_file_that_cannot_be_read_is_rebuilt_from_the_others() {
     assert_eq!(inspect("store", &node).status.code(), Some(0));
     let rebuilt: serde_json::Value =
         serde_json::from_slice(&inspect("store", &node).stdout).unwrap();
-    // The meta group has a row too, if the cluster ran for long enough to found it.
+    // The meta group has a row too, if the cluster ran for long enough to create that group.
     let rows = rebuilt["shards"].as_array().unwrap().iter().filter(|shard| shard["group"] != 0);
     assert_eq!(rows.map(|shard| shard["rows_read"].as_u64().unwrap()).sum::<u64>(), 150);
 }
@@ -216,7 +216,7 @@ async fn replicas_that_a_damaged_journal_hits_are_replaced() {
         such_that(db.statuses(), |nodes| nodes.iter().all(is_whole))
     })
     .await;
-    // Each shard has had other members: the replicas on node 1 are new ones.
+    // The membership has changed, which shows that the replicas on node 1 were replaced.
     assert!(db.status().shards.iter().any(|shard| shard.epoch.conf_version > 1));
     fill(&db).await;
     db.shutdown().await.unwrap();
@@ -297,8 +297,8 @@ async fn damaged_rows_of_a_single_replica_are_reported_and_healed_by_writing_the
     assert_eq!(inspect("store", directory.path()).status.code(), Some(0), "healed on the disk");
 }
 
-/// An empty file looks like that of a new node, but this node has a history: nothing is written to
-/// it.
+/// An empty store file looks like that of a new node. But this node has had data, so the file
+/// counts as damaged, and nothing is written to it.
 #[tokio::test]
 async fn an_empty_store_of_a_node_that_had_one_is_a_damaged_one() {
     let directory = directory();

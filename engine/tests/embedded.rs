@@ -404,7 +404,8 @@ async fn put_patiently(db: &Engine, key: &str, value: Vec<u8>) {
     .await;
 }
 
-/// Values that a program keeps are its own memory: they do not reduce the node's budget for reads.
+/// Values that a program keeps count as its own memory: they do not reduce the node's budget for
+/// reads.
 #[tokio::test]
 async fn a_program_may_keep_more_than_the_nodes_budget() {
     const BUDGET_BYTES: usize = 16 << 20;
@@ -423,7 +424,8 @@ async fn a_program_may_keep_more_than_the_nodes_budget() {
     for n in 0..64 {
         put_patiently(&db, &format!("key{n}"), vec![n; VALUE_BYTES]).await;
     }
-    // Admitted again: a checkpoint has freed memory, and the rows are now read from the file.
+    // Once this write is admitted, a checkpoint has freed memory, and the rows are read from the
+    // file.
     put_patiently(&db, "last", vec![0]).await;
     let (mut kept, mut slow) = (Vec::new(), 0);
     while kept.len() * VALUE_BYTES < 3 * BUDGET_BYTES {

@@ -117,7 +117,7 @@ async fn updates_from_many_lose_nothing() {
     assert_eq!(db.get("count").await.unwrap(), None);
     assert_eq!(db.read_modify_write("count", |_| None).await.unwrap(), None);
 
-    // Another write interferes: the second run has locked the key.
+    // A concurrent write makes the first run conflict. The second run holds a lock on the key.
     let blocking = db.blocking();
     let mut seen = Vec::new();
     let fought_over = db.read_modify_write("count", |entry| {
@@ -249,12 +249,13 @@ async fn a_shard_that_another_node_of_the_process_leads_is_served_directly() {
         let metrics = families.iter().filter(|it| it.name() == name);
         metrics.flat_map(|it| it.get_metric()).map(|it| it.get_counter().get_value()).sum::<f64>()
     };
-    // From then on each shard has a leader.
+    // After these writes each shard has a leader.
     for shard in 0..6u16 {
         db.put((shard * 10_923).to_be_bytes(), "x").await.unwrap();
     }
     let names = ["flotilla_router_forwarded_total", "flotilla_router_served_forwards_total"];
-    // A round fails while one node leads nearly all shards. Nodes also send a few requests of their own.
+    // Retry, because too few requests are forwarded while one node leads nearly all shards. Nodes
+    // also send a few requests of their own.
     eventually_async("a round is forwarded without messages", async || {
         let before = names.map(count);
         for at in 0..200u16 {

@@ -142,7 +142,7 @@ fn increment(value: Option<&[u8]>) -> Option<Bytes> {
     Some((number + 1_i64).to_string().into())
 }
 
-/// Each way gets in the way of the others.
+/// Different kinds of update run concurrently on one key, and conflict with each other.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_update_of_a_busy_key_fails_or_counts_twice() {
     let db = start_engine(temporary_builder().replicas(3)).await;

@@ -129,7 +129,7 @@ async fn all_kinds_of_calls_work_through_a_client() {
     let rows: Vec<_> = db.scan(..).try_collect().await.unwrap();
     assert_eq!(rows.iter().map(|row| &row.key).collect::<Vec<_>>(), ["apple", "tomato"]);
 
-    // Another client repeats a named write.
+    // Another client retries a write with the same request id.
     let (session, name) = (SessionName::new(), WriteName { sequence: 1, lowest_unacknowledged: 1 });
     let first = db.session(session).put(name, "once", "1").await.unwrap();
     let other = connect(cluster.address(1)).await;
@@ -236,7 +236,7 @@ async fn a_client_watches_the_steps_of_its_batches() {
     seen.sort();
     assert_eq!(seen, [("a".into(), "2".into()), ("z".into(), "3".into())]);
 
-    // A position that a client has is good on a node too.
+    // A watch position from a client is valid on a node too.
     assert_eq!(db.update("a", |_| None).await.unwrap(), None);
     let mut resumed = nodes[1].watch_from(&watch.position()).await.unwrap();
     assert_eq!(resumed.next().await, Some(Ok(Change::Delete("a".into()))));
@@ -271,7 +271,7 @@ async fn requests_go_to_their_leaders_in_one_hop() {
     .await;
     for node in &nodes {
         assert!(metric(node, "flotilla_router_served_forwards_total") >= 20);
-        // What a node forwards by itself concerns the list of nodes.
+        // The few requests that a node forwards on its own concern the node list.
         assert!(metric(node, "flotilla_router_forwarded_total") < 20);
     }
     shut_down(nodes.into_iter().chain([db])).await;
@@ -280,7 +280,7 @@ async fn requests_go_to_their_leaders_in_one_hop() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counters_stay_exact_while_leaders_stop_and_return_elsewhere() {
     let (mut cluster, mut nodes) = three_nodes().await;
-    // The only address that the client was given ends first.
+    // First stop the only node whose address the client was given.
     let db = connect(cluster.address(1)).await;
     Load::during(&db, async |load| {
         for (at, id) in [(0, 1), (1, 2)] {
@@ -323,7 +323,7 @@ async fn counters_stay_exact_while_shards_split_merge_and_move_to_a_new_node() {
         eventually_async("the client sees the merge", async || shards().await.len() == 2).await;
 
         let second = second.insert(cluster.start(2).await);
-        // It admits clients once the first node has reported the cluster's format to it.
+        // The new node admits clients once the first node has reported the cluster's format to it.
         eventually_async("the new node is known", async || db.status().connected.len() == 2).await;
         second.order_node(NodeOrder::Drain(NodeId(1))).await.unwrap();
         eventually_async("the first node can be removed", async || {
@@ -352,7 +352,7 @@ async fn wrong_addresses_and_other_clusters_are_refused() {
     let [one, two] = [1, 1].map(TestCluster::new);
     let (first, second) = join(one.start(1), two.start(1)).await;
     let (here, there) = (one.address(1), two.address(1));
-    // Both are ready, and one node that answers is enough.
+    // Both clusters are ready. One responding address is enough to connect.
     let ready = Engine::client([&silent, here]).request_timeout(REQUEST_TIMEOUT).connect().await;
     shut_down([ready.unwrap(), connect(there).await]).await;
     let other = ConnectFailure::OtherCluster;

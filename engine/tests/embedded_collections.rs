@@ -1,4 +1,5 @@
-//! A program that embeds the engine meets the collections of Redis clients: it never gets their bytes as a value.
+//! An embedding program and the collections of Redis clients: the program never gets a collection's
+//! bytes as a value.
 #![cfg(feature = "server")]
 
 use crate::kit::{Client, Served};
@@ -6,7 +7,8 @@ use flotilla::backup::{BackupError, BackupOptions, read_keys};
 use flotilla::{Bytes, Change, Error, Expect, KeyValue, PutOptions, WriteBatch};
 use std::time::Duration;
 
-/// Has a hash of many pages under `k`, and strings before and directly behind it.
+/// Starts a server with a hash of many pages under `k`, and strings before and directly after that
+/// key.
 fn serve() -> (Served, Client) {
     let served = Served::start(10);
     let mut client = served.client();

@@ -1,4 +1,4 @@
-//! The end of an engine: notifications of subscribers, and the start of its successor.
+//! The shutdown of an engine: notifications of subscribers, and the start of its successor.
 
 use crate::kit::{builder_in, eventually_async, free_addresses, open_engine};
 use flotilla::{Engine, Error, NodeState, Status};
@@ -12,7 +12,7 @@ fn directory() -> TempDir {
     tempfile::tempdir().unwrap()
 }
 
-/// Waits until the channel closes.
+/// Waits until the channel closes, and returns the last status.
 async fn last(mut statuses: watch::Receiver<Status>) -> Status {
     while statuses.changed().await.is_ok() {}
     statuses.borrow().clone()

@@ -1,4 +1,5 @@
-//! The beginning and the end of an embedded engine: temporary directories, and what is left after a shutdown.
+//! The start and shutdown of an embedded engine: temporary directories, and what is left after a
+//! shutdown.
 
 use crate::embedded_places::files;
 use crate::kit::{runs_alone, temporary_builder};

@@ -89,7 +89,7 @@ fn a_directory_may_lie_where_its_user_cannot_list() {
     db.shutdown().unwrap();
     mode(Path::new("large"), 0o700);
 
-    // The error names whatever is forbidden.
+    // The error names the path whose permissions are missing.
     for (place, forbidden, allowed) in [
         (".", 0o100, 0o300),
         ("new/data", 0o500, 0o700),
@@ -118,7 +118,8 @@ pub fn files(directory: &Path) -> Vec<PathBuf> {
     entries.flat_map(below).collect()
 }
 
-/// As after a first start as another user. A directory in the place of a file refuses root, too.
+/// Simulates files left by a first start as another user. Each file is replaced by a directory,
+/// which makes the start fail even for root.
 #[tokio::test]
 async fn a_start_that_fails_at_a_file_names_it_and_the_reason() {
     let directory = tempfile::tempdir().unwrap();
@@ -134,7 +135,7 @@ async fn a_start_that_fails_at_a_file_names_it_and_the_reason() {
         let started = build().start().await;
         fs::remove_dir(&file).unwrap();
         fs::rename(&aside, &file).unwrap();
-        // Some files are not needed.
+        // The start succeeds without some of the files.
         let Err(error) = started else { continue };
         let text = error.to_string();
         assert!(text.contains(file.to_str().unwrap()), "{}: {text}", file.display());

@@ -98,7 +98,8 @@ async fn a_row_in_memory_is_read_at_once_until_it_may_have_expired_or_the_engine
     }
 }
 
-/// A get must see all that was acknowledged before it began, also the part of a transaction that its shard has only locked.
+/// A get must see every write that was acknowledged before it began, including a transaction's
+/// write that its shard has so far only locked.
 #[test]
 fn gets_on_the_callers_thread_are_current_during_transactions_splits_and_merges() {
     let builder = temporary_builder().replicas(3).split_at(["m"]);
@@ -188,7 +189,8 @@ proptest! {
     }
 }
 
-/// The other task ends at its first turn, so the count is that of the gets which kept the thread to themselves.
+/// The other task finishes when it is first polled, so the loop counts the gets that ran without
+/// yielding the thread.
 #[tokio::test]
 async fn a_loop_of_gets_lets_other_tasks_of_its_thread_run() {
     let db = start_engine(temporary_builder()).await;

@@ -1,4 +1,4 @@
-//! Batches, transactions and snapshots over several shards: whole or not at all, and as if nothing else happened meanwhile.
+//! Batches, transactions and snapshots over several shards are atomic and isolated.
 
 use crate::kit::{builder_in, start_engine};
 use flotilla::{
@@ -42,7 +42,7 @@ async fn transfer(tx: Transaction, from: u64, to: u64, amount: u64) -> Result<bo
     Ok(true)
 }
 
-/// Reads one account after the other, so that transfers come between.
+/// Sums the accounts with one read each, so that transfers can run in between.
 async fn sum(tx: Transaction) -> Result<u64, Error> {
     let mut sum = 0;
     for account in 0..ACCOUNTS {
@@ -117,7 +117,7 @@ async fn what_never_was_together_does_not_count() {
         assert_eq!(first.as_deref(), Some(format!("{is_panic}0").as_bytes()));
         assert_eq!((first, runs.into_inner()), (again, 2));
     }
-    // Absent keys count, too.
+    // A read of an absent key also conflicts with a concurrent write.
     let runs = AtomicU64::new(0);
     let added = db.transaction(async |tx| {
         let is_absent = tx.get("c").await?.is_none();
@@ -222,7 +222,8 @@ async fn a_named_batch_counts_once_in_any_order_and_over_a_restart() {
     db.shutdown().await.unwrap();
 }
 
-/// Each takes the next free number, which only a lock on the range makes unique.
+/// Each transaction takes the next free number. Only a lock on the range makes these numbers
+/// unique.
 #[tokio::test]
 async fn no_key_appears_in_a_range_that_was_read() {
     let directory = tempfile::tempdir().unwrap();
@@ -252,7 +253,7 @@ async fn no_key_appears_in_a_range_that_was_read() {
     db.shutdown().await.unwrap();
 }
 
-/// Its second run has locks, and never ends.
+/// The stuck transaction's second run holds locks, and never ends.
 #[tokio::test]
 async fn a_transaction_that_is_dropped_or_forgotten_leaves_no_lock() {
     let directory = tempfile::tempdir().unwrap();

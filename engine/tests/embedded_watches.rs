@@ -1,4 +1,5 @@
-//! Watches: each change once and in order, through restarts, splits, merges and changes of leaders; or a clear end.
+//! Watches deliver each change once and in order, across restarts, splits, merges and leader
+//! changes, or end with a clear error.
 
 use crate::kit::{TestCluster, builder_in, shut_down, start_engine, temporary_builder};
 use flotilla::{
@@ -86,7 +87,7 @@ async fn a_slow_watcher_is_told_to_read_again_and_one_of_quiet_keys_is_not() {
     db.shutdown().await.unwrap();
 }
 
-/// Both have reached the version of the position, and keep all changes behind it.
+/// Both clusters have reached the version of the position, and retain all changes after it.
 #[tokio::test]
 async fn the_position_of_another_cluster_skips_nothing() {
     let (one, other) =
@@ -115,7 +116,8 @@ async fn count_up(db: &Engine, rounds: u64) {
     join_all((0..KEYS).map(counter)).await;
 }
 
-/// Each counter must come with each value from its `last` one on, `rounds` times.
+/// Checks that the watch delivers the next `rounds` values of each counter after its `last` one, in
+/// order.
 async fn follow(watch: &mut Watch, last: &mut BTreeMap<String, u64>, rounds: u64) {
     for _ in 0..KEYS as u64 * rounds {
         let change = next(watch).await;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::kit::{Process, eventually, http, promptly, such_that};
 
-/// An example that runs.
+/// A running example program.
 struct Service {
     program: PathBuf,
     directory: tempfile::TempDir,
@@ -45,7 +45,7 @@ impl Service {
         *running = Some((process, address));
     }
 
-    /// Kills it `count` times, each time after so many more `answers`.
+    /// Kills and restarts the service `count` times, each time after another `answers` responses.
     fn kill_again_and_again(&self, count: u64, answers: u64) {
         for round in 1..=count {
             promptly("more requests are answered", || {
@@ -55,7 +55,7 @@ impl Service {
         }
     }
 
-    /// The status and the body; `None` if the outcome is unknown.
+    /// Sends a request, and returns the HTTP status and the body; `None` if the outcome is unknown.
     fn try_ask(&self, request: &str) -> Option<(u16, Value)> {
         let address = self.running.lock().unwrap().as_ref()?.1.clone();
         let response =
@@ -77,7 +77,8 @@ impl Service {
 const JOBS: u64 = 600;
 const KILLS: u64 = 5;
 
-/// Every fiftieth job always fails, and every seventh once. Returns those that this worker has done, or may have.
+/// Works off jobs until all have ended. Every fiftieth job always fails, and every seventh fails
+/// once. Returns the jobs that this worker has completed, or may have.
 fn work(queue: &Service) -> Vec<(u64, bool)> {
     let mut done = Vec::new();
     loop {
@@ -123,7 +124,7 @@ fn no_job_is_lost_or_done_twice() {
     let (_, counts) = queue.ask("GET /counts");
     let done = counts["done"].as_u64().unwrap();
     assert!((confirmed.len()..=tried.len()).contains(&(done as usize)), "{counts}");
-    // Kills may use up the attempts of a few others.
+    // Kills may use up the attempts of a few other jobs.
     assert!((JOBS / 50..JOBS / 25).contains(&(JOBS - done)), "{counts}");
     assert_eq!(
         counts,
@@ -133,7 +134,8 @@ fn no_job_is_lost_or_done_twice() {
     queue.stop_gracefully();
 }
 
-/// Stores, moves and deletes files that no other client has. Returns volume and size of those that are left.
+/// Stores, moves and deletes files that no other client uses. Returns the volume and size of each
+/// remaining file.
 fn shuffle_files(store: &Service, client: u64) -> BTreeMap<u64, (&'static str, u64)> {
     let mut files = BTreeMap::new();
     for step in 0..150 {

@@ -88,7 +88,8 @@ async fn nodes_whose_disks_are_all_full_lead_and_refuse_only_what_needs_room() {
     shut_down(nodes).await;
 }
 
-/// Has the giver give `keys`, as the taker's leader does while it has room.
+/// Makes the source shard of a handover give up `keys`, as the destination shard's leader does
+/// while it has free space.
 async fn give(db: &Engine, handover: Handover, keys: KeyRange) {
     let ((sender, answer), now) = (tokio::sync::oneshot::channel(), Instant::now());
     db.lanes().unwrap().submit(Request {

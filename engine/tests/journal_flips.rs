@@ -69,12 +69,12 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A node that was killed after the whole history: nothing was checkpointed, all of it is in the
-/// journal.
+/// Returns the directory of a node that was killed after writing all of `HISTORY`. Nothing was
+/// checkpointed, so all data is in the journal.
 ///
-/// The last batch of a killed node may be torn, so if it is damaged, it is truncated silently: only
-/// a later batch proves that it was complete. So one more batch follows the history, and the test
-/// expects nothing of it.
+/// The last batch of a killed node may be torn, so damage to it is truncated silently: only a later
+/// batch proves that it was complete. So one more batch follows the history, and the test expects
+/// nothing of that batch.
 async fn written() -> TempDir {
     let (live, dead) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let db = builder(live.path()).start().await.unwrap();

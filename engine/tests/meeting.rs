@@ -1,9 +1,10 @@
-//! Nodes that meet again under other circumstances: at new addresses, without their data, with other limits.
+//! Nodes that reconnect after a change: at new addresses, without their data, or with other limits.
 
 use crate::kit::{TestCluster, await_three_copies, eventually_async, shut_down, start_together};
 use flotilla::Error;
 
-/// After a weekend all machines get new addresses from the network. Their lists have only old ones.
+/// All machines get new addresses from the network while they are down, so their node lists have
+/// only old addresses.
 #[tokio::test]
 async fn nodes_that_all_have_moved_find_each_other_where_they_are_told() {
     let mut cluster = TestCluster::new(1);
@@ -29,7 +30,7 @@ async fn nodes_that_all_have_moved_find_each_other_where_they_are_told() {
     }
 }
 
-/// It founds a second, empty cluster, in which what clients write would never be seen again.
+/// Such a node creates a second, empty cluster. Writes to that cluster would never be seen again.
 #[tokio::test]
 async fn a_first_node_without_its_directory_refuses_all_writes() {
     let cluster = TestCluster::new(1);
@@ -41,12 +42,14 @@ async fn a_first_node_without_its_directory_refuses_all_writes() {
     assert!(matches!(refused, Error::Cluster(_)), "{refused:?}");
     let text = refused.to_string();
     assert!(text.contains("start it with --join"), "{text}");
-    // The member gives it up, or has got another address for it.
+    // Stop the real cluster's member, as if it had given up the stray node or had another address
+    // for it.
     second.shutdown().await.unwrap();
     stray.shutdown().await.unwrap();
 }
 
-/// Clients would not find their keys there, or could not write what they write elsewhere.
+/// With other limits, clients would not find their keys on the new node, or could not write there
+/// what other nodes accept.
 #[tokio::test]
 async fn a_node_with_other_limits_does_not_join_and_names_them() {
     let cluster = TestCluster::new(1);
@@ -63,7 +66,7 @@ async fn a_node_with_other_limits_does_not_join_and_names_them() {
     shut_down([first, second]).await;
 }
 
-/// Limits change by restarts, one node after the other.
+/// Limits differ between nodes during a rolling restart that changes them.
 #[tokio::test]
 async fn a_node_with_a_smaller_limit_leads_shards_with_larger_values() {
     let cluster = TestCluster::new(3);

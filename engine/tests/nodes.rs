@@ -112,7 +112,7 @@ async fn a_directory_keeps_its_node_and_its_cluster() {
 
     let other = cluster.bare_builder(2).node_id(1).start().await.unwrap_err().to_string();
     assert!(other.contains("it belongs to node 2, not to node 1"), "{other}");
-    // The id is that of the directory.
+    // Without a configured id, the node takes the id in its directory.
     let second = cluster.bare_builder(2).start().await.unwrap();
     assert_eq!(second.status().node_id, NodeId(2));
     for engine in [&first, &second] {
@@ -124,7 +124,7 @@ async fn a_directory_keeps_its_node_and_its_cluster() {
     assert!(own.contains("belongs to a cluster of its own"), "{own}");
 }
 
-/// Others could connect to it, but not learn its address.
+/// Other nodes could connect to such a node, but could not learn its address.
 #[tokio::test]
 async fn a_node_that_does_not_know_its_address_admits_no_other() {
     let cluster = TestCluster::new(1);
@@ -158,7 +158,7 @@ fn a_node_that_joins_while_most_members_restart_waits_for_them() {
     crate::kit::Node::of(joining).await_reply("GET key", "value");
 }
 
-/// For example, it has got a copy of the other's settings.
+/// This happens, for example, if a node gets a copy of another node's settings.
 #[cfg(feature = "server")]
 #[test]
 fn a_node_that_only_claims_the_address_of_a_stopped_one_does_not_take_its_place() {

@@ -1,4 +1,5 @@
-//! Copies of data directories: beside their originals, instead of them, and of all nodes.
+//! Copies of data directories: started beside their originals, instead of them, and for all nodes
+//! at once.
 
 use crate::kit::{
     TestCluster, await_three_copies, copy_directory, eventually_async, shut_down, start_together,
@@ -6,7 +7,7 @@ use crate::kit::{
 use flotilla::{Builder, Engine, Error, ReadOptions};
 use std::time::Duration;
 
-/// Starts these nodes, at new addresses. The others have addresses at which no node listens.
+/// Starts the nodes `ids` at new addresses. The other nodes get addresses at which nothing listens.
 async fn start_some(cluster: &mut TestCluster, ids: &[u64]) -> Vec<Engine> {
     (1..=3).for_each(|id| cluster.change_address(id));
     start_together(ids.iter().map(|id| cluster.builder(*id))).await
@@ -27,7 +28,8 @@ fn is_suspect(node: &Engine) -> bool {
     node.status().shards.iter().any(|shard| shard.suspect)
 }
 
-/// What the copy lacks was acknowledged by the original. If it voted, the last write could be lost.
+/// The old copy lacks a write that the original acknowledged. If the copy voted, that write could
+/// be lost.
 #[tokio::test]
 async fn an_old_copy_is_replaced_in_place_and_never_votes_before() {
     let mut cluster = TestCluster::new(3);
@@ -44,7 +46,7 @@ async fn an_old_copy_is_replaced_in_place_and_never_votes_before() {
     let nodes = start(&mut cluster).await;
     await_three_copies(&nodes).await;
     assert_eq!(nodes[2].get("a").await.unwrap().as_deref(), Some(&b"new"[..]));
-    // The copy's replica counts again: it has everything.
+    // The copy's replica has caught up, and counts towards the quorum again.
     nodes[0].shutdown().await.unwrap();
     assert_eq!(nodes[1].get("a").await.unwrap().as_deref(), Some(&b"new"[..]));
     nodes[2].put("a", "newer").await.unwrap();
@@ -106,7 +108,8 @@ async fn copies_of_all_directories_are_the_cluster_as_it_was() {
     shut_down(nodes).await;
 }
 
-/// A test environment reaches the network of the original nodes. One copied machine is no different.
+/// A test environment made from copies can reach the original nodes. The same holds for a single
+/// copied machine.
 #[tokio::test]
 async fn copies_end_beside_their_originals_which_go_on() {
     let mut cluster = TestCluster::new(3);
@@ -135,12 +138,13 @@ async fn copies_end_beside_their_originals_which_go_on() {
     shut_down(nodes).await;
 }
 
-/// The start that runs is the real one, until it stops. Then the originals have missed what the copies acknowledged.
+/// Whichever process of a node is running counts as the real one until it stops. The originals have
+/// then missed what the copies acknowledged.
 #[tokio::test]
 async fn originals_end_while_their_copies_run_and_return_when_those_have_stopped() {
     let cluster = TestCluster::new(3);
-    // Old copies wait for 64 times as long before they go on without a node that has not reached them, which
-    // is longer than any other wait here.
+    // An old copy waits 64 election timeouts before it continues without a node that has not
+    // reached it. With this timeout, that is longer than any other wait in the test.
     let slow = |node: Builder| node.election_timeout(Duration::from_secs(2));
     let original = |id, accepts| slow(cluster.builder(id)).accept_old_copies(accepts).start();
     let [one, two, three] = cluster.start_all(slow).await.try_into().unwrap();
@@ -154,7 +158,7 @@ async fn originals_end_while_their_copies_run_and_return_when_those_have_stopped
     let (two, three) = futures_util::future::try_join(copied(2), copied(3)).await.unwrap();
     let nodes = [one.clone(), two.clone(), three.clone()];
     await_three_copies(&nodes).await;
-    // So the first node is a part of each majority.
+    // With node 3 down, node 1 is part of every majority.
     shut_down([three]).await;
     two.put("a", "2").await.unwrap();
     let refused = original(2, false).await.unwrap();
@@ -166,7 +170,7 @@ async fn originals_end_while_their_copies_run_and_return_when_those_have_stopped
     // The original has failed, which its shutdown may report.
     let _ = tokio::join!(refused.shutdown(), shut_down([two]));
 
-    // Only one of three has everything.
+    // Only node 1 has all writes now.
     let (two, three) =
         futures_util::future::try_join(original(2, true), original(3, true)).await.unwrap();
     await_three_copies(&[one.clone(), two.clone(), three.clone()]).await;

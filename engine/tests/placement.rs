@@ -75,7 +75,7 @@ async fn a_dead_node_is_replaced_and_gets_work_again_when_it_returns() {
 fn a_new_cluster_is_automatic_and_a_pause_outlasts_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let open = || open_blocking(directory.path());
-    // It ends before it has had time to store anything about placement.
+    // Shut down before the node has had time to store anything about placement.
     open().shutdown().unwrap();
     let engine = open();
     assert!(!engine.placement_plan().unwrap().is_paused);

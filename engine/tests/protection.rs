@@ -1,4 +1,4 @@
-//! TLS and passwords, as operators and clients meet them.
+//! TLS and passwords, from the view of operators and clients.
 
 use crate::kit::{
     Client, Ended, Node, Process, TestCluster, await_success, eventually, path_text, run_with,
@@ -61,10 +61,10 @@ fn a_password_is_needed_for_everything_but_health() {
     let hello =
         talk(&node.resp, &format!("HELLO 2 AUTH default \"the next one\"\r\nGET k\r\n{quit}"));
     assert!(hello.ends_with("$1\r\nv\r\n+OK\r\n"), "{hello}");
-    // Without a login no client makes the node receive much.
+    // Before the login, the node refuses large requests.
     let large = talk(&node.resp, "*2\r\n$4\r\nAUTH\r\n$20000\r\n");
     assert_eq!(large, "-ERR Protocol error: invalid bulk length\r\n");
-    // Afterwards large values are fine again.
+    // After the login, large values are accepted.
     let value = "x".repeat(100_000);
     let stored = talk(
         &node.resp,
@@ -105,7 +105,7 @@ fn ports_with_certificates_take_only_tls() {
     let trust = ["--certs", path_text(&certs)];
     let put = [&["put", "k", "v", "--addr", &node.resp], &trust[..]].concat();
     succeeds(run_with(&put));
-    // Longer than any buffer on the way.
+    // A value that is longer than any buffer on its way.
     let long = "0123456789".repeat(100_000);
     let row = format!("{{\"key\":\"long\",\"value\":\"{long}\"}}\n");
     let file = dir.path().join("rows");
@@ -123,7 +123,8 @@ fn ports_with_certificates_take_only_tls() {
     assert!(refused.code != Some(0) && refused.stderr.contains("certificate"), "{refused:?}");
 }
 
-/// The documented way: all nodes with both, one after the other, and then all without plain text.
+/// Follows the documented procedure: a rolling restart to accept both TLS and plain text, then
+/// another to drop plain text.
 #[test]
 fn a_running_cluster_moves_to_tls_and_back() {
     let cluster = TestCluster::new(3);
@@ -143,7 +144,7 @@ fn a_running_cluster_moves_to_tls_and_back() {
             let address = nodes[place].resp.clone();
             let trust: &[&str] =
                 if protection == plain { &[] } else { &["--certs", path_text(&certs)] };
-            // No majority without the others: it reaches them.
+            // A write needs a majority, so its success shows that the node reaches the others.
             await_success(&[&["put", &key, &value, "--addr", &address], trust].concat());
             written += 1;
         }
@@ -184,7 +185,7 @@ fn wrong_files_are_refused_with_the_command_that_mends_them() {
     std::fs::copy(other.join("tls.key"), certs.join("tls.key")).unwrap();
     let unfit = start(&certs);
     assert!(unfit.contains("tls.key does not belong to tls.crt"), "{unfit}");
-    // The same names, and a pair that fits.
+    // Renewal keeps the names, and creates a matching key and certificate.
     succeeds(run_with(&["cert", "renew", path_text(&certs), "--certs", path_text(&certs)]));
     let shown = succeeds(run_with(&["cert", "show", "--certs", path_text(&certs)]));
     assert!(shown.contains("flotilla://flotilla/node") && shown.contains("localhost"), "{shown}");
@@ -245,7 +246,8 @@ fn a_certificate_logs_a_user_in() {
     assert_eq!(succeeds(whoami(&ann)), "ann\n");
     let status = ["status", "--admin-addr", &node.admin, "--certs", path_text(&ann)];
     assert!(succeeds(run_with(&status)).contains("node 1"));
-    // Off, unknown, of another cluster, of a node, or of another authority.
+    // Refused certificates: of a disabled user, an unknown user, another cluster, a node, and
+    // another authority.
     let stranger = dir.path().join("stranger");
     succeeds(run_with(&["cert", "ca", "--certs", path_text(&stranger)]));
     let foreign = client(&stranger, "ann", "flotilla");
@@ -263,7 +265,7 @@ fn a_certificate_logs_a_user_in() {
     }
 }
 
-/// Some load balancers check ports so.
+/// Some load balancers check ports with incomplete handshakes.
 #[test]
 fn a_broken_handshake_leaves_no_trace() {
     let dir = tempfile::tempdir().unwrap();
@@ -274,7 +276,7 @@ fn a_broken_handshake_leaves_no_trace() {
             let mut stream = TcpStream::connect(address).unwrap();
             stream.write_all(begin).unwrap();
             stream.shutdown(std::net::Shutdown::Write).unwrap();
-            // The answer may be an alert, and the end a reset.
+            // The server may answer with a TLS alert, and may reset the connection.
             let _ = stream.read_to_end(&mut Vec::new());
         }
     }
@@ -298,7 +300,8 @@ fn clients_that_do_not_log_in_are_closed() {
     eventually("the request that never ends is closed", || slow.write_all(b"x").is_err());
 }
 
-/// The server closes it with the other idle connections, long before its time for the handshake is over.
+/// The server closes such a connection with the other idle ones, long before the handshake would
+/// time out.
 #[test]
 fn an_unfinished_handshake_does_not_delay_the_stop() {
     let dir = tempfile::tempdir().unwrap();

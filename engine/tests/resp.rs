@@ -8,7 +8,7 @@ use std::net::Shutdown;
 
 pub mod script;
 
-/// Recorded from Redis; the format is explained at its start.
+/// Replies recorded from Redis. The file's first lines explain its format.
 const REPLIES: &str = include_str!("resp/replies.txt");
 
 #[test]
@@ -233,7 +233,7 @@ fn info_reports_how_many_keys_expire() {
     served.stop();
 }
 
-/// Monitors compute the hit ratio from these.
+/// Monitoring tools compute the hit ratio from these counters.
 #[test]
 fn info_counts_what_reads_find_and_what_expires() {
     let served = Served::start(100);

@@ -1,5 +1,5 @@
-//! Clients that wait in blocking commands at several nodes. What a command does without waiting is compared with a Redis in
-//! `resp/scripts`.
+//! Clients that wait in blocking commands at several nodes. The non-blocking behaviour of these
+//! commands is compared with Redis in `resp/scripts`.
 #![cfg(feature = "server")]
 
 use crate::kit::{Client, ServedCluster, array, eventually, such_that};
@@ -68,11 +68,12 @@ fn words(client: &mut Client) -> String {
 fn clients_of_all_nodes_are_served_in_the_order_in_which_they_came() {
     let mut scene = Scene::start();
     let mut waiters: Vec<_> = [2, 0, 1, 0].map(|node| scene.block(node, "BLPOP a z 0")).into();
-    // The first is woken for nothing, by an element and by another type, and keeps its place.
+    // The first client is woken spuriously, by an element that is gone again and by a key of
+    // another type. It keeps its place in the queue.
     for request in ["MULTI", "RPUSH a gone", "LPOP a", "EXEC", "ZADD a 1 other", "DEL a"] {
         scene.ask(request);
     }
-    // A newcomer gets nothing that others have waited for.
+    // A new client gets no element that earlier clients have waited for.
     scene.clients[1].send("RPUSH a 1 2 3");
     scene.clients[1].send("BLPOP a 0.05");
     assert_eq!([scene.clients[1].text(), scene.clients[1].text()], [":3\r\n", NULL]);
@@ -109,7 +110,7 @@ fn every_write_that_fills_a_key_wakes() {
         assert_eq!(words(&mut waiter), "a x", "{requests:?}");
     }
 
-    // One element passes a chain of clients, over both shards.
+    // One element passes through a chain of clients, over both shards.
     let (mut first, mut second) = (scene.block(1, "BRPOPLPUSH a z 0"), scene.block(2, "BLPOP z 0"));
     scene.ask("RPUSH a x");
     assert_eq!([words(&mut first), words(&mut second)], ["x", "z x"]);
@@ -155,7 +156,7 @@ fn a_wait_ends_without_taking_anything() {
     let endings = [("", NULL), ("ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n")];
     for (reason, reply) in endings {
         let (mut waiter, id) = scene.block_with_id(0, "BLPOP a 0");
-        // It waits behind the blocking command.
+        // This request queues behind the blocking command.
         waiter.send("INCR behind");
         scene.await_blocked(0, 1);
         assert_eq!(scene.ask("GET behind"), "$-1\r\n");
@@ -268,7 +269,8 @@ fn a_pipeline_on_one_collection_travels_in_few_calls_and_each_request_has_its_ow
         ];
         script.extend(others.into_iter().filter(|_| length % 300 == 0));
     }
-    // In one write, so that the size of the calls does not depend on when this thread runs.
+    // Send in one write, so that the size of the calls does not depend on how this thread is
+    // scheduled.
     let requests = script.iter().map(|(request, _)| array(&Vec::from_iter(request.split(' '))));
     scene.clients[0].write(requests.collect::<Vec<_>>().concat());
     for (at, (_, expected)) in script.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Clients that take the addresses of several nodes.
+//! Redis Cluster clients, which connect to several nodes.
 #![cfg(feature = "server")]
 
 use crate::kit::{Client, ServedCluster, eventually, such_that};
@@ -39,7 +39,8 @@ fn slots_are_dealt_to_the_nodes_that_are_up() {
     assert!(newer.ask("CLUSTER SLOTS").ends_with("%0\r\n"));
     assert!(newer.ask("CLUSTER NODES").contains("\r\ntxt:"));
     assert!(newer.ask("CLUSTER INFO").contains("\r\ntxt:cluster_enabled:1\r\n"));
-    // Such clients add up the listeners of all nodes.
+    // Cluster clients add up the subscribers of all nodes themselves, so each node reports only its
+    // own.
     clients[0].ask("SUBSCRIBE news");
     let count = |count| format!("*2\r\n$4\r\nnews\r\n:{count}\r\n");
     assert_eq!(clients[1].ask("PUBSUB NUMSUB news"), count(0));

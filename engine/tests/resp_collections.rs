@@ -1,4 +1,5 @@
-//! Large collections in a cluster: over several shards, while shards split and merge, and after their end.
+//! Large collections in a cluster: over several shards, while shards split and merge, and after
+//! their deletion.
 #![cfg(feature = "server")]
 
 use crate::kit::{Client, ServedCluster, eventually, runs_with_short_waits, such_that};
@@ -17,7 +18,7 @@ fn numbers(reply: &str) -> Vec<usize> {
     items.map(|line| line.parse().unwrap_or_else(|_| panic!("{line:?} is no number"))).collect()
 }
 
-/// The length of a list, which must be as it was pushed.
+/// Returns the length of a list, and checks that its elements are those that `push` wrote.
 fn length(client: &mut Client, key: &str) -> usize {
     let found = numbers(&client.ask(&format!("LRANGE {key} 0 -1")));
     assert!(found.iter().copied().eq(0..found.len()), "{key} has other items");
@@ -34,7 +35,8 @@ fn swept_pages(cluster: &ServedCluster) -> u64 {
 fn lists_of_all_sizes_move_with_their_keys_while_they_grow() {
     let cluster = ServedCluster::start(&[]);
     let [mut writer, mut reader, _] = cluster.clients().try_into().ok().unwrap();
-    // One is larger than a piece, and a key lies between its own and the names of its pages.
+    // One list is larger than a handover piece, and another key sorts between that list's key and
+    // the names of its pages.
     let lists = [("a", 3000), ("n", 3), ("p", 3000), ("p\\x00", 40), ("q", 40)];
     lists.iter().for_each(|(key, count)| push(&mut writer, key, 0..*count, 400));
 
@@ -74,7 +76,7 @@ fn commands_over_two_shards_get_the_pages_that_they_need() {
         [0, 1999, 2000, 0, 2000]
     );
     assert_eq!([other.ask("PERSIST b"), other.ask("PERSIST c")], [":1\r\n", ":0\r\n"]);
-    // Pages that it has written are found under the new key.
+    // Pages that a script has written are found under the new key after it renames the list.
     let script =
         "redis.call('rpop','b') redis.call('rename','b','d') return redis.call('lindex','d',-1)";
     assert_eq!(numbers(&client.ask(&format!("EVAL \"{script}\" 0"))), [1997]);
@@ -107,7 +109,8 @@ fn leaders_sweep_the_pages_of_what_was_deleted_overwritten_or_has_expired() {
     }
     let cluster = ServedCluster::start(&[]);
     let mut client = cluster.client(0);
-    // Each item has a page, beside that with the key, and the root has room for all.
+    // Each list has 21 pages: one for each item, and one with the key. The root can refer to all of
+    // them.
     ["deleted", "overwritten", "expired", "renamed"]
         .iter()
         .for_each(|key| push(&mut client, key, 0..20, 1100));
@@ -116,7 +119,7 @@ fn leaders_sweep_the_pages_of_what_was_deleted_overwritten_or_has_expired() {
         client.ask(request);
     }
     eventually("the pages of three lists are swept", || {
-        // Has the leader log the time, and lets some pass.
+        // Makes the leader log its current time, and lets some time pass.
         client.ask("BLPOP expired2 0.05");
         client.ask("EXISTS expired");
         such_that(swept_pages(&cluster), |pages| *pages >= 3 * 21)

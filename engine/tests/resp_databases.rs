@@ -18,7 +18,7 @@ fn keys_move_between_databases_in_any_shards() {
     assert_eq!(client.ask("MOVE d 0"), ":1\r\n");
     assert_eq!(client.ask("MOVE z 0"), ":1\r\n");
     assert_eq!(client.ask("DBSIZE"), ":1\r\n");
-    // An embedding program sees all keys, each behind its database's prefix.
+    // An embedding program sees all keys, each with its database's prefix.
     let value = |key: &[u8]| served.runtime.block_on(served.engine.get(key)).expect("a read");
     assert_eq!(value(b"\xff\xffredis\x07a"), Some("1".into()));
     assert_eq!([b"a", b"d", b"z"].map(|key| value(key)), ["1", "3", "2"].map(|it| Some(it.into())));
@@ -38,7 +38,8 @@ fn database_0_keeps_its_keys_on_both_sides_of_the_others() {
     assert_eq!(client.ask("SET other v"), "+OK\r\n");
     assert_eq!(client.ask("SELECT 0"), "+OK\r\n");
     assert_eq!(client.ask("DBSIZE"), ":4\r\n");
-    // Also when a page ends between the two sides.
+    // A scan finds the keys of database 0 also when a page ends where the other databases' keys lie
+    // between them.
     let (mut cursor, mut found) = ("0".to_owned(), 0);
     loop {
         client.send(&format!("SCAN {cursor} COUNT 1"));
@@ -66,7 +67,7 @@ fn database_0_keeps_its_keys_on_both_sides_of_the_others() {
     served.stop();
 }
 
-/// Others must not meet a database that a transaction has not selected after all.
+/// Requests after a transaction must not run in a database that the transaction failed to select.
 #[test]
 fn what_follows_a_transaction_waits_for_its_select() {
     let cluster = ServedCluster::start(&["k"]);
@@ -101,7 +102,8 @@ fn what_follows_a_transaction_waits_for_its_select() {
     cluster.stop();
 }
 
-/// A script that was ended has selected nothing either, and one that moves a key is waited for.
+/// A script that was aborted has selected no database, and later requests wait for a script that
+/// moves a key.
 #[test]
 fn scripts_of_several_databases_keep_their_place() {
     let served = Served::start(10);

@@ -37,7 +37,7 @@ fn a_write_with_an_id_takes_effect_once_on_any_connection() {
 
 const NOT_AN_INTEGER: &str = "-ERR value is not an integer or out of range";
 
-/// The pipelines of some libraries are transactions, unless one asks for others.
+/// Some client libraries send their pipelines as transactions by default.
 #[test]
 fn a_transaction_may_have_ten_thousand_values_of_a_kilobyte() {
     let served = Served::start(500);
@@ -153,7 +153,7 @@ fn a_client_that_reads_nothing_does_not_slow_another() {
     served.stop();
 }
 
-/// Many clients send a whole pipeline before they read; this one exceeds the node's room for stored
+/// Many clients send a whole pipeline before they read. This pipeline exceeds the node's buffer for
 /// requests.
 #[test]
 fn a_client_that_sends_a_huge_pipeline_before_it_reads_is_answered() {

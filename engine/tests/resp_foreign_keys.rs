@@ -1,4 +1,5 @@
-//! A user with limited key patterns learns no name outside them, and gets no reply of another user.
+//! A user with limited key patterns learns no key name outside them, and gets no reply meant for
+//! another user.
 #![cfg(feature = "server")]
 
 use crate::kit::{Client, Served, ServedCluster, builder_in, eventually, serve_redis, such_that};
@@ -73,7 +74,8 @@ fn a_cursor_works_at_any_node_but_only_for_its_user() {
     root.await_reply("MSET a:pub v b-secret v c-secret v n:pub v o-secret v z:pub v", "+OK");
     let mut anns = [0, 1, 2].map(|node| log_in(&mut root, cluster.client(node), "ann", "~*:pub"));
     assert_eq!(scan(&mut anns, "*").concat(), ["a:pub", "n:pub", "z:pub"]);
-    // By writing keys of her own, she could find out at which name another scan stands.
+    // If `ann` could use another user's cursor, she could find out that scan's current key by
+    // writing keys of her own.
     let cursor = strings(&root.ask("SCAN 0 COUNT 2")).remove(0);
     for ann in &mut anns {
         ann.await_reply(&format!("SCAN {cursor}"), "begin again");

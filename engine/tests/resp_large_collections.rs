@@ -11,7 +11,8 @@ const ELEMENTS: usize = 3000;
 /// A client that makes random choices.
 struct Tester {
     connection: Client,
-    /// The same choices each time.
+    /// The state of the random number generator. Its seed is fixed, so the choices are
+    /// reproducible.
     state: u64,
 }
 

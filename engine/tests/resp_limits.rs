@@ -1,11 +1,11 @@
-//! What Redis would have done and a node refuses fails the whole transaction or script.
+//! A command that Redis would execute but a node refuses fails its whole transaction or script.
 #![cfg(feature = "server")]
 
 use crate::kit::{Client, Served, TestCluster, builder_in, serve_redis};
 use std::path::Path;
 use tokio::runtime::Runtime;
 
-/// Ways to go on after the error of `f`.
+/// Lua expressions that catch an error of `f` and continue.
 const CATCHES: [&str; 5] = [
     "pcall(f)",
     "xpcall(f, function() end)",
@@ -17,7 +17,7 @@ const CATCHES: [&str; 5] = [
 /// Keys that are deleted around a refused command: in its shard, and in another one.
 const VICTIMS: [&str; 2] = ["b", "z"];
 
-/// The reply to `EXEC`.
+/// Sends `requests` as a transaction, and returns the reply to `EXEC`.
 fn transaction(client: &mut Client, requests: &[&str]) -> String {
     client.check("MULTI", "+OK\r\n");
     requests.iter().for_each(|request| client.check(request, "+QUEUED\r\n"));
@@ -30,7 +30,8 @@ fn script(client: &mut Client, code: &str, victim: &str, arguments: &str) -> Str
     client.ask(&format!("EVAL \"{code}\" 2 {victim} after {arguments}"))
 }
 
-/// Notes in `wrong` what `ask` has done, unless it is refused with `error` and has no effect.
+/// Checks that `ask` is refused with `error` and has no effect. Otherwise records in `wrong` what
+/// happened.
 fn expect_whole(
     client: &mut Client,
     (what, victim, error): (&str, &str, &str),
@@ -126,7 +127,7 @@ fn no_script_catches_a_limit() {
         ("string.find('1', ('x*'):rep(6000))", "pattern"),
     ];
     for (at, (code, error)) in limits.iter().enumerate() {
-        // All ways for the errors of commands and of Lua itself.
+        // Try every way of catching for one error of a command and one of Lua itself.
         let catches = if [0, 3].contains(&at) { &CATCHES[..] } else { &CATCHES[..1] };
         for (catch, victim) in catches.iter().zip(VICTIMS.iter().cycle()) {
             let body = code.strip_prefix('S').map_or(code.to_string(), |it| format!("{large}{it}"));
@@ -148,7 +149,7 @@ fn no_script_catches_a_limit() {
     served.stop();
 }
 
-/// Lua reports that as if there were too many values.
+/// Lua reports a lack of memory for its stack as if there were too many values.
 #[test]
 fn a_stack_that_finds_no_memory_fails_its_script() {
     let fill = "local s, t, kept = ('x'):rep(1000000), {}, {} for i = 1, 7000 do t[i] = i end \
@@ -172,7 +173,7 @@ fn a_transaction_appends_to_more_than_a_log_entry_holds() {
     for key in 1..=5 {
         client.check(&format!("SETRANGE {key} 6999999 x"), ":7000000\r\n");
     }
-    // A new cluster has risen once this works.
+    // Once this works, the new cluster has completed its upgrade to the newest format.
     client.check("RPUSH list 1", ":1\r\n");
     let appends = ["APPEND 1 x", "APPEND 2 x", "APPEND 3 x", "APPEND 4 x", "APPEND 5 x"];
     assert_eq!(transaction(&mut client, &appends), format!("*5\r\n{}", ":7000001\r\n".repeat(5)));
@@ -252,7 +253,7 @@ fn a_full_disk_refuses_only_the_calls_that_store() {
             assert!(client.ask(request).starts_with(':'));
         }
     });
-    // More than any disk has.
+    // A disk reserve larger than any disk, so that the disk counts as full.
     serve(1 << 60, &|client| {
         client.await_reply("SET c 1", "DISKFULL");
         client.check("SINTER a z", "*1\r\n$1\r\n3\r\n");
@@ -277,10 +278,12 @@ fn text_below(path: &Path) -> String {
     }
 }
 
-/// Any other error of a command on data would let the rest of its transaction go on, so it has to be a `Limit`.
+/// An error of a data command that Redis does not have must be a `Limit`. Otherwise the rest of its
+/// transaction would run.
 #[test]
 fn errors_that_fail_alone_were_recorded_from_redis() {
-    /// One of Redis 7.0 for which no reply is recorded, and one of a feature that is absent.
+    /// Exceptions: an error of Redis 7.0 for which no reply is recorded, and the error for an
+    /// unsupported feature.
     const OTHERS: &str =
         "ERR The specified keys must contain string values ERR accesses to keys are not timed here";
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -1,10 +1,12 @@
-//! What a client has begun ends with its rights: waits, subscriptions, tracking and queued commands.
+//! When a client loses its permissions, its blocking commands, subscriptions, tracking and queued
+//! commands end.
 #![cfg(feature = "server")]
 
 use crate::kit::{Client, Served};
 use crate::resp_foreign_keys::log_in;
 
-/// A server, its administrator, and a client of the user `ann`, who has all rights to the keys below `q`.
+/// A server, its administrator, and a client of the user `ann`, who has all rights to keys with the
+/// prefix `q`.
 fn start() -> (Served, Client, Client) {
     let served = Served::in_memory(&[]);
     let mut root = served.client();
@@ -36,7 +38,7 @@ fn a_client_that_waits_is_not_served_without_its_rights() {
         root.check(left, ":1\r\n");
         root.ask("DEL q qz");
     }
-    // Other changes end no wait.
+    // Other changes to the user do not end the wait.
     root.ask("ACL SETUSER ann ~q*");
     ann.send("BLPOP q 0");
     root.await_reply("INFO clients", "blocked_clients:1\r\n");
@@ -46,7 +48,7 @@ fn a_client_that_waits_is_not_served_without_its_rights() {
     served.stop();
 }
 
-/// The pop may be under way when the user is removed.
+/// The pop may be in flight when the user is removed.
 #[test]
 fn no_element_is_lost_with_a_user() {
     let served = Served::start(100);
@@ -90,7 +92,7 @@ fn a_cached_key_is_dropped_without_its_name_once_it_is_foreign() {
     let (served, mut root, mut ann) = start();
     ann.ask("HELLO 3");
     ann.ask("CLIENT TRACKING ON");
-    // The start of the feed invalidates everything.
+    // The start of the change feed invalidates everything, so skip that message.
     ann.send("GET q");
     while ann.text() != "_\r\n" {}
     root.ask("ACL SETUSER ann resetkeys");

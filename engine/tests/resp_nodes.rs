@@ -83,7 +83,7 @@ fn a_watched_key_that_was_written_and_is_absent_again_has_changed() {
             assert_eq!(reply, "*-1\r\n", "{meanwhile:?}");
             assert_eq!(clients[1].ask(&format!("EXISTS {key}")), ":0\r\n");
         }
-        // Also within one write, in one shard and in two.
+        // The same holds if one script writes and removes the key, in one shard and in two.
         for other in ["b", "y"] {
             let script =
                 format!("redis.call('set', '{key}', 1) redis.call('rename', '{key}', '{other}')");

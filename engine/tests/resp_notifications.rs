@@ -47,7 +47,7 @@ fn events_reach_subscribers_at_all_nodes_once() {
     clients[0].await_reply("CONFIG SET notify-keyspace-events Egx", OK);
     for client in &mut clients {
         client.await_reply("CONFIG GET notify-keyspace-events", "gxE\r\n");
-        // Returns when this node watches the keys.
+        // `CONFIG SET` returns only when this node watches the keys.
         assert_eq!(client.ask("CONFIG SET notify-keyspace-events Egx"), OK);
     }
     let mut expect = |events: &[&str]| {
@@ -63,7 +63,7 @@ fn events_reach_subscribers_at_all_nodes_once() {
 
     clients[1].ask("SET session 1 PX 500");
     expect(&["expire session", "expired session"]);
-    // Nothing comes twice.
+    // No event is delivered twice.
     clients[2].ask("DEL last");
     expect(&["del last"]);
     drop((clients, subscribers));
@@ -93,7 +93,8 @@ fn the_setting_and_the_times_of_keys_outlast_a_restart() {
                 reply.ends_with("xE\r\n")
             })
         });
-        // On a busy machine the start takes too long, and the key has expired unseen.
+        // On a busy machine the start may take so long that the key expires before the client
+        // subscribes.
         let left = ask(&mut client, "PTTL session");
         if left.trim_matches([':', '\r', '\n']).parse::<i64>().expect("a number") > 1000 {
             assert_eq!(event(&mut client), "expired session");
@@ -121,7 +122,7 @@ fn caches_learn_of_every_change_and_of_lost_shards() {
     writer.ask("FLUSHALL");
     eventually("all keys are invalidated", || such_that(reader.text(), |text| text == ALL_INVALID));
 
-    // A connection to another node cannot be mistaken for one to this node.
+    // The id of a connection to another node is not mistaken for that of a connection to this node.
     let id = writer.ask("CLIENT ID");
     let refused = ask(&mut reader, &format!("CLIENT TRACKING ON REDIRECT {}", id[1..].trim()));
     assert_eq!(refused, "-ERR The client ID you want redirect to does not exist\r\n");
@@ -144,7 +145,7 @@ fn a_cache_has_the_last_value_of_a_key_that_changes_while_it_is_read() {
     reader.await_reply("CLIENT TRACKING ON", OK);
     std::thread::scope(|scope| {
         scope.spawn(|| (0..200).for_each(|_| drop(writer.ask("INCR n"))));
-        // It asks again only after an invalidation that follows the reply.
+        // The reader repeats its read only after an invalidation that follows the reply.
         while ask(&mut reader, "GET n") != LAST {
             await_invalid(&mut reader, "n");
         }

@@ -19,7 +19,7 @@ fn reach(publisher: &mut Client, count: usize) {
     publisher.await_reply("PUBLISH ready ?", &format!(":{count}\r\n"));
 }
 
-/// Passes over the messages of [`reach`].
+/// The subscriber's next message, skipping those of [`reach`].
 fn next(subscriber: &mut Client) -> String {
     loop {
         let text = subscriber.text();
@@ -76,7 +76,8 @@ fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
             subscribers.iter_mut().map(|it| scope.spawn(|| receive(it, MESSAGES))).collect();
         for received in received {
             let counts = received.join().expect("messages in order");
-            // Otherwise a connection between nodes may have been lost.
+            // If a publish counted fewer subscribers, a connection between nodes may have been
+            // lost, and messages with it.
             if all_counted.load(Ordering::Relaxed) {
                 assert_eq!(counts, [MESSAGES; 3]);
             }
@@ -101,7 +102,7 @@ fn who_gets_a_message_sees_what_was_written_before_it() {
     reach(&mut writers[0], 3);
     for round in 0..30 {
         let writer = &mut writers[round % 3];
-        // Each of these releases a lock and tells it.
+        // Each of these ways releases a lock and publishes that.
         assert_eq!(writer.ask(&format!("SET lock {round}")), "+OK\r\n");
         let requests: &[&str] = match round % 3 {
             0 => &["DEL lock", "PUBLISH free it"],
@@ -137,7 +138,7 @@ fn a_transaction_without_effect_sends_nothing() {
         }
         assert_eq!(client.ask("EXEC"), "*-1\r\n");
     }
-    // A script that is ended has sent nothing either.
+    // A script that is aborted publishes nothing either.
     let endless = client.ask("EVAL \"redis.call('publish', 'c', 'void') while true do end\" 0");
     assert!(endless.starts_with("-ERR"), "{endless}");
     assert_eq!(client.ask("MULTI"), "+OK\r\n");
@@ -161,7 +162,7 @@ fn a_subscriber_that_does_not_read_is_disconnected_and_delays_nobody() {
     quick.ask("SUBSCRIBE c");
     let payload = "x".repeat(1 << 20);
     let mut sent = 0;
-    // The system takes some megabytes, and eight more may wait.
+    // The socket buffers take some megabytes, and the node buffers eight more.
     while publisher.ask(&format!("PUBLISH c {payload}")) == ":2\r\n" {
         assert_eq!(quick.reply().len(), message("c", &payload).len());
         sent += 1;
@@ -173,7 +174,8 @@ fn a_subscriber_that_does_not_read_is_disconnected_and_delays_nobody() {
     served.stop();
 }
 
-/// Whichever way they are published, and also if the publisher does not wait for the replies.
+/// The order holds whether messages are published directly, by a transaction or by a script, and
+/// also in a pipeline.
 #[test]
 fn messages_of_one_connection_keep_their_order() {
     const ROUNDS: usize = 100;

@@ -67,7 +67,8 @@ fn random_requests_have_the_effects_that_they_have_in_redis() {
     eight.stop();
 }
 
-/// Rules of which each user gets some. The order of commands and categories counts.
+/// ACL rules, of which each user gets a random selection. The order of commands and categories
+/// matters.
 const RULES: [&str; 32] = [
     "allkeys",
     "~a:*",
@@ -103,7 +104,7 @@ const RULES: [&str; 32] = [
     "(+copy +rename allkeys)",
 ];
 
-/// Requests, of which `%` stands for a key or a channel.
+/// Request templates, in which `%` stands for a key or a channel.
 const REQUESTS: [&str; 40] = [
     "GET %",
     "SET % 1",

@@ -1,4 +1,4 @@
-//! Scripts with arguments that Lua's own functions do not survive, or for which they would take hours.
+//! Scripts with arguments that would crash Lua's own functions, or make them run for hours.
 #![cfg(feature = "server")]
 
 use crate::kit::Served;
@@ -19,7 +19,7 @@ fn check(scripts: &[(&str, &str)]) {
     served.stop();
 }
 
-/// Checks that the scripts, which run at the same time, are ended at their limit of time.
+/// Runs the scripts concurrently, and checks that each is aborted at its time limit.
 fn check_ended(scripts: &[&str]) {
     let served = Served::in_memory(&[]);
     let mut clients: Vec<_> = scripts.iter().map(|_| served.client()).collect();

@@ -4,7 +4,7 @@
 
 use crate::kit::{Client, Served, ServedCluster};
 
-/// Reads, adds and writes: loses counts unless nothing comes between.
+/// A read-modify-write script, which loses increments unless it runs atomically.
 const ADD: &str = "EVAL \"local n = tonumber(redis.call('get', KEYS[1]) or 0) + 1 \
                    redis.call('set', KEYS[1], n) return n\" 1";
 
@@ -89,7 +89,8 @@ fn a_script_finds_its_shards() {
     served.stop();
 }
 
-/// It takes longer than its locks last. After `TRYAGAIN` a client would repeat it for ever.
+/// The script runs longer than its locks last. If it failed with `TRYAGAIN`, a client would retry
+/// it forever.
 #[test]
 fn an_endless_script_over_shards_is_ended_with_its_error() {
     let served = Served::start(10);
@@ -198,7 +199,7 @@ fn a_script_beyond_its_limits_ends_without_effect_and_disturbs_nobody() {
                 scope.spawn(move || client.ask(&request))
             };
             let ended: Vec<_> = some.iter().map(|code| begin(code)).collect();
-            // Others use the same key meanwhile.
+            // Other scripts use the same key meanwhile.
             for key in ["n", "a"].repeat(10) {
                 let reply = client.ask(&format!("{ADD} {key}"));
                 assert!(reply.starts_with(':'), "{reply}");

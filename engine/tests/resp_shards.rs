@@ -39,7 +39,7 @@ fn a_cursor_outlasts_splits_and_merges_and_goes_on_through_any_node() {
         match page % 3 {
             _ if cursor == "0" => break,
             2 => merge_all(&cluster),
-            // Before the cursor, and behind it.
+            // Split before the cursor, and after it.
             side => drop(split(&cluster, &format!("k{:03}", keys.len() + side * 10 - 5))),
         }
     }
@@ -64,7 +64,7 @@ fn a_watch_sees_what_happens_to_its_key_in_another_shard() {
     writer.ask("SET k170 0");
     assert_eq!(exec(watcher), "*-1\r\n");
 
-    // The absence was seen late in a long log; the new shard's log is short.
+    // The key's absence is observed at a high log index, while the new shard's log is short.
     (0..100).for_each(|_| drop(writer.ask("INCR k001")));
     watcher.ask("WATCH k150x");
     split(&cluster, "k140");

@@ -13,7 +13,7 @@ impl Numbers {
         (self.0 >> 33) as usize % limit
     }
 
-    /// Few enough that many members have the same.
+    /// A random score, from few enough values that many members share one.
     fn score(&mut self) -> i64 {
         self.below(600) as i64 - 300
     }

@@ -1,4 +1,5 @@
-//! The end of a server while its store is behind: nothing is lost, and the successor waits for the directory.
+//! The shutdown of a server whose checkpoints lag behind: nothing is lost, and the next process
+//! waits for the directory.
 #![cfg(feature = "server")]
 
 use crate::kit::REQUEST_TIMEOUT;
@@ -15,7 +16,7 @@ async fn start(directory: &Path) -> RunningNode {
     let socket = || TcpListener::bind("127.0.0.1:0").unwrap();
     let mut settings = Settings::default();
     settings.data_dir = directory.to_owned();
-    // The store merges nearly always.
+    // With small memtables a checkpoint is nearly always running.
     settings.storage.memtable_bytes = Size::mib(1);
     let listeners = Listeners::bound(None, socket(), socket());
     RunningNode::start(&settings, listeners).await.unwrap()

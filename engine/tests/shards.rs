@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 const ROWS: usize = 600;
 
 async fn open(path: &Path, replicas: u64) -> Engine {
-    // With shards of its own choice the planner would change them meanwhile.
+    // Set the number of shards explicitly. Otherwise the planner would change them during the test.
     let builder = builder_in(path).replicas(replicas).shards(1);
     builder.start().await.unwrap()
 }
@@ -77,7 +77,7 @@ async fn rows_keep_their_versions_and_times_through_splits_merges_and_restarts()
     assert_eq!(starts(&db).await, [(left, String::new())]);
     db.shutdown().await.unwrap();
 
-    // The shard of the bootstrap has ended.
+    // The initial shard was merged away.
     let db = open(directory.path(), 1).await;
     assert_eq!(rows(&db, "", false).await[..500], before[..500]);
     assert!(left != GroupId(1) && db.split(key(7)).await.unwrap() > middle);
@@ -118,7 +118,7 @@ async fn a_named_write_and_a_snapshot_outlast_the_move_of_their_keys() {
 
 const ACCOUNTS: usize = 6;
 
-/// They lie among the rows.
+/// The key of an account. The accounts are spread among the other rows.
 fn account(number: usize) -> String {
     format!("{}/account", key(number * ROWS / ACCOUNTS + 50))
 }
@@ -205,7 +205,8 @@ mod served {
         ended.stdout
     }
 
-    /// An index in the giver's log must not be compared with those of the taker's, which are lower.
+    /// An index in the source shard's log must not be compared with indexes in the destination
+    /// shard's log, which are lower.
     #[test]
     fn a_watched_key_that_was_absent_is_watched_in_its_new_shard() {
         let directory = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! What clients without a login can make a node hold, and that they keep no others out.
+//! Unauthenticated connections: how much memory they can make a node hold, and that they cannot
+//! lock other clients out.
 
 use crate::kit::{
     Client, DEADLINE, Node, Process, eventually, http, path_text, run_with, serve, such_that,
@@ -11,7 +12,7 @@ use std::time::{Duration, Instant};
 
 const LOGIN: &str = "AUTH \"open sesame\"";
 
-/// Less than the time after which the node closes the connections of strangers anyway.
+/// Less than the time after which the node closes unauthenticated connections anyway.
 const SOON: Duration = Duration::from_secs(8);
 
 /// Opens connections that send `bytes`, and then nothing more.
@@ -93,7 +94,7 @@ fn an_operator_keeps_the_connection_while_strangers_come() {
 
 #[test]
 fn idle_strangers_keep_no_client_with_a_login_out() {
-    // More than may be connected without a login, and more than may be connected at all.
+    // More connections than the limit for unauthenticated ones, then more than the total limit.
     for (connections_max, strangers) in [("10000", 1100), ("10", 30)] {
         let dir = tempfile::tempdir().unwrap();
         let node = node_with_password(dir.path(), connections_max);
@@ -140,13 +141,15 @@ fn requests_of_a_stranger_who_reads_no_replies_are_not_stored() {
     let mut stranger = TcpStream::connect(&node.resp).unwrap();
     socket2::SockRef::from(&stranger).set_send_buffer_size(64 << 10).unwrap();
     stranger.set_write_timeout(Some(Duration::from_secs(1))).unwrap();
-    // Each reply is as long as its request, so the node gets no further than its socket has room for replies.
+    // Each reply is as long as its request, so the node stops reading once the socket's buffer for
+    // replies is full.
     let request = format!("HELLO 3 {}\r\n", "x".repeat(8 << 10));
     let sent = (0..4096).take_while(|_| stranger.write_all(request.as_bytes()).is_ok()).count();
     assert!(sent < 2048, "the node took {} MiB", sent / 128);
 }
 
-/// Else a few such clients would take most of the time of a thread that also serves others.
+/// Without the pause, a few unauthenticated clients would take most of the time of a thread that
+/// also serves others.
 #[test]
 fn a_stranger_whose_requests_are_refused_is_paused() {
     let dir = tempfile::tempdir().unwrap();
@@ -154,7 +157,7 @@ fn a_stranger_whose_requests_are_refused_is_paused() {
     let (mut stranger, begun) = (node.client(), Instant::now());
     stranger.write("PING\r\n".repeat(1000));
     (0..1000).for_each(|_| assert!(stranger.line().starts_with("-NOAUTH")));
-    // At least a millisecond after every second request.
+    // The node pauses for at least a millisecond after every second request.
     assert!(begun.elapsed() >= Duration::from_millis(490), "{:?}", begun.elapsed());
 }
 
@@ -200,7 +203,7 @@ fn a_client_with_tls_learns_that_there_are_too_many() {
     let node = Node::of(Process::start(command.env("FLOTILLA_LIMITS__CONNECTIONS_MAX", "1")));
     let mut only = node.client();
     only.check("PING", "+PONG\r\n");
-    // Others that are refused and never complete their handshake do not delay it.
+    // Other refused connections, which never complete their handshake, do not delay the refusal.
     let _stalled = stall(&node.resp, 100, b"\x16\x03\x01");
     let refused = run_with(&["get", "k", "--addr", &node.resp, "--certs", path_text(&certs)]);
     assert!(refused.stderr.contains("max number of clients reached"), "{refused:?}");

@@ -1,4 +1,4 @@
-//! Users and rights, as operators and clients of whole nodes meet them.
+//! Users and permissions on complete nodes, from the view of operators and clients.
 
 use std::path::Path;
 
@@ -27,7 +27,7 @@ fn all_nodes_have_the_same_users() {
     for node in [&one, &two, &three] {
         let seen = node.await_reply(&format!("{ANN}SET a v\r\nSET b v"), "NOPERM");
         assert!(seen.starts_with("+OK\r\n+OK\r\n-NOPERM"), "{seen}");
-        // Wherever the shard is led: the rights travel with the script.
+        // The user's permissions travel with the script, whichever node leads the shard.
         let script = "EVAL \"return redis.call('get', ARGV[1])\" 0";
         let seen = node.redis(&format!("{ANN}{script} a\r\n{script} b"));
         assert!(
@@ -38,7 +38,7 @@ fn all_nodes_have_the_same_users() {
     }
     node_with_keys_of_others(&one);
 
-    // One listens, and one is away while the user is removed.
+    // While the user is removed, one node has a subscriber of that user, and another node is down.
     let mut listening = two.client();
     listening.send_inline(&format!("{ANN}SUBSCRIBE news"));
     assert_eq!(listening.line(), "+OK");
@@ -62,7 +62,7 @@ fn node_with_keys_of_others(node: &Node) {
     assert_eq!(node.redis(&format!("ACL SETUSER bob {rules}")), "+OK\r\n");
     let seen = node.redis("AUTH bob x\r\nFLOTILLA.RANGE \"\" \"\"");
     assert!(seen.contains("\r\nbb\r\n") && !seen.contains("\r\nc\r\n"), "{seen}");
-    // As text these would mean something else.
+    // These rules are refused, because they would mean something else when written as text.
     for rule in ["+get|zz ~* +@all", "(~t:(x) +@all -get)"] {
         let refused = node.redis(&format!("ACL SETUSER bob \"{rule}\""));
         assert!(refused.contains("Syntax error"), "{refused}");
@@ -92,7 +92,7 @@ fn a_lost_list_lets_no_client_in() {
             None => std::fs::remove_file(&file).unwrap(),
         }
         let node = Node::serve(&data, &[]);
-        // The shards have the list too.
+        // The node reloads the list of users from its replicated copy.
         let seen = eventually("the node has loaded the users", || {
             such_that(node.redis("GET k"), |seen| !seen.starts_with("-LOADING"))
         });
@@ -198,7 +198,8 @@ fn ask(address: &str, commands: &str) -> String {
     client.rest()
 }
 
-/// What it knows then may be old: no client is let in by mistake, and none hears that its password is wrong.
+/// A starting node's list of users may be stale. Still no client is let in by mistake, and none is
+/// told that its password is wrong.
 #[test]
 fn a_starting_node_knows_its_users() {
     let dir = tempfile::tempdir().unwrap();
@@ -207,7 +208,7 @@ fn a_starting_node_knows_its_users() {
     acl(dir.path(), &["setuser", "default", "off"]);
     assert_eq!(node.process.end_by(Signal::TERM).code, Some(0));
 
-    // It waits as for a node that is still stopping.
+    // Hold the directory's lock, so that the node waits as if its predecessor were still stopping.
     let held = RealFs.try_lock(dir.path()).unwrap();
     std::fs::write(dir.path().join(LOCK_FILE), "ending\n").unwrap();
     let [resp, admin] = free_addresses();
@@ -250,7 +251,7 @@ fn a_lost_list_of_a_restored_cluster_lets_nobody_in() {
     let restore = ["backup", "restore", path_text(&file), "--data-dir", path_text(&new)];
     assert_eq!(run_with(&restore).code, Some(0));
     let list = std::fs::read(new.join("users")).unwrap();
-    // Once the cluster has run with the list, it has another copy.
+    // Once the cluster has run with the list of users, the meta group has another copy of it.
     let node = Node::serve(&new, &[]);
     node.process.await_log("the meta group has the list of users");
     assert_eq!(node.process.end_by(Signal::TERM).code, Some(0));
@@ -265,7 +266,7 @@ fn a_lost_list_of_a_restored_cluster_lets_nobody_in() {
     std::fs::remove_file(new.join("users")).unwrap();
     let node = Node::serve(&new, &[]);
     assert!(node.redis("GET a").starts_with("-LOADING"));
-    // No node has it: an administrator begins a new one.
+    // No node has the list of users, so an administrator starts a new one.
     acl(&new, &["setuser", "ann", "on", ">x", "~*", "+@all"]);
     assert_eq!(node.redis("AUTH ann x\r\nGET a"), "+OK\r\n$-1\r\n");
 }

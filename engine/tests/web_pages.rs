@@ -13,7 +13,7 @@ fn exchange(address: &str, request: &str) -> String {
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
     stream.write_all(request.as_bytes()).unwrap();
     let mut response = Vec::new();
-    // The end may be a reset.
+    // The server may reset the connection.
     let _ = stream.read_to_end(&mut response);
     String::from_utf8_lossy(&response).into_owned()
 }
@@ -41,14 +41,15 @@ fn a_name_that_another_site_may_own_is_refused_on_every_route() {
     for host in ["localhost.site.example", "127.0.0.1.site.example", "Site.Example.", "com."] {
         assert_eq!(status(host, ""), "403", "{host}");
     }
-    // A node without a password accepts any, such as default:x.
+    // A node without a password accepts any credentials, such as default:x.
     assert_eq!(status("site.example", "Authorization: Basic ZGVmYXVsdDp4\r\n"), "403");
     for host in ["10.0.0.1:1", "[::1]:1", "LocalHost", "node_1:1", "db-0.db.shop.svc.cluster.local"]
     {
         assert_eq!(status(host, ""), "200", "{host}");
     }
     assert_eq!(code(&ask(&node.admin, "GET /healthz", "site.example", "")), "200");
-    // As the commands of all releases ask, and as a proxy passes on what a browser asks.
+    // First the request as the `flotilla` commands of all releases send it, then as a proxy
+    // forwards a browser's request.
     let command = "GET /status HTTP/1.0\r\nHost: db.example:7201\r\nAccept: */*\r\n";
     assert_eq!(code(&exchange(&node.admin, &format!("{command}\r\n"))), "200");
     assert_eq!(code(&exchange(&node.admin, &format!("{command}User-Agent: x\r\n\r\n"))), "403");

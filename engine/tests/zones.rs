@@ -1,11 +1,12 @@
-//! Zones, and nodes that are away: all commands, the JSON and the metrics tell the same story.
+//! Zones and absent nodes: all commands, the JSON output and the metrics agree.
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::kit::{Ended, Node, TestCluster, eventually, run_with, such_that};
 
-/// A cluster with three copies of six shards, and a founder in each of `zones`. Its planner looks five times a second.
+/// A cluster with three copies of six shards, and a founder in each of `zones`. Its planner runs
+/// five times a second.
 pub fn cluster_in(zones: &[&str]) -> TestCluster {
     let cluster = TestCluster::new(zones.len() as u64).flags(&["--shards", "6", "--copies", "3"]);
     cluster.zones(zones).variable("FLOTILLA_PLACEMENT__LOAD_PERIOD", "1s").short_waits()
@@ -114,7 +115,7 @@ fn a_node_whose_replicas_were_rebuilt_elsewhere_is_no_problem_for_any_command() 
     );
     await_output(&nodes[0], "node list", "`flotilla node remove 5`");
 
-    // Restarted nodes have not seen it go, and a rolling restart must get through all the same.
+    // Restarted nodes have not seen node 5 go down, but a rolling restart must still succeed.
     for id in 1..=4 {
         nodes.remove(0).process.end_by(Signal::TERM);
         nodes.push(cluster.serve(id));
@@ -144,7 +145,7 @@ fn dead_nodes_lead_nothing_and_each_is_one_finding() {
     await_output(&nodes[0], "explain", "4 shards have no majority: start node 2, 3.");
 }
 
-/// The list of nodes has to move too, and is no shard.
+/// The replica of the node list has to move too, but does not count as a shard.
 #[test]
 fn what_is_left_to_move_agrees_with_the_replicas_that_are_listed() {
     let (_cluster, mut nodes) = TestCluster::serve_three();

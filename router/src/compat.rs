@@ -122,7 +122,8 @@ pub mod questions {
 
     /// The predecessor of [`RpcHandler`] for [`Topic::Admin`].
     pub trait AdminAnswers: Send + Sync {
-        /// Calls `respond` with the answer, perhaps later; with nothing if there is none. Must not block.
+        /// Calls `respond` with the response, perhaps later, or with empty bytes if there is none.
+        /// Must not block.
         fn answer(&self, question: Bytes, respond: Box<dyn FnOnce(Bytes) + Send>);
     }
 

@@ -30,15 +30,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-/// See [`RouterCore::refresh_throttled`].
+/// Minimum interval between two refreshes by [`RouterCore::refresh_throttled`].
 const REFRESH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// When a node was removed from its cluster. It never returns.
+/// When this node was removed from its cluster. A removal is permanent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Removal {
-    /// While it ran.
+    /// The node was removed while it was running.
     Now,
-    /// Before it was started: no other node has accepted it since.
+    /// The node was removed before it started: no other node has accepted it since.
     BeforeStart,
 }
 
@@ -62,16 +62,17 @@ pub(crate) struct RouterCore {
     pub(crate) transactions: Transactions,
     pub(crate) handovers: HandoverTasks,
     pub(crate) map_changed_at: Mutex<Instant>,
-    /// When requests for keys that are moving may next have the map refreshed.
+    /// The earliest time at which a request for moving keys may trigger the next refresh of the
+    /// shard map.
     refresh_at: Mutex<Instant>,
     /// The latest format report of each node, until [`Router::take_reports`](crate::Router::take_reports).
     pub(crate) reports: Mutex<BTreeMap<NodeId, Report>>,
     /// The nodes and shards of the cluster, as other nodes describe them.
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) rpc: Rpc,
-    /// What the node remembers for its operators; `None` in simulations, and in clients without data.
+    /// Diagnostic data for operators. `None` in simulations and in clients without data.
     pub(crate) diagnosis: Option<Arc<Diagnosis>>,
-    /// Number of requests that have not ended.
+    /// Number of requests in flight.
     pub(crate) in_flight: InFlight,
     /// Set by [`Router::refuse_new`](crate::Router::refuse_new), for good.
     pub(crate) is_stopping: AtomicBool,
@@ -80,7 +81,7 @@ pub(crate) struct RouterCore {
     /// Why the node serves no clients, unless it is stopping.
     pub(crate) unfit: ArcSwapOption<String>,
     pub(crate) closed: AtomicBool,
-    /// Another node has accepted this one since its start.
+    /// True once another node has accepted a connection from this node since it started.
     pub(crate) was_connected: AtomicBool,
     pub(crate) removal: OnceLock<Removal>,
     pub(crate) recovery: RecoveryState,
@@ -101,7 +102,7 @@ impl RouterCore {
             lanes,
             transport,
             budget,
-            // A random start keeps the ids of two runs of a node apart.
+            // Start at a random id, so that ids from before a restart do not collide.
             forwards: ForwardTable::new(environment.random(), metrics.clone()),
             metrics,
             alarm: Arc::default(),
@@ -138,12 +139,13 @@ impl RouterCore {
         self.transactions.latches.close();
     }
 
-    /// True if the node accepts no requests of its callers.
+    /// True if the node refuses new requests, because it is stopping or unfit to serve clients.
     pub(crate) fn refuses_new(&self) -> bool {
         self.is_stopping.load(Ordering::Acquire) || self.is_unfit.load(Ordering::Acquire)
     }
 
-    /// The error for requests that are refused because of the node.
+    /// The error for requests that are refused because the node is stopping or unfit to serve
+    /// clients.
     pub(crate) fn refusal(&self) -> RouteError {
         let unfit = self.unfit.load();
         unfit.as_ref().map_or(RouteError::Shutdown, |why| RouteError::Unfit(String::clone(why)))
@@ -154,13 +156,15 @@ impl RouterCore {
         self.lanes.spawn(Box::pin(task));
     }
 
-    /// From half of `pause` to one and a half, so that requests that were refused together do not return together.
+    /// Adds jitter to `pause`: returns 0.5 to 1.5 times as much, so that requests that were refused
+    /// together do not retry together.
     pub(crate) fn jittered(&self, pause: Duration) -> Duration {
         let millionths = 500_000 + self.environment.random() % 1_000_000;
         pause.mul_f64(millionths as f64 / 1e6)
     }
 
-    /// The leader of `group` according to the local replica, or else to other nodes.
+    /// The leader of `group` according to the local replica, or else according to hints from other
+    /// nodes.
     pub(crate) fn known_leader(&self, group: GroupId) -> Option<NodeId> {
         self.lanes.leader(group).or_else(|| self.hints.get(group))
     }
@@ -175,15 +179,16 @@ impl RouterCore {
         self.with_in_process(node, |lanes| lanes.submit(request));
     }
 
-    /// Calls `submit` with the shards of another node of this process. If it has ended, the requests are
-    /// dropped, and count as lost.
+    /// Calls `submit` with the shards of another node in this process. If that node has stopped,
+    /// the requests are dropped and count as lost.
     pub(crate) fn with_in_process(&self, node: NodeId, submit: impl FnOnce(&dyn LocalShards)) {
         if let Some(other) = self.in_process.load().get(&node).and_then(Weak::upgrade) {
             submit(&*other.lanes);
         }
     }
 
-    /// Adds descriptors to the map. True if the map changed. The meta group is no part of it.
+    /// Adds descriptors to the shard map, and returns true if the map changed. The meta group's
+    /// descriptor is stored separately.
     pub(crate) fn learn(&self, mut descriptors: Vec<Descriptor>) -> bool {
         if let Some(at) = descriptors.iter().position(|it| it.group == META_GROUP) {
             self.cluster.learn_meta(descriptors.swap_remove(at));
@@ -204,8 +209,8 @@ impl RouterCore {
         self.learn(self.lanes.descriptors())
     }
 
-    /// As [`RouterCore::refresh`], for requests whose keys have left their shard. They come in thousands, and each refresh
-    /// visits all shards.
+    /// A rate-limited [`RouterCore::refresh`], for requests whose keys have left their shard. Such
+    /// requests come in thousands, and each refresh visits all shards.
     pub(crate) fn refresh_throttled(&self) -> bool {
         let now = self.environment.now();
         let mut at = self.refresh_at.lock();
@@ -217,12 +222,13 @@ impl RouterCore {
         self.refresh()
     }
 
-    /// The error for a request that finds no room in the memory budget.
+    /// The error for a request that does not fit into the memory budget.
     pub(crate) fn busy(&self) -> RouteError {
         RouteError::Busy { retry_after: self.options.busy_retry_after }
     }
 
-    /// The other nodes that have not left the cluster. Until the node list is known, those with replicas in the map.
+    /// The other nodes that have not left the cluster. Until the node list is known, these are the
+    /// nodes with replicas in the shard map.
     pub(crate) fn other_nodes(&self) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<NodeId> = match self.cluster.nodes() {
             Some(list) => {

@@ -1,7 +1,7 @@
 //! Clocks, randomness and timers of a router.
 //!
-//! A running node uses those of the system. A simulation provides its own, so that the same code makes the
-//! same decisions each time.
+//! A running node uses the system's clocks, randomness and timers. A simulation provides its own,
+//! so that the same code runs deterministically.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 /// Why a request failed, after all possible retries.
 ///
-/// The engine's public error has the same variants, and takes its text and rules for them from here.
+/// The engine's public error has the same variants, and takes their messages and classification
+/// from this type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RouteError {
@@ -16,11 +17,11 @@ pub enum RouteError {
         " without any effect; it may be retried"
     })]
     Timeout {
-        /// False: certainly without effect. True: the outcome is unknown, and the write may still take
-        /// effect.
+        /// If false, the request certainly had no effect. If true, the outcome is unknown, and the
+        /// write may still take effect.
         maybe_committed: bool,
     },
-    /// No leader of the shard was found before the deadline. Without effect.
+    /// No leader of the shard was found before the deadline. The request had no effect.
     #[error("no leader of {} was found in time; it may be retried", match group {
         Some(group) => format!("shard {group}"),
         None => "the key's shard".to_owned(),
@@ -29,25 +30,27 @@ pub enum RouteError {
         /// The shard; `None` if the map does not cover the key.
         group: Option<GroupId>,
     },
-    /// There was no room for the request in time. Without effect.
+    /// The node or shard had no capacity for the request before the deadline. The request had no
+    /// effect.
     #[error("busy: retry after {retry_after:?}")]
     Busy {
         /// A suggested pause before the next attempt.
         retry_after: Duration,
     },
-    /// The keys of one operation lie in several shards: of a read, or of a write while the cluster has the format of an
-    /// older release. Without effect.
+    /// The keys of a read lie in several shards, or those of a write do while the cluster still has
+    /// the format of an older release. The request had no effect.
     #[error(
         "{}", flotilla_shard::until_upgraded!("the keys of an atomic batch lie in more than one shard, which is refused")
     )]
     CrossShard,
-    /// A write over several shards took effect in some of them, and not or perhaps not in others.
+    /// A write over several shards took effect in some of them. In others it failed or has an
+    /// unknown outcome.
     #[error("done in part of the shards only; in another: {cause}")]
     Partial {
-        /// The error of one of the other shards.
+        /// The error of one of the shards in which the write did not succeed.
         cause: Box<RouteError>,
     },
-    /// The request exceeds a size limit. Without effect.
+    /// The request exceeds a size limit, and had no effect.
     #[error("{bytes} bytes are more than the {bytes_max} allowed")]
     TooLarge {
         /// Size of the request.
@@ -62,10 +65,11 @@ pub enum RouteError {
          milliseconds since 1970"
     )]
     FutureSession {
-        /// Time by which it starts after this node's clock.
+        /// How many milliseconds the session's start is ahead of this node's clock.
         ahead_ms: u64,
     },
-    /// The caller used the write's name for an earlier write of another kind. This call had no effect.
+    /// The caller already used this request id (session and sequence number) for a write of another
+    /// kind. This call had no effect.
     #[error(
         "this session's sequence is taken by an earlier write of another kind; each write needs its own"
     )]
@@ -77,25 +81,26 @@ pub enum RouteError {
     /// that it had acknowledged. Waiting does not help.
     #[error("corrupt data: {0}")]
     Corrupt(String),
-    /// The disk of the shard's leader is full; it serves reads and deletions only. Without effect.
+    /// The disk of the shard's leader is full, so it serves only reads and deletions. The request
+    /// had no effect.
     #[error(
         "the disk of the shard's leader is full, or has less free than its reserve: only reads and deletes are served; \
          free some space, or lower the setting storage.disk_reserve"
     )]
     DiskFull,
-    /// A backup is being restored there. Without effect.
+    /// A backup is being restored into the requested keys. The request had no effect.
     #[error("{}", Refusal::Restoring)]
     Restoring,
-    /// This node serves no clients; the text says why, and what to do. Without effect.
+    /// This node serves no clients. The text says why, and what to do. The request had no effect.
     #[error("{0}")]
     Unfit(String),
-    /// This node is stopping. Without effect.
+    /// This node is stopping. The request had no effect.
     #[error("the node is shutting down")]
     Shutdown,
 }
 
 impl RouteError {
-    /// For a request that the cluster's format does not have.
+    /// The error for a request that the cluster's current format does not support.
     pub(crate) fn older_format() -> RouteError {
         let text = flotilla_shard::until_upgraded!(
             "watches, scans in transactions, and batches with conditions, expiries, counters or ranges wait"

@@ -127,7 +127,7 @@ impl Inbound for RouterInbound {
     fn connected(&self, node: NodeId) {
         let Some(core) = self.core.upgrade() else { return };
         core.was_connected.store(true, Ordering::Relaxed);
-        // It may wait for them before it serves clients.
+        // Send the user list: the node may be waiting for it before it serves clients.
         if let Some(list) = core.cluster.users().list() {
             let _ = core.transport.send(node, vec![PeerMessage::Users(UserList::clone(&list))]);
         }
@@ -164,7 +164,7 @@ impl Inbound for RouterInbound {
             true => Removal::Now,
             false => Removal::BeforeStart,
         });
-        // It can serve nothing any more, and its clients should not wait for that.
+        // A removed node can serve nothing, so fail its clients' requests immediately.
         core.lanes.halt(reason);
         core.close();
     }
@@ -175,7 +175,8 @@ impl Inbound for RouterInbound {
     }
 }
 
-/// Memory for a forwarded request. Its node has admitted it, and repeats it if there is none here.
+/// Reserves memory for a forwarded request. The forwarding node has already admitted the request,
+/// and retries it if there is no memory here.
 fn room_for(budget: &Budget, operation: &Operation) -> Option<Permit> {
     let bytes = operation.payload_bytes() + FORWARD_OVERHEAD_BYTES;
     match operation.passes_admission() {

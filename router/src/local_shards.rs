@@ -19,8 +19,8 @@ pub trait LocalShards: Send + Sync + 'static {
     fn submit(&self, request: Request);
     /// Passes several requests and wakes each thread once. Order within a group is kept.
     fn submit_all(&self, requests: Vec<Request>);
-    /// Serves a get or a page on this thread, if the replica of `group` allows that now. Unless it `may_block`, only rows in
-    /// memory are found.
+    /// Serves a get or a scan page on the calling thread, if the replica of `group` allows that
+    /// now. Without `may_block`, only rows in memory can be read.
     fn read_directly(&self, group: GroupId, read: &Operation, may_block: bool) -> Option<Answer> {
         let _ = (group, read, may_block);
         None
@@ -28,7 +28,7 @@ pub trait LocalShards: Send + Sync + 'static {
 
     /// Delivers Raft messages of the node `from`.
     fn deliver(&self, from: NodeId, messages: Vec<GroupMessage>);
-    /// Passes all other events to the replicas of their groups.
+    /// Passes events that have no method of their own here to the replicas of their groups.
     fn tell(&self, events: Vec<(GroupId, Event)>) {
         let _ = events;
     }
@@ -47,7 +47,8 @@ pub trait LocalShards: Send + Sync + 'static {
     fn descriptors(&self) -> Vec<Descriptor>;
     /// Halts the replicas after a failure of the node: they send and persist nothing any more.
     fn halt(&self, reason: &str);
-    /// The data directory is an old copy: its replicas must neither vote nor acknowledge entries.
+    /// Marks the data directory as a stale copy, whose replicas must neither vote nor acknowledge
+    /// entries.
     fn mark_old_copy(&self, reason: &str);
     /// A runtime that lives as long as the shards. Timers run there, because callers may have none.
     fn handle(&self) -> Handle;
@@ -55,11 +56,11 @@ pub trait LocalShards: Send + Sync + 'static {
     fn spawn(&self, task: BoxFuture<'static, ()>) {
         self.handle().spawn(task);
     }
-    /// Takes the transactions that leaders here have reported since the last call.
+    /// Takes the overdue transactions that local leaders have reported since the last call.
     fn take_overdue(&self) -> Vec<OverdueTransaction> {
         Vec::new()
     }
-    /// Takes the shards whose leaders here have asked, since the last call, for their handovers to go on.
+    /// Takes the shards whose local leaders have reported a handover to drive since the last call.
     fn take_handovers(&self) -> Vec<Descriptor> {
         Vec::new()
     }
@@ -67,11 +68,12 @@ pub trait LocalShards: Send + Sync + 'static {
     fn lacks_space(&self) -> bool {
         false
     }
-    /// Starts the only replica of a new group, unless one has ever lived here. May be called again.
+    /// Creates the first replica of a new group, unless this node has ever had a replica of that
+    /// group. Idempotent.
     fn found(&self, descriptor: Descriptor) {
         let _ = descriptor;
     }
-    /// What the node remembers for its operators, if it does.
+    /// The node's diagnostic data for operators, if it keeps any.
     fn diagnosis(&self) -> Option<Arc<Diagnosis>> {
         None
     }
@@ -147,7 +149,7 @@ impl LocalShards for Lanes {
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
-        // On a lane it stays there, which wakes no other thread.
+        // If called on a lane, spawn on that lane, which wakes no other thread.
         let (handles, current) = (self.handles(), Handle::try_current().map(|it| it.id()).ok());
         let own = handles.iter().find(|handle| Some(handle.id()) == current);
         own.unwrap_or(&handles[crate::environment::thread_slot() % handles.len()]).spawn(task);

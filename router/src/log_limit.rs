@@ -7,12 +7,14 @@ use std::time::{Duration, Instant};
 /// Minimum interval between two lines.
 const INTERVAL: Duration = Duration::from_secs(600);
 
-/// When an event of one kind was last logged, and how many there were since.
+/// Rate limiter for one kind of log line: when it was last logged, and how many were suppressed
+/// since.
 #[derive(Debug, Default)]
 pub struct LogLimit(Mutex<Option<(Instant, u64)>>);
 
 impl LogLimit {
-    /// Counts an event. Returns the number of those that were not logged before this one; `None`: do not log it.
+    /// Counts an event. Returns `None` if it should not be logged, otherwise the number of events
+    /// suppressed since the last line.
     pub fn note(&self) -> Option<u64> {
         self.note_at(Instant::now())
     }

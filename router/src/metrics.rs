@@ -35,7 +35,7 @@ impl Outcome {
         "abandoned",
     ];
 
-    /// Its name in metrics.
+    /// The outcome's label in metrics.
     pub(crate) fn name(self) -> &'static str {
         Outcome::NAMES[self as usize]
     }
@@ -66,7 +66,7 @@ impl Outcome {
     }
 }
 
-/// Why an attempt is repeated.
+/// Why a request is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     NotLeader,
@@ -89,7 +89,7 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
-    /// Its name in metrics.
+    /// The cause's label in metrics.
     pub(crate) fn name(self) -> &'static str {
         Cause::NAMES[self as usize]
     }
@@ -120,9 +120,9 @@ impl Cause {
 pub(crate) enum TransactionEnd {
     Committed,
     Conflict,
-    /// A shard did not lock in time, or the locks were over before the commit.
+    /// A shard did not grant its locks in time, or the locks expired before the commit.
     Slow,
-    /// A leader on this node has reported it.
+    /// A leader on this node reported the transaction as overdue.
     Overdue,
 }
 
@@ -267,7 +267,7 @@ impl RouterMetrics {
     pub(crate) fn ended(&self, kind: OperationKind, outcome: Outcome, took: Option<Duration>) {
         self.requests[kind as usize][outcome as usize].inc();
         took.inspect(|took| self.durations[kind as usize].observe(took.as_secs_f64()));
-        // The write of a step has an outcome of its own.
+        // Do not count a transaction step: the write that it belongs to has its own outcome.
         if outcome == Outcome::InDoubt && kind != OperationKind::Transaction {
             self.in_doubt.inc();
         }

@@ -5,7 +5,8 @@
 
 use std::fmt::{Display, Write as _};
 
-/// True for what a terminal executes, and for the characters of Unicode that end a line or reorder it.
+/// True for characters that a terminal interprets, and for Unicode characters that end or reorder a
+/// line.
 fn is_control(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -37,7 +38,8 @@ fn escape(text: &str, kept: &[char]) -> String {
 pub fn json(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     for c in json.chars() {
-        // Those below the space are layout: in strings they are escaped already.
+        // Control characters below the space can only be whitespace between tokens: within strings
+        // they are already escaped.
         match c > ' ' && is_control(c) {
             true => write!(out, "\\u{:04x}", u32::from(c)).expect("a String has room"),
             false => out.push(c),
@@ -46,7 +48,8 @@ pub fn json(json: &str) -> String {
     out
 }
 
-/// Cuts `text` to at most `bytes_max` bytes, and then adds how long it was.
+/// Truncates `text` to at most `bytes_max` bytes, and appends its original length if it was
+/// truncated.
 pub fn shorten(text: &mut String, bytes_max: usize) {
     let bytes = text.len();
     if bytes > bytes_max {

@@ -26,8 +26,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Largest time by which a caller's session may start after this node's clock: more than clocks differ, and
-/// less than the error of a time that is not in milliseconds.
+/// How far a caller's session may start ahead of this node's clock. It exceeds any realistic clock
+/// skew, but catches a timestamp that is not in milliseconds.
 const SESSION_AHEAD_MAX_MS: u64 = 24 * 3_600_000;
 
 /// Routes operations to the leaders of their shards, on whatever node. Clones share all state.
@@ -85,8 +85,9 @@ impl Router {
     /// their shard in that order. Retries happen while the future is polled. Dropping the future does not
     /// cancel what was sent.
     ///
-    /// A write whose keys lie in several shards becomes a [transaction](crate::route::transaction). For reads, deletions and
-    /// ranges the result is [`RouteError::CrossShard`] then: see [`Router::get_many`] and its neighbours.
+    /// A write whose keys lie in several shards becomes a [transaction](crate::route::transaction).
+    /// Reads, deletions and ranges that span shards fail with [`RouteError::CrossShard`] instead:
+    /// use [`Router::get_many`] and the related methods.
     pub fn start(&self, operation: Operation, deadline: Instant) -> Pending {
         let now = self.core.environment.now();
         let mut pending = Pending::new(self.core.clone(), operation, deadline, now);
@@ -94,8 +95,8 @@ impl Router {
         pending
     }
 
-    /// Starts a write under a name that the caller chose; retries use the same name. Otherwise as
-    /// [`Router::start`].
+    /// Starts a write under a request id (session and sequence number) that the caller chose.
+    /// Retries use the same id. Otherwise like [`Router::start`].
     ///
     /// The caller must use each pair of session and sequence for one write only. If the shard has forgotten
     /// the session or the result, the write's outcome is
@@ -108,7 +109,8 @@ impl Router {
         let now = self.core.environment.now();
         let pending = Pending::new(self.core.clone(), operation, deadline, now);
         let mut pending = pending.named(origin);
-        // When a shard evicts such a session, it rejects all sessions up to its time as expired.
+        // Refuse sessions from the future: when a shard evicts one, it rejects all sessions that
+        // started earlier as expired.
         let ahead_ms = origin.session_born_ms.saturating_sub(self.core.environment.wall_ms());
         match ahead_ms > SESSION_AHEAD_MAX_MS {
             true => pending.fail(RouteError::FutureSession { ahead_ms }),
@@ -117,8 +119,8 @@ impl Router {
         pending
     }
 
-    /// Starts an [`Operation::Wait`]. It never waits for room, and goes on while the node stops: other clients may
-    /// depend on it. Otherwise as [`Router::start`].
+    /// Starts an [`Operation::Wait`]. It never waits for admission, and continues while the node is
+    /// stopping, because other clients may depend on it. Otherwise like [`Router::start`].
     pub fn start_wait(&self, operation: Operation, deadline: Instant) -> Pending {
         let mut pending = Pending::step(self.core.clone(), operation, None, deadline);
         pending.advance();
@@ -237,8 +239,8 @@ impl Router {
         &self.core.cluster
     }
 
-    /// The nodes of `others` run in this process, and stop with this one: requests for the shards that they
-    /// lead go to them without a message.
+    /// Declares that the nodes of `others` run in this process and stop with this node. Requests
+    /// for the shards that they lead are then passed to them directly, without a message.
     pub fn share_process_with<'a>(&self, others: impl IntoIterator<Item = &'a Router>) {
         let others =
             others.into_iter().map(|other| (other.core.options.node, Arc::downgrade(&other.core)));
@@ -256,8 +258,8 @@ impl Router {
         self.core.is_stopping.store(true, Ordering::Release);
     }
 
-    /// Refuses requests from callers on this node for this reason, until the next call with `None`. A
-    /// node that stops goes on refusing them.
+    /// Refuses requests from callers on this node with this reason, until it is called with `None`.
+    /// A stopping node refuses them regardless.
     pub fn set_unfit(&self, reason: Option<String>) {
         let is_unfit = reason.is_some();
         self.core.unfit.store(reason.map(Arc::new));
@@ -280,7 +282,7 @@ impl Router {
         self.core.close();
     }
 
-    /// This node was removed from its cluster while it runs: see [`Router::removal`].
+    /// Records that this node was removed from its cluster while running. See [`Router::removal`].
     pub fn leave(&self) {
         self.core.removal.get_or_init(|| Removal::Now);
     }
@@ -291,7 +293,7 @@ impl Router {
     }
 }
 
-/// Adds `item` to those for `node`; there are few nodes.
+/// Appends `item` to the list for `node`. A linear search suffices, since there are few nodes.
 fn add<T>(items: &mut Vec<(NodeId, Vec<T>)>, node: NodeId, item: T) {
     match items.iter_mut().find(|(to, _)| *to == node) {
         Some((_, others)) => others.push(item),
@@ -321,10 +323,11 @@ pub struct RouterOptions {
     pub busy_retry_after: Duration,
     /// About how many bytes of rows move at a time when shards split or merge. No shard serves their keys meanwhile.
     pub piece_bytes: u32,
-    /// No split or merge begins or goes on, and no replica of an ended group is deleted: the node only reads a copy of a
-    /// data directory.
+    /// If true, no split or merge begins or continues, and no replica of an ended group is deleted.
+    /// For a node that only reads a copy of a data directory.
     pub holds_handovers: bool,
-    /// Writes carry no names, so that a repetition is applied again. Lets tests show that they notice.
+    /// If true, writes carry no request ids, so that a retry is applied again. Lets tests show that
+    /// they detect this.
     #[cfg(feature = "test-switches")]
     pub without_sessions: bool,
 }
@@ -345,7 +348,7 @@ impl RouterOptions {
         }
     }
 
-    /// True if writes carry names, by which shards recognize repetitions.
+    /// True if writes carry request ids, by which shards deduplicate retries.
     pub(crate) fn names_writes(&self) -> bool {
         #[cfg(feature = "test-switches")]
         return !self.without_sessions;

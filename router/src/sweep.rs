@@ -1,7 +1,7 @@
 //! The router's periodic task. It times out forwarded requests and RPCs, and resumes transactions and handovers.
 //!
-//! Callers would hang without it, so its panic halts the node. On an idle node most of its cost is waking the thread, so it
-//! runs less often until new work rings the [`Alarm`].
+//! Callers would hang without this task, so its panic halts the node. On an idle node most of its
+//! cost is waking the thread, so it runs less often until new work rings the [`Alarm`].
 
 use crate::cluster::handover::driver;
 use crate::core::RouterCore;
@@ -13,10 +13,11 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
-/// The task dozes after so many sweeps without work.
+/// After this many sweeps without work, the sweep task switches to its idle interval.
 const IDLE_SWEEPS: u32 = 10;
 
-/// The longest doze. What leaders report, overdue transactions and handovers, waits for its end.
+/// The interval between sweeps on an idle node. Overdue transactions and handovers that leaders
+/// report may wait this long.
 const DOZE_MAX: Duration = Duration::from_millis(500);
 
 /// Runs until the router is dropped.
@@ -39,7 +40,7 @@ async fn sweep_periodically(core: Weak<RouterCore>, interval: Duration) {
         if idle_sweeps < IDLE_SWEEPS {
             ticks.tick().await;
         } else {
-            // Rung or not, a sweep follows.
+            // Sweep after the alarm or the timeout, whichever comes first.
             let _ = tokio::time::timeout(DOZE_MAX, alarm.bell.notified()).await;
             ticks.reset();
         }
@@ -64,7 +65,7 @@ pub(crate) fn sweep(core: &Arc<RouterCore>) {
     driver::sweep_handovers(core, now);
 }
 
-/// Wakes the task from its idle pace.
+/// Wakes the sweep task from its idle interval.
 #[derive(Debug, Default)]
 pub(crate) struct Alarm {
     has_rung: AtomicBool,
@@ -72,7 +73,8 @@ pub(crate) struct Alarm {
 }
 
 impl Alarm {
-    /// Something may wait for the next sweep. Costs one load, except for the first call between two sweeps.
+    /// Signals that some work may depend on the next sweep. Costs one atomic load, except for the
+    /// first call between two sweeps.
     pub(crate) fn ring(&self) {
         if !self.has_rung.load(Ordering::Relaxed) {
             self.has_rung.store(true, Ordering::Relaxed);

@@ -264,7 +264,7 @@ async fn no_node_commits_while_one_is_missing() {
     let cluster = Cluster::new();
     let mut one = std::pin::pin!(cluster.start(cluster.options(1), None));
     let mut two = std::pin::pin!(cluster.start(cluster.options(2), None));
-    // Node 3 has a port, but responds to no call. There are a dozen calls.
+    // Node 3 has a port, but responds to no connection. Wait for a dozen connection attempts.
     let silent = tokio::net::TcpListener::from_std({
         let listener = cluster.listeners[&3].try_clone().unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -387,7 +387,8 @@ async fn a_directory_of_another_cluster_or_node_is_refused() {
     says(&cluster.start(wrong, None).await.err().unwrap(), &["data directory", "vote twice"]);
 }
 
-/// Any node with a new directory meets a cluster that has its old incarnation, also the coordinator.
+/// Each node in turn, including the coordinator, restarts with a new directory in a cluster that
+/// knows its old incarnation.
 #[tokio::test]
 async fn a_new_directory_of_a_known_node_is_refused() {
     for victim in 1..=3 {

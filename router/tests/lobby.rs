@@ -1,4 +1,4 @@
-//! Which connection makes room for a newcomer.
+//! Which connection a full lobby displaces for a new one.
 
 use flotilla_router::transport::lobby::Lobby;
 use std::net::SocketAddr;

@@ -28,7 +28,8 @@ fn authority(name: &str) -> Authority {
     Authority { pem, issuer: Issuer::new(params, key) }
 }
 
-/// Writes the files of a node with this name, whose certificate is valid from and until so many days from now.
+/// Writes the certificate files of a node with the name `uri`. `valid` has the start and the end of
+/// validity, in days from now.
 fn issue(authority: &Authority, folder: &Path, uri: &str, valid: [i64; 2]) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64;
     let at = |days| date_time_ymd(1970, 1, 1) + Duration::from_secs((now + days * DAY) as u64);
@@ -63,7 +64,8 @@ async fn meet(caller: &Tls, called: &Tls) -> Option<(Stream, Stream)> {
     let accepting = async {
         let (stream, _) = listener.accept().await.unwrap();
         let mut stream = called.accept(stream, Callers::Nodes).await.ok()?;
-        // Without TLS it takes the beginning of a handshake for the byte, and hangs up.
+        // An acceptor without TLS reads the start of a TLS handshake as the test byte, and hangs
+        // up.
         (stream.read_u8().await.ok()? == 1).then_some(())?;
         stream.write_u8(2).await.ok()?;
         stream.flush().await.ok()?;
@@ -137,7 +139,7 @@ async fn while_plain_text_is_permitted_nodes_fall_back_to_it() {
     assert!(one.is_encrypted());
     let (one, _) = meet(&Tls::default(), &good).await.unwrap();
     assert!(!one.is_encrypted());
-    // The one that accepts fails to do so, and the caller comes again.
+    // The acceptor's TLS handshake fails, and the dialer reconnects in plain text.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let accepting = async {

@@ -1,6 +1,6 @@
-//! The agreement on data formats among members that crash, restart, lose messages, change their release in
-//! both directions, and get contradictory orders. No member may rise before all have marked their
-//! directories.
+//! The agreement on data formats among members that crash, restart, lose messages, upgrade and roll
+//! back their release, and get contradictory orders. No member may switch to a new format before
+//! all have marked their directories.
 
 use flotilla_router::cluster::upgrade::{Marks, Report, Upgrade, Waiting};
 use flotilla_shard::{FORMAT_OLDEST, Format, NodeId};
@@ -181,7 +181,8 @@ impl Cluster {
         }
     }
 
-    /// If a member has risen, or is about to write that, all directories are marked.
+    /// Checks that all directories are marked if any member has switched to the new format, or is
+    /// about to write that.
     fn check(&self, seed: u64) {
         let risen = self.nodes.values().map(|node| node.marks.risen).max().unwrap();
         for (id, node) in &self.nodes {
@@ -322,7 +323,8 @@ fn an_order_to_finish_reaches_all_members_and_survives_a_restart() {
     let (mut one, mut two) = (start(2), start(1));
     one.finish();
     two.receive(NodeId(1), one.report_for(NodeId(2)));
-    // A restart loses the order, but not its origin.
+    // A restart loses the order to finish, but the node that issued it learns it back from its
+    // peer.
     let mut one = start(2);
     assert_eq!(one.next(Duration::ZERO), None);
     one.receive(NodeId(2), two.report_for(NodeId(1)));
@@ -377,7 +379,8 @@ fn a_withdrawal_that_could_not_be_written_counts_for_nothing() {
     assert_eq!(node.next(Duration::ZERO), Some(removed), "a failed removal is repeated");
 }
 
-/// A node begins with what it knows from its directory. The cluster may have risen long ago.
+/// A node starts with what its directory knows, although the cluster may have been upgraded long
+/// ago.
 #[test]
 fn a_node_is_informed_once_a_member_has_told_its_state() {
     let marks = Marks { marked: NEW, risen: NEW, is_held: false };

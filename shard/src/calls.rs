@@ -1,4 +1,4 @@
-//! Running programs of clients: the interface between a replica and the engine's interpreter.
+//! Running calls, such as scripts: the interface between a replica and the engine's interpreter.
 //!
 //! A replica orders a [`CallBatch`]; a thread for calls runs it with the interpreter, one call after the
 //! other over the same rows; the replica proposes the result.
@@ -17,16 +17,17 @@ use flotilla_storage::{GroupId, KeyRange};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a call may take while others wait behind it. Then it is run again, by itself.
+/// Time limit for a call in a shared batch. A call that exceeds it is run again by itself.
 const SHORT: Duration = Duration::from_millis(5);
 
-/// How long a batch may take: its last calls are run with the next one.
+/// Time limit for a batch. The remaining calls move to the next batch.
 const BATCH_MAX: Duration = Duration::from_millis(20);
 
 /// The most bytes of an entry for several calls: what they write, their replies and guards.
 const BYTES_MAX: usize = 4 << 20;
 
-/// Why a leader without an interpreter refuses calls. Routers of other nodes know it by these words.
+/// The error with which a leader without an interpreter refuses calls. Routers of other nodes match
+/// on this exact text.
 pub const NO_INTERPRETER: &str = "the leader of the shard runs no scripts";
 
 /// The interpreter of calls.
@@ -39,31 +40,31 @@ pub trait RunCalls: Send + Sync {
         Instant::now()
     }
 
-    /// True if the call holds code of a client, which may end the process that runs it.
+    /// True if the call contains a client's script, which could crash the process that runs it.
     fn has_script(&self, _call: &Call) -> bool {
         false
     }
 
-    /// Runs a call until `deadline`; `None`: as long as calls may take.
+    /// Runs a call until `deadline`. With `None`, only the general time limit for calls applies.
     fn run(&self, call: &Call, overlay: &mut Overlay, deadline: Option<Instant>) -> CallEnd;
 }
 
 /// How a call ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallEnd {
-    /// With this reply. What it has written counts.
+    /// The call succeeded with this reply, and its writes take effect.
     Done(Bytes),
-    /// With this reply, and it never writes: a repetition needs no record of it.
+    /// The call is read-only and returned this reply. It needs no record for deduplicating retries.
     Read(Bytes),
-    /// With this reply. It has written nothing.
+    /// The call failed with this reply and wrote nothing.
     Failed(Bytes),
-    /// It needs a key of another shard. It has written nothing.
+    /// The call needs a key of another shard, and wrote nothing.
     Elsewhere(Bytes),
-    /// It needs a key that this transaction has locked. It has written nothing.
+    /// The call needs a key that this transaction has locked, and wrote nothing.
     Locked(TransactionId),
     /// The rows cannot be read.
     Unread(String),
-    /// A backup is being restored there.
+    /// The call needs a key in a range into which a backup is being restored.
     Restoring,
     /// The deadline passed.
     TooLong,
@@ -73,17 +74,18 @@ pub enum CallEnd {
 pub struct CallBatch {
     /// The group.
     pub group: GroupId,
-    /// To be repeated in the result.
+    /// Identifies the batch; echoed in the result.
     pub serial: u64,
-    /// The rows, those of the range at a version.
+    /// The rows of the shard's range, pinned at one version.
     pub rows: Arc<PinnedRows>,
-    /// The locks at that version.
+    /// The transaction locks at the version of `rows`.
     pub locks: Arc<Locks>,
     /// The keys of the shard.
     pub range: KeyRange,
-    /// A backup is being restored there.
+    /// The range into which a backup is being restored, if any.
     pub closed: Option<KeyRange>,
-    /// Watchers get each change of these keys, and an entry has one row for a key: only one call may write it.
+    /// Watched key ranges. Watchers must see every change, and an entry holds one row per key, so
+    /// only one call of the batch may write a given watched key.
     pub watched: Vec<KeyRange>,
     /// The shard's version.
     pub version: u64,
@@ -91,32 +93,32 @@ pub struct CallBatch {
     pub format: Format,
     /// The times by which rows expire.
     pub clock: OverlayClock,
-    /// The longest value.
+    /// Maximum size of a value.
     pub value_bytes_max: u64,
-    /// The longest entry of the log.
+    /// Maximum size of a log entry.
     pub entry_bytes_max: usize,
     /// The calls.
     pub calls: Vec<Call>,
-    /// It is a single call that may take long.
+    /// The batch is a single call that is exempt from the short time limit.
     pub is_long: bool,
 }
 
-/// What a batch would do.
+/// The result of running a batch of calls. Nothing is proposed or applied yet.
 #[derive(Debug, Default)]
 pub struct CallBatchResult {
-    /// How the first calls ended; the others were not run.
+    /// The outcomes of the calls that were run, a prefix of the batch.
     pub ends: Vec<CallEnd>,
-    /// What they would write, without replies.
+    /// The writes that the calls would make, without their replies.
     pub called: Called,
-    /// That may need more room than it frees.
+    /// The writes may need more space than they free.
     pub stores: bool,
-    /// A row has expired, and the log does not say so yet.
+    /// A call met a row that has expired by the leader's clock, but not yet by the log's.
     pub meets_unlogged: bool,
-    /// Keys were searched for: no guard notices a new one.
+    /// A call scanned a key range. Version guards cannot detect a key that is inserted there.
     pub reads_ranges: bool,
     /// Keys that several of the calls have written.
     pub rewritten: Vec<Bytes>,
-    /// A row that a call needs fails its checksum.
+    /// Set if a row that a call needs fails its checksum.
     pub damage: Option<String>,
 }
 
@@ -147,7 +149,7 @@ impl CallBatch {
             let is_watched = |key: &Bytes| self.watched.iter().any(|range| range.contains(key));
             let is_full = !ends.is_empty() && overlay.bytes() + reply_bytes > BYTES_MAX;
             if is_full || overlay.rewritten().any(is_watched) {
-                // Run again with the next batch.
+                // Discard this call's writes; it runs again with the next batch.
                 overlay.forget();
                 break;
             }

@@ -37,7 +37,8 @@ pub struct DecodeError(pub &'static str);
 
 /// A type with a binary encoding.
 pub trait Codec: Sized {
-    /// No encoded value is shorter. Decoders of lists use it to refuse a count that the input cannot hold.
+    /// A lower bound on the encoded size. List decoders use it to reject a count that the input
+    /// cannot hold.
     const BYTES_MIN: usize = 1;
 
     /// Appends the value's bytes to `out`.
@@ -652,7 +653,7 @@ impl<T: Codec> Codec for Vec<T> {
     }
 }
 
-/// Of a key that is listed twice, the last value counts.
+/// If a key is listed twice, the last value wins.
 impl<K: Codec + Ord, V: Codec> Codec for BTreeMap<K, V> {
     const BYTES_MIN: usize = 4;
 

@@ -70,7 +70,7 @@ pub struct Descriptor {
     pub range: KeyRange,
     /// Orders this descriptor among all of the group.
     pub epoch: Epoch,
-    /// Its voters, in ascending order of node.
+    /// The group's voters, in ascending order of node id.
     pub replicas: Vec<ReplicaDescriptor>,
 }
 
@@ -97,7 +97,7 @@ impl Descriptor {
         self.replicas[(self.group.0 % self.replicas.len() as u64) as usize]
     }
 
-    /// The descriptor's bytes on their own.
+    /// The encoded descriptor, in a buffer of its own.
     pub fn to_bytes(&self) -> Bytes {
         codec::to_bytes(self)
     }

@@ -14,56 +14,58 @@ use flotilla_raft::{Index, Position, ReplicaId, Term};
 use flotilla_storage::KeyRange;
 use flotilla_storage::store::PinnedRows;
 
-/// The lost voters may have used as many terms, ids and versions. None of them is used again.
+/// How far a forced recovery skips terms, replica ids and versions. The lost voters may have used
+/// up to this many, and none may be reused.
 pub const SKIPPED: u64 = 1 << 32;
 
-/// The key of the row by which versions are skipped, in a shard with these keys. No client has it. `None`: the shard has no
-/// room for it.
+/// The key of the internal row that is written to skip versions in a shard with this `range`. No
+/// client uses it. `None` if the key lies outside the range.
 pub(crate) fn skipping_key(range: &KeyRange) -> Option<Bytes> {
     let key = Bytes::from([&range.start[..], b"\0flotilla:recovered:5b1f0a6e"].concat());
     range.contains(&key).then_some(key)
 }
 
-/// The most runs of terms that are described: the latest.
+/// Maximum number of runs of equal terms that are sent; the latest are kept.
 const RUNS_MAX: usize = 1000;
 
-/// A replica, with its log as it is now.
+/// A surviving replica's report of its state and log, for a forced recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Survivor {
-    /// Its node.
+    /// The replica's node.
     pub node: NodeId,
-    /// Its id.
+    /// The replica's id.
     pub replica: ReplicaId,
     /// The shard as of the last applied entry.
     pub descriptor: Descriptor,
-    /// If it gives keys: the shard as it was before, whose rows it still has. [`Survivor::encode`] leaves it out, as earlier
-    /// releases expect.
+    /// If the shard is a handover's source: its descriptor from before the handover, whose rows it
+    /// still has. [`Survivor::encode`] leaves it out, as earlier releases expect.
     pub before_giving: Option<Descriptor>,
     /// The format of the shard.
     pub format: Format,
-    /// The latest members in its log, committed or not.
+    /// The latest members in the replica's log, committed or not.
     pub members: Members,
-    /// The highest version of members that was ever in its log.
+    /// The highest membership version that was ever in the replica's log.
     pub conf_version: u64,
-    /// Its term.
+    /// The replica's current term.
     pub term: Term,
-    /// The log begins after it. Everything up to here is committed.
+    /// The position just before the log's first entry. Everything up to here is committed.
     pub base: Position,
     /// The first position of each run of entries with equal terms.
     pub runs: Vec<Position>,
     /// The last entry.
     pub last: Position,
-    /// The highest index that it knows to be committed.
+    /// The replica's commit index.
     pub commit: Index,
-    /// The version of its last write.
+    /// The version of the replica's last write.
     pub version: u64,
-    /// What speaks against it.
+    /// Whether the replica's log and rows are intact.
     pub condition: Condition,
-    /// It leads the shard.
+    /// True if the replica leads the shard.
     pub leads: bool,
-    /// It has heard from no leader for so long; 0: it leads.
+    /// Time since the replica last heard from a leader; 0 if it leads.
     pub leaderless_ms: u64,
-    /// It has all writes that were acknowledged until then, in milliseconds since the Unix epoch.
+    /// The replica has all writes that were acknowledged up to this time, in milliseconds since the
+    /// Unix epoch.
     pub complete_until_ms: u64,
 }
 
@@ -102,30 +104,31 @@ mod latest_runs {
 
 /// Rows of a replica as of one moment.
 pub struct PinnedCopy {
-    /// Its shard.
+    /// The shard's descriptor.
     pub descriptor: Descriptor,
-    /// Its id.
+    /// The replica's id.
     pub replica: ReplicaId,
     /// The format of the shard.
     pub format: Format,
-    /// The version of its last write.
+    /// The version of the replica's last write.
     pub version: u64,
     /// No row expires after this; 0: none expires.
     pub expiring_until_ms: u64,
-    /// The rows, by their keys.
+    /// The rows, by key range.
     pub parts: Vec<(KeyRange, PinnedRows)>,
 }
 
-/// Whether a replica can go on with what it has.
+/// Whether a replica's data is fit for a forced recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// It has its log and its rows.
+    /// The replica has its log and its rows.
     Whole,
-    /// It has its log. Its rows are lost: another replica has to get the log from it, and to give it rows.
+    /// The replica has its log, but its rows are lost. Another replica must receive the log from it
+    /// and then supply the rows.
     LacksRows,
-    /// A snapshot is replacing its log and rows.
+    /// A snapshot is replacing the replica's log and rows.
     Installing,
-    /// It may have forgotten what it acknowledged.
+    /// The replica may have lost entries that it acknowledged.
     Suspect,
 }
 
@@ -139,12 +142,14 @@ codec! {
 }
 
 impl Survivor {
-    /// True if it was just born, and has neither entries nor rows: it is no copy of the shard.
+    /// True if the replica was just created and has neither entries nor rows, so it is no copy of
+    /// the shard.
     pub fn is_newborn(&self) -> bool {
         self.condition == Condition::Whole && self.last.index == Index(0)
     }
 
-    /// The keys whose rows it has, with the version at which it served them all.
+    /// The descriptor of the range whose rows the replica stores, at the version at which it served
+    /// all of them.
     pub fn stored(&self) -> &Descriptor {
         self.before_giving.as_ref().unwrap_or(&self.descriptor)
     }
@@ -154,7 +159,7 @@ impl Survivor {
         committed.index <= self.base.index || self.term_at(committed.index) == Some(committed.term)
     }
 
-    /// The last entry that it knows to be committed.
+    /// The last entry that the replica knows to be committed.
     pub fn committed(&self) -> Position {
         let term = self.term_at(self.commit).unwrap_or(self.base.term);
         Position { index: self.commit, term }
@@ -169,24 +174,27 @@ impl Survivor {
     }
 }
 
-/// A replica becomes the only voter of its shard. With one that [is newborn](Survivor::is_newborn) the shard begins empty.
+/// The order that makes a replica the sole voter of its shard. If the replica [is
+/// newborn](Survivor::is_newborn), that is, just created, the shard starts empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForcedReconfiguration {
     /// The replica.
     pub voter: ReplicaDescriptor,
-    /// Where its log ends. If it has changed since, another replica may be the better one.
+    /// The expected end of the replica's log. If the log has changed since, another replica may be
+    /// the better choice.
     pub last: Position,
-    /// The shard rises to this format, if it has a lower one: all members of the cluster read it.
+    /// The shard is upgraded to this format if it has a lower one. All nodes of the cluster read
+    /// it.
     pub format: Format,
-    /// The replicas that get the log from it, and vote again when they have caught up.
+    /// The replicas that get the log from the new voter, and vote again when they have caught up.
     pub learners: Vec<ReplicaDescriptor>,
-    /// The term of the change: above those that were ever used.
+    /// The term of the change, above all terms that were ever used.
     pub term: Term,
     /// The version of the members.
     pub conf_version: u64,
     /// The id of the next replica.
     pub next_replica: ReplicaId,
-    /// Later writes get higher versions.
+    /// Later writes get versions above this.
     pub version: u64,
 }
 

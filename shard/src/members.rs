@@ -31,7 +31,7 @@ pub struct Members {
 codec! { pub struct Members { voters, outgoing, learners, next_replica } check(Members::check) }
 
 impl Members {
-    /// The members of a shard that have never changed.
+    /// The members of a shard whose membership has never changed.
     pub fn of_voters(mut voters: Vec<ReplicaDescriptor>) -> Members {
         voters.sort_by_key(|voter| voter.replica);
         let next_replica = ReplicaId(voters.last().map_or(0, |voter| voter.replica.0) + 1);
@@ -58,7 +58,8 @@ impl Members {
             .any(|list| list.iter().any(|member| member.replica == id))
     }
 
-    /// True if `id` was a member once and is none any more, if these members are committed.
+    /// True if `id` was a member and has been removed. Only conclusive if these members are
+    /// committed.
     pub fn has_removed(&self, id: ReplicaId) -> bool {
         !self.is_joint() && id < self.next_replica && !self.contains(id)
     }
@@ -68,7 +69,7 @@ impl Members {
         !self.outgoing.is_empty()
     }
 
-    /// The same members for Raft.
+    /// The members as a Raft configuration.
     ///
     /// # Errors
     ///
@@ -94,7 +95,7 @@ impl Members {
 pub struct ShardReport {
     /// The shard, with its voters.
     pub descriptor: Descriptor,
-    /// All its members.
+    /// All members of the shard.
     pub members: Members,
 }
 
@@ -113,13 +114,14 @@ impl ShardReport {
     pub const ENCODED_BYTES_MIN: usize = <ShardReport as Codec>::BYTES_MIN;
 }
 
-/// The nodes on which the replicas of a shard should be. The shard's leader changes the members one
-/// step after another until they are there.
+/// The nodes on which the replicas of a shard should be. The shard's leader changes the members
+/// step by step until they match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
     /// The shard.
     pub group: GroupId,
-    /// The epoch of the descriptor that it was planned for: once the members have changed it has no effect.
+    /// The epoch of the descriptor for which the placement was planned. Once the members have
+    /// changed, the placement has no effect.
     pub epoch: Epoch,
     /// The nodes of the voters; never empty.
     pub voters: Vec<NodeId>,
@@ -137,14 +139,14 @@ impl Placement {
     pub const ENCODED_BYTES_MIN: usize = <Placement as Codec>::BYTES_MIN;
 }
 
-/// A message about the existence of a replica, beside Raft. May be lost: it is repeated.
+/// A message outside Raft about whether a replica exists. It may be lost, so it is repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaNote {
     /// The group.
     pub group: GroupId,
     /// The replica that the note is about.
     pub replica: ReplicaId,
-    /// What it says.
+    /// The note's content.
     pub news: ReplicaNews,
 }
 
@@ -153,21 +155,23 @@ codec! { pub struct ReplicaNote { group, replica, news } }
 /// The content of a [`ReplicaNote`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaNews {
-    /// From the replica's node to a member that has addressed it: no replica with this id has ever
-    /// lived there. If it is a learner, its leader orders its birth.
+    /// From the replica's node to a member that has addressed the replica: no replica with this id
+    /// has ever existed there. If it is a learner, the leader then orders its creation.
     Unborn,
-    /// From the replica's node to a member that has addressed it: it lived there, and its state is
-    /// lost, or may be. Its group must replace it.
+    /// From the replica's node to a member that has addressed the replica: it existed there, and
+    /// its state is lost, or may be. Its group must replace it.
     Lost,
-    /// From a leader to the node of a learner: the replica may begin to live there. Contains the
-    /// record of a shard to which nothing has been applied.
+    /// From a leader to the node of a learner: create the replica. Contains the record of a shard
+    /// to which nothing has been applied.
     Birth {
         /// As [`ShardMeta::encode`](crate::machine::ShardMeta::encode).
         meta: Bytes,
     },
-    /// From a member to the replica's node: the group has removed it. It stops and is deleted.
+    /// From a member to the replica's node: the group has removed the replica, which stops and is
+    /// deleted.
     Gone,
-    /// From the replica, which knows no leader, to a node that may host a member: is it one itself?
+    /// From a replica that knows no leader to a node that may host a member: asks whether the
+    /// sender is still a member.
     Question,
 }
 

@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 pub enum Observed {
     /// Durations of a write.
     Write {
-        /// When it entered the node.
+        /// When the write entered the node.
         entered: Instant,
-        /// Its later moments.
+        /// The write's timestamps at the leader.
         timing: WriteTiming,
     },
     /// Duration of a read.
@@ -38,7 +38,7 @@ pub enum Observed {
 }
 
 impl Observed {
-    /// The event in reports of the simulator; `None` for durations.
+    /// The event's label in reports of the simulator; `None` for durations.
     pub fn event(self) -> Option<&'static str> {
         match self {
             Observed::Write { .. } | Observed::Read { .. } => None,
@@ -50,7 +50,7 @@ impl Observed {
     }
 }
 
-/// The metrics of this crate for one node. Clones share the cells.
+/// The metrics of this crate for one node. Clones share the values.
 #[derive(Clone)]
 pub struct ShardMetrics {
     /// From admission to the proposal.
@@ -76,7 +76,7 @@ pub struct ShardMetrics {
     pub snapshots_installed: IntCounter,
     /// Rows that were found to have expired, and are removed.
     pub expired_keys: IntCounter,
-    /// Pages of collections that were found dead, and are removed.
+    /// Pages of collections that were found orphaned, and are removed.
     pub swept_pages: IntCounter,
     /// Bytes of log that all replicas of the node keep in the journal.
     pub log_bytes: IntGauge,
@@ -85,12 +85,12 @@ pub struct ShardMetrics {
     /// Time during which writes of any shard have waited for the store.
     pub writes_stalled_seconds: Counter,
     memory_bytes: IntGaugeVec,
-    /// Those of `memory_bytes`, in the order of [`Part::ALL`].
+    /// The gauges of `memory_bytes`, in the order of [`Part::ALL`].
     memory_parts: Vec<IntGauge>,
     admission_limit_bytes: IntGauge,
     admission_waiting: IntGauge,
     admission_refusals: IntCounterVec,
-    /// Those of `admission_refusals`, in the order of [`Rule::ALL`].
+    /// The counters of `admission_refusals`, in the order of [`Rule::ALL`].
     admission_rules: Vec<IntCounter>,
 }
 
@@ -118,7 +118,7 @@ impl ShardMetrics {
         }
     }
 
-    /// Cells that count from zero.
+    /// Creates all metrics, starting from zero.
     ///
     /// # Panics
     ///
@@ -219,7 +219,7 @@ impl ShardMetrics {
         }
     }
 
-    /// Adds all cells to `registry`.
+    /// Adds all metrics to `registry`.
     ///
     /// # Errors
     ///

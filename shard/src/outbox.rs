@@ -23,7 +23,7 @@ pub struct GroupMessage {
     /// The generations of the lanes that send heartbeats for both replicas; only on heartbeats and
     /// their replies.
     pub generations: LaneGenerations,
-    /// Data of the sender besides Raft's; only between releases that know it.
+    /// Extra data carried with the Raft message; only between releases that support it.
     pub piggyback: Option<Piggyback>,
     /// The Raft message.
     pub message: Message,
@@ -52,7 +52,7 @@ pub enum OutboundMessage {
     },
     /// From one lane to the lanes of another node. May be lost: lanes repeat heartbeats.
     LaneHeartbeat(LaneHeartbeat),
-    /// About the existence of a replica. May be lost: it is repeated.
+    /// A note on whether a replica exists. It may be lost, so it is repeated.
     Note(ReplicaNote),
     /// Between the snapshot services of two nodes. May be lost: they retry.
     Snapshot(SnapshotMessage),

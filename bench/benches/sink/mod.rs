@@ -19,7 +19,7 @@ pub struct SinkFile {
 }
 
 impl SinkFs {
-    /// No files.
+    /// Creates an empty file system.
     pub fn new() -> SinkFs {
         SinkFs { files: Mutex::default() }
     }

@@ -9,12 +9,12 @@ use tokio::task::JoinSet;
 
 use crate::load::connection::{Connection, WriteResult};
 
-/// Longer than the servers' own timeout, so that they decide how a request ends.
+/// Longer than the servers' request timeout, so that the server decides how a request ends.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
-/// A little less than the servers' timeout.
+/// A write that took this long counts as timed out. Slightly less than the servers' timeout.
 const TIMED_OUT: Duration = Duration::from_millis(4500);
 
 /// Running clients; they end when this is dropped.
@@ -25,30 +25,30 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// True if a write has used up its time, and ended with an unknown outcome.
+    /// True if a write has timed out with an unknown outcome.
     pub(super) fn has_timed_out(&self) -> bool {
         self.has_timed_out.load(Ordering::Relaxed)
     }
 }
 
-/// What clients send.
+/// The load that the clients generate.
 #[derive(Clone, Copy)]
 pub(super) struct Traffic {
     /// Connections to each server.
     pub(super) clients: usize,
     pub(super) value_bytes: usize,
-    /// Keys of each client.
+    /// Number of keys per client.
     pub(super) keys: u64,
-    /// After each write and read.
+    /// Pause after each pair of a write and a read.
     pub(super) pause: Duration,
 }
 
 impl Traffic {
-    /// Enough for every rate to be above zero.
+    /// Just enough traffic to keep every rate metric above zero.
     pub(super) const LIGHT: Traffic =
         Traffic { clients: 1, value_bytes: 100, keys: 260, pause: Duration::from_millis(20) };
 
-    /// Begins to send it to `servers`.
+    /// Starts clients that send this traffic to `servers`.
     pub(super) fn send(self, servers: &[SocketAddr]) -> Clients {
         let has_timed_out = Arc::default();
         let servers = servers.iter().cycle().take(servers.len() * self.clients).enumerate();
@@ -62,7 +62,7 @@ impl Traffic {
         loop {
             if let Ok(mut connection) = Connection::open(server, REPLY_TIMEOUT).await {
                 while let (false, Some(number)) = (connection.is_broken(), numbers.next()) {
-                    // By their first letters the keys reach all shards.
+                    // Vary the first letter, so that the keys reach all shards.
                     let key =
                         format!("{}/{client}/{number}", char::from(b'a' + (number % 26) as u8));
                     let began = Instant::now();

@@ -21,14 +21,14 @@ const VARIABLES: [&str; 3] = ["datasource", "cluster", "instance"];
 /// An expression of a panel or a variable.
 #[derive(Clone, Debug)]
 pub(super) struct Query {
-    /// Its file and panel.
+    /// The file and panel that contain the query.
     pub(super) place: String,
     pub(super) expression: String,
-    /// The labels that its legend shows.
+    /// The labels that the query's legend shows.
     pub(super) legend: Vec<String>,
 }
 
-/// What the files contain.
+/// The queries and problems found in the dashboard files.
 #[derive(Debug, Default)]
 pub(super) struct Dashboards {
     pub(super) queries: Vec<Query>,

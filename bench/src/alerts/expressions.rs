@@ -1,8 +1,9 @@
-//! Asks Prometheus whether the expressions of panels and rules mean anything.
+//! Checks with Prometheus that the expressions of panels and rules refer to existing series.
 //!
-//! A misspelt name gives an empty result, just as a healthy cluster does. So each selector must match a series, and
-//! each label by which an expression groups must be one of theirs. A panel must also give a series, once `> 0`
-//! and `< +Inf`, which hide idle ones, are taken away. Rules show that by firing.
+//! A misspelt name gives an empty result, just as a healthy cluster does. So each selector must
+//! match a series, and each grouping label must occur in those series. A panel must also return a
+//! series once the filters `> 0` and `< +Inf`, which hide idle series, are removed. For rules,
+//! firing proves the same.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,14 +15,14 @@ use super::prometheus::{CLUSTER, Prometheus, Series};
 use super::promql::names;
 use super::testbed::{Deadline, Testbed};
 
-/// How far back results count.
+/// How far into the past queries look.
 const SPAN: Duration = Duration::from_secs(60);
 
 /// The values of Grafana's variables.
 const VARIABLES: [(&str, &str); 3] =
     [("$cluster", CLUSTER), ("$instance", ".*"), ("$__rate_interval", "10s")];
 
-/// A sound expression with its legend, and changes of it that must be found.
+/// A valid expression. `TYPOS` lists changes to it that the check must detect.
 const SOUND: &str = r#"sum by (kind) (flotilla_resp_errors_total{kind=~"busy|internal"}) > 0"#;
 const TYPOS: [(&str, &str); 5] = [
     ("errors_total", "error_total"),
@@ -69,7 +70,7 @@ async fn find_typos(testbed: &Testbed) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// True if a panel's expression gives a number other than zero, false if it is sound and gives none.
+/// True if a panel's expression returns a nonzero value, false if it is valid but returns none.
 async fn has_data(prometheus: &Prometheus, query: &Query) -> anyhow::Result<bool> {
     let fill = |text: String, (name, value): (&str, &str)| text.replace(name, value);
     let expression = VARIABLES.into_iter().fold(query.expression.clone(), fill);
@@ -90,7 +91,8 @@ async fn check_names(prometheus: &Prometheus, expression: &str) -> anyhow::Resul
     let names = names(expression);
     let mut labels = BTreeSet::new();
     for selector in &names.selectors {
-        // One series shows the labels. A scrape that failed just now must not matter.
+        // One series is enough to get the labels. Look back in time, in case the latest scrape
+        // failed.
         let any = format!("topk(1, last_over_time({selector}[{}s]))", SPAN.as_secs());
         let Some(Series { metric, .. }) = prometheus.query(&any).await?.pop() else {
             bail!("no series matches {selector}");

@@ -1,11 +1,12 @@
 //! Checks the shipped alert rules and dashboards with a real Prometheus that scrapes real clusters.
 //!
 //! * No alert fires during a rolling restart, an upgrade and a join ([`routine`]).
-//! * Every expression gives data, or is empty although all its series exist ([`expressions`]).
-//! * Every alert fires for its cause ([`causes`]), or is listed with the reason why that is not made.
+//! * Every expression returns data, or is empty although all its series exist ([`expressions`]).
+//! * Every alert fires when its cause is triggered ([`causes`]), or is listed with the reason why
+//!   no scene triggers it.
 //!
-//! Each scene has a cluster and a Prometheus of its own, with the rules' times divided by one factor
-//! ([`rules::faster`]).
+//! Each scene has its own cluster and Prometheus. All durations in the rules are divided by the
+//! scene's factor ([`rules::faster`]).
 //!
 //! What is absent: Grafana. Of the dashboards' files only structure and expressions are checked.
 
@@ -32,16 +33,17 @@ use testbed::{PORTS, Scene, SceneSetup};
 use crate::benchmark::peers::daemon::find;
 use crate::cluster::free_ports;
 
-/// Scenes mostly wait; more of them at a time would make scrapes time out on two cores.
+/// Number of scenes that run concurrently. Scenes mostly wait, but more would make scrapes time out
+/// on two cores.
 const SCENES_AT_ONCE: usize = 3;
 
 /// Arguments of `alerts`.
 #[derive(Clone, Debug, Args)]
 pub struct AlertsArgs {
-    /// Also make the causes that need root, strace, libfaketime or much time.
+    /// Also run the scenes that need root, strace, libfaketime or much time.
     #[arg(long)]
     pub all: bool,
-    /// Play only the scene with this name. Repeatable.
+    /// Run only the scene with this name. Repeatable.
     #[arg(long, value_name = "NAME", conflicts_with = "all")]
     pub scene: Vec<String>,
     /// The repository, for its rules, dashboards and the data of an earlier release.
@@ -68,7 +70,8 @@ pub async fn run(args: &AlertsArgs) -> anyhow::Result<bool> {
         return Ok(false);
     }
 
-    // All at once: the ports of a killed node must not go to another scene.
+    // Reserve the ports of all scenes at once, so that no scene gets the ports of another scene's
+    // killed node.
     let ports = free_ports(scenes.len() * PORTS)?;
     let began = Instant::now();
     let plays = scenes.iter().zip(ports.chunks(PORTS)).map(|(scene, ports)| {
@@ -107,7 +110,7 @@ fn chosen(args: &AlertsArgs) -> anyhow::Result<Vec<&'static Scene>> {
     Ok(all().filter(is_chosen).collect())
 }
 
-/// Prints what was seen, and what was not.
+/// Prints how many alerts fired, and which alerts this run did not trigger.
 fn conclude(played: &[&Scene], rules: &Rules) {
     for scene in SCENES.iter().filter(|scene| played.iter().all(|it| it.name != scene.name)) {
         let needs = scene.needs.map(|needs| format!(", with {needs}")).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A Prometheus process, and questions to it.
+//! Runs a Prometheus process and queries it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 use crate::benchmark::peers::daemon::{Daemon, wait_open};
 
-/// The timeout of a scrape cannot be longer than this interval, and a busy machine needs that much.
+/// Interval of scrapes and rule evaluations. It also caps the scrape timeout, so a busy machine
+/// needs it this long.
 const INTERVAL: &str = "500ms";
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,12 +33,12 @@ pub(super) struct Series {
     pub(super) values: Vec<(f64, String)>,
 }
 
-/// A rule as Prometheus has read it.
+/// A rule as Prometheus reports it.
 #[derive(Debug, Deserialize)]
 pub(super) struct Rule {
     pub(super) name: String,
     pub(super) query: String,
-    /// Its `for:`, in seconds. Recording rules have none, and no alerts.
+    /// The rule's `for:`, in seconds. Recording rules have no `for:` and no alerts.
     #[serde(default)]
     pub(super) duration: f64,
     #[serde(default)]
@@ -89,17 +90,17 @@ impl Prometheus {
         Ok(Prometheus { address, directory: directory.to_owned(), _process })
     }
 
-    /// Scrapes these admin addresses, some seconds from now on.
+    /// Sets the admin addresses to scrape. Takes effect after a few seconds.
     pub(super) fn set_targets(&self, nodes: &BTreeMap<u64, SocketAddr>) -> anyhow::Result<()> {
         write_targets(&self.directory, nodes)
     }
 
-    /// The present result of `expression`.
+    /// Evaluates `expression` at the current time.
     pub(super) async fn query(&self, expression: &str) -> anyhow::Result<Vec<Series>> {
         self.result(format!("query?query={}", encoded(expression))).await
     }
 
-    /// Its results over the last `span`, at every other second.
+    /// Evaluates `expression` over the last `span`, in steps of two seconds.
     pub(super) async fn query_past(
         &self,
         expression: &str,
@@ -117,7 +118,8 @@ impl Prometheus {
         for group in data["groups"].as_array_mut().into_iter().flatten() {
             rules.extend(serde_json::from_value::<Vec<Rule>>(group["rules"].take())?);
         }
-        // An evaluation that was late may share its moment with the next one, whose samples are then refused.
+        // A late evaluation may have the same timestamp as the next one, whose samples Prometheus
+        // then rejects.
         let is_late =
             |error: &str| error.contains("duplicate sample") || error.contains("out of order");
         match rules.iter().find(|rule| !rule.last_error.is_empty() && !is_late(&rule.last_error)) {
@@ -141,7 +143,7 @@ fn write_targets(directory: &Path, nodes: &BTreeMap<u64, SocketAddr>) -> anyhow:
     let targets = nodes.iter().map(|(id, address)| {
         json!({ "targets": [address], "labels": { "cluster": CLUSTER, "instance": instance(*id) } })
     });
-    // Prometheus must not read half of it.
+    // Write and rename, so that Prometheus never reads a partial file.
     let new = directory.join("targets.new");
     std::fs::write(&new, targets.collect::<Value>().to_string())?;
     Ok(std::fs::rename(new, directory.join("targets.json"))?)

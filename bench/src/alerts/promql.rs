@@ -1,8 +1,9 @@
 //! As much of PromQL's syntax as is needed to find the names and times in an expression.
 //!
-//! What is absent: its grammar. Prometheus refuses invalid expressions.
+//! What is absent: PromQL's grammar. Prometheus itself rejects invalid expressions.
 
-/// Words that are neither metrics nor followed by a parenthesis in all their uses.
+/// PromQL keywords that could be mistaken for metric names, because a parenthesis does not always
+/// follow them.
 const KEYWORDS: [&str; 19] = [
     "and",
     "or",
@@ -33,7 +34,7 @@ const GROUPINGS: [&str; 6] = ["by", "without", "on", "ignoring", "group_left", "
 pub(super) struct Names {
     /// Metrics with their matchers. `a{b=~"c|d"}` counts as two, so that each value must exist.
     pub(super) selectors: Vec<String>,
-    /// The labels by which it groups or joins.
+    /// The labels by which the expression groups or joins.
     pub(super) labels: Vec<String>,
 }
 
@@ -79,7 +80,8 @@ pub(super) fn names(expression: &str) -> Names {
     names
 }
 
-/// One selector for each value that `selector` names. Values that it excludes must exist as well.
+/// Expands `selector` into one selector for each label value that it names. Negated matchers become
+/// positive, because excluded values must exist too.
 fn alternatives(selector: &str) -> Vec<String> {
     let selector = selector.replace("!=\"", "=\"").replace("!~\"", "=~\"");
     let Some(bar) = selector.find('|') else { return vec![selector] };

@@ -1,6 +1,7 @@
-//! What operators do to a healthy cluster under load, during which no alert may fire.
+//! The scene of routine operations on a healthy cluster under load, during which no alert may fire.
 //!
-//! The cluster begins on directories that the first release wrote, so that its format really rises.
+//! The cluster starts from data directories written by the first release, so that the upgrade
+//! really changes the format.
 
 use std::fs::File;
 
@@ -16,7 +17,8 @@ use super::testbed::{Deadline, FiredAlerts, Scene, SceneSetup, Testbed};
 use crate::cluster::{ClusterArgs, READY_TIMEOUT};
 use crate::load::scratch::scratch_directory;
 
-/// With this factor a node may be away for 20 seconds, where a restart takes two.
+/// The routine scene. At its speed-up factor a node may be down for 20 seconds; a restart takes
+/// two.
 pub(super) static SCENE: Scene = Scene {
     name: "routine",
     factor: 3,
@@ -28,12 +30,14 @@ pub(super) static SCENE: Scene = Scene {
 /// Prometheus drops empty labels, so without a zone no series would have the label that the rules about zones use.
 const ZONE: &str = "placement.zone = 'north'";
 
-/// Directories of three nodes in format 1, their cluster's name, and the borders of its shards.
+/// An archive with the data directories of three nodes in format 1. `NAME` and `BORDERS` are its
+/// cluster name and shard boundaries.
 const ARCHIVE: &str = "engine/tests/released/6954a67/three-nodes.tar.gz";
 const NAME: &str = "flotilla";
 const BORDERS: &str = "k,t";
 
-/// Two are about the disk of this machine, which other programs fill too. The third is right: the scene makes no backup.
+/// Alerts that may fire in the routine scene. Two concern this machine's disk, which other programs
+/// fill too. The third is correct, because the scene makes no backup.
 const NOT_JUDGED: [&str; 3] =
     ["FlotillaDiskFilling", "FlotillaDiskFullSoon", "FlotillaBackupMissing"];
 
@@ -65,7 +69,7 @@ async fn steps(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
 async fn restart(testbed: &mut Testbed) -> anyhow::Result<()> {
     for id in testbed.cluster.nodes() {
         testbed.cluster.stop(id).await?;
-        // Otherwise the restart may lie between two scrapes.
+        // Wait for a failed scrape, or the restart might fall between two scrapes.
         testbed.until(&format!("up{{instance=\"node-{id}\"}} == 0")).await?;
         testbed.cluster.restart(id)?;
         testbed.cluster.wait_ready(READY_TIMEOUT).await?;
@@ -99,7 +103,7 @@ async fn judge(testbed: &Testbed, clients: &Clients, what: &str) -> anyhow::Resu
         let rules = testbed.prometheus.rules().await?;
         let mut fired = ever(testbed, "firing").await?;
         if clients.has_timed_out() {
-            // The alert is true then: the machine stood still for seconds.
+            // After a write timeout this alert is correct: the machine stalled for seconds.
             fired.retain(|alert| alert != "FlotillaWritesInDoubt");
         }
         if let Some(alert) = fired.into_iter().find(is_judged) {
@@ -127,8 +131,8 @@ async fn ever(testbed: &Testbed, state: &str) -> anyhow::Result<Vec<String>> {
     Ok(series.into_iter().flat_map(|series| series.metric.into_values()).collect())
 }
 
-/// True if a rule has windows, and its `for:` is at least twice as long as each. One short event leaves it pending
-/// for the length of the window, but cannot make it fire.
+/// True if a rule has range windows, and its `for:` is at least twice the longest. One short event
+/// then leaves the alert pending for the length of the window, but cannot make it fire.
 fn outlasts_its_windows(rule: &Rule) -> bool {
     let windows = tokens(&rule.query).into_iter().filter_map(|token| token.strip_prefix('['));
     let windows = windows.filter_map(|it| humantime::parse_duration(it.trim_end_matches(']')).ok());

@@ -1,6 +1,7 @@
 //! The files with the alert rules and their tests, as text.
 //!
-//! What is absent: YAML. Prometheus reads that; here each key must begin a line.
+//! What is absent: a YAML parser. Prometheus parses the files; this module requires each key to
+//! begin a line.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! A [`Scene`] is one part of the check. It runs on a [`Testbed`]: a cluster with a Prometheus that scrapes it.
 //!
-//! Invariant: an alert counts as fired only if it did not fire just before its cause was made, and if its summary
-//! names the expected node or the cluster.
+//! Invariant: an alert counts as fired only if it was not firing just before its cause was
+//! triggered, and if its summary names the expected node or the cluster.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,20 +20,21 @@ use crate::load::scratch::scratch_directory;
 /// The alerts that fired for their causes.
 pub(super) type FiredAlerts = Vec<&'static str>;
 
-/// One cluster's part of the check.
+/// One part of the alert check, run on a cluster of its own.
 pub(super) struct Scene {
     pub(super) name: &'static str,
-    /// All times of the rules are divided by this. The windows of its alerts must still hold several scrapes.
+    /// All durations in the rules are divided by this factor. The windows of the scene's alerts
+    /// must still span several scrapes.
     pub(super) factor: u32,
-    /// What it needs that a machine may lack; such scenes run only on request.
+    /// A prerequisite that a machine may lack. Scenes that have one run only on request.
     pub(super) needs: Option<&'static str>,
-    /// The alerts whose causes it makes.
+    /// The alerts that the scene triggers.
     pub(super) alerts: &'static [&'static str],
     pub(super) steps: fn(SceneSetup) -> LocalBoxFuture<'static, anyhow::Result<FiredAlerts>>,
 }
 
 impl Scene {
-    /// Runs the steps; fails unless they saw each of its alerts.
+    /// Runs the scene's steps; fails unless each of its alerts fired.
     pub(super) async fn play(&self, setup: SceneSetup) -> anyhow::Result<()> {
         let needs = self.needs.map(|needs| format!(", which needs {needs}")).unwrap_or_default();
         let fired = (self.steps)(setup).await;
@@ -45,10 +46,10 @@ impl Scene {
     }
 }
 
-/// Ports of a scene: that of Prometheus, and those of four nodes.
+/// Number of ports per scene: one for Prometheus, and three for each of four nodes.
 pub(super) const PORTS: usize = 1 + 4 * 3;
 
-/// Limit of each wait. Most take a few seconds.
+/// Timeout of each wait in a scene. Most waits take a few seconds.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 const PAUSE: Duration = Duration::from_millis(200);
@@ -64,9 +65,9 @@ pub(super) struct SceneSetup {
     pub(super) binary: Option<PathBuf>,
     pub(super) prometheus: PathBuf,
     pub(super) rules: Rules,
-    /// [`PORTS`] free ones.
+    /// [`PORTS`] free ports.
     pub(super) ports: Vec<SocketAddr>,
-    /// The start of the command.
+    /// When the `alerts` command started.
     pub(super) began: Instant,
 }
 
@@ -77,19 +78,19 @@ impl SceneSetup {
         Addresses { peer: ports[0], resp: ports[1], admin: ports[2] }
     }
 
-    /// The first `nodes` nodes.
+    /// The placement of the first `nodes` nodes.
     pub(super) fn placement(&self, nodes: u64) -> Placement {
         Placement::of((1..=nodes).map(|id| (id, self.addresses(id))).collect())
     }
 
-    /// A cluster with one shard.
+    /// The arguments for a cluster with one shard.
     pub(super) fn cluster(&self) -> ClusterArgs {
         let (binary, server_args) = (self.binary.clone(), Vec::new());
         ClusterArgs { binary, nodes: 1, shards: 1, split_at: None, dir: None, server_args }
     }
 }
 
-/// The end of a wait.
+/// The deadline of a polling loop.
 pub(super) struct Deadline(Instant);
 
 impl Deadline {
@@ -107,10 +108,10 @@ impl Deadline {
     }
 }
 
-/// An alert, and a part of its summary.
+/// An alert's name, and a substring that its summary must contain.
 pub(super) type ExpectedAlert = (&'static str, &'static str);
 
-/// A scraped cluster.
+/// A cluster and the Prometheus that scrapes it.
 pub(super) struct Testbed {
     pub(super) setup: SceneSetup,
     pub(super) cluster: Cluster,
@@ -119,9 +120,10 @@ pub(super) struct Testbed {
     pub(super) fired: Vec<&'static str>,
     cause: &'static str,
     awaited: Vec<ExpectedAlert>,
-    /// Begins with the first look at the alerts, when their cause is made.
+    /// Deadline for the awaited alerts. It starts at the first poll, after their cause has been
+    /// triggered.
     deadline: Option<Deadline>,
-    /// Last, so that it is removed after the processes have ended.
+    /// Declared last, so that the directory is removed after the processes have ended.
     directory: TempDir,
 }
 
@@ -176,7 +178,8 @@ impl Testbed {
         );
     }
 
-    /// The place of a node that is to join. Returns when Prometheus tries to scrape it.
+    /// Adds a node that is about to join to the scrape targets. Returns its addresses and settings
+    /// once Prometheus tries to scrape it.
     pub(super) async fn announce(&self, id: u64, settings: &str) -> anyhow::Result<NodePlace> {
         let targets = (1..=id).map(|id| (id, self.setup.addresses(id).admin));
         self.prometheus.set_targets(&targets.collect())?;
@@ -202,7 +205,8 @@ impl Testbed {
         Ok(())
     }
 
-    /// Waits until none of `alerts` fires. The caller then makes the `cause`.
+    /// Waits until none of `alerts` fires, and records them as expected. The caller then triggers
+    /// the `cause`.
     pub(super) async fn expect(
         &mut self,
         cause: &'static str,
@@ -220,7 +224,8 @@ impl Testbed {
         Ok(())
     }
 
-    /// True when all expected alerts have fired; otherwise pauses. For causes that must be kept up.
+    /// True once all expected alerts have fired; otherwise pauses and returns false. For loops that
+    /// must keep triggering the cause.
     pub(super) async fn have_fired(&mut self) -> anyhow::Result<bool> {
         let rules = self.prometheus.rules().await?;
         for alert in std::mem::take(&mut self.awaited) {
@@ -254,7 +259,7 @@ fn summary(rules: &[Rule], (name, part): ExpectedAlert) -> Option<&str> {
     summaries.map(String::as_str).find(|summary| summary.contains(part))
 }
 
-/// Writes the settings of node `id`; returns the wrapper that starts it with them.
+/// Writes the settings file of node `id`; returns the command prefix that starts the node with it.
 fn configure(directory: &Path, id: u64, settings: &str) -> anyhow::Result<Vec<String>> {
     let file = directory.join(format!("node-{id}.toml"));
     std::fs::write(&file, format!("{SMALL}{settings}\n"))?;

@@ -1,8 +1,8 @@
-//! `idle`: what shards without requests cost a node, after the start, later, and while one node of
-//! three is dead.
+//! `idle`: measures what idle shards cost a node: after the start, later, and while one of three
+//! nodes is down.
 //!
-//! Elections are work, not idleness: they have rows of their own. The nodes are asked nothing while
-//! a period is measured, because a status of thousands of shards costs more than they do.
+//! Elections are reported in separate rows. The nodes are not queried during a measured period,
+//! because a status report on thousands of shards costs more than the idle shards do.
 
 use std::time::{Duration, Instant};
 
@@ -19,13 +19,13 @@ const NODES: u64 = 3;
 /// The longest wait until all shards have leaders.
 const ELECTIONS_MAX: Duration = Duration::from_secs(120);
 
-/// The pause between two looks at the leaders.
+/// Interval at which the number of leaders is polled.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `idle`.
 #[derive(Clone, Debug, Args)]
 pub struct IdleArgs {
-    /// Numbers of shards. The memory of a replica is the difference to the first of them.
+    /// Numbers of shards to measure. Memory per replica is computed relative to the first number.
     #[arg(long, value_delimiter = ',', value_name = "N,...",
         default_values_t = [1_024, 4_096, 16_384])]
     pub shards: Vec<u32>,
@@ -40,7 +40,7 @@ pub struct IdleArgs {
     pub servers: ServerArgs,
 }
 
-/// What the running nodes have used since their start, all together.
+/// Total resource usage of the running nodes since they started.
 #[derive(Clone, Copy)]
 struct ResourceUsage {
     at: Instant,

@@ -1,4 +1,4 @@
-//! Early end of a series of measurements: the current round is dropped, the results of completed
+//! Interrupts a series of measurements: the current round is dropped, and the results of completed
 //! rounds are reported.
 //!
 //! What is absent: signal handling (`main`) and reporting.
@@ -26,7 +26,7 @@ impl Interrupt {
     ///
     /// # Errors
     ///
-    /// Those of `work`.
+    /// If `work` fails.
     pub async fn run(&self, work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
         let mut requested = self.requested.subscribe();
         tokio::select! {

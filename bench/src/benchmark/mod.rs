@@ -2,8 +2,8 @@
 //!
 //! * [`run`]: one workload against one store.
 //! * [`scale`]: the same workload over numbers of shards and of clients.
-//! * [`idle`]: what shards without requests cost.
-//! * [`embedded`]: the engine inside of a program, beside redb and fjall.
+//! * [`idle`]: the cost of idle shards.
+//! * [`embedded`]: the embedded engine, compared with redb and fjall.
 //! * [`peers`]: the same workloads against several stores in turn.
 //! * [`compare`]: a regression check between two results or two builds.
 //! * [`interrupt`]: ends a series of rounds early and keeps the results of the completed ones.

@@ -20,17 +20,17 @@ use crate::measure::{Device, describe_machine, revision};
 use crate::report;
 use crate::report::result::{Document, Kind, RunResult};
 
-/// Lower phases are used for filling.
+/// The first phase number for measurements. Lower phases are used to preload the keys.
 const FIRST_PHASE: u16 = 16;
 
 /// Arguments of `scale`.
 #[derive(Clone, Debug, Args)]
 pub struct ScaleArgs {
-    /// Numbers of shards; none to leave them out.
+    /// Numbers of shards to measure. Give no value to skip this sweep.
     #[arg(long, value_delimiter = ',', value_name = "N,...", num_args = 0..,
         default_values_t = [1, 4, 16, 64, 256, 1_024])]
     pub shards: Vec<u32>,
-    /// Numbers of clients; none to leave them out.
+    /// Numbers of clients to measure. Give no value to skip this sweep.
     #[arg(long, value_delimiter = ',', value_name = "N,...", num_args = 0..,
         default_values_t = [1, 4, 16, 64, 256, 1_024])]
     pub clients: Vec<usize>,
@@ -61,7 +61,7 @@ pub struct ScaleArgs {
     pub servers: ServerArgs,
 }
 
-/// Only embedded engines can be created with any number of shards.
+/// Parses the target of `scale`. Only embedded engines can be created with any number of shards.
 fn embedded(text: &str) -> Result<TargetSpec, String> {
     match text.parse()? {
         spec @ TargetSpec::Embedded { directory: None, .. } => Ok(spec),
@@ -74,7 +74,7 @@ fn embedded(text: &str) -> Result<TargetSpec, String> {
 ///
 /// # Errors
 ///
-/// If a store does not start, or a drive fails.
+/// If a store does not start, or a load run fails.
 pub async fn run(args: &ScaleArgs, interrupt: &Interrupt) -> anyhow::Result<bool> {
     ensure!(
         args.shards.iter().all(|shards| *shards > 0) && args.clients.iter().all(|n| *n > 0),
@@ -115,7 +115,7 @@ async fn measure_all(
     Ok(())
 }
 
-/// The numbers of clients for each number of shards, which has one store each.
+/// Maps each number of shards to the numbers of clients to measure. Each entry gets its own store.
 fn plan(args: &ScaleArgs) -> BTreeMap<u32, Vec<usize>> {
     let mut plan: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
     for shards in &args.shards {

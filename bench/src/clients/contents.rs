@@ -10,13 +10,13 @@ use crate::load::connection::{Connection, ReadResult};
 
 /// Timeout of one read.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout until the next key is read, with all retries.
+/// How long reads are retried without any key being read.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const REFUSAL_PAUSE: Duration = Duration::from_millis(20);
 /// Number of pipelined reads.
 const PIPELINE: usize = 32;
 
-/// Added to the node's id, as the client number of these reads.
+/// These reads have this number plus the node's id as client number in the history.
 const READER: u64 = 1_000_000;
 
 /// Reads `keys` through `node` at `address`, with retries, and records the reads. Returns the values in no

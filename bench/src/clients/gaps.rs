@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 pub struct Gap {
     /// Its length.
     pub length: Duration,
-    /// Its start, relative to the start of the examined period.
+    /// The start of the gap, relative to the start of the examined period.
     pub begins: Duration,
 }
 

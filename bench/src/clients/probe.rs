@@ -18,7 +18,7 @@ use crate::load::connection::{Connection, ReadResult, WriteResult};
 use crate::load::keys::shard_prefix;
 use crate::load::latency::{Latencies, Summary};
 
-/// Connections of a probe; each has one operation in flight.
+/// Number of connections of a probe; each has one operation in flight.
 const CONNECTIONS: u32 = 32;
 /// A reply that takes longer counts as failed.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,8 +48,8 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Starts sending `per_second` operations in total to `servers`, on keys of the shards
-    /// `shards`, of `of` shards in total.
+    /// Starts sending `per_second` operations in total to `servers`. The keys lie in `shards`; `of`
+    /// is the cluster's total number of shards.
     pub fn start(servers: &[SocketAddr], per_second: u32, shards: &[u32], of: u32) -> Probe {
         let phase = Arc::new(Mutex::new(Phase::default()));
         let mut clients = RunningClients::default();

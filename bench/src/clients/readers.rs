@@ -1,8 +1,8 @@
 //! Clients that read the writers' keys during the load.
 //!
-//! Each reader reads keys of one shard and has one request in flight, so that gaps in its replies
-//! are that shard's. The values are checked afterwards with the recorded history, because a value
-//! that is being written at the same time cannot be checked alone.
+//! Each reader reads keys of one shard and has one request in flight, so that a gap in its replies
+//! shows an outage of that shard. The values are checked afterwards against the recorded history,
+//! because a read concurrent with a write cannot be checked in isolation.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -23,7 +23,7 @@ const FIRST_CLIENT: u64 = 100_000;
 
 /// A reading client with its replies.
 pub struct Reader {
-    /// Its number.
+    /// The reader's number.
     pub id: u32,
     /// The shard of all keys that it reads.
     pub shard: u32,
@@ -36,7 +36,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// `count` readers, spread over the shards of the writers that own `keys`.
+    /// Creates `count` readers, spread over the shards of the writers' keys in `names`.
     pub fn spread(count: u32, names: &[WriterKeys], recorder: Option<&Recorder>) -> Vec<Reader> {
         let mut shards: BTreeMap<u32, Vec<WriterKeys>> = BTreeMap::new();
         for name in names {
@@ -52,7 +52,7 @@ impl Reader {
         (0..count).map(reader).collect()
     }
 
-    /// Reads until `stop`, beginning with the server of its number.
+    /// Reads until `stop`. The reader's number selects the first server.
     pub async fn run(mut self, servers: Servers, stop: Stop) -> Reader {
         self.replies.clear();
         let mut rng = SmallRng::seed_from_u64(u64::from(self.id));
@@ -74,7 +74,7 @@ impl Reader {
         self
     }
 
-    /// Reads one key; true if that was refused.
+    /// Reads one key. Returns true if the read was refused or lost.
     async fn read(&mut self, rng: &mut SmallRng, connection: &mut Connection) -> bool {
         let names = self.names.choose(rng).expect("every shard has writers");
         let key = names.key(rng.random_range(names.recent()));

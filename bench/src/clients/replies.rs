@@ -24,11 +24,11 @@ pub enum ReplyKind {
 /// One reply.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplyRecord {
-    /// Time of its arrival.
+    /// When the reply arrived.
     pub at: Instant,
     /// Latency.
     pub took: Duration,
-    /// Its kind.
+    /// The kind of the reply.
     pub kind: ReplyKind,
 }
 

@@ -12,45 +12,46 @@ use crate::load::connection::Connection;
 pub struct Servers(Arc<RwLock<Vec<SocketAddr>>>);
 
 impl Servers {
-    /// These servers.
+    /// Creates a list with these addresses.
     ///
     /// # Panics
     ///
-    /// Without any server.
+    /// If `addresses` is empty.
     pub fn new(addresses: &[SocketAddr]) -> Servers {
         assert!(!addresses.is_empty(), "clients need a server");
         Servers(Arc::new(RwLock::new(addresses.to_vec())))
     }
 
-    /// Uses these servers from now on. Clients leave others after their operation in flight.
+    /// Replaces the list. A client of a server that is no longer listed moves on after its
+    /// operation in flight.
     ///
     /// # Panics
     ///
-    /// Without any server.
+    /// If `addresses` is empty.
     pub fn set(&self, addresses: &[SocketAddr]) {
         assert!(!addresses.is_empty(), "clients need a server");
         *self.0.write().expect("no holder panics") = addresses.to_vec();
     }
 
-    /// Server number `number`, modulo their number.
+    /// The address at index `number`, modulo the length of the list.
     pub fn get(&self, number: usize) -> SocketAddr {
         let addresses = self.0.read().expect("no holder panics");
         addresses[number % addresses.len()]
     }
 
-    /// True if `address` is one of them.
+    /// True if `address` is in the list.
     pub fn contains(&self, address: SocketAddr) -> bool {
         self.0.read().expect("no holder panics").contains(&address)
     }
 }
 
-/// At most one open connection at a time.
+/// A connection to one server at a time, which moves to the next server after a failure.
 pub struct RotatingConnection {
     servers: Servers,
     /// Number of the current server.
     server: usize,
     reply_timeout: Duration,
-    /// With the address of its server.
+    /// The open connection and its server's address.
     connection: Option<(SocketAddr, Connection)>,
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::task::JoinHandle;
 
-/// Tells a client when to return. It checks this between its operations.
+/// A stop flag that a client checks between its operations.
 #[derive(Clone, Default)]
 pub struct Stop(Arc<AtomicBool>);
 

@@ -28,7 +28,7 @@ pub struct Verification {
     pub violations: Vec<Violation>,
 }
 
-/// Added to the server's port, as the client number in the history.
+/// Verification reads have this number plus the server's port as client number in the history.
 const FIRST_CLIENT: u64 = 1_000_000;
 
 /// Reads every register through the server at `address`. Refused reads are retried. `recorder`

@@ -1,8 +1,8 @@
 //! Clients that write keys of their own and record the acknowledgements.
 //!
-//! Each writer owns its keys, all of one shard, and has one request in flight: it writes them in
-//! turn, and regularly reads one back. Writers of one shard never wait for another shard, so gaps
-//! in their acknowledgements are that shard's.
+//! Each writer owns its keys, all in one shard, and has one request in flight: it writes the keys
+//! in turn, and regularly reads one back. A writer never waits for another shard, so a gap in its
+//! acknowledgements shows an outage of its own shard.
 //!
 //! Invariants:
 //!
@@ -36,12 +36,12 @@ pub const REFUSAL_PAUSE: Duration = Duration::from_millis(5);
 /// Number of keys that a writer writes in turn.
 pub const KEYS_PER_WRITER: usize = 8;
 
-/// One of this many operations is a read.
+/// One in this many operations is a read.
 const OPERATIONS_PER_READ: u64 = 8;
 
 /// A writing client with its records.
 pub struct Writer {
-    /// Its number.
+    /// The writer's number.
     pub id: u32,
     /// The shard of all its keys, from 0 in key order.
     pub shard: u32,
@@ -77,8 +77,8 @@ impl WriterKeys {
         self.shard
     }
 
-    /// The numbers of the latest keys: those in use, except for some that were retired in the
-    /// meantime.
+    /// The numbers of the writer's most recently created keys. They are in use, except for any that
+    /// were retired since.
     pub fn recent(&self) -> RangeInclusive<u64> {
         let last = self.generation.load(Ordering::Relaxed);
         last - (KEYS_PER_WRITER as u64 - 1)..=last
@@ -97,18 +97,18 @@ impl WriterKeys {
 /// Counts of operations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriterCounts {
-    /// `+OK`.
+    /// Writes acknowledged with `+OK`.
     pub acknowledged: u64,
-    /// Certainly without effect.
+    /// Writes that were refused, certainly without effect.
     pub refused: u64,
-    /// Outcome unknown.
+    /// Writes with an unknown outcome.
     pub unknown: u64,
     /// Successful and correct reads.
     pub reads: u64,
 }
 
 impl Writer {
-    /// Writer `id` of shard `shard`, of `shards` equal shards.
+    /// Creates writer `id` for shard `shard`, in a cluster of `shards` equal shards.
     pub fn new(id: u32, shard: u32, shards: u32, value_bytes: usize) -> Writer {
         let mut writer = Writer {
             id,
@@ -138,17 +138,17 @@ impl Writer {
         (0..count).map(|id| Writer::new(id, id % shards, shards, value_bytes)).collect()
     }
 
-    /// All its keys, including retired ones.
+    /// The registers of all the writer's keys, including retired ones.
     pub fn registers_mut(&mut self) -> impl Iterator<Item = &mut Register> {
         self.current.iter_mut().chain(&mut self.retired)
     }
 
-    /// Its keys, for readers.
+    /// The writer's keys, for readers.
     pub fn names(&self) -> &WriterKeys {
         &self.names
     }
 
-    /// Records its operations from now on.
+    /// Records the writer's operations in the history from now on.
     pub fn record(&mut self, recorder: Recorder) {
         self.recorder = Some(recorder);
     }
@@ -198,7 +198,7 @@ impl Writer {
         self
     }
 
-    /// Writes one register; true if that was refused.
+    /// Writes one register. Returns true if the write was refused.
     async fn write(
         &mut self,
         at: usize,
@@ -236,7 +236,7 @@ impl Writer {
         }
     }
 
-    /// Reads one register back; true if that was refused.
+    /// Reads one register back. Returns true if the read was refused or lost.
     async fn read(&mut self, at: usize, connection: &mut Connection) -> bool {
         let key = self.current[at].key().clone();
         let token = self.begin(&key, Invocation::Get);
@@ -269,7 +269,7 @@ pub struct RunningWriters {
 }
 
 impl RunningWriters {
-    /// Starts the writers; each begins with the server of its number.
+    /// Starts the writers. Each writer's number selects its first server.
     pub fn start(writers: Vec<Writer>, servers: &Servers, shards: u32) -> RunningWriters {
         let acknowledged: Arc<[AtomicU64]> = (0..shards).map(|_| AtomicU64::new(0)).collect();
         let mut clients = RunningClients::default();

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 /// Timeout of a query.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout of an order, for which the node may ask others.
+/// Timeout of an operator command, for which the node may need RPCs to other nodes.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Pause between two requests.

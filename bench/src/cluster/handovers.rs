@@ -1,4 +1,4 @@
-//! Splits and merges of a running cluster, ordered as an operator does it.
+//! Splits and merges shards of a running cluster through the admin API, as an operator would.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,14 +16,15 @@ use tokio::task::JoinHandle;
 
 use super::{Cluster, admin};
 
-/// Pause between two random orders.
+/// Pause between two random split or merge requests.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The shards with keys in key order, as the node with this admin address reports them.
+/// The shards with a non-empty key range, in key order, as the node with this admin address reports
+/// them.
 ///
 /// # Errors
 ///
-/// If it does not reply.
+/// If the node does not reply.
 pub async fn shards(admin: SocketAddr) -> anyhow::Result<Vec<ClusterShardView>> {
     let (code, body) = admin::get(admin, "/shards").await?;
     if code != 200 {
@@ -34,7 +35,7 @@ pub async fn shards(admin: SocketAddr) -> anyhow::Result<Vec<ClusterShardView>> 
     Ok(shards)
 }
 
-/// Returns the shard that results from `order`; `None` if keys are still moving.
+/// Requests a split or merge. Returns the resulting shard; `None` if keys are still moving.
 ///
 /// # Errors
 ///
@@ -47,14 +48,16 @@ pub async fn order(admin: SocketAddr, order: &ShardOrderView) -> anyhow::Result<
     Ok(serde_json::from_slice::<ShardOrderResult>(&body)?.shard)
 }
 
-/// Splits and merges at random, through any of the first nodes, whatever else happens to them.
+/// A task that requests random splits and merges through any of the cluster's initial nodes,
+/// regardless of faults.
 pub struct RandomHandovers {
     stop: oneshot::Sender<()>,
     task: JoinHandle<[u64; 3]>,
 }
 
 impl RandomHandovers {
-    /// Shards are split at some of the `keys`, and become up to twice as many.
+    /// Starts the task. It splits shards at some of the `keys`, up to about twice the initial
+    /// number of shards.
     pub fn start(cluster: &Cluster, keys: Vec<Vec<u8>>, seed: u64) -> RandomHandovers {
         let admins: Vec<_> = cluster.nodes().iter().map(|id| cluster.admin_address(*id)).collect();
         let shards_max = (cluster.layout().shards() as usize * 2).max(4);
@@ -76,7 +79,8 @@ impl RandomHandovers {
         RandomHandovers { stop, task }
     }
 
-    /// Prints what has happened. If that proves nothing, it is added to the `violations`.
+    /// Stops the task and prints its counts. Adds to `violations` if no split or merge completed,
+    /// because the run then proves nothing.
     pub async fn stop(self, violations: &mut Vec<String>) {
         drop(self.stop);
         let [splits, merges, others] = self.task.await.unwrap_or_default();

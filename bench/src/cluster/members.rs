@@ -1,4 +1,4 @@
-//! Nodes that join and leave a running cluster, as an operator does it.
+//! Adds nodes to and removes nodes from a running cluster, as an operator would.
 //!
 //! Invariant: a cluster gives its nodes ascending ids in order of their admission. So the next id is known
 //! as long as one node joins at a time.
@@ -32,7 +32,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If it is not admitted within `timeout`, or ends.
+    /// If the node is not admitted within `timeout`, or exits.
     pub async fn join(&mut self, args: &ClusterArgs, timeout: Duration) -> anyhow::Result<u64> {
         let id = self.start_joining(args, NodePlace::loopback()?)?;
         let deadline = Instant::now() + timeout;
@@ -50,7 +50,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If the cluster has given it another id.
+    /// If the cluster has given the node another id.
     pub async fn is_admitted(&self, id: u64) -> anyhow::Result<bool> {
         let Ok(report) = self.report(id).await else { return Ok(false) };
         if !report.health.is_some_and(|health| health.open) {
@@ -66,14 +66,14 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If it does not reply.
+    /// If the node does not reply.
     pub async fn members(&self, id: u64) -> anyhow::Result<NodesView> {
         let (code, body) = admin::get(self.admin_address(id), "/nodes").await?;
         admin::decode(id, "/nodes", code, &body)
     }
 
-    /// What is left to do until each shard has `voters` voters on nodes that stay, and no replica has to
-    /// move; `None` if that is reached.
+    /// Describes the remaining work until each shard has `voters` voters on nodes that stay and no
+    /// replica has to move. `None` once the cluster has settled.
     ///
     /// # Errors
     ///
@@ -107,18 +107,19 @@ impl Cluster {
         Ok((missing > 0).then(|| format!("no node reports {missing} of the shards")))
     }
 
-    /// Sends an operator's order about the nodes of the cluster to node `id`.
+    /// Sends an operator's membership command to node `id`.
     ///
     /// # Errors
     ///
-    /// If it does not reply, or refuses.
+    /// If the node does not reply, or refuses.
     pub async fn order_members(&self, id: u64, order: NodeOrderView) -> anyhow::Result<NodesView> {
         let json = serde_json::to_string(&order)?;
         let (code, body) = admin::post(self.admin_address(id), "/nodes", json).await?;
         admin::decode(id, "/nodes", code, &body)
     }
 
-    /// Ends node `id` (SIGKILL) if it still runs, and deletes its data. It never returns.
+    /// Kills node `id` (SIGKILL) if it still runs, and deletes its data. The node is never
+    /// restarted.
     ///
     /// # Errors
     ///
@@ -131,7 +132,7 @@ impl Cluster {
         std::fs::remove_dir_all(&data).with_context(|| format!("cannot delete {}", data.display()))
     }
 
-    /// The logs of all nodes, also of those that left.
+    /// The log files of all nodes, including nodes that left.
     pub fn logs(&self) -> impl Iterator<Item = (u64, &std::path::Path)> {
         self.servers.values().chain(self.gone.values()).map(|server| (server.id, &*server.log))
     }

@@ -86,7 +86,8 @@ impl Cluster {
         let layout = args.layout()?;
         let directory = args.fresh_directory()?;
         let Placement { addresses, proxies, mut data_directories, mut wrappers } = placement;
-        // Nodes know a proxy by a name of this machine: their own address differs from it.
+        // Nodes dial the proxies as `localhost`, while each node itself listens on a different
+        // address.
         let peers = addresses.iter().map(|(id, node)| match &proxies {
             Some(_) => format!("{id}=localhost:{}", node.peer.port()),
             None => format!("{id}={}", node.peer),
@@ -164,7 +165,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If it does not run.
+    /// If the node is not running.
     pub fn sample(&self, id: u64) -> anyhow::Result<Sample> {
         let process = self.server(id).process().with_context(|| format!("node {id} is down"))?;
         Sample::take(process, self.data_directory(id))
@@ -183,7 +184,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If it does not reply.
+    /// If the node does not reply.
     pub async fn metrics(&self, id: u64) -> anyhow::Result<String> {
         let (code, body) = admin::get(self.admin_address(id), "/metrics").await?;
         if code != 200 {
@@ -207,7 +208,7 @@ impl Cluster {
         &self.server(id).log
     }
 
-    /// The last lines of that log.
+    /// The last lines of node `id`'s log.
     pub fn log_end(&self, id: u64) -> String {
         self.server(id).log_end()
     }
@@ -243,7 +244,8 @@ impl Cluster {
         self.servers.values().map(|server| server.addresses.resp).collect()
     }
 
-    /// The addresses for peers and clients without data of all nodes, in order of their ids.
+    /// The peer addresses of all nodes, in order of their ids. Clients without data connect to them
+    /// too.
     pub fn peer_addresses(&self) -> Vec<SocketAddr> {
         self.servers.values().map(|server| server.addresses.peer).collect()
     }
@@ -282,7 +284,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If it does not run.
+    /// If the node is not running.
     pub fn pause(&self, id: u64) -> anyhow::Result<()> {
         self.server(id).send(Signal::STOP)
     }
@@ -291,7 +293,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If it does not run.
+    /// If the node is not running.
     pub fn resume(&self, id: u64) -> anyhow::Result<()> {
         self.server(id).send(Signal::CONT)
     }
@@ -300,7 +302,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If the system cannot report it.
+    /// If the operating system cannot report the status.
     pub fn take_exit(&mut self, id: u64) -> anyhow::Result<Option<ExitStatus>> {
         self.server_mut(id).take_exit()
     }
@@ -314,7 +316,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If it does not stop in time, or not cleanly.
+    /// If the node does not stop in time, or not cleanly.
     pub async fn stop(&mut self, id: u64) -> anyhow::Result<()> {
         self.server_mut(id).terminate(STOP_TIMEOUT).await
     }
@@ -323,7 +325,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If one does not stop in time, or not cleanly.
+    /// If a node does not stop in time, or not cleanly.
     pub async fn stop_all(&mut self) -> anyhow::Result<()> {
         for id in self.running() {
             self.stop(id).await?;
@@ -355,17 +357,17 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If it does not reply, or its release has no such upgrade.
+    /// If the node does not reply, or its release does not support this request.
     pub async fn upgrade(&self, id: u64) -> anyhow::Result<UpgradeView> {
         let (code, body) = admin::get(self.admin_address(id), "/upgrade").await?;
         admin::decode(id, "/upgrade", code, &body)
     }
 
-    /// Sends an operator's upgrade order to node `id`.
+    /// Sends an operator's upgrade command to node `id`.
     ///
     /// # Errors
     ///
-    /// If it does not reply, or refuses.
+    /// If the node does not reply, or refuses.
     pub async fn order_upgrade(&self, id: u64, order: OrderName) -> anyhow::Result<UpgradeView> {
         let json = serde_json::to_string(&OrderView { order })?;
         let (code, body) = admin::post(self.admin_address(id), "/upgrade", json).await?;
@@ -376,7 +378,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If that takes longer than `timeout`, or a node ends.
+    /// If the wait exceeds `timeout`, or a node exits.
     pub async fn wait_ready(&mut self, timeout: Duration) -> anyhow::Result<()> {
         let deadline = Instant::now() + timeout;
         for server in self.servers.values_mut().filter(|server| server.is_started()) {
@@ -390,7 +392,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If that takes longer than `timeout`, or a node ends.
+    /// If the wait exceeds `timeout`, or a node exits.
     pub async fn wait_caught_up(&mut self, id: u64, timeout: Duration) -> anyhow::Result<()> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -415,7 +417,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If it does not reply.
+    /// If the node does not reply.
     pub async fn status(&self, id: u64) -> anyhow::Result<NodeView> {
         Ok(self.report(id).await?.view)
     }
@@ -424,7 +426,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// If it does not reply.
+    /// If the node does not reply.
     pub async fn report(&self, id: u64) -> anyhow::Result<NodeReport> {
         let (code, body) = admin::get(self.admin_address(id), "/status").await?;
         if code != 200 {
@@ -486,9 +488,9 @@ impl Drop for Cluster {
 pub struct ShardLeader {
     /// The leader's node id.
     pub node: u64,
-    /// Its term.
+    /// The leader's term.
     pub term: u64,
-    /// Its commit index.
+    /// The leader's commit index.
     pub commit_index: u64,
     /// The shard's first key, in hex.
     pub start: String,

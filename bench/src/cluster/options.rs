@@ -69,7 +69,7 @@ impl ClusterArgs {
     ///
     /// # Errors
     ///
-    /// If it is 0, or the shards are given by `--split-at`.
+    /// If `--shards` is 0, or the shards are given by `--split-at`.
     pub fn even_shards(&self) -> anyhow::Result<u32> {
         match self.layout()? {
             Layout::Even(shards) => Ok(shards),

@@ -12,29 +12,28 @@ use super::process::Addresses;
 
 /// Addresses, proxies and directories of a cluster's nodes.
 pub struct Placement {
-    /// The listening addresses of each node; their keys are the nodes' ids.
+    /// The listening addresses of each node, by node id.
     pub addresses: BTreeMap<u64, Addresses>,
     /// Proxies that the nodes dial instead of each other's addresses.
     pub proxies: Option<Proxies>,
     /// Data directories of some nodes; the others use the cluster's directory.
     pub data_directories: BTreeMap<u64, PathBuf>,
-    /// For nodes that are started through another program, which executes the server: the program
-    /// and its arguments.
+    /// Wrapper commands by node id: a program and its arguments, which executes the server.
     pub wrappers: BTreeMap<u64, Vec<String>>,
 }
 
 /// Addresses and directory of one node.
 pub struct NodePlace {
-    /// Its listening addresses.
+    /// The node's listening addresses.
     pub addresses: Addresses,
-    /// Its data directory; by default one in the cluster's directory.
+    /// The node's data directory; by default one in the cluster's directory.
     pub data: Option<PathBuf>,
-    /// The program with arguments through which it is started; empty: directly.
+    /// The wrapper command through which the node is started; empty to start it directly.
     pub wrapper: Vec<String>,
 }
 
 impl NodePlace {
-    /// On free loopback ports.
+    /// A node on free loopback ports.
     ///
     /// # Errors
     ///

@@ -1,24 +1,24 @@
 //! Finds free ports.
 //!
-//! They are below the range from which the kernel takes ports for outgoing connections. Otherwise
-//! the port of a killed node could be assigned to a client before the node restarts, and a client
-//! that dials an unused port in that range may even connect to itself.
+//! The ports are below the kernel's ephemeral range. Otherwise the port of a killed node could be
+//! assigned to a client before the node restarts, and a client that dials an unused port in that
+//! range may even connect to itself.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use anyhow::bail;
 use rand::RngExt;
 
-/// Linux assigns ports from 32768 on to outgoing connections.
+/// The ports to choose from. Linux's ephemeral range begins at 32768.
 const PORTS: std::ops::Range<u16> = 12_000..32_000;
 
 /// `count` different free loopback ports.
 ///
-/// Another process may take one before it is used; then the server fails to start with an error.
+/// Another process may take a port before it is used; the server then fails to start with an error.
 pub(crate) fn free_ports(count: usize) -> anyhow::Result<Vec<SocketAddr>> {
     let begin = rand::rng().random_range(PORTS);
     let rotated = (begin..PORTS.end).chain(PORTS.start..begin);
-    // All are kept open until all are found, so that they differ.
+    // Keep the listeners open until all ports are found, so that the ports differ.
     let held: Vec<TcpListener> = rotated
         .filter_map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok())
         .take(count)

@@ -14,21 +14,22 @@ use super::admin;
 /// Number of log lines in the error if a process failed.
 const LOG_LINES_SHOWN: usize = 20;
 
-/// The disk check is excluded: a node with a full disk still serves reads.
+/// The readiness endpoint. It excludes the disk check, because a node with a full disk still serves
+/// reads.
 const READY: &str = "/readyz?exclude=disk";
 
 /// The addresses on which a server listens.
 #[derive(Clone, Copy, Debug)]
 pub struct Addresses {
-    /// For its peers.
+    /// The address for other nodes.
     pub peer: SocketAddr,
-    /// For Redis clients.
+    /// The address for Redis clients.
     pub resp: SocketAddr,
-    /// Its admin port.
+    /// The address of the admin port.
     pub admin: SocketAddr,
 }
 
-/// A server process with its settings; it may not run at the moment.
+/// A server's settings, and its process if it is running.
 pub struct Server {
     pub(super) id: u64,
     binary: PathBuf,
@@ -66,8 +67,8 @@ impl Server {
         self
     }
 
-    /// True from [`Server::spawn`] until this harness stops or kills it, or its exit status is
-    /// taken.
+    /// True from [`Server::spawn`] until the harness stops or kills the process, or takes its exit
+    /// status.
     pub(super) fn is_started(&self) -> bool {
         self.child.is_some()
     }
@@ -102,12 +103,12 @@ impl Server {
     /// Sends SIGKILL and does not wait.
     pub(super) fn send_kill(&mut self) {
         if let Some(child) = &mut self.child {
-            // An error means that it has already ended.
+            // An error means that the process has exited already.
             let _ = child.kill();
         }
     }
 
-    /// Kills it and waits until the process is gone.
+    /// Kills the process and waits until it is gone.
     pub(super) fn kill(&mut self) {
         self.send_kill();
         if let Some(mut child) = self.child.take() {
@@ -115,7 +116,7 @@ impl Server {
         }
     }
 
-    /// Sends SIGTERM and waits for its end.
+    /// Sends SIGTERM and waits for the process to exit.
     pub(super) async fn terminate(&mut self, timeout: Duration) -> anyhow::Result<()> {
         if !self.is_started() {
             return Ok(());
@@ -146,7 +147,7 @@ impl Server {
         Ok(())
     }
 
-    /// The exit status if it ended by itself; returned once.
+    /// The exit status if the process exited by itself; returned once.
     pub(super) fn take_exit(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         let Some(child) = &mut self.child else { return Ok(None) };
         let status = child.try_wait()?;

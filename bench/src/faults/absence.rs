@@ -21,9 +21,10 @@ use crate::measure::sampling::metric;
 
 /// Timeout for the node to catch up after the last kill.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
-/// Operations of the probe per second.
+/// Operations per second of the latency probe.
 const PROBES_PER_SECOND: u32 = 400;
-/// Clients that write in the meantime: enough to load a machine, not to overload it.
+/// Number of clients that write while the node is down: enough to load a machine without
+/// overloading it.
 const WRITERS: usize = 64;
 
 /// Arguments of `absence`.
@@ -32,16 +33,16 @@ pub struct AbsenceArgs {
     /// MiB of values written while the node is down.
     #[arg(long, default_value_t = 2048)]
     pub mebibytes: u64,
-    /// Bytes of each of these values.
+    /// Bytes of each value written while the node is down.
     #[arg(long, default_value_t = 4096)]
     pub bulk_value_size: usize,
-    /// Number of keys of these values.
+    /// Number of keys written while the node is down.
     #[arg(long, default_value_t = 131_072)]
     pub bulk_keys: u64,
     /// Number of kills while the node catches up.
     #[arg(long, default_value_t = 5)]
     pub kills: u32,
-    /// Duration of the phases before and after, in seconds.
+    /// Duration of the measured phases before the outage and after the catch-up, in seconds.
     #[arg(long, default_value_t = 10)]
     pub seconds: u64,
     /// The writers whose keys are verified at the end.
@@ -94,7 +95,7 @@ pub async fn run(args: &AbsenceArgs) -> anyhow::Result<bool> {
     let returned = Instant::now();
     for kill in 1..=args.kills {
         runner.cluster.restart(absent)?;
-        // Once it replies it has started to catch up; its progress differs from kill to kill.
+        // A node that replies has started to catch up. Each kill hits it at a different stage.
         wait_for_reply(&runner.cluster, absent).await?;
         tokio::time::sleep(Duration::from_millis(400) * kill).await;
         runner.cluster.kill(absent);
@@ -128,7 +129,7 @@ pub async fn run(args: &AbsenceArgs) -> anyhow::Result<bool> {
     show("after", &after);
     within &= check_disks(&runner.cluster, &runner.cluster.nodes(), live_bytes)?;
 
-    // From here on the repaired node belongs to every majority.
+    // With this node down, every quorum needs the node that has caught up.
     let victim = present[0];
     runner.cluster.kill(victim);
     for id in present.iter().skip(1).copied().chain([absent]) {
@@ -180,7 +181,8 @@ async fn wait_for_reply(cluster: &Cluster, id: u64) -> anyhow::Result<()> {
     .await
 }
 
-/// The probe's writes continue, so node `id` may stay slightly behind the leaders' commit indexes.
+/// Waits until node `id` has nearly caught up. The probe keeps writing, so the node may stay
+/// slightly behind the leaders' commit indexes.
 async fn wait_until_caught_up(cluster: &Cluster, id: u64) -> anyhow::Result<()> {
     poll(CATCH_UP_TIMEOUT, Duration::from_millis(20), async || {
         let leaders = cluster.leaders().await?;

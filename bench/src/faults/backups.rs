@@ -1,8 +1,9 @@
 //! Backs up a cluster under load, and restores it into a new one of five nodes.
 //!
-//! Clients move money between the accounts of a shard, by one command each, and write a counter into all shards
-//! in turn. So only a backup of one moment has all the money, and no counter that is ahead of one that was written
-//! before it. Other clients measure what they notice.
+//! Clients transfer money between the accounts of a shard, with one command per transfer, and write
+//! a counter to all shards in turn. Only a point-in-time backup therefore has all the money, and no
+//! counter that is ahead of a counter written before it. Other clients measure latency during the
+//! backup.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
@@ -28,10 +29,11 @@ use crate::load::keys::shard_prefix;
 use crate::load::puts::Puts;
 use crate::load::resp::Reply;
 
-/// Most shards with accounts and a counter: more clients would only measure how busy the machine is.
+/// Maximum number of "banks": shards with accounts and a counter. More clients would only measure
+/// how busy the machine is.
 const BANKS_MAX: u32 = 16;
 
-/// Accounts in each of them, and the money on each at the beginning.
+/// Number of accounts in each bank. Each starts with `MONEY`.
 const ACCOUNTS: u64 = 20;
 const MONEY: u64 = 1000;
 
@@ -49,7 +51,7 @@ pub struct BackupArgs {
     /// Size of the values.
     #[arg(long, default_value_t = 256)]
     pub value_size: usize,
-    /// Operations of the measuring clients in a second.
+    /// Operations per second of the clients that measure latency.
     #[arg(long, default_value_t = 1000)]
     pub rate: u32,
     /// The cluster that is backed up.
@@ -116,7 +118,7 @@ pub async fn run(args: &BackupArgs) -> anyhow::Result<bool> {
     Ok(violations.is_empty())
 }
 
-/// Checks the backups; returns the content of the last one, and what is wrong.
+/// Checks the backups. Returns the content hash of the last backup, and the violations.
 fn judge(
     files: &[BackupFile],
     folder: &Path,
@@ -137,7 +139,7 @@ fn judge(
     Ok((content, violations))
 }
 
-/// The beginnings of the keys in the shards with accounts and a counter.
+/// The key prefixes of the banks: the shards with accounts and a counter.
 fn banks(shards: u32) -> Vec<[u8; 2]> {
     let count = shards.min(BANKS_MAX);
     (0..count).map(|bank| shard_prefix(bank * (shards / count), shards)).collect()
@@ -155,7 +157,7 @@ fn measured(name: &str, result: &ProbeResult) -> String {
     )
 }
 
-/// Backs up through the last node; also returns for how long writes waited.
+/// Takes a backup through the last node. Also returns how long writes were blocked.
 async fn back_up(cluster: &Cluster, folder: &Path) -> anyhow::Result<(BackupFile, Duration)> {
     let last = cluster.nodes().into_iter().max().context("it has nodes")?;
     let (admin, folder) = (cluster.admin_address(last).to_string(), folder.to_owned());
@@ -167,7 +169,7 @@ async fn back_up(cluster: &Cluster, folder: &Path) -> anyhow::Result<(BackupFile
     created.await?
 }
 
-/// Restores the newest backup into the directory of a new node, which others join.
+/// Restores the newest backup into the directory of a new node, then lets other nodes join it.
 async fn restore(args: &BackupArgs, folder: &Path) -> anyhow::Result<Runner> {
     let one = ClusterArgs { nodes: 1, ..args.cluster.clone() };
     let mut runner = Runner::new(Cluster::start(&one).await?);
@@ -205,12 +207,12 @@ async fn restore_running(runner: &Runner, folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a backup has.
+/// A summary of a backup's content.
 struct Content {
     keys: u64,
-    /// Over all keys with their values and versions.
+    /// Hash of all keys with their values and versions.
     hash: u64,
-    /// By bank.
+    /// The sum of all accounts, for each bank.
     money: Vec<u64>,
     counters: Vec<u64>,
 }
@@ -262,7 +264,7 @@ fn start_clients(servers: &Servers, banks: &[[u8; 2]]) -> RunningClients<()> {
     clients
 }
 
-/// Writes until it is acknowledged: these commands may be repeated.
+/// Retries `command` until it is acknowledged. The command must be idempotent.
 async fn write(connection: &mut RotatingConnection, command: &[&[u8]]) {
     loop {
         if let Ok(open) = connection.get().await {
@@ -275,7 +277,8 @@ async fn write(connection: &mut RotatingConnection, command: &[&[u8]]) {
     }
 }
 
-/// The only client that writes the accounts of this shard, so that it knows them.
+/// Transfers money between the accounts of one shard. It is their only writer, so it knows the
+/// balances without reading them.
 async fn move_money(mut connection: RotatingConnection, prefix: [u8; 2], stop: Stop) {
     let key = |account: u64| [&prefix[..], format!("account{account:02}").as_bytes()].concat();
     let mut money = vec![MONEY; ACCOUNTS as usize];

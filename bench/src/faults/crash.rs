@@ -1,8 +1,8 @@
 //! Kills all nodes at once under load, restarts them, and reads all keys.
 //!
-//! This proves that every acknowledged write had left the server processes, but not that it had
-//! left the operating system, which keeps running. Power failures are simulated with a simulated
-//! disk ([`crate::sim`]).
+//! This test proves that every acknowledged write had left the server processes, but not that it
+//! had reached the disk, because the operating system keeps running. Power failures are tested with
+//! a simulated disk ([`crate::sim`]).
 
 use std::time::{Duration, Instant};
 

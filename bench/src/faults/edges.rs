@@ -33,7 +33,7 @@ pub struct EdgesArgs {
     /// Clients that write and read values of 8 MiB.
     #[arg(long, default_value_t = 2)]
     pub large_clients: u32,
-    /// MiB of large values written per second by all of them, in the part with a limited rate.
+    /// MiB of large values written per second over all clients, in the part with a limited rate.
     #[arg(long, default_value_t = 32)]
     pub large_rate_mib: u32,
     /// Clients that send many requests and do not read replies.
@@ -128,7 +128,7 @@ struct LargeValueCounts {
 }
 
 impl LargeValueCounts {
-    /// MiB written per second; as much was read.
+    /// MiB written per second; the same amount was read.
     fn mib_per_second(&self) -> u64 {
         let bytes = self.exchanged as f64 * LARGE_BYTES as f64;
         (bytes / (1 << 20) as f64 / self.elapsed.as_secs_f64().max(0.001)).round() as u64
@@ -190,7 +190,7 @@ async fn large(
         all.exchanged += done.exchanged;
         all.refused += done.refused;
     }
-    // With a limited rate, the remaining time counts too.
+    // With a limited rate, idle time at the end counts as elapsed too.
     all.elapsed = begin.elapsed().max(length);
     tokio::time::sleep(length.saturating_sub(begin.elapsed())).await;
     Ok(all)

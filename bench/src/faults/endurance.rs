@@ -19,8 +19,8 @@ use crate::measure::sampling::{Sample, metric};
 
 /// The allowance in addition to three times the live data.
 const SLACK_BYTES: u64 = 2 << 30;
-/// Maximum ratio of the last third to the second. Above 1 because samples are taken between
-/// checkpoints.
+/// Maximum ratio of the usage in the last third of the run to that in the second third. Above 1
+/// because samples are taken between checkpoints.
 const GROWTH_MAX: f64 = 1.25;
 /// Minimum numbers of checkpoints, and of rounds in which the journal's files were overwritten, for
 /// a meaningful result.
@@ -57,7 +57,7 @@ pub struct EnduranceArgs {
     /// Connections.
     #[arg(long, default_value_t = 64)]
     pub clients: usize,
-    /// Requests in flight on each.
+    /// Requests in flight on each connection.
     #[arg(long, default_value_t = 4)]
     pub pipeline: usize,
     /// The cluster.
@@ -65,14 +65,14 @@ pub struct EnduranceArgs {
     pub cluster: ClusterArgs,
 }
 
-/// The maximum over all nodes at one time.
+/// One sample of resource usage: the maximum over all nodes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Row {
     resident_bytes: u64,
     journal_bytes: u64,
     store_bytes: u64,
     disk_bytes: u64,
-    /// The minimum over all nodes.
+    /// Number of checkpoints: the minimum over all nodes.
     checkpoints: u64,
     /// The minimum over all nodes: bytes written to the journal, relative to its size.
     journal_rounds: f64,

@@ -28,7 +28,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 const REFUSAL_PAUSE: Duration = Duration::from_millis(5);
 /// Timeout of reading a counter at the end.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time until a killed node is restarted.
+/// Downtime of a killed node before it is restarted.
 const AWAY: Duration = Duration::from_millis(1500);
 
 /// Arguments of `increments`.
@@ -64,7 +64,7 @@ pub struct IncrementsArgs {
 #[derive(Default)]
 struct CounterReplies {
     counter: u32,
-    /// The numbers in acknowledgements.
+    /// The counter values that acknowledged increments returned.
     numbers: Vec<i64>,
     unknown: u64,
     refused: u64,

@@ -1,8 +1,8 @@
 //! A rolling restart under load, as described in the manual: wait until the cluster is healthy,
 //! restart one node, and continue with the next.
 //!
-//! For each step this measures the longest latency of a write, and the longest time in which a
-//! shard acknowledged none. Neither may be longer than an election. At the end every key is read
+//! For each step this measures the longest write latency, and the longest time in which a shard
+//! acknowledged no write. Neither may be longer than an election. At the end every key is read
 //! through every node.
 //!
 //! What is absent: crashes (`failover`), and other releases (`upgrade`).
@@ -27,7 +27,7 @@ pub struct RestartArgs {
     /// Seconds of load between two restarts.
     #[arg(long, default_value_t = 2)]
     pub seconds: u64,
-    /// Fail if a write took longer than this, or a shard acknowledged none for longer.
+    /// Fail if a write takes longer than this, or a shard acknowledges no write for longer.
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = humantime::parse_duration)]
     pub wait_max: Duration,
     /// The writers.
@@ -98,8 +98,8 @@ async fn restart_all(args: &RestartArgs, runner: &mut Runner) -> anyhow::Result<
     Ok(steps)
 }
 
-/// Waits for the same verdict as `flotilla status --wait`. Returns the number of shards that each
-/// node leads.
+/// Waits until the cluster is healthy by the criteria of `flotilla status --wait`. Returns the
+/// number of shards that each node leads.
 async fn until_healthy(runner: &Runner) -> anyhow::Result<Vec<usize>> {
     poll(HEALTHY_TIMEOUT, POLL_INTERVAL, async || {
         let mut reports = Vec::new();

@@ -13,8 +13,8 @@
 //!
 //! `chaos` uses only [`History`]: its cluster may live in network namespaces, and it writes a report of its own.
 //!
-//! A violated promise does not end a run: it is collected, and the nodes' directories are kept for inspection. An
-//! `Err` means that the run itself could not continue.
+//! A violation does not end a run: it is collected, and the nodes' directories are kept for
+//! inspection. An `Err` means that the run itself could not continue.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -47,7 +47,7 @@ pub const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The usual pause between two status requests.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The number of voters of each shard once there are as many nodes.
+/// The number of voters per shard, once the cluster has at least that many nodes.
 pub const VOTERS: usize = 3;
 
 /// Arguments of the commands that use the standard load.
@@ -69,7 +69,7 @@ pub struct History {
     /// Receives the operations.
     pub recorder: Recorder,
     path: PathBuf,
-    /// The directory of the file, unless the user has named one.
+    /// The temporary directory of the history file; `None` if the user gave a path.
     scratch: Option<TempDir>,
 }
 
@@ -111,7 +111,7 @@ pub struct Runner {
     pub shards: u32,
     /// The writers, with their replies during the latest load. Empty while they run.
     pub writers: Vec<Writer>,
-    /// The readers, likewise.
+    /// The readers, with their replies during the latest load. Empty while they run.
     pub readers: Vec<Reader>,
     /// When the latest load was stopped.
     pub load_ended: Instant,
@@ -179,17 +179,19 @@ impl Runner {
         self.history = Some(history);
     }
 
-    /// Creates `count` clients that read the writers' keys. Only the history can judge what they read.
+    /// Creates `count` clients that read the writers' keys. Their reads are checked only if a
+    /// history is recorded.
     pub fn add_readers(&mut self, count: u32) {
         let keys: Vec<_> = self.writers.iter().map(Writer::names).cloned().collect();
         self.readers = Reader::spread(count, &keys, self.history.as_ref().map(|it| &it.recorder));
     }
 
-    /// Runs writers and readers for as long as `faults` takes. They are stopped even if it fails.
+    /// Runs writers and readers while `faults` runs. The clients are stopped even if `faults`
+    /// fails.
     ///
     /// # Errors
     ///
-    /// Those of `faults`, or if a client panicked.
+    /// If `faults` fails, or a client panicked.
     pub async fn under_load<T>(
         &mut self,
         faults: impl AsyncFnOnce(&mut Runner) -> anyhow::Result<T>,
@@ -209,7 +211,8 @@ impl Runner {
         result
     }
 
-    /// The writes that the running load has had acknowledged so far, by shard. Empty if none runs.
+    /// The number of writes acknowledged so far in the running load, by shard. Empty if no load
+    /// runs.
     pub fn acknowledged(&self) -> Vec<u64> {
         self.writing.as_ref().map(RunningWriters::acknowledged).unwrap_or_default()
     }
@@ -228,7 +231,7 @@ impl Runner {
     ///
     /// # Errors
     ///
-    /// If that takes too long, or a running node does not reply.
+    /// If the wait times out, or a running node does not reply.
     pub async fn settle(&self) -> anyhow::Result<()> {
         poll(MOVE_TIMEOUT, POLL_INTERVAL, async || {
             let Some(reason) = self.cluster.unsettled(VOTERS).await? else { return Ok(Ok(())) };
@@ -264,7 +267,8 @@ impl Runner {
         sum_problems(self.readers.iter().map(|reader| &reader.problems))
     }
 
-    /// Reads all keys of the writers through node `id`, and checks their values. Returns their number.
+    /// Reads all keys of the writers through node `id`, and checks their values. Returns the number
+    /// of keys read.
     ///
     /// # Errors
     ///
@@ -359,9 +363,9 @@ impl Runner {
     }
 }
 
-/// The end of a run with violations.
+/// The outcome of a run that found violations.
 pub struct Failure {
-    /// Their descriptions.
+    /// Descriptions of the violations.
     pub violations: Vec<String>,
     /// The parent of the nodes' directories and logs.
     pub kept: PathBuf,
@@ -371,7 +375,7 @@ pub struct Failure {
 ///
 /// # Errors
 ///
-/// That of `condition` at once, or its last `text` after `timeout`.
+/// Fails at once if `condition` fails, or with its last `text` after `timeout`.
 pub async fn poll<T>(
     timeout: Duration,
     interval: Duration,

@@ -1,4 +1,4 @@
-//! A table of an operator's steps: how long each took, and what clients noticed.
+//! A table of an operator's steps: how long each took, and its effect on clients.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -8,11 +8,11 @@ use crate::clients::gaps::{longest_gap, longest_of};
 use crate::clients::replies::{ReplyKind, ReplyRecord};
 use crate::load::latency::Latencies;
 
-/// A step that was done.
+/// A completed operator step.
 pub struct Step {
     /// What was done.
     pub what: String,
-    /// Its start.
+    /// When the step began.
     pub begun: Instant,
     /// The time when all replicas were where they belong.
     pub done: Instant,
@@ -20,7 +20,8 @@ pub struct Step {
     pub ended: Instant,
 }
 
-/// The steps, with what the clients of the latest load noticed from the start of each to the start of the next.
+/// Formats the steps as a table, with the throughput, latencies and errors of the latest load from
+/// the start of each step to the start of the next.
 pub fn table(steps: &[Step], runner: &Runner) -> String {
     let mut out = format!(
         "{:<44}{:>8}{:>11}{:>10}{:>10}{:>13}{:>9}{:>10}\n",

@@ -118,7 +118,8 @@ impl RollingUpgrade<'_> {
         self.refusals(first, &copy).await
     }
 
-    /// Starts the older release on a directory, and then in a cluster, with the new format.
+    /// Checks that the older release fails on a directory in the new format, and that the upgraded
+    /// cluster refuses it with an old copy of its directory.
     async fn refusals(&mut self, id: u64, copy: &Path) -> anyhow::Result<()> {
         self.end(id).await?;
         self.runner.cluster.set_release(id, &self.older)?;

@@ -1,22 +1,24 @@
 //! Checks transactions over several keys: are they strictly serializable?
 //!
-//! The keys are accounts, which begin absent. A transfer adds [`change`] to some of them, with amounts whose sum is zero,
-//! and sees their new values. The low bits of a value count the changes of its account, so every transaction that was
-//! answered shows its place in the order of each account, and no search is needed: the history is strictly serializable if
-//! these orders, and that of time, have no circle. A transfer of unknown outcome shows nothing, but half of it would spoil
-//! the sum of all accounts.
+//! The keys are accounts, which are initially absent. A transfer adds [`change`] to some of them,
+//! with amounts whose sum is zero, and returns their new values. The low bits of a value count the
+//! changes of its account, so every answered transaction reveals its position in each account's
+//! order, and no search is needed: the history is strictly serializable if these orders and the
+//! real-time order form no cycle. A transfer of unknown outcome reveals nothing, but applying only
+//! half of it would break the sum of all accounts.
 //!
-//! A read of several shards without a transaction promises less: each key is current, and no transfer is seen in part.
+//! A non-transactional read of several shards has a weaker guarantee: each key is current, and no
+//! transfer is partially visible.
 //!
-//! What is absent: whether each transfer counts once, which the counts at the end show.
+//! What is absent: a check that each transfer is applied once. The final change counts show that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-/// The bits of a value that count changes.
+/// Number of low bits of a value that count the account's changes.
 const COUNT_BITS: u32 = 24;
 
-/// The most transactions of a circle that are shown.
+/// Maximum number of transactions of a cycle that are reported.
 const SHOWN_MAX: usize = 8;
 
 /// What to add to an account for `amount`, which may be negative.
@@ -37,32 +39,33 @@ pub fn balance(value: i64) -> i64 {
 /// The kinds of transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It changes its accounts at one moment.
+    /// Changes its accounts atomically.
     Transfer,
-    /// It reads them at one moment.
+    /// Reads its accounts at one point in time.
     Read,
-    /// It reads each at a moment of its own, but sees all or nothing of a transfer.
+    /// Reads each account at its own point in time, but sees all or nothing of a transfer.
     Looks,
 }
 
 /// A transfer or a read that was answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
-    /// When it was first sent, by a clock that all clients share.
+    /// When the transaction was first sent, by a clock that all clients share.
     pub called: u64,
-    /// When it was answered.
+    /// When the reply arrived.
     pub returned: u64,
-    /// What it promises.
+    /// The kind of transaction, which determines its guarantees.
     pub kind: Kind,
-    /// The numbers of accounts, each once, with their values: after the transfer, 0 if absent.
+    /// Account numbers, each at most once, with the values seen: for a transfer the new values; 0
+    /// for an absent account.
     pub seen: Vec<(usize, i64)>,
 }
 
-/// Judges a history over so many `accounts`.
+/// Checks that a history over `accounts` accounts is strictly serializable.
 ///
 /// # Errors
 ///
-/// What cannot be explained, in words.
+/// A description of the anomaly.
 pub fn judge(history: &[Transaction], accounts: usize) -> Result<(), String> {
     for read in history.iter().filter(|it| it.seen.len() == accounts) {
         let sum: i64 = read.seen.iter().map(|(_, value)| balance(*value)).sum();
@@ -89,7 +92,8 @@ pub fn judge(history: &[Transaction], accounts: usize) -> Result<(), String> {
     Err(text)
 }
 
-/// A read that sees the change of a transfer in one account sees those in its other accounts, or later ones.
+/// Checks atomic visibility: a read that sees a transfer's change in one account must see its
+/// changes, or later ones, in its other accounts.
 fn check_whole(history: &[Transaction]) -> Result<(), String> {
     let mut writers = BTreeMap::new();
     for transfer in history.iter().filter(|it| it.kind == Kind::Transfer) {
@@ -124,7 +128,7 @@ fn describe(transaction: &Transaction) -> String {
     text
 }
 
-/// For each node those that come before it. The first nodes are the transactions.
+/// The precedence graph: for each node, its predecessors. The first nodes are the transactions.
 struct Graph {
     before: Vec<Vec<usize>>,
 }
@@ -142,7 +146,8 @@ impl Graph {
         self.before.len() - 1
     }
 
-    /// The writer of a state comes before its readers, and these before the next state.
+    /// Adds each account's edges: the writer of a state precedes its readers, and they precede the
+    /// next state.
     fn add_accounts(&mut self, history: &[Transaction]) -> Result<(), String> {
         let mut states: BTreeMap<(usize, u64), State> = BTreeMap::new();
         for (node, transaction) in history.iter().enumerate() {
@@ -172,7 +177,8 @@ impl Graph {
         Ok(())
     }
 
-    /// What has returned comes before all that is called later. A chain of moments stands for these many edges.
+    /// Adds the real-time order: a transaction that has returned precedes all that are called
+    /// later. A chain of time nodes avoids an edge for each pair.
     fn add_time(&mut self, history: &[Transaction]) {
         let mut by_return: Vec<usize> = (0..history.len()).collect();
         by_return.sort_by_key(|node| history[*node].returned);
@@ -187,11 +193,11 @@ impl Graph {
         }
     }
 
-    /// The nodes of a circle, in their order.
+    /// Finds a cycle and returns its nodes in order.
     fn circle(&self) -> Option<Vec<usize>> {
         let mut is_done = vec![false; self.before.len()];
         for start in 0..self.before.len() {
-            // Each node with the number of its edges that were followed.
+            // The depth-first path: each node with the number of its edges that were followed.
             let (mut path, mut on_path) = (vec![(start, 0)], BTreeSet::from([start]));
             while let Some((node, followed)) = path.last_mut() {
                 let next = self.before[*node].get(*followed).filter(|_| !is_done[*node]);

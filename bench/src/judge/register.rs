@@ -103,15 +103,15 @@ impl Register {
         (self.begun, self.value(self.begun))
     }
 
-    /// Write `sequence`, the latest, was acknowledged.
+    /// Records that write `sequence`, the latest, was acknowledged.
     pub fn acknowledge(&mut self, sequence: u64) {
         assert_eq!(sequence, self.begun, "{}: one write at a time", self.name);
         self.acknowledged = sequence;
     }
 
-    /// The outcome of write `sequence`, the latest, is unknown.
+    /// Records that the outcome of write `sequence`, the latest, is unknown.
     ///
-    /// A refused write needs no call: its value must never be read.
+    /// A refused write need not be recorded: its value must never be read.
     pub fn doubt(&mut self, sequence: u64) {
         assert_eq!(sequence, self.begun, "{}: one write at a time", self.name);
         self.in_doubt = Some(sequence);
@@ -149,13 +149,13 @@ impl Register {
 
     fn value(&self, sequence: u64) -> Vec<u8> {
         let mut value = format!("{} write {sequence} ", self.name).into_bytes();
-        // Varies between writes, so that a mixture of two values is detected.
+        // The filler varies between writes, so that a mixture of two values is detected.
         let fill = b'a' + (sequence % 26) as u8;
         value.resize(self.value_bytes, fill);
         value
     }
 
-    /// The write of a value, if every byte matches.
+    /// The sequence number of the write that produced `value`, if every byte matches.
     fn sequence_of(&self, value: &[u8]) -> Option<u64> {
         let text = value.strip_prefix(self.name.as_bytes())?.strip_prefix(b" write ")?;
         let digits = text.split(|byte| *byte == b' ').next()?;

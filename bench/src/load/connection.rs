@@ -20,9 +20,9 @@ use crate::load::resp::{self, BadReply, Refusal, Reply};
 pub enum WriteResult {
     /// Acknowledged.
     Acknowledged,
-    /// Certainly without effect: the error's first word.
+    /// Certainly without effect. Contains the first word of the error reply.
     Refused(String),
-    /// Outcome unknown: the error's first word, or the connection's failure.
+    /// Outcome unknown. Contains the first word of the error reply, or why the connection failed.
     InDoubt(String),
 }
 
@@ -37,7 +37,7 @@ pub enum ReadResult {
     Lost(String),
 }
 
-/// A result with the number of bytes that it took; `None` if the input is not complete yet.
+/// A parsed result and the number of input bytes consumed; `None` if the input is not complete yet.
 type Parsed<T> = Result<Option<(T, usize)>, BadReply>;
 
 /// A connection with at most one call in flight.
@@ -83,7 +83,7 @@ impl Connection {
         reply.await.unwrap_or_else(WriteResult::InDoubt)
     }
 
-    /// `INCR key`; the new number comes only with an acknowledgement.
+    /// Sends `INCR key`. The new value is returned only if the write is acknowledged.
     pub async fn increment(&mut self, key: &[u8]) -> (WriteResult, Option<i64>) {
         let number = |reply: Reply<'_>| match reply {
             Reply::Integer(number) => Some(number),
@@ -92,8 +92,8 @@ impl Connection {
         self.write(&[b"INCR", key], number).await
     }
 
-    /// Any writing command. `done` extracts the result from a successful reply, and returns `None`
-    /// for an unexpected one. The result comes only with an acknowledgement.
+    /// Sends any write command. `done` extracts the result from a successful reply, and returns
+    /// `None` for an unexpected reply. A result is returned only if the write is acknowledged.
     pub async fn write<T>(
         &mut self,
         command: &[&[u8]],
@@ -165,7 +165,7 @@ impl Connection {
         read.await.map_err(anyhow::Error::msg)
     }
 
-    /// `GET` of each key, sent at once; the results in order.
+    /// Sends a pipelined `GET` for each key; returns the results in order.
     ///
     /// # Errors
     ///
@@ -184,12 +184,14 @@ impl Connection {
         Ok(results)
     }
 
-    /// Sends `commands` at once, such as `MGET`, or `MULTI` to `EXEC`. The last one returns `count` numbers, where an
-    /// absent value is 0; the others return a status.
+    /// Sends `commands` pipelined, such as an `MGET`, or everything from `MULTI` to `EXEC`. The
+    /// last command must return `count` numbers, where an absent value counts as 0; all earlier
+    /// commands must return a status.
     ///
     /// # Errors
     ///
-    /// Whether the commands may have had an effect; never [`WriteResult::Acknowledged`].
+    /// A result that says whether the commands may have had an effect; never
+    /// [`WriteResult::Acknowledged`].
     pub async fn numbers(
         &mut self,
         commands: &[Vec<&[u8]>],
@@ -202,7 +204,7 @@ impl Connection {
         })
     }
 
-    /// Reads the replies to so many `commands`. After the outer error some may be left.
+    /// Reads the replies to `commands` commands. After an outer error, replies may be left unread.
     async fn read_numbers(
         &mut self,
         commands: usize,

@@ -9,7 +9,7 @@ pub enum KeyFormat {
     /// `key:000000012345`, as redis-benchmark writes them: 16 bytes, and all in one shard unless
     /// the cluster was split at such keys.
     Redis,
-    /// 16 bytes whose first ones are evenly distributed: each of `--shards N` gets its share.
+    /// 16 bytes with an evenly distributed prefix, so that each of `--shards N` gets its share.
     Spread,
     /// Like spread, but the keys of a `--batch` are as far apart as possible: in different shards.
     Apart,

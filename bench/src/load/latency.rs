@@ -25,7 +25,7 @@ pub struct Summary {
     pub p99_ms: f64,
     /// The 99.9th percentile.
     pub p999_ms: f64,
-    /// The longest.
+    /// The maximum latency.
     pub max_ms: f64,
 }
 

@@ -17,7 +17,7 @@ pub struct Puts {
     pub servers: Vec<SocketAddr>,
     /// Number of connections.
     pub clients: usize,
-    /// Puts in flight on each.
+    /// Puts in flight on each connection.
     pub pipeline: usize,
     /// Number of keys.
     pub keys: u64,

@@ -1,4 +1,4 @@
-//! The client's side of the Redis protocol: commands out, scalar replies in.
+//! The client side of the Redis protocol: encodes commands and parses scalar replies.
 //!
 //! Written independently of the server's codec, so that a mistake in one is not hidden by the same
 //! mistake in the other. Replies are parsed in place, without allocation.
@@ -149,7 +149,7 @@ fn excerpt(bytes: &[u8]) -> String {
 pub enum Refusal {
     /// Certainly without effect; the same command may be sent again.
     Certain,
-    /// Outcome unknown: it may have had an effect, or may still have one.
+    /// Outcome unknown: the command may have had an effect, or may still have one.
     InDoubt,
 }
 

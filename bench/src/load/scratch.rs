@@ -10,7 +10,7 @@ use tempfile::TempDir;
 ///
 /// # Errors
 ///
-/// If it cannot be created.
+/// If the directory cannot be created.
 pub fn scratch_directory(prefix: &str, parent: Option<&Path>) -> anyhow::Result<TempDir> {
     let mut builder = tempfile::Builder::new();
     builder.prefix(prefix);

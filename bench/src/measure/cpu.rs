@@ -10,12 +10,13 @@ use anyhow::{Context, bail};
 /// Times of a process as counted by the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessTimes {
-    /// User and system time of all its threads since its start, including exited threads.
+    /// User and system time of all threads since the process started, including exited threads.
     pub cpu: Duration,
     /// Start time in ticks since the system started. Process id and start time together identify a
     /// process.
     pub started_ticks: u64,
-    /// True if it has ended and its parent has not collected its status yet.
+    /// True if the process is a zombie: it has exited, but its parent has not collected its status
+    /// yet.
     pub has_ended: bool,
 }
 
@@ -61,7 +62,7 @@ pub fn own_cpu_time() -> anyhow::Result<Duration> {
 ///
 /// # Errors
 ///
-/// If one of them has ended.
+/// If one of the processes has exited.
 pub fn total_cpu_time(processes: &[u32]) -> anyhow::Result<Duration> {
     processes.iter().map(|process| cpu_time(*process)).sum()
 }
@@ -73,8 +74,9 @@ struct Stat {
     started_ticks: u64,
 }
 
-/// Fields 3 (state), 14 and 15 (user and system time) and 22 (start). The second field is a name in
-/// parentheses, which may contain spaces and parentheses.
+/// Parses fields 3 (state), 14 and 15 (user and system time) and 22 (start time) of
+/// `/proc/PID/stat`. The second field is a name in parentheses, which may contain spaces and
+/// parentheses.
 fn parse(stat: &str) -> Option<Stat> {
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let number = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();

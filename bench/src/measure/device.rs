@@ -1,8 +1,8 @@
 //! The block device of a directory, and the bytes written to it.
 //!
-//! `/proc/PID/io` has counters per process, but counts changes in memory: if the kernel keeps files
-//! in large folios, four bytes can count as megabytes (a factor of twelve was observed). The device
-//! counts actual writes, from all processes.
+//! `/proc/PID/io` has per-process counters, but counts dirtied page cache: if the kernel keeps
+//! files in large folios, four bytes can count as megabytes (a factor of twelve was observed). The
+//! device counts actual writes, from all processes.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -28,7 +28,7 @@ impl Device {
         device.written_bytes().map(|_| device)
     }
 
-    /// Bytes written to it since the system started, by all processes.
+    /// Bytes written to the device since boot, by all processes.
     pub fn written_bytes(&self) -> Option<u64> {
         let text = fs::read_to_string(&self.statistics).ok()?;
         let sectors: u64 = text.split_whitespace().nth(6)?.parse().ok()?;

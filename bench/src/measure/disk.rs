@@ -1,7 +1,7 @@
 //! Measures synced writes: one writer, one block, one sync at a time.
 //!
-//! This latency bounds every store that syncs; throughput figures are only meaningful together with
-//! it.
+//! The fsync latency bounds every store that syncs, so throughput results are only meaningful
+//! together with it.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

@@ -17,9 +17,9 @@ const PROBE_SAMPLES: u64 = 512;
 /// The measurement of the disk ends after this time.
 const PROBE_DURATION_MAX: Duration = Duration::from_secs(3);
 
-/// This machine; with a directory for data, also its file system and the latency of syncs there.
-/// That takes up to a few seconds: 512 blocks of 4 KiB are written, each synced. Blocking, so do
-/// not call it in an async task that others wait for, nor under load.
+/// Describes this machine. Given a data directory, also determines its file system and measures its
+/// fsync latency with up to 512 synced writes of 4 KiB. This blocks for up to a few seconds, so do
+/// not call it under load, or in an async task that others wait for.
 ///
 /// # Errors
 ///
@@ -60,7 +60,7 @@ fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     })
 }
 
-/// 0 if unknown.
+/// Total memory in bytes according to `meminfo`; 0 if unknown.
 fn memory_bytes(meminfo: &str) -> u64 {
     let kibibytes = field(meminfo, "MemTotal").and_then(|value| value.split(' ').next());
     kibibytes.and_then(|kibibytes| kibibytes.parse::<u64>().ok()).unwrap_or(0) << 10
@@ -79,7 +79,8 @@ fn file_system(directory: &Path) -> anyhow::Result<String> {
     Ok(mount_type(&mounts, &whole).unwrap_or("unknown").to_owned())
 }
 
-/// The type of the mount that contains `path`: of the longest mount point above it, the last one.
+/// The file system type of the mount that contains `path`: the longest matching mount point, and
+/// the last if it is mounted several times.
 fn mount_type<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
     let containing = mounts.lines().filter_map(|line| {
         let (before, after) = line.split_once(" - ")?;

@@ -64,13 +64,13 @@ pub struct Usage {
     pub server_cpu: Option<Duration>,
     /// CPU time of the harness.
     pub client_cpu: Option<Duration>,
-    /// The sum of both.
+    /// CPU time of servers and harness together.
     pub total_cpu: Option<Duration>,
     /// Bytes written to the device of the servers' data by all processes, in complete blocks.
     pub written_bytes: Option<u64>,
     /// The peak of the resident memory of all servers together.
     pub resident_bytes_max: Option<u64>,
-    /// Remarks about these figures, in sentences.
+    /// Remarks about these measurements, in sentences.
     pub notes: Vec<String>,
 }
 
@@ -100,7 +100,7 @@ impl Meter {
     ///
     /// # Errors
     ///
-    /// If one of them does not exist.
+    /// If one of the processes does not exist.
     pub fn start(processes: &[u32], device: Option<&Device>) -> Result<Meter, MeasureError> {
         let processes: Vec<Baseline> =
             processes.iter().map(|process| Baseline::take(*process)).collect::<Result<_, _>>()?;

@@ -6,8 +6,8 @@
 //! * [`revision`]: the revision from which the harness was built.
 //! * [`Meter`]: CPU time and memory of processes, and bytes written to a [`Device`], during a load.
 //!
-//! What is absent: operations. With their number, [`Usage::cost`] converts a [`Usage`] into a
-//! [`crate::report::result::Cost`].
+//! What is absent: counting operations. Given their number, [`Usage::cost`] converts a [`Usage`]
+//! into a [`crate::report::result::Cost`].
 
 pub mod cpu;
 mod device;

@@ -9,10 +9,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-/// For example `v0.1.0-12-gabc1234`, with the suffix `-dirty` if files were changed since that
-/// commit, and the prefix `before ` if this program was built before it. Then `build` and the
-/// linker's build id, if there is one: it distinguishes two builds of one tree, whatever has been
-/// checked out since. `unknown` if there is neither.
+/// Describes the revision of this program, such as `v0.1.0-12-gabc1234`. The suffix `-dirty` means
+/// that files changed since that commit, the prefix `before ` that the program was built before it.
+/// Then follow `build` and the linker's build id, if there is one; it distinguishes two builds of
+/// one tree, whatever has been checked out since. Returns `unknown` if neither is available.
 pub fn revision() -> String {
     let program = std::env::current_exe().ok();
     let built = program.as_ref().and_then(|path| path.metadata().ok()?.modified().ok());
@@ -31,7 +31,7 @@ fn head(program: &Path) -> Option<Vec<u8>> {
 }
 
 fn describe(tree: &Path, built: Option<SystemTime>) -> Option<String> {
-    // A parent folder may be in a git repository that does not contain this one.
+    // Check that this crate is tracked: a parent folder may be an unrelated git repository.
     git(tree, &["ls-files", "--error-unmatch", "Cargo.toml"])?;
     let name = git(tree, &["describe", "--tags", "--always", "--dirty"])?;
     let committed = git(tree, &["log", "-1", "--format=%ct"])?.parse().ok()?;
@@ -96,7 +96,7 @@ mod tests {
 
     use super::*;
 
-    /// Runs git; false if there is none.
+    /// Runs git; false if it fails or is not installed.
     fn run(tree: &Path, arguments: &[&str]) -> bool {
         let identity = ["-c", "user.name=a", "-c", "user.email=a@b.c"];
         let mut command = Command::new("git");

@@ -1,9 +1,10 @@
-//! `flotilla-bench placement`: the planner on a large cluster that exists only as numbers.
+//! `flotilla-bench placement`: runs the planner on a numerical model of a large cluster.
 //!
-//! The product's meter and plan run once in each period of virtual time. The load is constant but for noise. The run
-//! fails if a split or merge is undone, if a replica makes the same move twice, or if more than one in a hundred of all
-//! steps fall into its last quarter. Replicas and leaderships that return to a node are counted: other steps may have
-//! made room there.
+//! The product's load meter and planner run once per period of virtual time. The load is constant
+//! except for noise. The run fails if a split or merge is undone, if a replica makes the same move
+//! twice, or if more than 1% of all steps fall into the last quarter of the run. Replicas and
+//! leaderships that return to a node are only counted, because other steps may have freed capacity
+//! there.
 //!
 //! What is absent: Raft, rows, and faults (see [`sim`](crate::sim)).
 
@@ -24,7 +25,7 @@ use self::model::{CompletedStep, Model};
 /// Arguments of `placement`.
 #[derive(Debug, Clone, Args)]
 pub struct PlacementArgs {
-    /// Number of nodes. A tenth of them begins without replicas.
+    /// Number of nodes. A tenth of them start without replicas.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(4..))]
     nodes: u64,
 
@@ -32,7 +33,7 @@ pub struct PlacementArgs {
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     shards: u64,
 
-    /// Number of zones, which the first placement ignores; 0: none.
+    /// Number of zones; 0 for none. The initial placement ignores zones.
     #[arg(long, default_value_t = 0)]
     zones: u64,
 
@@ -40,11 +41,12 @@ pub struct PlacementArgs {
     #[arg(long = "for", value_name = "DURATION", default_value = "24h", value_parser = typed::duration)]
     duration: Duration,
 
-    /// Virtual time between two plans, and for one copy. A real cluster plans each second.
+    /// Virtual time between two plans. Copying a replica takes one period. A real cluster plans
+    /// every second.
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = typed::duration)]
     period: Duration,
 
-    /// The load of each shard deviates by up to so many percent in each period.
+    /// Maximum deviation of each shard's load in each period, in percent.
     #[arg(long, value_name = "PERCENT", default_value_t = 10, value_parser = clap::value_parser!(u64).range(..=100))]
     noise: u64,
 
@@ -53,19 +55,19 @@ pub struct PlacementArgs {
     seed: u64,
 }
 
-/// What has happened in a run.
+/// The statistics of a planner run.
 #[derive(Debug, Default)]
 struct Outcome {
-    /// The time of each plan.
+    /// How long each plan took to compute.
     times: Vec<Duration>,
-    /// By kind: the number of the plan that has completed each step.
+    /// For each kind of step, the numbers of the plans in which such steps completed.
     steps: BTreeMap<&'static str, Vec<usize>>,
     done: BTreeSet<CompletedStep>,
     /// Steps that show an oscillation.
     wasted: Vec<Step>,
     replicas_returned: usize,
     leaderships_returned: usize,
-    /// The spread over the nodes before and after.
+    /// How evenly the nodes are loaded, before and after the run.
     spread: [String; 2],
 }
 
@@ -73,7 +75,7 @@ struct Outcome {
 ///
 /// # Errors
 ///
-/// If steps oscillate, or have not ended.
+/// If the steps oscillate, or the placement does not converge.
 pub fn run(args: &PlacementArgs) -> anyhow::Result<()> {
     ensure!(
         (Duration::from_secs(1)..=args.duration).contains(&args.period),

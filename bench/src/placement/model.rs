@@ -1,4 +1,4 @@
-//! A cluster of numbers, whose leaders execute the steps of a plan.
+//! A numerical model of a cluster, whose leaders execute the planner's steps.
 //!
 //! A move takes two plans, as in the product: the first adds a learner, and the second has to find the move again.
 
@@ -29,23 +29,23 @@ const LANES: u32 = 8;
 /// A step that has been completed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CompletedStep {
-    /// A replica has gone from one node to another.
+    /// A replica moved from the first node to the second.
     Move(GroupId, NodeId, NodeId),
-    /// A leadership has.
+    /// Leadership was transferred from the first node to the second.
     Transfer(GroupId, NodeId, NodeId),
     /// A learner was removed without having become a voter.
     GivenUp,
     /// A shard was split at this key.
     Split(Bytes),
-    /// The border at this key was removed.
+    /// A merge removed the shard boundary at this key.
     Merge(Bytes),
 }
 
-/// The rows of a shard, and the requests to them.
+/// The modelled size and load of a shard.
 #[derive(Clone, Copy)]
 struct Rows {
     counters: ShardCounters,
-    /// Keys each second, a quarter of them written.
+    /// Keys accessed per second; a quarter of the accesses are writes.
     load: u64,
     /// All requests go to one key.
     has_hot_key: bool,
@@ -92,7 +92,8 @@ impl CompletedStep {
 }
 
 impl Model {
-    /// Shards of up to 1.1 times the limit for a split, on random nodes. A fifth of them have load, a few too much.
+    /// Creates shards of up to 1.1 times the split size, on random nodes. A fifth of the shards
+    /// have load, and a few are overloaded.
     pub(super) fn new(args: &PlacementArgs, policy: Policy) -> Model {
         let reachable: BTreeSet<NodeId> = (1..=args.nodes).map(NodeId).collect();
         let (state, address) = (MemberState::Member, String::new());
@@ -137,7 +138,7 @@ impl Model {
         model
     }
 
-    /// Adds a shard that the first of its `nodes` leads.
+    /// Adds a shard with replicas on `nodes`; the first node is its leader.
     fn found(
         &mut self,
         range: KeyRange,
@@ -163,7 +164,7 @@ impl Model {
         self.rows.insert(group, Rows { counters, load, has_hot_key });
     }
 
-    /// Lets a period pass.
+    /// Advances virtual time by one period and updates the load statistics.
     pub(super) fn measure(&mut self) {
         self.now += self.policy.period;
         for rows in self.rows.values_mut().filter(|rows| rows.load > 0) {
@@ -191,7 +192,7 @@ impl Model {
         outlook.steps()
     }
 
-    /// `None` if the step is not complete, or was declined.
+    /// Executes a planner step. `None` if the step is not complete yet, or was declined.
     pub(super) fn execute(&mut self, step: &Step) -> Option<CompletedStep> {
         let group = step.group;
         let (leader, duty) = match &step.action {
@@ -263,7 +264,8 @@ impl Model {
         rows.load = load;
     }
 
-    /// The least and the most that a node has of each quantity, in parts of the mean.
+    /// Describes the balance: the minimum and maximum of each quantity over the nodes, relative to
+    /// the mean.
     pub(super) fn spread(&self) -> String {
         let mut totals = vec![[0; 4]; self.reachable.len()];
         let mut crowded = 0;

@@ -82,7 +82,7 @@ pub fn percentile(quantile: f64) -> String {
     if quantile >= 1.0 { "all".to_owned() } else { format!("{} %", plain(quantile * 100.0)) }
 }
 
-/// Without trailing zeros.
+/// Formats a number without trailing zeros.
 pub fn plain(value: f64) -> String {
     let text = format!("{value:.6}");
     let text = text.trim_end_matches('0').trim_end_matches('.');

@@ -3,7 +3,7 @@
 use crate::report::format::{bytes, count, number, optional};
 use crate::report::result::{Document, Measurement, OperationResult, RunResult};
 
-/// A table with text columns first, then figures.
+/// A table with text columns first, then numeric columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grid {
     /// Titles of the columns, with units.
@@ -51,7 +51,8 @@ pub fn costs(document: &Document) -> Grid {
     );
     grid.head.extend(["memory", "errors", "unknown"].map(str::to_owned));
     let measurements = document.measurements();
-    // Only for embedded stores, where the two cannot be separated.
+    // Add the combined CPU column only for embedded stores, where store and client cannot be
+    // separated.
     let in_process = measurements.iter().any(is_in_process);
     if in_process {
         grid.head.insert(4, "CPU of both µs/op".to_owned());
@@ -142,7 +143,7 @@ pub fn notes(document: &Document) -> Vec<String> {
     notes
 }
 
-/// The additional figures of all results: `longest write gap: 431 ms`.
+/// The additional metrics of all results, such as `longest write gap: 431 ms`.
 pub fn figures(document: &Document) -> Vec<(String, Vec<String>)> {
     let mut lines = Vec::new();
     for measurement in document.measurements() {

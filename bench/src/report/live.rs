@@ -7,7 +7,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use super::format::{count, duration, number};
 use crate::load::drive::Second;
 
-/// A progress bar with the latest figures on standard error. Nothing is written if that is not a
+/// A progress bar with the latest statistics on standard error. Nothing is written if that is not a
 /// terminal.
 pub struct Live {
     bar: ProgressBar,
@@ -28,7 +28,7 @@ impl Live {
         Live { bar, total }
     }
 
-    /// Shows all `seconds` until `elapsed`.
+    /// Updates the line from the elapsed time and the counts of the completed `seconds`.
     pub fn update(&self, elapsed: Duration, seconds: &[Second]) {
         self.bar.set_position(millis(elapsed.min(self.total)));
         self.bar.set_message(words(self.total.saturating_sub(elapsed), seconds));

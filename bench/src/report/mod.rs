@@ -1,6 +1,7 @@
 //! Presents results: a progress line, a table, and a page with charts.
 //!
-//! Everything is generated from a [`Document`], so a stored one gives the same report as a new one.
+//! Everything is generated from a [`Document`], so a stored document gives the same report as a new
+//! run.
 //!
 //! * [`result`]: the documents, as `result.json` stores them.
 //! * [`Live`] is the progress line during a run, [`table`] the table after it.

@@ -13,7 +13,7 @@ use crate::report::result::{Document, Kind, Measurement, RunResult};
 
 pub(super) const STYLE: &str = include_str!("style.css");
 
-/// A highlighted figure at the top.
+/// A highlighted number at the top of the page.
 struct Tile {
     label: String,
     value: String,
@@ -21,7 +21,7 @@ struct Tile {
     class: &'static str,
 }
 
-/// The page.
+/// Renders the document as an HTML page.
 pub fn html(document: &Document) -> String {
     let title = title(document);
     let mut out = format!(
@@ -77,7 +77,7 @@ fn head(out: &mut String, document: &Document) {
     let _ = writeln!(out, "<p class=\"soft\">{}</p>", escape(&revision));
 }
 
-/// The main figures for the document's kind.
+/// The headline numbers for the document's kind.
 fn verdict(document: &Document) -> Vec<Tile> {
     let measurements = document.measurements();
     let tile = |label: &str, value: String, detail: &str| Tile {

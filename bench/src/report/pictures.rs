@@ -1,7 +1,7 @@
 //! Selects the charts of a document.
 //!
-//! Latency curves and throughput over time are drawn for every document, other charts by its kind:
-//! latency against rate, bars for stores, figures over shards or clients.
+//! Latency curves and throughput over time are drawn for every document. Other charts depend on its
+//! kind: latency against rate, bars for stores, throughput and CPU time over shards or clients.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,8 @@ pub fn pictures(document: &Document) -> Vec<Picture> {
         groups(&all, |one| {
             let settings = &one.first().settings;
             let mut keys = vec![settings.workload.clone()];
-            // Other kinds vary these values.
+            // Group by these settings only for `peers`; other kinds of documents vary them within a
+            // chart.
             if document.kind == Kind::Peers {
                 let (clients, pipeline) = (settings.clients, settings.pipeline);
                 keys.push(format!("{clients} clients with {pipeline} in flight"));
@@ -92,8 +93,8 @@ pub fn pictures(document: &Document) -> Vec<Picture> {
     pictures
 }
 
-/// Measurements that share a chart, with the text that distinguishes the groups; empty if there is
-/// one.
+/// Groups the measurements that share a chart. Each group comes with the text that distinguishes
+/// it, which is empty if there is only one group.
 fn groups<'m, 'd>(
     measurements: &'m [Measurement<'d>],
     keys: impl Fn(&Measurement<'_>) -> Vec<String>,
@@ -160,7 +161,7 @@ fn latency_curves(workload: &str, group: &[&Measurement<'_>]) -> Vec<Picture> {
 fn curves(what: &str, lines: &[Curve<'_>]) -> LineChart {
     let points = || lines.iter().flat_map(|(_, curve)| curve.iter());
     let series = lines.iter().enumerate().map(|(colour, (label, curve))| Series {
-        // Also names a single kind of operation.
+        // Set the label even if there is only one kind of operation.
         label: label.clone(),
         points: curve.to_vec(),
         colour,
@@ -331,7 +332,7 @@ fn throughput_bars(workload: &str, group: &[&Measurement<'_>]) -> Picture {
     }
 }
 
-/// `None` if no CPU time is known.
+/// A bar chart of CPU time per operation; `None` if no CPU time is known.
 fn cpu_bars(workload: &str, group: &[&Measurement<'_>]) -> Option<Picture> {
     let bars: Vec<Bar> = group
         .iter()
@@ -362,7 +363,8 @@ fn cpu_bars(workload: &str, group: &[&Measurement<'_>]) -> Option<Picture> {
     })
 }
 
-/// Throughput and CPU time over the value that was varied, one line for each value of the other.
+/// Charts of throughput and CPU time over shards or clients, with one line for each value of the
+/// other dimension.
 fn over_dimension(
     workload: &str,
     group: &[&Measurement<'_>],

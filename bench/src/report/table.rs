@@ -81,7 +81,7 @@ pub fn grid_text(grid: &Grid, width: u16) -> String {
             settings.set_cell_alignment(CellAlignment::Right);
         }
     }
-    // Figures are not wrapped; titles may take two lines.
+    // Numbers are not wrapped; titles may take two lines.
     let figures: usize = grid.head.len() - grid.words;
     if usize::from(width) >= grid.words * 14 + figures * 12 {
         return table.to_string();

@@ -45,7 +45,7 @@ fn assert_well_formed(text: &str) {
             assert!(number % 2 == 1 || !part.contains('&'), "<{tag}>");
         }
         if name == "style" {
-            // Its content is not markup.
+            // The content of `style` is not markup.
             rest = &rest[rest.find("</style>").expect("the style ends")..];
         }
         if !tag.ends_with('/') {

@@ -12,8 +12,8 @@ use super::page::STYLE;
 use crate::load::drive::STEP;
 use crate::load::latency::Summary;
 
-/// Writes a line for each of `steps` into `path`. If that ends in `.svg`, it gets a picture of them, and the
-/// lines go into a file beside it that ends in `.csv`. Returns the files.
+/// Writes one CSV line for each of `steps` to `path`. If `path` ends in `.svg`, a chart is written
+/// there instead, and the lines go into a `.csv` file beside it. Returns the paths written.
 ///
 /// # Errors
 ///
@@ -64,7 +64,7 @@ fn picture(title: &str, steps: &[Summary]) -> String {
         series,
         events: Vec::new(),
     };
-    // Outside of a page the picture needs its own colours.
+    // A standalone SVG must include the style sheet for its colours.
     let style = format!("<style>{STYLE} svg {{ background: var(--paper); }}</style>\n");
     let mut svg = chart.render(Size::Wide);
     let head = svg.find('\n').map_or(0, |end| end + 1);

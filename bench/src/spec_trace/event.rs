@@ -1,7 +1,7 @@
 //! The lines of a trace, with the names and fields that etcd's trace validation reads.
 //!
-//! Lines have an ascending number where etcd's tool writes the time, because its scripts sort by
-//! it.
+//! Each line has an ascending number in place of etcd's timestamp, because the validation scripts
+//! sort by that field.
 
 use serde::Serialize;
 
@@ -26,11 +26,11 @@ pub struct Event {
     pub nid: String,
     /// The node's state: before the action for received messages, after it for all others.
     pub state: State,
-    /// Its role at that moment.
+    /// The node's role, at the same moment as `state`.
     pub role: &'static str,
-    /// The length of its log at that moment.
+    /// The length of the node's log, at the same moment as `state`.
     pub log: u64,
-    /// Its configuration: the voters, and an empty list of outgoing ones.
+    /// The node's configuration: the voters, and an empty list of outgoing voters.
     pub conf: [Vec<String>; 2],
     /// The message that was sent or received.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -40,11 +40,11 @@ pub struct Event {
 /// The Raft state of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct State {
-    /// Its term.
+    /// The node's term.
     pub term: u64,
-    /// The candidate that got its vote; `"0"`: none.
+    /// The candidate that the node voted for; `"0"` if none.
     pub vote: String,
-    /// Its commit index.
+    /// The node's commit index.
     pub commit: u64,
 }
 

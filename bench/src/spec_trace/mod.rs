@@ -11,8 +11,8 @@
 //! tla/validate.sh -s Traceetcdraft.tla -c Traceetcdraft.cfg trace.ndjson
 //! ```
 //!
-//! The specification has no pre-vote, check-quorum or leases, so they are switched off here. All writes
-//! are durable at once, since it does not distinguish them.
+//! The specification has no pre-vote, check-quorum or leases, so they are switched off here. All
+//! writes are durable at once, because the specification does not model pending writes.
 
 mod event;
 mod model;
@@ -40,16 +40,16 @@ pub struct SpecTraceArgs {
     /// Trace this golden script of the Raft core, such as shard/raft/testscripts/election.txt.
     #[arg(long, value_name = "FILE")]
     script: Option<PathBuf>,
-    /// Trace a random life with this seed.
+    /// Trace a random run with this seed.
     #[arg(long, value_name = "SEED")]
     seed: Option<u64>,
-    /// Replicas in a random life.
+    /// Number of replicas in a random run.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=7))]
     voters: u64,
-    /// Steps of a random life; a step is a few events.
+    /// Number of steps in a random run; a step is a few events.
     #[arg(long, default_value_t = 300)]
     steps: u64,
-    /// Where the trace goes.
+    /// The file to write the trace to.
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
 }
@@ -58,8 +58,8 @@ pub struct SpecTraceArgs {
 ///
 /// # Errors
 ///
-/// If a file cannot be read or written, or what happened cannot be said in the specification's
-/// words.
+/// If a file cannot be read or written, or the run cannot be expressed in the specification's
+/// actions.
 pub fn run(args: &SpecTraceArgs) -> anyhow::Result<ExitCode> {
     let traced = match (&args.script, args.seed) {
         (Some(path), _) => {

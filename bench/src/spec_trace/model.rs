@@ -1,8 +1,7 @@
 //! The actions of the specification, on plain data.
 //!
-//! Written after the actions of etcd's TLA+ specification, one function each, so that a trace is
-//! compared with it while it is made: an event that the specification does not allow ends the
-//! trace.
+//! Each action of etcd's TLA+ specification is one function, so that a trace is checked while it is
+//! generated: an event that the specification does not allow ends the trace.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Node {
     pub(super) term: u64,
     pub(super) role: Role,
-    /// 0: none.
+    /// The candidate that the node voted for; 0 if none.
     pub(super) vote: u64,
     /// The terms of the entries.
     pub(super) log: Vec<u64>,
     pub(super) commit: u64,
     pub(super) matched: BTreeMap<u64, u64>,
     granted: BTreeSet<u64>,
-    /// Term, vote, length of the log and commit, as of the last ready.
+    /// Term, vote, log length and commit index, as of the last `Ready` action.
     durable: (u64, u64, usize, u64),
 }
 

@@ -48,7 +48,8 @@ fn run(world: &mut Option<World>, command: &str) -> Outcome<bool> {
     };
     match (verb, &words[..]) {
         ("campaign", [id]) => world.campaign(number(id)?)?,
-        // In the specification other members count from when they are applied, here from the log on.
+        // Membership changes are not traced: they take effect when applied in the specification,
+        // but when appended in Flotilla.
         ("propose", [_, payloads @ ..]) if payloads.iter().any(|it| it.starts_with("voters:")) => {
             return Ok(false);
         }

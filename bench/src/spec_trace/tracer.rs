@@ -1,18 +1,19 @@
 //! Translates the inputs and outputs of a replica into events of the specification.
 //!
-//! One event goes in, all of its effects come out, and all writes are durable before any message
-//! leaves, so each step of the core corresponds to a few actions of the specification. Where
-//! messages of the core differ from those of the specification, the trace gets a message with the
-//! same effect:
+//! One event goes in, all of its effects come out, and all writes are durable before any message is
+//! sent, so each step of the Raft core corresponds to a few actions of the specification. Where a
+//! message of the core differs from the specification's, the trace gets a message with the same
+//! effect:
 //!
 //! * A heartbeat becomes an append without entries after the receiver's last matching entry. (The
-//!   specification's own heartbeat commits what the leader knows of the follower, ours what the
-//!   follower has.)
-//! * An append whose first entries are committed at the receiver begins after those.
+//!   specification's heartbeat commits up to the leader's match index for the follower; Flotilla's
+//!   commits up to what the follower has.)
+//! * An append whose first entries are already committed at the receiver begins after those
+//!   entries.
 //!
-//! This is only known when the message arrives; until then its line is incomplete. In the
-//! specification, a candidate's own vote and the durability of the leader's own log are messages,
-//! too.
+//! The equivalent message is known only when the real one arrives; until then its line is
+//! incomplete. The specification also models a candidate's own vote and the durability of the
+//! leader's own log as messages.
 //!
 //! Invariant: after every turn the specification's state of the node equals the core's status.
 
@@ -28,7 +29,7 @@ pub(super) type Tag = usize;
 
 /// The cause of a replica's turn.
 pub(super) enum Cause<'a> {
-    /// Time passed, or it was asked to campaign, or got proposals.
+    /// A tick, a request to campaign, or a proposal.
     Local,
     /// A message arrived.
     Received { from: u64, message: &'a raft::Message, tag: Tag },
@@ -37,7 +38,7 @@ pub(super) enum Cause<'a> {
 #[derive(Clone)]
 struct SentMessage {
     message: Message,
-    /// The sender's log at that moment.
+    /// The terms of the sender's log entries when the message was sent.
     log: Vec<u64>,
     /// The match index that the sender had for the receiver, and its commit index.
     matched: u64,
@@ -204,7 +205,7 @@ impl Tracer {
         self.say(name, id, Some(&message));
         let (term, role) = (self.nodes[&id].term, self.nodes[&id].role);
         let reply = self.node(id).receive(&message)?;
-        // A line without a new state, which etcd writes too.
+        // etcd also writes a `BecomeFollower` line here, although it changes no state.
         let returns = role == Role::Candidate
             && message.kind == Kind::Append
             && self.nodes[&id].role == Role::Follower;
@@ -349,8 +350,8 @@ mod tests {
     use super::*;
     use bytes::Bytes;
 
-    /// A replica that deviates from the specification is detected: the test changes its output
-    /// after a turn in each possible way.
+    /// Checks that a replica that deviates from the specification is detected, by falsifying its
+    /// output after a turn in each possible way.
     #[test]
     fn what_the_specification_would_not_do_is_found() {
         let mut world = World::new(3, 1).unwrap();

@@ -13,7 +13,7 @@ use flotilla_shard::raft::{
 use super::event::Line;
 use super::tracer::{Cause, Tag, Tracer};
 
-/// The most outputs that a replica may have in one turn.
+/// Maximum number of `Ready` outputs of a replica in one turn.
 const READIES_MAX: usize = 1000;
 
 #[derive(Default)]
@@ -21,7 +21,8 @@ struct Node {
     raft: Option<Raft>,
     hard_state: HardState,
     entries: Vec<Entry>,
-    /// Number of starts so far; each draws its own timeouts.
+    /// Number of starts so far. It is part of the seed, so that each start draws different
+    /// timeouts.
     lives: u64,
 }
 
@@ -83,7 +84,7 @@ impl World {
             seed: self.seed.wrapping_mul(1_000_003).wrapping_add(node.lives << 8 | id),
             suspect: false,
             campaign_from: Term(0),
-            // The specification has none of these.
+            // The specification has no pre-vote, check-quorum or leases.
             pre_vote: false,
             check_quorum: false,
             leases: None,
@@ -218,7 +219,7 @@ impl World {
         self.network.is_empty()
     }
 
-    /// Advances the time until `id` is due, and ticks only that replica.
+    /// Advances the time to the next tick of replica `id`, and ticks only that replica.
     pub(super) fn time_out(&mut self, id: u64) -> Outcome {
         let due = self.raft(id)?.next_tick();
         self.now = self.now.max(due.0);
@@ -251,7 +252,7 @@ impl World {
         self.turn(id, None)
     }
 
-    /// Takes turns until there is no more output.
+    /// Processes the replica's `Ready` outputs until there are no more, and traces the turn.
     fn turn(&mut self, id: u64, cause: Option<(u64, Message, Tag)>) -> Outcome {
         let now = Time(self.now);
         let mut messages = Vec::new();
@@ -282,7 +283,7 @@ impl World {
             }
         }
         let status = self.raft(id)?.status();
-        // As if rows were saved at once: a restart knows the commit index.
+        // Act as if applied rows were saved at once, so that a restart recovers the commit index.
         let node = self.nodes.get_mut(&id).expect("it has just turned");
         node.hard_state = HardState {
             term: Term(status.term.0),

@@ -1,4 +1,4 @@
-//! Tries every order: slow, but too simple to be wrong.
+//! A brute-force linearizability checker that tries every order: slow, but simple enough to trust.
 
 use flotilla_bench::judge::history::{Action, Line};
 
@@ -29,7 +29,7 @@ fn try_all(operations: &[(&Line, Action)], left: &[usize], content: &Option<Stri
     })
 }
 
-/// The content after `deed`; `None` if the response would have been another one.
+/// The content after `deed`; `None` if `deed` would have returned a different result.
 fn apply(deed: &Action, content: &Option<String>) -> Option<Option<String>> {
     match deed {
         Action::Get(read) => (read == content).then(|| content.clone()),

@@ -183,7 +183,7 @@ fn too_concurrent() -> Vec<(usize, Line)> {
 
 #[test]
 fn one_key_with_thousands_at_once_is_judged_within_its_bound_or_not_at_all() {
-    // All values are distinct, so the order is known without trials.
+    // All values are distinct, so the order is found without backtracking.
     let mix = [50, 50, 0, 0, 0];
     let hot = Load { clients: 2_000, keys: 1, operations: 20_000, mix, ..Load::usual() };
     let begun = Instant::now();

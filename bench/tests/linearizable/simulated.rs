@@ -17,7 +17,7 @@ pub struct Load {
     pub operations: usize,
     /// Weights of gets, puts, deletes, compare-and-swaps, read-modify-writes.
     pub mix: [u32; 5],
-    /// One of this many operations loses its response.
+    /// One in this many operations loses its response.
     pub unknown_every: u32,
     /// The longest time that an operation takes.
     pub latency_ns_max: u64,

@@ -1,6 +1,8 @@
-//! Dependencies come from crates.io, under licences that `deny.toml` permits, and none of those that it bans.
+//! Checks that dependencies come from crates.io, have licences that `deny.toml` permits, and are
+//! not banned by it.
 //!
-//! `cargo deny check` does the same, and also knows vulnerabilities; this test needs no further program.
+//! `cargo deny check` does the same and also checks for vulnerabilities, but this test needs no
+//! extra tool.
 
 use std::process::Command;
 
@@ -59,7 +61,7 @@ fn dependencies_are_those_that_deny_toml_permits() {
     let rules: toml::Value = toml::from_str(&rules).unwrap();
     let (allowed, banned) = (list(&rules, "licenses", "allow"), list(&rules, "bans", "deny"));
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    // Packages for other systems may not be there.
+    // Filter by platform: packages for other systems may not be downloaded.
     let platform = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
     let output = Command::new(cargo)
         .args([

@@ -14,7 +14,7 @@ const INDEX: &str = "docs/README.md";
 
 /// Runs the checks of this file.
 pub fn check(tree: &Tree, report: &mut Report) {
-    // A crate's link to a page of the root is checked there.
+    // Skip symlinks: a crate's link to a page at the root is checked at its target.
     let is_link = |path: &str| tree.root.join(path).is_symlink();
     let files = tree.text_files().into_iter().filter(|(path, _)| !is_link(path));
     let (pages, others): (BTreeMap<_, _>, BTreeMap<_, _>) =
@@ -166,7 +166,8 @@ mod tests {
 
     #[test]
     fn pages_are_recognized_in_code_and_in_urls() {
-        // `D` keeps these pages, which do not exist, out of the check of this file.
+        // Write `D` for `docs`, so that the link check of this file does not see these nonexistent
+        // pages.
         let line =
             "see D/a.md. Or `../D/b/c.md#d-e`, https://host/D/f.md#g, not D/*.md or myD/h.md";
         let line = line.replace('D', "docs");

@@ -1,5 +1,4 @@
-//! Bugs can be planted only in builds with the feature for it: no default build of any member has
-//! it.
+//! Checks that no default build of any workspace member enables the feature for planted bugs.
 
 use std::process::Command;
 
@@ -36,7 +35,7 @@ fn no_default_build_can_plant_bugs() {
     assert!(asked, "this test would not see it");
 }
 
-/// The build that runs this test cannot either, unless it has the feature.
+/// The build that runs this test cannot plant bugs either, unless it enables the feature.
 #[cfg(not(feature = "mutations"))]
 #[test]
 fn this_build_cannot_plant_bugs() {

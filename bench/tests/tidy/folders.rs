@@ -1,11 +1,12 @@
-//! Sibling folders do not use each other in a circle, in any crate and at any depth.
+//! Checks that sibling folders have no dependency cycles, in any crate and at any depth.
 //!
 //! Folder `a` uses its sibling `b` if product code anywhere below `a` names an item that is defined anywhere below `b`.
 //! A file `a.rs` beside a folder `a/` is part of that folder.
 //!
-//! The other files beside the folders, the parent's `mod.rs` among them, are exempt: they may use every folder, and
-//! every folder may use them. A type whose fields come from the subfolders, and whose methods are implemented there, can
-//! so stay in one piece. Files within one folder may use each other freely.
+//! The other files beside the folders, including the parent's `mod.rs`, are exempt: they may use
+//! every folder, and every folder may use them. This allows a type whose fields come from the
+//! subfolders and whose methods are implemented there. Files within one folder may use each other
+//! freely.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -15,7 +16,7 @@ use crate::tidy::imports::arrows;
 use crate::tidy::source::Source;
 use crate::tidy::tree::Tree;
 
-/// The most uses that a message lists for one pair of folders.
+/// Maximum number of uses that a message lists for one pair of folders.
 const USES_SHOWN: usize = 6;
 
 /// Sibling folders that may use each other, because they are aspects of one type.
@@ -106,7 +107,8 @@ fn circles<'a>(graph: &Graph<'a>) -> BTreeSet<BTreeSet<&'a str>> {
     graph.keys().map(component).filter(|circle| !circle.is_empty()).collect()
 }
 
-/// All folders that `folder` uses, directly or through others. That includes itself only if it is in a circle.
+/// All folders that `folder` uses, directly or transitively. Includes `folder` itself only if it is
+/// in a cycle.
 fn reachable<'a>(graph: &Graph<'a>, folder: &'a str) -> BTreeSet<&'a str> {
     let (mut found, mut open) = (BTreeSet::new(), vec![folder]);
     while let Some(folder) = open.pop() {

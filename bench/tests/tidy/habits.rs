@@ -7,10 +7,10 @@ use crate::tidy::tree::Tree;
 /// A function with more lines than this counts as long.
 const FUNCTION_LINES: usize = 60;
 
-/// The most long functions that the workspace may have. This ceiling may be lowered, but not raised.
+/// Maximum number of long functions in the workspace. This ceiling may be lowered, but not raised.
 const LONG_FUNCTIONS_MAX: usize = 33;
 
-/// The most lines that a function may have.
+/// Maximum number of lines of a function.
 const FUNCTION_LINES_MAX: usize = 100;
 
 /// Forbidden in production code, with the alternative.
@@ -25,7 +25,8 @@ const NOT_IN_PRODUCTION: [(&str, &str); 5] = [
 /// Calls that let time pass.
 const SLEEPS: [&str; 3] = ["sleep(", "sleep_until(", "park_timeout("];
 
-/// Folders of development machines; spelt in parts so that this file passes.
+/// Paths of development machines that must not appear in the repository; spelt in parts so that
+/// this file passes.
 const PRIVATE_PATHS: [&str; 2] = [concat!("/wo", "rk/"), concat!("/tm", "p/")];
 
 /// Runs the checks of this file.
@@ -112,9 +113,10 @@ fn check_ignored(source: &Source, slow_checks: &str, report: &mut Report) {
     }
 }
 
-/// A test that sleeps until something has happened is slow, and fails on a busy machine. Other sleeps are sound: on
-/// tokio's paused clock, in a fake that replies late, or to show that something does not happen. A scanner cannot tell
-/// these apart, and a ban only makes tests sleep by other means. So a sleep needs a comment that gives its reason.
+/// Requires a comment with the reason for each sleep in a test. A test that sleeps until something
+/// has happened is slow, and fails on a busy machine. Other sleeps are sound: on tokio's paused
+/// clock, in a fake that replies late, or to show that something does not happen. A scanner cannot
+/// tell these apart, and a ban would only make tests sleep by other means.
 fn check_sleeps(source: &Source, report: &mut Report) {
     let has_comment = |at: usize| source.raw[at].contains("// ") && !source.raw[at].contains("///");
     for (number, line) in source.tests() {
@@ -130,7 +132,7 @@ fn check_sleeps(source: &Source, report: &mut Report) {
 fn check_paths(path: &str, text: &str, report: &mut Report) {
     for (number, line) in text.lines().enumerate() {
         for private in PRIVATE_PATHS {
-            // Part of a longer path, such as /var/tmp/.
+            // Ignore a match that is part of a longer path, such as /var/tmp/.
             let found = line.match_indices(private).any(|(at, _)| {
                 !line[..at].ends_with(|c: char| c.is_alphanumeric() || matches!(c, '}' | '.' | '_'))
             });

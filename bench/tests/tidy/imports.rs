@@ -1,15 +1,17 @@
-//! Which file of a crate uses names of which other one.
+//! Builds the graph of which files of a crate use names from which other files.
 //!
-//! A name counts for the file that defines it, not for one that hands it on by `pub use`. Paths are read from the code
-//! as written: what a macro builds, and methods, are not seen.
+//! A name is attributed to the file that defines it, not to a file that re-exports it with
+//! `pub use`. Paths are read from the code as written: macro expansions and method calls are not
+//! seen.
 
 use crate::tidy::source::Source;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// For each file and each other one that it uses: the names.
+/// The dependency graph: for each file, the files that it uses and the names that it uses from
+/// each.
 pub type Arrows<'a> = BTreeMap<&'a str, BTreeMap<&'a str, BTreeSet<String>>>;
 
-/// The arrows within each crate of a package, which may have a library and programs.
+/// The dependency graph of each crate of a package, which may have a library and binaries.
 pub fn arrows(sources: &[Source]) -> Vec<Arrows<'_>> {
     let is_root = |source: &&Source| ["lib.rs", "main.rs"].contains(&file_name(&source.path));
     let folders: BTreeSet<&str> = sources.iter().filter(is_root).map(folder).collect();
@@ -34,7 +36,7 @@ fn folder(source: &Source) -> &str {
 
 type Path = Vec<String>;
 
-/// What a path leads to.
+/// What a path resolves to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Target {
     /// An item that this module defines.
@@ -47,7 +49,7 @@ enum Target {
 /// A file, as a module.
 struct Module<'a> {
     file: &'a str,
-    /// From the root of the crate.
+    /// The module's path from the crate root.
     path: Path,
     code: Code,
 }
@@ -59,7 +61,7 @@ struct Crate<'a> {
 
 impl<'a> Crate<'a> {
     fn read(root: &str, mut files: Vec<&'a Source>) -> Crate<'a> {
-        // A program beside a library uses it from outside.
+        // A binary next to a library is a separate crate, so leave it out.
         if files.iter().any(|source| source.path == format!("{root}/lib.rs")) {
             files.retain(|source| source.path != format!("{root}/main.rs"));
         }
@@ -89,7 +91,7 @@ impl<'a> Crate<'a> {
                 let target = match self.resolve(at, path, &mut BTreeSet::new()) {
                     Some(Target::Item(target)) => target,
                     Some(Target::Module(target)) if glob => target,
-                    // Its names count where they are used.
+                    // Importing a module is not a use; its names count where they are used.
                     _ => continue,
                 };
                 if target != at {
@@ -102,7 +104,8 @@ impl<'a> Crate<'a> {
         arrows
     }
 
-    /// What `path` means in a module. `None`: a name that is defined nowhere here. `seen`: imports that were followed.
+    /// Resolves `path` in module `at`. `None` if the name is not defined in this crate. `seen` has
+    /// the imports already followed.
     fn resolve(
         &self,
         at: usize,
@@ -122,7 +125,8 @@ impl<'a> Crate<'a> {
         }
         let module = *self.by_path.get(&place)?;
         let target = self.look_up(module, rest, seen);
-        // A macro may have defined it there.
+        // If the name is not found in the module that the path names, assume that a macro defined
+        // it there.
         target.or((rest.len() < path.len()).then_some(Target::Item(module)))
     }
 
@@ -158,7 +162,7 @@ impl<'a> Crate<'a> {
     }
 }
 
-/// An imported name and its path. All names of a module: `*`.
+/// An imported name and its path. A glob import has the name `*`.
 struct Import {
     name: String,
     path: Path,
@@ -243,7 +247,7 @@ impl Code {
             }
             *at += 1;
         }
-        // Nothing stands between the last comma of a group and its end.
+        // Skip the empty item after a trailing comma in a group.
         if path.len() > prefix.len() {
             path.pop_if(|last| !prefix.is_empty() && last == "self");
             let name = name.or_else(|| path.last().cloned()).unwrap_or_default();
@@ -275,7 +279,7 @@ fn tokens(text: &str) -> Vec<&str> {
 mod tests {
     use super::*;
 
-    /// The arrows of files as `a.rs -> b.rs: Names`.
+    /// The dependencies between `files`, formatted as `a.rs -> b.rs: Names`.
     fn arrows_of(files: &[(&str, &str)]) -> Vec<String> {
         let sources: Vec<Source> =
             files.iter().map(|(path, text)| Source::new(&format!("src/{path}"), text)).collect();

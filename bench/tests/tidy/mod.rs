@@ -1,11 +1,11 @@
 //! Rules for the repository, checked on every test run.
 //!
 //! * [`walls`]: dependencies between crates, and code that must stay free of IO.
-//! * [`folders`]: sibling folders do not use each other in a circle, according to their [`imports`].
+//! * [`folders`]: no dependency cycles between sibling folders, according to their [`imports`].
 //! * [`habits`]: module pages, the length of functions, leftovers, and sleeps in tests.
 //! * [`docs`]: links between pages, and references between pages and code.
-//! * [`dependencies`]: where they come from, and their licences.
-//! * [`programs`]: every test file belongs to a test program.
+//! * [`dependencies`]: sources and licences of external crates.
+//! * [`programs`]: every test file belongs to a test binary.
 //! * [`features`]: default builds cannot plant bugs.
 
 mod dependencies;

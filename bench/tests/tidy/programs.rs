@@ -1,8 +1,8 @@
-//! One test program for each crate, which contains every file of its tests.
+//! Checks that each crate has one integration test binary, which includes all of its test files.
 //!
-//! Each test program is linked with everything below it, which takes longer than compiling its
-//! tests. Cargo makes one of every file under `tests` unless `autotests = false`; but then a file
-//! that no `mod` names is silently not run.
+//! Linking a test binary with all its dependencies takes longer than compiling its tests. Cargo
+//! builds a binary for every file under `tests` unless `autotests = false`; but with that setting,
+//! a file that no `mod` declares is silently not run.
 
 use crate::tidy::Report;
 use crate::tidy::source::{Source, has_word};

@@ -20,7 +20,7 @@ pub struct Source {
     pub test_modules: Vec<String>,
 }
 
-/// A function's name, the line where its `fn` stands (from 1), and how many lines it has.
+/// A function's name, the line of its `fn` (from 1), and its length in lines.
 pub struct Function {
     pub name: String,
     pub line: usize,
@@ -137,7 +137,7 @@ fn line_of(text: &str, at: usize) -> usize {
     text.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count()
 }
 
-/// From an attribute to the end of the item that it stands on: its closing brace or semicolon.
+/// The byte range from an attribute to the end of its item: the closing brace or semicolon.
 fn item_range(blank: &str, start: usize) -> Range<usize> {
     let (mut depth, mut braces) = (0_usize, 0_usize);
     for (at, c) in blank[start..].char_indices() {
@@ -175,7 +175,8 @@ fn body_lines<'a>(lines: impl Iterator<Item = &'a str>) -> Option<usize> {
     None
 }
 
-/// Replaces comments and the contents of strings and characters by spaces; lines stay lines.
+/// Replaces comments and the contents of string and character literals by spaces, preserving line
+/// breaks.
 fn blank_literals(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;

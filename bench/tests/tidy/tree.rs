@@ -8,11 +8,11 @@ use crate::tidy::source::Source;
 
 /// A package of the workspace.
 pub struct Package {
-    /// Its name, as in `flotilla-consensus`.
+    /// The package's name, such as `flotilla-consensus`.
     pub name: String,
-    /// Its folder from the root of the repository.
+    /// The package's folder, relative to the repository root.
     pub folder: String,
-    /// Its manifest.
+    /// The parsed `Cargo.toml`.
     pub manifest: toml::Table,
     /// Files under `src`. Whole files that only tests compile are marked as such.
     pub sources: Vec<Source>,
@@ -141,7 +141,7 @@ fn walk(folder: &Path, visit: &mut impl FnMut(&Path)) {
     paths.sort();
     for path in paths {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
-        // Cargo's output; a module may have the same name.
+        // Recognize Cargo's output by its tag file, because a module may also be called `target`.
         let built = path.join("CACHEDIR.TAG").exists();
         if built || matches!(name.as_deref(), Some(".git") | None) {
             continue;

@@ -1,4 +1,4 @@
-//! Which crate may depend on which, and what the code behind each wall may touch.
+//! Checks which crate may depend on which, and which APIs each layer may use.
 
 use std::collections::BTreeSet;
 
@@ -42,10 +42,10 @@ const ARROWS: [(&str, &[&str]); 13] = [
     ),
 ];
 
-/// The tests of all packages may use it, and no product code.
+/// The test helper crate. The tests of all packages may use it, but no product code.
 pub const TESTKIT: &str = "flotilla-testkit";
 
-/// Crates from outside that only these packages may depend on, and why.
+/// External crates, each with the only packages that may depend on it, and the reason.
 const CONFINED: [(&str, &[&str], &str); 8] = [
     ("actix", &["flotilla-shard", "flotilla"], "actors are a detail of the lanes"),
     ("redb", &["flotilla-storage", "flotilla-bench"], "the store's file is storage's own"),
@@ -162,7 +162,7 @@ fn check_arrows(package: &Package, report: &mut Report) {
         let text = "is not in the table of arrows: decide what it may depend on";
         return report.problem(&manifest, 0, "arrows", format!("{} {text}", package.name));
     };
-    // Tests may also make values of what lies further below.
+    // Tests may also depend on the dependencies of the allowed packages.
     let mut below: BTreeSet<&str> = allowed.iter().copied().collect();
     for name in allowed {
         below.extend(arrows_from(name).unwrap_or_default());
@@ -224,7 +224,8 @@ fn check_confined(package: &Package, report: &mut Report) {
 
 /// Reports dependencies that no source file uses.
 fn check_unused(package: &Package, dependencies: &BTreeSet<String>, report: &mut Report) {
-    // Not in the blanked code: #[serde(with = "…")] names a crate inside a literal.
+    // Search the raw lines, not the blanked code: `#[serde(with = "…")]` names a crate inside a
+    // literal.
     let lines = package.sources.iter().flat_map(|source| &source.raw);
     let code: Vec<&String> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
     let unused: Vec<&String> = dependencies
@@ -269,7 +270,8 @@ fn check_unsafe(package: &Package, report: &mut Report) {
     }
 }
 
-/// Names that must not be mentioned outside their walls, whatever the manifests say.
+/// Checks that source code does not mention names forbidden in its layer, whatever the manifests
+/// allow.
 fn check_names(tree: &Tree, report: &mut Report) {
     let engine_and_above: BTreeSet<&str> =
         ["flotilla-redis", "flotilla-engine", "flotilla-server", "flotilla", "flotilla-bench"]

@@ -54,7 +54,7 @@ pub(crate) fn wait<F: Future>(future: F) -> F::Output {
     wait_until(future, None).expect("there is no deadline")
 }
 
-/// The same; `None` if the `deadline` comes first.
+/// Like `wait`, but returns `None` if `deadline` passes first.
 pub(crate) fn wait_until<F: Future>(future: F, deadline: Option<Instant>) -> Option<F::Output> {
     struct Unpark(Thread);
 
@@ -65,7 +65,7 @@ pub(crate) fn wait_until<F: Future>(future: F, deadline: Option<Instant>) -> Opt
     }
 
     let mut future = pin!(future);
-    // Rows of a page and direct reads are there at once, and need no waker.
+    // Rows of an already fetched scan page and direct reads are ready at once, and need no waker.
     if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         return Some(output);
     }

@@ -17,8 +17,9 @@ use std::time::Duration;
 /// [`Engine::write`](crate::Engine::write), by [`Engine::apply`](crate::Engine::apply), which returns a result for each, or as a
 /// part of a [`Transaction`](crate::Transaction).
 ///
-/// Each step sees those before it. Conditions are about the rows before the batch. If one does not hold, or a step fails,
-/// nothing is written. Keys and sizes are checked when the batch is written.
+/// Each step sees the effects of earlier steps. Conditions are checked against the rows as they
+/// were before the batch. If a condition does not hold, or a step fails, nothing is written. Keys
+/// and sizes are checked when the batch is written.
 ///
 /// ```
 /// # use flotilla_engine as flotilla;
@@ -42,11 +43,11 @@ pub(crate) enum Step {
     DeleteRange(KeyRange),
 }
 
-/// What a batch has done.
+/// The result of an applied batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Applied {
-    /// The version of all values that it stored.
+    /// The version of all values that the batch stored.
     pub version: Version,
     /// A result for each write, in their order. Conditions have none.
     pub steps: Vec<StepResult>,
@@ -56,15 +57,15 @@ pub struct Applied {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StepResult {
-    /// Of a put.
+    /// The result of a put.
     Stored,
-    /// Of [`WriteBatch::delete`]: true if the key was present.
+    /// The result of [`WriteBatch::delete`]: true if the key was present.
     Deleted(bool),
-    /// Of [`WriteBatch::add`]: the new number.
+    /// The result of [`WriteBatch::add`]: the new number.
     Sum(i64),
-    /// Of [`WriteBatch::expire`]: true if the key is present.
+    /// The result of [`WriteBatch::expire`]: true if the key is present.
     Expires(bool),
-    /// Of the deletion of a range.
+    /// The result of a range deletion.
     Cleared,
 }
 
@@ -96,8 +97,8 @@ impl WriteBatch {
         }))
     }
 
-    /// As [`WriteBatch::put`], with the expiry of `options`. Their conditions are those of the whole batch; their timeout is
-    /// not used.
+    /// As [`WriteBatch::put`], with the expiry from `options`. The conditions in `options` apply to
+    /// the whole batch; the timeout is ignored.
     pub fn put_with(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -131,8 +132,10 @@ impl WriteBatch {
         }))
     }
 
-    /// Adds the deletion of all keys in `range`. They are locked and deleted one by one, which suits some ten thousand.
-    /// [`Engine::delete_range`](crate::Engine::delete_range) takes no longer for millions.
+    /// Adds the deletion of all keys in `range`. The keys are locked and deleted one by one, which
+    /// suits up to some tens of thousands. For more, use
+    /// [`Engine::delete_range`](crate::Engine::delete_range), whose duration does not grow with
+    /// their number.
     pub fn delete_range<K>(&mut self, range: impl Keys<K>) -> &mut WriteBatch {
         self.push(Step::DeleteRange(range.into_range()))
     }
@@ -164,8 +167,9 @@ impl WriteBatch {
         self
     }
 
-    /// Names the batch, so that it has one effect however often it is written, by whichever process: see
-    /// [`Session`](crate::Session). A transaction refuses a batch with a name.
+    /// Gives the batch a request id, which makes it idempotent: it takes effect once, however often
+    /// and by whichever process it is written. See [`Session`](crate::Session). A transaction
+    /// refuses a batch with a request id.
     pub fn name(&mut self, session: SessionName, write: WriteName) -> &mut WriteBatch {
         self.name = Some((session, write));
         self
@@ -186,8 +190,8 @@ impl WriteBatch {
         self
     }
 
-    /// The write of the oldest format that can express it; that of deletions reads no rows. `with_results`: a write that has a
-    /// result for each step.
+    /// Converts the batch to the `Write` of the oldest data format that can express it. Plain
+    /// deletions then read no rows. With `with_results`, the write returns a result for each step.
     pub(crate) fn into_write(self, with_results: bool) -> Write {
         let WriteBatch { mut steps, mut requirements, .. } = self;
         let required = requirements.iter_mut().map(|requirement| &mut requirement.key);
@@ -203,7 +207,8 @@ impl WriteBatch {
     }
 }
 
-/// Without conditions and expiries it is a write that all formats have.
+/// Builds the write for plain puts and deletes. Without conditions and expiries it is a
+/// `Write::Batch`, which all data formats support.
 pub(crate) fn write_of_rows(requirements: Vec<Requirement>, rows: Vec<NewRow>) -> Write {
     if !requirements.is_empty() || rows.iter().any(|row| row.expiry != Expiry::Never) {
         return Write::Conditional { requirements, rows };
@@ -220,7 +225,7 @@ fn copy(bytes: impl AsRef<[u8]>) -> Bytes {
 }
 
 impl Step {
-    /// Its key; a range has none.
+    /// The step's key; `None` for a range deletion.
     pub(crate) fn key(&self) -> Option<&Bytes> {
         match self {
             Step::Row(NewRow { key, .. }) | Step::Add(key, _) | Step::Expire(key, _) => Some(key),
@@ -258,7 +263,7 @@ impl Step {
     }
 }
 
-/// The keys of the counters of a batch, by the places of their steps: errors name them.
+/// The keys of a batch's `add` steps, with their step indexes, for error messages.
 pub(crate) struct Counters(Vec<(usize, Bytes)>);
 
 impl Counters {
@@ -267,7 +272,8 @@ impl Counters {
         Counters(sums.filter_map(|(at, step)| Some((at, step.key()?.clone()))).collect())
     }
 
-    /// The result of the batch, from its outcome. That has no steps unless it was a [`Write::Steps`].
+    /// Converts the shard's outcome to the batch's result. The outcome has step results only for a
+    /// [`Write::Steps`].
     pub(crate) fn applied(&self, outcome: WriteOutcome) -> Result<Applied, Error> {
         let (version, outcomes) = match outcome {
             WriteOutcome::Batch { version, .. } => (version, Vec::new()),
@@ -289,7 +295,8 @@ impl Counters {
             WriteOutcome::Batch { .. } => StepResult::Cleared,
             WriteOutcome::Failed(failure) => {
                 let counter = self.0.iter().find(|(place, _)| *place == at);
-                // Else another batch has had this name.
+                // If this step is no `add`, the outcome belongs to another batch with the same
+                // request id.
                 return Err(counter.map_or(Error::NameTaken, |(_, key)| of_sum(&failure, key)));
             }
             other => unexpected(&other),
@@ -297,7 +304,7 @@ impl Counters {
     }
 }
 
-/// The error of a sum that has failed.
+/// Converts the failure of an `add` on `key` to an error.
 pub(crate) fn of_sum(failure: &CommandFailure, key: &Bytes) -> Error {
     let key = &into_unaliased(key.clone());
     match failure {

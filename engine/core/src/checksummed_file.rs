@@ -25,7 +25,7 @@ pub(crate) fn read<T>(
     }
 }
 
-/// Reads the content of a file from its bytes.
+/// Verifies the checksum at the end of a file's bytes, and decodes the content.
 pub(crate) fn open<T>(
     mut bytes: Bytes,
     decode: impl FnOnce(&mut Reader) -> Result<T, DecodeError>,
@@ -42,7 +42,7 @@ pub(crate) fn open<T>(
     Ok(content)
 }
 
-/// The bytes of a file with this content.
+/// Encodes a file's content, and appends its checksum.
 pub(crate) fn seal(encode: impl FnOnce(&mut Writer<'_>)) -> BytesMut {
     let mut buffer = BytesMut::new();
     encode(&mut Writer::new(&mut buffer));

@@ -1,4 +1,4 @@
-//! The nodes of a cluster, and orders that change them.
+//! The nodes of a cluster, and the operator's orders that change its membership.
 //!
 //! What is absent: joining ([`Builder::join`](crate::Builder::join)), and how replicas move (the planner in
 //! the router, and the shards' leaders).
@@ -16,7 +16,7 @@ use flotilla_shard::{GroupId, META_GROUP, NodeId, ShardReport};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Longest time for a look at the newest list. Without an answer the node's own copy is shown.
+/// Timeout for reading the newest node list. After it, the node's own copy is shown.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The nodes of a cluster with their replicas, as one of them sees it. See
@@ -28,7 +28,8 @@ pub struct ClusterNodes {
     pub nodes: Vec<ClusterNode>,
     /// The number of replicas that each shard gets as soon as there are enough nodes.
     pub copies: usize,
-    /// Why the nodes cannot change now, and the list may be old; `None` if they can.
+    /// Why membership changes are not possible now, in which case the list may be stale; `None` if
+    /// they are possible.
     pub unchangeable: Option<String>,
 }
 
@@ -38,38 +39,40 @@ pub struct ClusterNodes {
 pub struct ClusterNode {
     /// The node's id. It is never given to another node.
     pub id: NodeId,
-    /// The address of its peer port, `host:port`; empty if it has none.
+    /// The address of the node's peer port, `host:port`; empty if it has none.
     pub address: String,
-    /// Its [zone](crate::Builder::zone). `None` if it has none, or has not been connected since the start of the node
-    /// that was asked.
+    /// The node's [zone](crate::Builder::zone). `None` if it has none, or has not been connected
+    /// since the queried node started.
     pub zone: Option<String>,
-    /// Whether it has its share of the replicas, and is to keep it.
+    /// The node's membership state, such as joining, member or removed.
     pub state: MemberState,
-    /// True for the node that was asked, and for those that it is connected to.
+    /// True for the queried node, and for the nodes that it is connected to.
     pub is_connected: bool,
-    /// True for a member that stays away and has no replicas left. Nothing depends on it: it may return, or be
-    /// [removed](NodeOrder::Remove).
+    /// True for a member that has stayed unreachable and has no replicas left. Nothing depends on
+    /// it: it may return, or be [removed](NodeOrder::Remove).
     pub is_vacated: bool,
-    /// The number of shards with a replica on it.
+    /// The number of shards with a replica on this node.
     pub replicas: usize,
-    /// True if it also has a replica of the cluster's own data, such as the list of nodes.
+    /// True if the node also has a replica of the meta group, which stores cluster metadata such as
+    /// the node list.
     pub holds_node_list: bool,
-    /// How many of these replicas do not vote: they are new, or wait until the number of voters can be odd.
+    /// How many of the node's replicas do not vote: they are new, or wait until the number of
+    /// voters can be odd.
     pub learners: usize,
-    /// The number of shards that it leads, as far as known; 0 if it is not connected.
+    /// The number of shards that the node leads, as far as known; 0 if it is not connected.
     pub leaders: usize,
-    /// The number of replicas that still have to move to it, or away from it, before its state is reached.
-    /// They include that of the cluster's own data, which is no shard.
+    /// The number of replicas that still have to move to or from the node before it reaches its
+    /// target state. Includes the replica of the meta group, which is not a shard.
     pub left_to_move: usize,
-    /// Why some of them cannot move now, and what to do; `None` if they can.
+    /// Why some replicas cannot move now, and what to do; `None` if all can.
     pub waits_for: Option<String>,
 }
 
-/// An operator's order about the nodes of a cluster. Repeating one does no harm.
+/// An operator's order that changes the nodes of a cluster. Orders are idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeOrder {
-    /// Move all replicas away from this node. It goes on serving clients.
+    /// Move all replicas away from this node. It continues to serve clients.
     Drain(NodeId),
     /// End the drain of this node, which gets its share of the replicas again.
     Undrain(NodeId),
@@ -78,10 +81,12 @@ pub enum NodeOrder {
     Replace {
         /// The lost node.
         node: NodeId,
-        /// Do so even if shards have no majority without it, and never serve again.
+        /// Replace the node even if some shards have no quorum without it, and will never serve
+        /// again.
         accept_data_loss: bool,
     },
-    /// End the membership of this node, which holds no replica any more: it was drained or replaced, or stays away.
+    /// End the membership of this node, which holds no replica any more: it was drained or
+    /// replaced, or has stayed unreachable.
     Remove(NodeId),
     /// Keep this number of replicas of each shard: 1, 3, 5 or 7.
     Copies(u8),
@@ -105,7 +110,7 @@ impl NodeOrder {
 }
 
 impl ClusterNodes {
-    /// The newest list, or the node's own copy if that cannot be reached.
+    /// Reads the newest node list, and falls back to the node's own copy if that fails.
     pub(crate) async fn look(
         changes: &NodeChanges,
         leaders: &BTreeMap<GroupId, NodeId>,
@@ -123,10 +128,11 @@ impl ClusterNodes {
         }
     }
 
-    /// The replicas that have to move by the list that is known here. One that leaves a node may go to one that joins.
+    /// The number of replicas that still have to move, by the local node list. A replica that moves
+    /// from a leaving node to a joining node counts once.
     pub(crate) fn left_to_move(changes: &NodeChanges) -> usize {
         let list = changes.known();
-        // Counting takes time in proportion to the shards, and is asked for by each scrape.
+        // Fast path: counting is linear in the number of shards, and runs on every metrics scrape.
         let is_settled = |state| matches!(state, MemberState::Member | MemberState::Removed);
         if list.nodes.values().all(|node| is_settled(node.state)) {
             return 0;
@@ -139,10 +145,11 @@ impl ClusterNodes {
         sum(true).max(sum(false))
     }
 
-    /// The nodes that are [vacated](ClusterNode::is_vacated), by the list that is known here.
+    /// The nodes that are [vacated](ClusterNode::is_vacated), by the local node list.
     pub(crate) fn vacated(changes: &NodeChanges) -> Vec<NodeId> {
         let (list, survey) = (changes.known(), changes.survey());
-        // The facts take time in proportion to the shards, and each scrape asks for this.
+        // Fast path: `facts` is linear in the number of shards, and this runs on every metrics
+        // scrape.
         let away = changes.away();
         if !away.iter().any(|node| survey.stays_away(*node)) {
             return Vec::new();
@@ -192,7 +199,8 @@ impl ClusterNodes {
         Ok(ClusterNodes::of_reports(&list, shards, &facts, &client.leaders(), None))
     }
 
-    /// A client without data has no `survey`.
+    /// Builds the view from the node list and the shard reports. `survey`, the load statistics, is
+    /// `None` for a client without data.
     fn of_reports(
         list: &NodeList,
         shards: BTreeMap<GroupId, ShardReport>,
@@ -204,7 +212,7 @@ impl ClusterNodes {
             (&facts.reachable, survey.map(StatsTable::zones).unwrap_or_default());
         let view = PlanView { nodes: list, shards: &shards, reachable, catching_up: 0 };
         let progress = Progress::of(&view, Some(leaders));
-        // The cluster's own data are no shard.
+        // The meta group is not counted as a shard.
         let meta = shards.get(&META_GROUP).map(|report| &report.members);
         let node = |(id, listed): (&NodeId, &membership::ListedNode)| {
             let of_node = progress.nodes.get(id).cloned().unwrap_or_default();
@@ -231,7 +239,7 @@ impl ClusterNodes {
         ClusterNodes {
             nodes: list.nodes.iter().map(node).collect(),
             copies: list.copies_wanted(),
-            // What is left to move is unknown until then.
+            // Until all shards have reported, it is unknown which replicas are left to move.
             unchangeable: (!facts.is_complete).then(|| ChangeRefused::ReportsMissing.to_string()),
         }
     }

@@ -1,4 +1,4 @@
-//! Earlier names of public items, which [`host`](crate::host) keeps offering to the programs that use them.
+//! Former names of public items, which [`host`](crate::host) still exports for compatibility.
 
 #[doc(hidden)]
 pub use crate::host::{

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The name of a cluster that was given none.
+/// The default cluster name.
 const CLUSTER_NAME: &str = "flotilla";
 
 /// Configures a client without data, and connects it. See [`Engine::connect`].
@@ -59,16 +59,17 @@ impl ClientBuilder {
         self
     }
 
-    /// Encrypts the connections. `folder` has the same files as for [`Builder::certs`](crate::Builder::certs): a certificate
-    /// for any node of the cluster, as `flotilla cert node` creates it. Its holder is trusted like a node. New files are taken
-    /// up while the client runs. Default: plain text.
+    /// Encrypts the connections with TLS. `folder` has the same files as for
+    /// [`Builder::certs`](crate::Builder::certs): a certificate for any node of the cluster, as
+    /// `flotilla cert node` creates it. Its holder is trusted like a node. Renewed files are
+    /// reloaded while the client runs. Default: plain text.
     pub fn certs(mut self, folder: impl Into<PathBuf>) -> ClientBuilder {
         self.certs = Some(folder.into());
         self
     }
 
-    /// Sets the timeout of calls that have none of their own. Connecting waits as long for nodes that say that they are
-    /// starting. Default: 5 seconds.
+    /// Sets the timeout of calls that have none of their own. It also limits how long connecting
+    /// waits for nodes that are still starting. Default: 5 seconds.
     pub fn request_timeout(mut self, timeout: Duration) -> ClientBuilder {
         self.request_timeout = timeout;
         self

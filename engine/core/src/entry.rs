@@ -8,9 +8,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The version of a value: identifies the write that stored it.
 ///
-/// Two values of one key with the same version are identical, and the later one of two has the higher version, also after a
-/// deletion: it can serve as a fencing token. Only a restored backup brings earlier ones back. Versions of different keys are
-/// unrelated.
+/// Two values of one key with the same version are identical, and a later value has a higher
+/// version, even after a deletion, so a version can serve as a fencing token. Only restoring a
+/// backup brings earlier versions back. Versions of different keys are unrelated.
 ///
 /// ```
 /// # use flotilla_engine as flotilla;
@@ -62,7 +62,8 @@ impl Entry {
     }
 }
 
-/// Fails if the entry of `key` is a collection, whose bytes are no value.
+/// Fails with `Error::WrongType` if the entry of `key` is a Redis collection rather than a plain
+/// value.
 pub(crate) fn check_string(key: &[u8], entry: Option<&flotilla_shard::Entry>) -> Result<(), Error> {
     match entry.map_or(Kind::String, |entry| entry.kind) {
         Kind::String => Ok(()),

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 /// Why a call failed.
 ///
-/// [`Error::maybe_committed`] says whether a write may have taken effect, and [`Error::is_retryable`] whether
-/// the same call can safely be repeated and may then succeed. [`Error::io_kind`] distinguishes causes such as a
-/// full disk or a missing permission.
+/// [`Error::maybe_committed`] says whether a write may have taken effect, and
+/// [`Error::is_retryable`] whether the same call can safely be retried and may then succeed.
+/// [`Error::io_kind`] distinguishes causes such as a full disk or a missing permission.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Error {
@@ -30,7 +30,7 @@ pub enum Error {
         /// The shard; `None` if it is not known which one holds the key.
         shard: Option<GroupId>,
     },
-    /// There was no room for the request in time. Without effect.
+    /// Backpressure: there was no capacity for the request before its deadline. Without effect.
     Busy {
         /// A suggested pause before the next attempt.
         retry_after: Duration,
@@ -53,7 +53,7 @@ pub enum Error {
     },
     /// A value or a batch is too large. Without effect.
     TooLarge {
-        /// Its size.
+        /// The size of the value or batch.
         bytes: u64,
         /// The limit.
         bytes_max: u64,
@@ -65,9 +65,9 @@ pub enum Error {
         /// The key of the first such condition.
         key: bytes::Bytes,
     },
-    /// The value of a counter is no decimal 64-bit integer. Without effect.
+    /// The value of a counter is not a decimal 64-bit integer. Without effect.
     NotANumber {
-        /// Its key.
+        /// The key of the counter.
         key: bytes::Bytes,
     },
     /// A sum would leave the range of `i64`. Without effect.
@@ -75,47 +75,51 @@ pub enum Error {
         /// The key of the counter.
         key: bytes::Bytes,
     },
-    /// A row does not have the types of the keyspace through which it was read, or it has no value, because Redis clients
-    /// keep a collection there. Without effect.
+    /// A row cannot be decoded with the types of the keyspace through which it was read, or it is a
+    /// Redis collection and has no plain value. Without effect.
     WrongType {
-        /// Its whole key.
+        /// The row's full key, including any keyspace prefix.
         key: bytes::Bytes,
-        /// What is wrong with it.
+        /// What is wrong with the row.
         why: String,
     },
     /// An argument cannot be used; the text says why. Without effect.
     InvalidArgument(String),
-    /// The shards no longer have all changes that a watch lacks. Begin a new one, and read the keys again.
+    /// The shards no longer have all changes that a watch has missed. Start a new watch, and read
+    /// the keys again.
     FellBehind,
     /// The key is not in the range of the snapshot.
     OutsideSnapshot,
-    /// A node does not keep the rows of the snapshot any more: it has ended, or had no room for them. Take a new one.
+    /// A node no longer keeps the snapshot's rows: it has stopped, or had no capacity for them.
+    /// Take a new snapshot.
     SnapshotOver,
-    /// Others had the keys of a transaction until its timeout. Without effect.
+    /// Other writers held the keys of a transaction until its timeout. Without effect.
     Conflict {
         /// Number of attempts.
         attempts: u32,
     },
-    /// The shard no longer has the session, or the result of this write. The call had no effect, but an earlier call
-    /// with the same name may have had one.
+    /// The shard no longer has the session, or the result of this write. The call had no effect,
+    /// but an earlier call with the same request id may have had one.
     Forgotten {
         /// What is missing.
         why: String,
     },
-    /// The sequence of a named write is invalid. Without effect.
+    /// The sequence number of a session write is invalid. Without effect.
     BadSequence {
-        /// The write's sequence.
+        /// The write's sequence number.
         sequence: u64,
-        /// The lowest sequence whose result the caller has not acknowledged.
+        /// The lowest sequence number whose result the caller has not acknowledged.
         lowest_unacknowledged: u64,
     },
-    /// The session was created more than a day after now, by the clock of this machine. The call had no effect, but
-    /// an earlier call with the same name may have had one, on a machine with another clock.
+    /// The session's creation time is more than a day in the future, by this machine's clock. The
+    /// call had no effect, but an earlier call with the same request id may have had one, on a
+    /// machine with another clock.
     FutureSession {
-        /// Time by which it is ahead of the clock.
+        /// How far the session's creation time is ahead of the clock.
         ahead_ms: u64,
     },
-    /// The session used this sequence for an earlier write of another kind. This call had no effect.
+    /// The session used this sequence number for an earlier write of another kind. This call had no
+    /// effect.
     NameTaken,
     /// Storage cannot be read or written. A node that cannot write stops.
     Storage(String),
@@ -124,7 +128,8 @@ pub enum Error {
     /// The disk of the shard's leader is full. Without effect. Reads and deletions still work, and other writes do
     /// again once there is free space.
     DiskFull,
-    /// A backup is being restored there. Without effect. If it was interrupted, repeat it, or cancel it.
+    /// A backup is being restored into these keys. Without effect. If the restore was interrupted,
+    /// repeat or cancel it.
     Restoring,
     /// The data directory lost rows that no other replica has.
     DataLost {
@@ -151,7 +156,7 @@ pub enum Error {
     Cluster(String),
     /// A [client without data](crate::Engine::connect) was not admitted by any node.
     Connect {
-        /// What prevents it.
+        /// Why the client could not connect.
         cause: ConnectFailure,
         /// What has happened at each address, and what to do.
         problem: String,
@@ -164,8 +169,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// True if the call may have had an effect, or still may. Repeating it could then overwrite later writes of others.
-    /// False: the call had no effect and will have none.
+    /// True if the call may have had an effect, or still may. Retrying it could then overwrite
+    /// later writes of other clients. False: the call had no effect and will have none.
     pub fn maybe_committed(&self) -> bool {
         match self {
             Error::Partial { .. } | Error::Forgotten { .. } => true,
@@ -173,7 +178,7 @@ impl Error {
         }
     }
 
-    /// True if the call had no effect and may succeed later, so that it can safely be repeated.
+    /// True if the call had no effect and may succeed later, so that it can safely be retried.
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Conflict { .. } => true,
@@ -283,7 +288,8 @@ impl std::error::Error for Error {
     }
 }
 
-/// Most disks that count as full have space left, and only less than the reserve.
+/// The text of `Error::DiskFull`. It mentions the reserve, because most disks that count as full
+/// still have some space.
 const DISK_FULL: &str = "the disk of the shard's leader is full, or has less free than its reserve: only reads and \
     deletes are served; free some space, or lower the reserve (256 MiB by default) with \
     Builder::disk_reserve_bytes or the setting storage.disk_reserve";
@@ -347,7 +353,8 @@ fn needs_node(command: Option<&str>, f: &mut fmt::Formatter<'_>) -> fmt::Result 
 }
 
 impl Error {
-    /// The texts of errors that lie in a call, or in the rows that it has met; and those of the router.
+    /// Formats the errors caused by a call's arguments or by the rows that it read, and those
+    /// shared with the router.
     fn fmt_of_call(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::EmptyBatch => f.write_str("the batch is empty"),
@@ -381,7 +388,8 @@ impl Error {
         }
     }
 
-    /// The error for a call that needs the value of `key`, where a collection is, of this `kind` if that is known.
+    /// The error for a call that needs a plain value at `key`, but found a collection, of this
+    /// `kind` if known.
     pub(crate) fn of_collection(key: &[u8], kind: Option<Kind>) -> Error {
         let name = kind.map_or("collection", Kind::name);
         let why =
@@ -400,7 +408,8 @@ impl Error {
                 let bytes_max = ATOMIC_BYTES_MAX;
                 Error::TooLarge { bytes: bytes_max + 1, bytes_max }
             }
-            // Writes that can fail so look for it first: this is the result of another one with the same name.
+            // Writes that can fail with `WrongType` handle it before this, so this is the stored
+            // result of another write with the same request id.
             CommandFailure::WrongType => Error::NameTaken,
             // The engine sends no writes with other failures.
             other => panic!("unexpected failure of a write: {other}"),
@@ -428,7 +437,8 @@ impl From<RouteError> for Error {
             RouteError::Restoring => Error::Restoring,
             RouteError::Unfit(why) => Error::Cluster(why),
             RouteError::Shutdown => Error::Shutdown,
-            // For variants that the router may get: keeps their promise about the effect.
+            // For variants that the router may add later: preserve whether the call may have had an
+            // effect.
             other => match other.maybe_committed() {
                 true => Error::Timeout { maybe_committed: true },
                 false => Error::Storage(other.to_string()),
@@ -467,7 +477,7 @@ mod tests {
         }
     }
 
-    /// Every failure of the router has the same rules here, and a text.
+    /// Every router error keeps its retry and commit semantics as an `Error`, and has a message.
     #[test]
     fn errors_of_the_router_keep_their_rules() {
         for error in [

@@ -1,8 +1,8 @@
 //! Health of a node: lag, connections, disk and clock.
 //!
-//! A node that serves requests may still be unable to replace another one: it may lack recent writes, its
-//! peers may not receive its messages, or its disk may be full. Operators check this before they stop the
-//! next node.
+//! A node that serves requests may still be unable to take over for another node: it may lack
+//! recent writes, its peers may not receive its messages, or its disk may be full. Operators check
+//! this before they stop the next node.
 //!
 //! Invariant: a node reports only what it observes itself.
 //!
@@ -19,7 +19,8 @@ use prometheus::{IntGauge, Registry};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-/// No transaction keeps a lock for so long unless a shard that it needs cannot serve.
+/// A lock this old counts as stuck. No transaction holds one for so long unless a shard that it
+/// needs is unavailable.
 const LOCK_STUCK_AFTER: Duration = Duration::from_secs(20);
 
 /// Problems of a node. Empty and `false` everywhere if it is healthy.
@@ -39,23 +40,24 @@ pub struct Health {
     pub links: Vec<Link>,
     /// Shards with keys that are closed because a [backup](crate::backup) is being restored.
     pub restoring: Vec<GroupId>,
-    /// Shards whose writes wait now until the store has merged earlier ones: more is written than the disk
-    /// or the processor can follow.
+    /// Shards whose writes are stalled until the store has merged earlier writes, because the disk
+    /// or the CPU cannot keep up.
     pub stalled: Vec<GroupId>,
-    /// The shard with the oldest lock of a transaction among those that this node leads, and the time for which it has led
-    /// with that lock. Locks of less than a second are left out.
+    /// Among the shards that this node leads, the one with the oldest transaction lock, and how
+    /// long the node has led it with that lock. Locks younger than a second are ignored.
     pub oldest_lock: Option<(GroupId, Duration)>,
     /// True if the node refuses new data because its disk is full.
     pub is_disk_full: bool,
-    /// True if the disk is so slow that writes which need this node wait for it. Unknown, and false, while
-    /// nothing is written.
+    /// True if the disk is so slow that it delays the writes which need this node. False while
+    /// nothing is written, since the speed is then unknown.
     pub is_disk_slow: bool,
     /// Reasons why the node leads no shard.
     pub leads_nothing: Vec<String>,
     /// Reasons why the node transfers its leaderships where it can.
     pub rather_follows: Vec<String>,
-    /// The node is the only one of its cluster, and a node of another cluster takes it for a member: its
-    /// data directory was probably lost, and clients find an empty store. What to do.
+    /// Set, with advice for the operator, if this node is alone in its cluster but a node of
+    /// another cluster takes it for a member. Its data directory was probably lost, and clients
+    /// would find an empty store.
     pub claimed: Option<String>,
 }
 
@@ -65,7 +67,7 @@ pub struct Health {
 pub struct Lag {
     /// The shard.
     pub group: GroupId,
-    /// Number of committed entries that it has yet to apply.
+    /// Number of committed entries that the replica has yet to apply.
     pub entries: u64,
 }
 
@@ -85,9 +87,9 @@ pub struct FollowersBehind {
 pub struct Link {
     /// The other node.
     pub node: NodeId,
-    /// True if this node's connections to it are open.
+    /// True if the outbound connections to that node are open.
     pub is_reached: bool,
-    /// True if its connections to this node are open.
+    /// True if the inbound connections from that node are open.
     pub is_heard: bool,
     /// The error of the last failed connection, or the reason why this node refused one.
     pub reason: Option<String>,

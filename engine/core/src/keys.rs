@@ -25,7 +25,7 @@ use std::ops::{Bound, Range, RangeBounds, RangeFrom, RangeInclusive, RangeTo, Ra
     note = "write `..`, `\"a\"..\"c\"`, a range of byte strings, or `KeyRange::prefix(\"a\")`"
 )]
 pub trait Keys<Kind> {
-    /// The same keys, from a first one up to an end that is not among them.
+    /// Converts to a half-open range: the start is included, the end is not.
     fn into_range(self) -> KeyRange;
 }
 
@@ -42,7 +42,8 @@ impl Keys<KeyRange> for KeyRange {
 }
 
 mod sealed {
-    /// Ends of ranges, except for vectors: with two implementations for those, `Kind` could not be inferred.
+    /// Types of range bounds, except for `Vec<u8>`: with two implementations for it, `Kind` could
+    /// not be inferred.
     pub trait End: AsRef<[u8]> {}
 }
 

@@ -10,10 +10,12 @@ use crate::watch::{Watch, WatchPosition};
 use bytes::Bytes;
 use flotilla_shard::KeyRange;
 
-/// The keys that begin with a name and a slash. Its calls take and return keys without these.
+/// A view of the keys that begin with a name and a slash. Its methods take and return keys without
+/// this prefix.
 ///
-/// Nothing is stored about a keyspace: it is there as long as it has keys. For batches and transactions, also over several
-/// keyspaces, [`Keyspace::key`] and [`Keyspace::range`] give the whole keys.
+/// Nothing is stored about a keyspace: it exists as long as it has keys. For batches and
+/// transactions, which may span several keyspaces, [`Keyspace::key`] and [`Keyspace::range`] return
+/// the full keys.
 ///
 /// ```
 /// # use flotilla_engine as flotilla;
@@ -56,12 +58,13 @@ impl Keyspace {
         Keyspace { engine: self.engine.clone(), prefix: self.key(prefix_of(name.as_ref())) }
     }
 
-    /// The whole key, for the engine, its batches and its transactions.
+    /// The full key, with the keyspace's prefix, for use with the engine, batches and transactions.
     pub fn key(&self, key: impl AsRef<[u8]>) -> Bytes {
         [&self.prefix[..], key.as_ref()].concat().into()
     }
 
-    /// The same for a range.
+    /// The range of full keys, with the keyspace's prefix, for use with the engine, batches and
+    /// transactions.
     pub fn range<K>(&self, range: impl Keys<K>) -> KeyRange {
         let KeyRange { start, end } = range.into_range();
         let end = end.map(|end| self.key(end)).or_else(|| with_prefix(&self.prefix).end);
@@ -164,7 +167,7 @@ impl Keyspace {
         self.engine.delete_range(self.range(range)).await
     }
 
-    /// Deletes all its keys, as [`Engine::delete_range`] does.
+    /// Deletes all keys of the keyspace, as [`Engine::delete_range`] does.
     pub async fn clear(&self) -> Result<(), Error> {
         self.delete_range(..).await
     }

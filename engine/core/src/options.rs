@@ -13,7 +13,7 @@ pub const KEY_BYTES_MAX: u64 = 4 << 10;
 /// Default limit for the length of a value: 8 MiB.
 pub const VALUE_BYTES_MAX: u64 = 8 << 20;
 
-/// No node can allow longer values than 60 MiB: a message between nodes has at most 64.
+/// Upper limit for `value_bytes_max`: 60 MiB, because a message between nodes has at most 64 MiB.
 pub const VALUE_BYTES_LIMIT: u64 = 60 << 20;
 
 /// Default timeout of a call: 5 seconds.
@@ -142,7 +142,7 @@ pub enum PutExpiry {
     In(Duration),
 }
 
-/// The longest time that is less than a millisecond.
+/// Just under a millisecond; added to round times up to whole milliseconds.
 const ALMOST_MS: Duration = Duration::from_nanos(999_999);
 
 impl PutExpiry {
@@ -150,7 +150,7 @@ impl PutExpiry {
         match self {
             PutExpiry::Never => Expiry::Never,
             PutExpiry::Keep => Expiry::Keep,
-            // Rounded up: no value ends early.
+            // Round up, so that no value expires early.
             PutExpiry::At(time) => Expiry::At(ms_of(time.checked_add(ALMOST_MS).unwrap_or(time))),
             PutExpiry::In(ttl) => {
                 let ms = ttl.saturating_add(ALMOST_MS).as_millis();
@@ -160,7 +160,7 @@ impl PutExpiry {
     }
 }
 
-/// Longer timeouts count as this, since the clock's range is limited.
+/// Timeouts are capped at this, since the clock's range is limited.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The deadline of a call with this timeout.

@@ -1,6 +1,6 @@
-//! The steps by which a backup gets into a running cluster.
+//! The async steps of a restore into a running cluster.
 //!
-//! What is absent: their order, and reading the backup (`backup`).
+//! What is absent: the order of the steps, and reading the backup (`backup_file::live_restore`).
 
 use crate::backup_file::BackupError;
 use crate::engine::Engine;
@@ -10,14 +10,15 @@ use flotilla_router::backup::restore::{Begun, Cancelled};
 use flotilla_shard::{KeyRange, Row, pages};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Longest time for a step. The admin port closes connections after half a minute without data: the reason of
-/// a failure must arrive before.
+/// Timeout of one step. The admin port closes connections after half a minute without data, and the
+/// reason for a failure must arrive before that.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Clients may name sessions that begin up to a day after now.
+/// Upper bound for how far in the future a session's creation time can be: clients may choose up to
+/// a day.
 const SESSIONS_AHEAD_MAX: Duration = Duration::from_secs(25 * 3600);
 
-/// Versions are far below: they count writes.
+/// A row with a higher version is damaged. Versions count writes, and stay far below this.
 const VERSION_MAX: u64 = 1 << 60;
 
 /// The steps of a restore, as [`RestoreTarget`](crate::backup::RestoreTarget) has them, without blocking.
@@ -40,7 +41,8 @@ impl RestoreSteps<'_> {
     /// As [`RestoreTarget::add`](crate::backup::RestoreTarget::add).
     pub async fn add(&self, restore: u64, rows: Vec<(Bytes, Row)>) -> Result<(), BackupError> {
         for (key, row) in &rows {
-            // The limit on values is for the items of a collection, of which a row may have several.
+            // The value limit applies to single items of a collection, and a row may hold several,
+            // so check plain values only.
             let is_string = row.flags == 0 && !pages::is_name(key);
             let (key, value) = (pages::position(key), if is_string { &row.value[..] } else { &[] });
             let checked = self.0.check_key(key).and_then(|()| self.0.check_value(value));
@@ -66,7 +68,8 @@ impl RestoreSteps<'_> {
         sessions_ms: u64,
     ) -> Result<(), BackupError> {
         let (range, deadline) = (KeyRange::prefix(prefix.clone()), step_deadline());
-        // No session begins later. If all were refused, there could be no writes any more.
+        // Cap the time at the latest possible session start. A later time would refuse all
+        // sessions, and so all writes.
         let latest = SystemTime::now() + SESSIONS_AHEAD_MAX;
         let latest_ms = latest.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64);
         let sessions_ms = sessions_ms.min(latest_ms);

@@ -41,16 +41,17 @@ pub struct Scan {
     reverse: bool,
     keys_only: bool,
     skips_collections: bool,
-    /// The key behind which it begins, until it does.
+    /// The key set by `after`, until it is applied to the range for the first page.
     after: Option<Bytes>,
-    /// The prefix that is cut off all keys.
+    /// The keyspace prefix, which is stripped from all returned keys.
     prefix: Bytes,
-    /// Number of rows up to the limit; `None`: there is none.
+    /// Rows left until the limit is reached; `None`: no limit.
     rows_left: Option<u64>,
     timeout: Duration,
     may_block: bool,
     consistency: Consistency,
-    /// The rows that were read at the front and at the back, each from its end inwards.
+    /// The buffered rows from the front and from the back of the range, each ordered from its end
+    /// inwards.
     pages: [VecDeque<(Bytes, flotilla_shard::Entry)>; 2],
     fetching: Option<(End, PageFuture)>,
 }
@@ -82,12 +83,14 @@ impl Scan {
         }
     }
 
-    /// Cuts `prefix`, which all keys of the range have, off those that it takes and returns.
+    /// Makes keys relative to `prefix`, which all keys of the range have: it is added to given
+    /// keys, and stripped from returned keys.
     pub(crate) fn below(self, prefix: Bytes) -> Scan {
         Scan { prefix, ..self }
     }
 
-    /// Begins behind `key`, in the direction of the scan: where an earlier one has stopped.
+    /// Starts after `key`, in the direction of the scan. Use it to resume where an earlier scan
+    /// stopped.
     ///
     /// ```
     /// # use flotilla_engine as flotilla;
@@ -113,8 +116,8 @@ impl Scan {
         self
     }
 
-    /// Leaves out the hashes, lists and other collections of Redis clients. Without this each of them is an
-    /// [`Error::WrongType`], unless the scan is of [keys only](Scan::keys_only).
+    /// Skips hashes, lists and other Redis collections. Otherwise each of them yields an
+    /// [`Error::WrongType`], unless the scan reads [keys only](Scan::keys_only).
     pub fn skip_collections(mut self) -> Scan {
         self.skips_collections = true;
         self
@@ -148,13 +151,14 @@ impl Scan {
     ///
     /// # Errors
     ///
-    /// An [`Error`] if a page could not be read; the next call returns `None`. [`Error::WrongType`] for a
-    /// collection; the next call goes on behind it.
+    /// An [`Error`] if a page could not be read; the next call returns `None`. [`Error::WrongType`]
+    /// for a collection; the next call continues after it.
     pub async fn next(&mut self) -> Option<Result<KeyValue, Error>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
-    /// Returns the last row that is left. The two ends never pass each other. With a limit, all its rows are read first.
+    /// Returns the last remaining row. The two ends of the scan never cross. With a limit, all rows
+    /// up to the limit are read first.
     ///
     /// # Errors
     ///
@@ -219,7 +223,8 @@ impl Scan {
         }
     }
 
-    /// Reads the next page at `end`, of `rows_max` at most; or the one that is under way.
+    /// Polls the page read that is in flight, or starts to read a page of at most `rows_max` rows
+    /// at `end`.
     fn poll_page(
         &mut self,
         end: End,

@@ -1,12 +1,14 @@
-//! Sessions whose names the program chooses, so that a write can be repeated by another process.
+//! Idempotent writes with request ids that the program chooses, so that another process can retry
+//! them.
 //!
-//! The engine names writes itself, and repeats them while the call waits. It cannot do so once the calling
-//! process has died. A program that stores the names of session and write before each call can repeat the
-//! call later: it then gets the result of the first call, or an error if that is no longer known.
+//! The engine gives each write a request id, and retries it while the call waits. It cannot do so
+//! once the calling process has died. A program that stores the request id (`SessionName` and
+//! `WriteName`) before each call can retry the call later. It then gets the result of the first
+//! call, or an error if that is no longer known.
 //!
-//! Invariant: a write of such a session is sent only under the program's name.
+//! Invariant: a write of such a session is sent only with the request id that the program gave.
 //!
-//! What is absent: choosing and storing the names.
+//! What is absent: choosing and storing the request ids.
 
 use crate::batch::WriteBatch;
 use crate::engine::{Engine, outcome_of, put_of, version_of_put};
@@ -18,11 +20,12 @@ use flotilla_shard::{Answer, Expiry, Operation, Origin, Write, WriteOutcome};
 use std::num::NonZeroU64;
 use std::time::{Duration, SystemTime};
 
-/// Writes that any process which knows their names can repeat.
+/// Idempotent writes: any process that knows their request ids (session name and write name) can
+/// retry them.
 ///
-/// A call with a name that was used before has no further effect and returns the result of the first call.
-/// If the shard no longer has that result, it returns [`Error::Forgotten`]. Writes of one session may run
-/// concurrently and in any order.
+/// A call with a request id that was used before is deduplicated: it has no further effect, and
+/// returns the result of the first call. If the shard no longer has that result, it returns
+/// [`Error::Forgotten`]. Writes of one session may run concurrently and in any order.
 ///
 /// # Examples
 ///
@@ -60,7 +63,8 @@ impl Session {
         self.name
     }
 
-    /// As [`Engine::put`]. Dropping the future does not cancel the write; repeat it under the same name.
+    /// As [`Engine::put`]. Dropping the future does not cancel the write; retry it with the same
+    /// `name`.
     ///
     /// # Errors
     ///
@@ -76,8 +80,8 @@ impl Session {
         Ok(version.expect("an unconditional put writes"))
     }
 
-    /// As [`Engine::put_with`]. Dropping the future does not cancel the write; repeat it under the same
-    /// name.
+    /// As [`Engine::put_with`]. Dropping the future does not cancel the write; retry it with the
+    /// same `name`.
     ///
     /// # Errors
     ///
@@ -96,7 +100,8 @@ impl Session {
         Ok(version_of_put(self.change(name, write, options.timeout).await?))
     }
 
-    /// As [`Engine::delete`]. Dropping the future does not cancel the write; repeat it under the same name.
+    /// As [`Engine::delete`]. Dropping the future does not cancel the write; retry it with the same
+    /// `name`.
     ///
     /// # Errors
     ///
@@ -110,8 +115,8 @@ impl Session {
         }
     }
 
-    /// As [`Engine::compare_and_swap`]. Dropping the future does not cancel the write; repeat it under the
-    /// same name.
+    /// As [`Engine::compare_and_swap`]. Dropping the future does not cancel the write; retry it
+    /// with the same `name`.
     ///
     /// # Errors
     ///
@@ -135,7 +140,8 @@ impl Session {
         Cas::of(&key, self.send(name, write, None).await?)
     }
 
-    /// As [`Engine::write`]. Dropping the future does not cancel the write; repeat it under the same name.
+    /// As [`Engine::write`]. Dropping the future does not cancel the write; retry it with the same
+    /// `name`.
     ///
     /// # Errors
     ///
@@ -176,14 +182,14 @@ impl Session {
     }
 }
 
-/// The name of a session: a unique random number and its time of creation. To repeat a call, the program
-/// needs both.
+/// Identifies a session: a unique random number and its time of creation. To retry a call, the
+/// program needs both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionName {
     /// A number that identifies the session, best chosen at random.
     pub id: NonZeroU64,
     /// Time of creation. Shards drop sessions that were unused for an hour, or earlier if there are
-    /// thousands. After that they admit no session of that age.
+    /// thousands. After that they refuse unknown sessions that are as old as a dropped one.
     pub born: SystemTime,
 }
 
@@ -200,12 +206,14 @@ impl Default for SessionName {
     }
 }
 
-/// The name of one write within its session.
+/// Identifies one write within its session. Together with the `SessionName` it is the write's
+/// request id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteName {
-    /// A number from 1. Use each for one write only, on whatever key, and again only to repeat that write.
+    /// The sequence number, from 1. Use each for one write only, on whatever key, and reuse it only
+    /// to retry that write.
     pub sequence: u64,
-    /// The caller will repeat no write with a lower sequence, so that shards may drop their results. At
-    /// most `sequence`. Starts at 1, and grows as results arrive.
+    /// The caller promises not to retry writes with a lower sequence number, so that shards may
+    /// drop their results. At most `sequence`. Starts at 1, and grows as results arrive.
     pub lowest_unacknowledged: u64,
 }

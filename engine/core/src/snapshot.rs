@@ -1,13 +1,16 @@
-//! The rows of a range as of one moment, in however many shards they lie.
+//! Snapshots: the rows of a range as of one moment, over any number of shards.
 //!
-//! The leaders keep them as they do for a backup: see [`cut`](flotilla_router::backup::point). Here they are read.
+//! The leaders pin the rows as they do for a backup: see [backup
+//! points](flotilla_router::backup::point). This module reads them.
 //!
 //! Invariants:
 //!
-//! * All that a snapshot returns was there together at one moment between the call that took it and its return.
-//! * If a node lets its rows go, reads of them fail: a snapshot never has rows of another moment.
+//! * Everything that a snapshot returns is the state at one moment between the call that took it
+//!   and that call's return.
+//! * If a node releases the pinned rows, reads of them fail: a snapshot never returns rows of
+//!   another moment.
 //!
-//! What is absent: reading backwards, which the steps of a cut do not offer.
+//! What is absent: reverse scans, which backup points do not support.
 
 use crate::entry::{KeyValue, Version, time_of};
 use crate::error::Error;
@@ -26,13 +29,13 @@ use std::task::{Context, Poll};
 use std::time::SystemTime;
 use tokio::sync::OnceCell;
 
-/// Keys and values that a scan reads at once.
+/// Maximum bytes of keys and values in one page of a scan.
 const PAGE_BYTES: u32 = 1 << 20;
 
 /// The rows of a range as of one moment; taken by [`Engine::snapshot`](crate::Engine::snapshot).
 ///
-/// Clones are the same snapshot. The nodes keep its rows until the last one is dropped, on disk and in memory: take it
-/// for reports, not for each request.
+/// Clones share the snapshot. The nodes keep its rows, on disk and in memory, until the last clone
+/// is dropped, so take one for reports, not for each request.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     kept: Arc<SnapshotState>,
@@ -43,16 +46,16 @@ struct SnapshotState {
     cut: BackupPoint,
     range: KeyRange,
     taken_ms: u64,
-    /// Of each shard; only needed where keys expire.
+    /// The clock of each shard, read only when a key with an expiry is found.
     clocks: Vec<OnceCell<Clock>>,
     key_bytes_max: usize,
 }
 
-/// By which the keys of a shard expire.
+/// A shard's clock at the snapshot, by which its keys expire.
 #[derive(Clone, Copy, Debug)]
 struct Clock {
     shown_ms: u64,
-    /// How far it is ahead of the clients' clocks, if that matters.
+    /// How far the shard's clock is ahead of the clients' clocks, if that is significant.
     shift_ms: i64,
 }
 
@@ -63,7 +66,7 @@ impl Snapshot {
         Snapshot { kept: Arc::new(SnapshotState { cut, range, taken_ms, clocks, key_bytes_max }) }
     }
 
-    /// The value of `key` at that moment; `None` if it was absent.
+    /// The value of `key` in the snapshot; `None` if it was absent.
     ///
     /// # Errors
     ///
@@ -85,7 +88,7 @@ impl Snapshot {
         Ok(None)
     }
 
-    /// The values of `keys` at that moment, in their order.
+    /// The values of `keys` in the snapshot, in their order.
     ///
     /// # Errors
     ///
@@ -97,7 +100,8 @@ impl Snapshot {
         try_join_all(keys.into_iter().map(|key| self.get(key))).await
     }
 
-    /// The rows of `range` at that moment, in key order, as a stream. It keeps the snapshot.
+    /// The rows of `range` in the snapshot, in key order, as a stream. The stream keeps the
+    /// snapshot alive.
     pub fn scan<K>(&self, range: impl Keys<K>) -> SnapshotScan {
         self.scan_range(&range.into_range())
     }
@@ -119,15 +123,16 @@ impl Snapshot {
     }
 }
 
-/// Some rows, and the range behind them.
+/// One page of a snapshot scan, and the range that remains after it.
 struct Page {
-    /// With an error for each collection.
+    /// The rows, with `Error::WrongType` in place of each collection.
     rows: Vec<Result<KeyValue, Error>>,
     rest: Option<KeyRange>,
 }
 
 impl SnapshotState {
-    /// The first rows of `range`, which is not empty. There may be none although more follow.
+    /// Reads the first page of `range`, which must not be empty. The page may have no rows although
+    /// more follow.
     async fn read(&self, range: KeyRange, bytes_max: u32) -> Result<Page, Error> {
         let mut shards = self.cut.shards().iter().enumerate();
         let Some((at, (shard, _))) = shards.find(|(_, it)| it.0.range.encloses(&range.start))
@@ -139,7 +144,7 @@ impl SnapshotState {
             (!is_first).then(|| pages::alias(key_before(&range.start, self.key_bytes_max)));
         let chunk = loop {
             let mut chunk = self.cut.chunk(at, after, 0, bytes_max).await?;
-            // The other pages of a collection are of no use here.
+            // If the chunk ends inside a collection, skip the collection's remaining pages.
             chunk.last = chunk.last.map(|last| last.slice_ref(pages::position(&last)));
             match chunk.last {
                 Some(last) if last < range.start => after = Some(pages::alias(last)),
@@ -160,7 +165,7 @@ impl SnapshotState {
         Ok(Page { rows, rest: rest.filter(|rest| !rest.is_empty()) })
     }
 
-    /// `None` if it had expired; the inner error if it is a collection.
+    /// Decodes a stored row. `None` if it had expired; an inner error if it is a collection.
     async fn row(
         &self,
         at: usize,
@@ -179,7 +184,7 @@ impl SnapshotState {
         if row.flags != 0 {
             return Ok(Some(Err(Error::of_collection(key, Some(Kind::of(row.flags))))));
         }
-        // Copies, since one row would keep the memory of all that were read with it.
+        // Copy, since a slice would keep the whole chunk in memory.
         let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(&row.value));
         Ok(Some(Ok(KeyValue { key, value, version: Version(row.version), expires_at })))
     }
@@ -193,7 +198,8 @@ impl SnapshotState {
     }
 }
 
-/// The greatest key below `key`, if keys have at most `bytes_max` bytes. With longer ones there may be others between.
+/// The greatest key below `key`, among keys of at most `bytes_max` bytes. Longer keys may lie in
+/// between.
 fn key_before(key: &[u8], bytes_max: usize) -> Bytes {
     let mut before = key.to_vec();
     if let Some(last @ 1..) = before.pop() {
@@ -218,7 +224,7 @@ impl From<BackupPointError> for Error {
 #[must_use = "a scan reads nothing until it is polled"]
 pub struct SnapshotScan {
     kept: Arc<SnapshotState>,
-    /// What was not read yet.
+    /// The range that was not read yet.
     rest: Option<KeyRange>,
     rows: std::vec::IntoIter<Result<KeyValue, Error>>,
     reading: Option<PageFuture>,
@@ -238,7 +244,8 @@ impl SnapshotScan {
     ///
     /// # Errors
     ///
-    /// As [`Snapshot::get`]; the next call returns `None`, or goes on behind a collection.
+    /// As [`Snapshot::get`]. The next call returns `None`, except after a collection, where the
+    /// scan continues.
     pub async fn next(&mut self) -> Option<Result<KeyValue, Error>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }

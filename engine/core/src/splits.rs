@@ -70,7 +70,8 @@ pub fn even_splits(shards: u32) -> Result<Vec<Bytes>, SplitError> {
     Ok((1..shards).map(boundary).collect())
 }
 
-/// Parses a key in the notation for people: text, with `\xNN` for any byte and `\\` for a backslash.
+/// Parses a key in the human-readable notation: text, with `\xNN` for any byte and `\\` for a
+/// backslash.
 ///
 /// # Errors
 ///
@@ -121,7 +122,7 @@ pub fn escape_key(key: &[u8]) -> String {
     text
 }
 
-/// Names the keys of a range, for people: from its first key to the one behind its last.
+/// Formats a key range for humans, from its first key to its exclusive end.
 pub fn escape_range(range: &KeyRange) -> String {
     let from = match &range.start[..] {
         [] => "the lowest key".to_owned(),

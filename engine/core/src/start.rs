@@ -48,13 +48,13 @@ impl Builder {
             value_bytes_max: self.options.value_bytes_max,
         };
         let request_timeout = self.request_timeout;
-        // May block while a previous engine releases the port.
+        // Runs on its own thread: it may block while a previous engine releases the port.
         let start = move || async move { start_nodes(self.nodes()?).await };
         let members = on_own_thread("flotilla-start", start).await??;
         Ok(Engine::new(members, limits, request_timeout))
     }
 
-    /// Decides about options that depend on each other or on the machine.
+    /// Fills in the options that depend on other options or on the machine.
     fn complete(&mut self) -> Result<(), Error> {
         match (self.shards, &self.options.split_keys) {
             (Some(_), Some(_)) => return refuse("give either shards or split_at, not both"),
@@ -73,10 +73,10 @@ impl Builder {
         Ok(())
     }
 
-    /// Sets how much memory each part of a node takes: as chosen, or else `sizes`.
+    /// Sets the memory sizes of a node's parts: the configured values, or else those of `sizes`.
     fn set_sizes(&mut self, sizes: Sizes) {
         let options = &mut self.options;
-        // The largest values are served on small machines, too.
+        // Even on a small machine the budget must fit the largest values.
         let budget_bytes = sizes.budget_bytes.max(options.value_bytes_max.saturating_mul(2));
         options.budget_bytes = self.budget_bytes.unwrap_or(budget_bytes);
         options.memtable_bytes =
@@ -130,7 +130,7 @@ impl Builder {
         Ok((1..=count).map(node).collect())
     }
 
-    /// The id that was set, or that of the directory.
+    /// The node id that was configured, or else the one stored in the directory.
     fn own_id(&self) -> Result<NodeId, Error> {
         let owner = Owner::of(&self.options.directory)?;
         if !self.options.founders.is_empty() {
@@ -186,7 +186,8 @@ impl Builder {
 
 /// Makes the path absolute, in case the program changes its current directory.
 fn absolute(directory: &Path) -> Result<PathBuf, Error> {
-    // Usually a variable that is not set: the data would land wherever the program was started.
+    // An empty path usually comes from an unset variable, and would put the data in the current
+    // directory.
     if directory.as_os_str().is_empty() {
         return refuse(
             "the path of the data directory is empty: name a directory, \".\" for the current one, or use \

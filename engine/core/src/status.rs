@@ -17,15 +17,17 @@ pub struct Status {
     pub state: NodeState,
     /// The shards with a replica on this node, in key order.
     pub shards: Vec<ShardStatus>,
-    /// The shards without a replica here of whose voters this node reaches no majority, with the nodes of these voters.
-    /// If a cluster that has lost most nodes once knows nothing of a shard, they are all nodes that are not reached.
+    /// The shards without a replica here for which this node cannot reach a quorum, each with the
+    /// nodes of its voters. After a forced recovery, a shard whose voters are unknown is listed
+    /// with all unreachable nodes.
     pub unreached: Vec<(GroupId, Vec<NodeId>)>,
-    /// Keys of which this node knows no shard, while other nodes are away: it may have had all its replicas there.
+    /// Key ranges for which this node knows no shard while other nodes are unreachable. All
+    /// replicas of that shard may have been on those nodes.
     pub unowned: Vec<KeyRange>,
     /// The other nodes that this one is connected to, in ascending order.
     pub connected: Vec<NodeId>,
-    /// All nodes of the cluster in ascending order, also those that were lost or removed.
-    /// [`Engine::nodes`](crate::Engine::nodes) shows more of them.
+    /// All nodes of the cluster in ascending order, including those that were lost or removed.
+    /// [`Engine::nodes`](crate::Engine::nodes) has more details.
     pub nodes: Vec<(NodeId, MemberState)>,
     /// The number of replicas that each shard gets as soon as there are enough nodes.
     pub copies: usize,
@@ -111,8 +113,8 @@ impl Status {
             && self.shards.iter().zip(&other.shards).all(|(a, b)| alike(a, b))
     }
 
-    /// True if the node runs and knows a leader for every shard with a replica here, so that it can serve
-    /// requests. One without replicas needs a connection to another node.
+    /// True if the node runs and knows a leader for every shard with a replica here, so that it can
+    /// serve requests. A node without replicas needs a connection to another node.
     pub fn is_ready(&self) -> bool {
         self.state == NodeState::Running
             && !(self.shards.is_empty() && self.connected.is_empty())

@@ -13,11 +13,13 @@ use std::fmt::Write;
 pub struct UpgradeStatus {
     /// The node's id.
     pub node_id: NodeId,
-    /// The highest format that its release reads and writes.
+    /// The highest format that the node's release reads and writes.
     pub reads: u8,
-    /// The format with which its directory is marked. Releases that do not read it refuse the directory.
+    /// The format with which the node's directory is marked. Releases that do not read it refuse
+    /// the directory.
     pub marked: u8,
-    /// The format to which the cluster has risen, as known to this node. From 2 on there is no way back.
+    /// The format to which the cluster is upgraded, as known to this node. From 2 on there is no
+    /// rollback.
     pub risen: u8,
     /// False while `risen` may be out of date: this node has joined, or was restarted, and has not heard from
     /// another member since.
@@ -26,8 +28,8 @@ pub struct UpgradeStatus {
     pub shards: u8,
     /// True if an operator holds the node, and with it the cluster, at the present format.
     pub is_held: bool,
-    /// True if the cluster was founded in this run of the node, and no member of an earlier release is known: then
-    /// it rises at once.
+    /// True if the cluster was new and not yet upgraded when this node started, and no member of an
+    /// earlier release is known. The cluster is then upgraded at once.
     pub is_new: bool,
     /// The other members with the highest format that each reads; `None`: not connected since the start.
     pub members: Vec<(NodeId, Option<u8>)>,
@@ -41,7 +43,7 @@ pub struct UpgradeStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UpgradeOrder {
-    /// Rise as soon as all members read the format. Ends a hold.
+    /// Upgrade as soon as all members read the format. Ends a hold.
     Finish,
     /// Stay at the present format until `Finish`.
     Hold,

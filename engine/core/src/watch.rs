@@ -1,4 +1,5 @@
-//! Watches: the changes of a range of keys as a stream, and the position from which another watch goes on.
+//! Watches: the changes of a key range as a stream, and the position from which another watch can
+//! resume.
 //!
 //! What is absent: finding and keeping the changes (the router's `watch`, and the shards).
 
@@ -12,47 +13,52 @@ use futures_core::Stream;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-/// The first byte of a position.
+/// The version of a position's encoding, stored as its first byte.
 const POSITION_VERSION: u8 = 1;
 
 /// What has happened to watched keys.
 ///
-/// A value that expires is no change: its [`KeyValue::expires_at`] says when it ends.
+/// The expiry of a value is not reported as a change: its [`KeyValue::expires_at`] says when it
+/// ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Change {
-    /// The key has got this value, or a new expiry.
+    /// The key was set to this value, or got a new expiry.
     Put(KeyValue),
-    /// The key is absent now. A batch or a transaction may have deleted one that was absent before.
+    /// The key was deleted. A batch or a transaction may also report this for a key that was
+    /// already absent.
     Delete(Bytes),
     /// All these keys are absent now.
     DeleteRange(KeyRange),
 }
 
-/// The keys of a [`Watch`], and which of their changes it has returned.
+/// The position of a [`Watch`]: its key range, and which changes it has returned.
 ///
-/// Each shard counts versions by itself, so this has one for each. It holds for any engine of the same cluster, also after
-/// shards have split, merged or moved. In another cluster, such as one that was made of a backup, its watch falls behind.
+/// Each shard has its own version counter, so a position has one version per shard. It is valid for
+/// any engine of the same cluster, also after shards have split, merged or moved. In another
+/// cluster, such as one restored from a backup, the watch ends with `Error::FellBehind`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchPosition {
     pub(crate) cluster: u64,
     pub(crate) seen: Seen,
 }
 
-/// The changes of a range of keys: each once, and those of a key in their order. Created by [`Engine::watch`].
+/// A stream of the changes of a key range. Each change is returned once, and those of one key in
+/// order. Created by [`Engine::watch`].
 ///
 /// It implements [`futures_core::Stream`]; programs without the `futures` crates can call [`Watch::next`].
 #[must_use = "a watch returns nothing until it is polled"]
 #[derive(Debug)]
 pub struct Watch {
     watcher: Watcher,
-    /// The cluster whose versions the watcher has.
+    /// The id of the cluster to which the watcher's versions belong.
     cluster: u64,
-    /// That is not the engine's, where the same versions are those of other changes.
+    /// True if `cluster` is not the engine's cluster, in which the same versions stand for other
+    /// changes.
     is_foreign: bool,
-    /// The prefix that is cut off all keys.
+    /// The keyspace prefix, which is stripped from all returned keys.
     prefix: Bytes,
-    /// Why it has ended.
+    /// The error with which the watch has ended.
     end: Option<Error>,
 }
 
@@ -62,7 +68,7 @@ impl Watch {
         Watch { watcher, cluster, is_foreign, prefix: Bytes::new(), end: None }
     }
 
-    /// Cuts `prefix`, which all watched keys have, off those that it returns.
+    /// Strips `prefix`, which all watched keys have, from the returned keys.
     pub(crate) fn below(self, prefix: Bytes) -> Watch {
         Watch { prefix, ..self }
     }
@@ -72,14 +78,15 @@ impl Watch {
     /// # Errors
     ///
     /// * [`Error::FellBehind`] and [`Error::Shutdown`]: the next call returns `None`.
-    /// * [`Error::WrongType`] for a change of a collection of Redis clients, which has no value. The next call goes on.
-    /// * Another [`Error`] if a shard was out of reach for the engine's request timeout. The next call tries again, and no
-    ///   change is missed.
+    /// * [`Error::WrongType`] for a change of a Redis collection, which has no plain value. The
+    ///   next call continues.
+    /// * Another [`Error`] if a shard was unreachable for the engine's request timeout. The next
+    ///   call retries, and no change is missed.
     pub async fn next(&mut self) -> Option<Result<Change, Error>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
-    /// The position behind the last change that was returned.
+    /// The position after the last change that was returned.
     pub fn position(&self) -> WatchPosition {
         WatchPosition { cluster: self.cluster, seen: self.watcher.seen() }
     }
@@ -134,7 +141,8 @@ impl WatchPosition {
         self.seen.range()
     }
 
-    /// Bytes to store, for [`WatchPosition::from_bytes`] of this or any later release.
+    /// Encodes the position for storage. [`WatchPosition::from_bytes`] of this or any later release
+    /// can read it.
     pub fn to_bytes(&self) -> Bytes {
         let mut bytes = BytesMut::from(&[POSITION_VERSION][..]);
         bytes.extend_from_slice(&self.cluster.to_le_bytes());
@@ -148,7 +156,7 @@ impl WatchPosition {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`] for other bytes.
+    /// [`Error::InvalidArgument`] if the bytes are not an encoded position.
     pub fn from_bytes(bytes: &[u8]) -> Result<WatchPosition, Error> {
         let read = || {
             let (body, checksum) = bytes.split_last_chunk()?;

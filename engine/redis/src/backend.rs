@@ -17,7 +17,7 @@ use std::time::Instant;
 
 /// Executes operations on keys, each as a separate future.
 ///
-/// Calls start the work before they return; dropping the future does not undo it.
+/// The methods start the work before they return; dropping the future does not undo it.
 pub trait Backend: Clone + Send + Sync + 'static {
     /// The future of one operation's result.
     type Pending: Future<Output = Result<Answer, RouteError>> + Send + Unpin + 'static;
@@ -25,11 +25,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// Starts one operation: a read of keys of one shard, or a write.
     fn start(&self, operation: Operation, deadline: Instant) -> Self::Pending;
 
-    /// Starts one write with an id from the client: a write with the same id takes effect at most
-    /// once, however often it is started.
+    /// Starts an idempotent write: writes with the same request id `origin` take effect at most
+    /// once, however often they are started.
     fn start_as(&self, origin: Origin, operation: Operation, deadline: Instant) -> Self::Pending;
 
-    /// Starts an [`Operation::Wait`], which needs no room in the node's budget.
+    /// Starts an [`Operation::Wait`], which reserves nothing from the node's memory budget.
     fn start_wait(&self, operation: Operation, deadline: Instant) -> Self::Pending {
         self.start(operation, deadline)
     }
@@ -58,10 +58,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// Makes the positions of cursors issued by this server available to other nodes.
     fn share_positions(&self, _positions: Arc<dyn CursorPositions>) {}
 
-    /// Has the questions of other nodes' servers answered.
+    /// Registers the handler for RPCs from the Redis servers of other nodes.
     fn answer_questions(&self, _answers: Arc<dyn RedisRpcHandler>) {}
 
-    /// Asks the servers of all other nodes that are connected. They are asked before this returns.
+    /// Sends an RPC to the Redis servers of all other connected nodes and collects their replies.
+    /// The requests are sent before this returns.
     fn ask_others(
         &self,
         _question: Bytes,
@@ -115,8 +116,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
         deadline: Instant,
     ) -> impl Future<Output = Result<Vec<Option<Entry>>, RouteError>> + Send + 'static;
 
-    /// As [`Backend::get_many`], but refused as too large if the values of a shard have more than `bytes_max` bytes
-    /// together. With `keys_only` they may be missing, and count nothing.
+    /// As [`Backend::get_many`], but fails as too large if the values from one shard exceed
+    /// `bytes_max` bytes in total. With `keys_only`, values may be omitted and do not count.
     fn get_within(
         &self,
         keys: Vec<Bytes>,
@@ -153,7 +154,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
         std::future::ready(Ok(None))
     }
 
-    /// Makes a script known to all nodes. False: there are too many.
+    /// Stores a script for all nodes. Returns false if too many scripts are loaded.
     fn load_script(
         &self,
         _digest: [u8; 20],

@@ -22,7 +22,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The longest time for a call: half of that for a request.
+/// The maximum run time of a call: half of the default request timeout.
 const TIME_MAX: Duration = Duration::from_millis(2500);
 
 /// The reply after a panic in the Lua bindings, which panic when Rust code holds too many Lua values.
@@ -36,7 +36,7 @@ const PANICKED: &[u8] = b"ERR internal error: a command has panicked, and nothin
 #[derive(Debug)]
 pub struct CallRunner {
     options: RespOptions,
-    /// What the clients of this node listen to.
+    /// The Pub/Sub subscriptions of this node's clients.
     subscriptions: Arc<Subscriptions>,
     threads: Threads,
     scripts: Arc<RunningScripts>,
@@ -50,12 +50,12 @@ impl CallRunner {
         CallRunner { options, subscriptions, threads, scripts, dispatch }
     }
 
-    /// What the clients of this node listen to.
+    /// The Pub/Sub subscriptions of this node's clients.
     pub fn subscriptions(&self) -> &Arc<Subscriptions> {
         &self.subscriptions
     }
 
-    /// Ends all scripts that run on this node now. False: there is none.
+    /// Kills all Lua scripts that are running on this node. Returns false if there is none.
     pub fn kill(&self) -> bool {
         self.scripts.kill()
     }
@@ -179,7 +179,8 @@ fn with_scope(abort: Abort, request: &CallRequest, part: &CallPart) -> Abort {
     })
 }
 
-/// The end of an aborted call: an error for the client, or a reason for the shard to retry or redirect it.
+/// Converts an abort into the call's outcome: an error reply for the client, or a reason for the
+/// shard to retry or redirect the call.
 fn aborted(abort: Abort, protocol: Protocol) -> CallEnd {
     match abort {
         Abort::Refused(error) => failed(protocol, &error.text),
@@ -201,11 +202,12 @@ fn failed(protocol: Protocol, text: &[u8]) -> CallEnd {
     CallEnd::Failed(reply(protocol, |it| it.error(text)))
 }
 
-/// True if a part that has not written may do so when it is repeated, which must get the first reply then.
+/// True if a part that wrote nothing might write when it is retried. Its reply must then be logged,
+/// so that a retry gets the first reply.
 fn may_vary(part: &CallPart) -> bool {
     match part {
         CallPart::Script(script) => !script.is_read_only,
-        // It may undo what it has done.
+        // An attempt may have discarded its writes.
         CallPart::Attempt(_) => true,
         CallPart::Command { .. } | CallPart::Pipeline(_) | CallPart::Reply(_) => false,
     }

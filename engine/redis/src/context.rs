@@ -22,7 +22,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// A server with the data that it offers.
+/// The state of a Redis server, and the backend that holds its data.
 pub struct ServerContext<B> {
     /// Executes operations on the data.
     pub backend: B,
@@ -32,19 +32,19 @@ pub struct ServerContext<B> {
 /// The state of a server besides its data: all that planning a command needs.
 pub struct ServerState {
     pub options: RespOptions,
-    /// What clients need to be served.
+    /// The password and TLS settings that clients must satisfy.
     pub protection: Protection,
     /// The users, and what they may do.
     pub access: AccessControl,
-    /// Logins that were refused.
+    /// Rate limit for log lines about refused logins.
     pub refused_logins: LogLimit,
-    /// Connections that were closed because they sent HTTP.
+    /// Rate limit for log lines about connections that were closed because they sent HTTP.
     pub http_requests: LogLimit,
     pub metrics: RespMetrics,
     pub clients: Arc<Clients>,
     /// If set, the node is not ready: commands on data are refused with this text.
     pub loading: Option<String>,
-    /// Also queried by other nodes.
+    /// The positions of the `SCAN` cursors that this node has issued. Other nodes query them too.
     pub cursors: Arc<Cursors>,
     pub info: Arc<dyn ServerInfo>,
     pub start: ServerStart,
@@ -52,22 +52,22 @@ pub struct ServerState {
     pub local_address: SocketAddr,
     /// The node's memory budget, which includes unread replies.
     pub budget: Budget,
-    /// Held by a request that needs much time and memory: one at a time.
+    /// A single permit, held by a request that needs much time and memory, such as `LCS`.
     pub slow_requests: Arc<Semaphore>,
     /// The latest commands that were slow.
     pub slow_commands: SlowCommands,
-    /// What the clients of this node listen to.
+    /// The Pub/Sub subscriptions of this node's clients.
     pub subscriptions: Arc<Subscriptions>,
     /// Which events are published, and which keys the clients of this node have cached.
     pub notifications: Arc<Hub>,
-    /// Where clients that know the cluster's nodes reach this one.
+    /// The address at which Redis Cluster clients reach this node.
     pub endpoint: Arc<OwnEndpoint>,
-    /// The scripts of clients.
+    /// The cache of Lua scripts that this node has seen.
     pub scripts: ScriptCache,
     /// Shared state of connections whose requests are refused.
     pub refused: Arc<RefusedConnections>,
     /// Limits the memory of open transactions.
     pub queue_memory: QueueMemory,
-    /// Limits the memory of large requests that arrive.
+    /// Limits the memory of large requests that are being received.
     pub large_requests: Arc<LargeRequests>,
 }

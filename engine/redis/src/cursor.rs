@@ -8,15 +8,16 @@
 //!
 //! Invariants:
 //!
-//! * A cursor is never 0, which begins and ends scans, and below 2^53, which clients that keep
-//!   numbers as doubles can hold.
+//! * A cursor is never 0, which begins and ends scans. It is below 2^53, so clients that keep
+//!   numbers as doubles can hold it.
 //! * At most `cursors_max` positions are stored; the least recently used one is dropped first.
 //! * Using a cursor does not remove it: a client that lost a response may repeat the request.
-//! * Cursors can be guessed. The position of a user who may know only some keys is stored with its
-//!   owner, and such a user can continue no other scan: its own keys would show where that one stands.
+//! * Cursors can be guessed. So for a user with hidden keys the position is stored with its owner,
+//!   and such a user cannot continue anyone else's scan: the keys returned would reveal that scan's
+//!   position.
 //!
-//! What is absent: patterns and counts, which clients send with each call, and requests to other
-//! nodes (the router's `cursors`).
+//! What is absent: patterns and counts, which clients send with each request, and the RPC to other
+//! nodes (the router's `cluster::redis_rpc`).
 
 use bytes::Bytes;
 use flotilla_router::cluster::redis_rpc::{CursorPositions, ISSUER_BITS, issuer_bits};
@@ -25,11 +26,13 @@ use flotilla_shard::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 
-/// Bits of the sequence number. Above them are the bits of the run, then those of the node.
+/// Number of bits for a cursor's sequence number. Above them are the random bits of this process
+/// run, then those of the node.
 const SEQUENCE_BITS: u32 = 31;
 const BOOT_BITS: u32 = 12;
 
-/// A position with an owner begins with this. No scan stands there, since these keys are reserved for pages.
+/// The prefix of a position that has an owner. No scan position begins with it, since such keys are
+/// reserved for the pages of collections.
 const OWNED: &[u8] = b"\xff\xffredis\xffcursor";
 
 /// Bytes of the hash of an owner's name.
@@ -38,7 +41,7 @@ const OWNER_BYTES: usize = 32;
 /// The positions of the cursors that this node has issued.
 #[derive(Debug)]
 pub struct Cursors {
-    /// The bits of the node and its run, shifted into place; never 0.
+    /// The bits that identify the node and this process run, shifted into place; never 0.
     boot: u64,
     cursors_max: usize,
     table: Mutex<Table>,
@@ -112,7 +115,7 @@ pub fn issuer(cursor: u64) -> Option<u64> {
     (bits < 1 << ISSUER_BITS).then_some(bits)
 }
 
-/// The position `next` with the name of the user who owns it.
+/// Tags the position `next` with the hash of the name of the user who owns it.
 pub fn with_owner(user: &[u8], next: &[u8]) -> Vec<u8> {
     [OWNED, &hash(user), next].concat()
 }

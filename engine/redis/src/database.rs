@@ -1,12 +1,12 @@
 //! Databases 0 to 15: parts of the key space.
 //!
-//! Database 0 has its keys as they are. The keys of each other database are stored behind a prefix of its own, so all
-//! of them lie together, mostly in one shard.
+//! Keys of database 0 are stored unchanged. The keys of each other database are stored with that
+//! database's prefix, so they are contiguous, mostly in one shard.
 //!
 //! Invariants:
 //!
 //! * No database shows, changes or removes keys of another one. `FLUSHALL` removes all.
-//! * A key of database 0 never begins as those of another one do.
+//! * A key of database 0 never begins with the prefix of another database.
 
 use crate::acl::User;
 use crate::codec::{Arguments, parse_integer};
@@ -24,7 +24,7 @@ pub const DATABASES: u8 = 16;
 /// The stored keys of databases 1 to 15 begin with this, and then the number of the database as one byte.
 pub const RESERVED: &[u8] = b"\xff\xffredis";
 
-/// A database that exists.
+/// A valid database number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Database(u8);
 
@@ -33,7 +33,7 @@ impl Database {
     ///
     /// # Errors
     ///
-    /// Redis's, if there is none.
+    /// Redis's error if there is no such database.
     pub fn new(number: i64) -> Result<Database, CommandError> {
         let number = u8::try_from(number).ok().filter(|number| *number < DATABASES);
         number.map(Database).ok_or(CommandError::NO_SUCH_DATABASE)
@@ -43,7 +43,7 @@ impl Database {
     ///
     /// # Errors
     ///
-    /// Redis's, if there is none.
+    /// Redis's errors if the argument is not an integer, or there is no such database.
     pub fn parse(arguments: &Arguments, index: usize) -> Result<Database, CommandError> {
         let number = parse_integer(arguments.get(index)).ok_or(CommandError::NOT_AN_INTEGER)?;
         if i32::try_from(number).is_err() {
@@ -60,12 +60,12 @@ impl Database {
         Database(number.copied().filter(|number| *number < DATABASES).unwrap_or(0))
     }
 
-    /// Its number.
+    /// The database's number.
     pub fn number(self) -> u8 {
         self.0
     }
 
-    /// What its stored keys begin with.
+    /// The prefix of this database's stored keys.
     fn prefix(self) -> Vec<u8> {
         if self.0 == 0 { Vec::new() } else { [RESERVED, &[self.0]].concat() }
     }
@@ -86,7 +86,8 @@ impl Database {
         stored.freeze()
     }
 
-    /// A key as requests to shards have it: its stored form, or the [alias](pages::alias) of that.
+    /// The form of a key in requests to shards: its stored form, or the [alias](pages::alias) of
+    /// that.
     pub fn addressed(self, key: Bytes) -> Bytes {
         pages::alias(self.stored(key))
     }
@@ -98,17 +99,18 @@ impl Database {
         stored
     }
 
-    /// Where all its keys are that begin with `prefix`.
+    /// The stored ranges of this database's keys that begin with `prefix`.
     pub fn keys_with(self, prefix: &[u8]) -> KeyRanges {
         self.clip(KeyRange::prefix([&self.prefix(), prefix].concat()))
     }
 
-    /// Where all its keys are.
+    /// The stored ranges of all keys of this database.
     pub fn keys(self) -> KeyRanges {
         self.keys_with(b"")
     }
 
-    /// Where its keys from `start` on and before `end` are, both in the client's form.
+    /// The stored ranges of this database's keys from `start` up to but excluding `end`. Both
+    /// bounds are in the client's form.
     pub fn keys_between(self, start: Bytes, end: Option<Bytes>) -> KeyRanges {
         let end = match end {
             Some(end) => Some(self.stored(end)),
@@ -117,7 +119,7 @@ impl Database {
         self.clip(KeyRange { start: self.stored(start), end })
     }
 
-    /// The parts of a range of stored keys without those of other databases.
+    /// The parts of a range of stored keys that belong to this database.
     pub fn clip(self, range: KeyRange) -> KeyRanges {
         let own = match self.0 {
             0 => {
@@ -131,7 +133,8 @@ impl Database {
     }
 }
 
-/// How a key of the database with this number is stored; also what the stored keys begin with whose keys begin so.
+/// The stored form of `key` in the database with this number. It also maps a key prefix to the
+/// stored prefix.
 pub fn stored_key(database: u8, key: &[u8]) -> Vec<u8> {
     [&Database(database).prefix(), key].concat()
 }
@@ -188,7 +191,7 @@ impl KeyRanges {
         }
     }
 
-    /// The first key that may be there; `None` at the end.
+    /// The start of the first remaining range; `None` if none is left.
     pub fn start(&self) -> Option<&Bytes> {
         self.0.front().map(|range| &range.start)
     }
@@ -203,23 +206,24 @@ impl IntoIterator for KeyRanges {
     }
 }
 
-/// What the arguments of a command are read with.
+/// The context in which a command's arguments are parsed.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope<'a> {
-    /// Limits.
+    /// The server's options, for their size limits.
     pub options: &'a RespOptions,
-    /// The database of its keys.
+    /// The database of the command's keys.
     pub database: Database,
-    /// The user whose rights limit which keys are listed; `None`: all are.
+    /// The user whose ACL rules limit which keys are listed; `None`: all keys are listed.
     pub viewer: Option<&'a Arc<User>>,
 }
 
 impl Scope<'_> {
-    /// Checks a key, and returns it [as requests have it](Database::addressed).
+    /// Validates a client's key, and returns it [in the form used in requests to
+    /// shards](Database::addressed).
     ///
     /// # Errors
     ///
-    /// If it is empty, too long, or reserved.
+    /// If the key is empty, too long, or reserved.
     pub fn key(&self, key: Bytes) -> Result<Bytes, CommandError> {
         let bytes_max = self.options.key_bytes_max.saturating_sub(self.database.prefix_bytes());
         if key.is_empty() {

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 /// An error reply to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandError {
-    /// The label for the counters.
+    /// The kind of error, which selects its counter in the metrics.
     pub kind: ErrorKind,
     /// The text of the reply, which begins with its code.
     pub text: Cow<'static, [u8]>,
@@ -36,7 +36,7 @@ pub enum ErrorKind {
     Internal,
     /// Guaranteed to have had no effect: the disk is full.
     DiskFull,
-    /// The request is valid for Redis, and has met a [`Limit`].
+    /// The request is valid for Redis, but exceeds a [`Limit`].
     Limit,
 }
 
@@ -45,7 +45,7 @@ impl ErrorKind {
     pub const LABELS: [&'static str; 6] =
         ["request", "try_again", "busy", "in_doubt", "internal", "disk_full"];
 
-    /// Its place among the [`ErrorKind::LABELS`].
+    /// The index of this kind's label in [`ErrorKind::LABELS`].
     pub fn label(self) -> usize {
         (if self == ErrorKind::Limit { ErrorKind::Request } else { self }) as usize
     }
@@ -66,7 +66,7 @@ impl CommandError {
 
     /// Redis's reply if a required key does not exist.
     pub const NO_SUCH_KEY: CommandError = CommandError::fixed("ERR no such key");
-    /// The command is one of another type.
+    /// Redis's reply if the key holds a different type than the command needs.
     pub const WRONG_TYPE: CommandError =
         CommandError::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
     /// Redis's reply to the number of a database that does not exist.
@@ -88,7 +88,7 @@ impl CommandError {
          adjust.",
     );
 
-    /// The rights of the user have changed while its request waited.
+    /// The user has lost the permission for a request while it waited.
     pub const RIGHTS_LOST: CommandError = CommandError::fixed(
         "NOPERM this user has no permissions for this command or its arguments any more",
     );
@@ -109,7 +109,7 @@ impl CommandError {
         ),
     };
 
-    /// Other clients have open transactions that hold all the room for queued commands.
+    /// The open transactions of other clients hold all the memory for queued commands.
     pub const NO_ROOM_TO_QUEUE: CommandError = CommandError {
         kind: ErrorKind::Busy,
         text: Cow::Borrowed(
@@ -135,7 +135,8 @@ impl CommandError {
         }
     }
 
-    /// A request that Redis refuses too, with a constant text. All others are a [`Limit`].
+    /// An error with a constant text, for a request that Redis refuses too. Requests that only
+    /// Flotilla refuses get a [`Limit`].
     pub const fn fixed(text: &'static str) -> CommandError {
         CommandError { kind: ErrorKind::Request, text: Cow::Borrowed(text.as_bytes()) }
     }
@@ -145,12 +146,14 @@ impl CommandError {
         CommandError { kind: ErrorKind::Request, text: Cow::Owned(text.into()) }
     }
 
-    /// True if the other commands of its transaction or script go on, as they do after this error in Redis.
+    /// True if the other commands of the transaction or script still run after this error, as they
+    /// do in Redis.
     pub fn fails_alone(&self) -> bool {
         self.kind == ErrorKind::Request
     }
 
-    /// This error as the reply to a `whole` transaction or script.
+    /// Extends the text to say that the `whole` transaction or script was aborted and wrote
+    /// nothing.
     pub fn ending(self, whole: &str) -> CommandError {
         let end = format!("; the {whole} was ended and has written nothing");
         CommandError { text: [&self.text, end.as_bytes()].concat().into(), ..self }
@@ -207,14 +210,15 @@ impl CommandError {
             }
             RouteError::NoLeader { .. } | RouteError::Shutdown => (ErrorKind::TryAgain, "TRYAGAIN"),
             RouteError::TooLarge { .. } | RouteError::NameTaken => (ErrorKind::Request, "ERR"),
-            // Only until an upgrade is complete, and as the earlier releases say it.
+            // This occurs only until a rolling upgrade is complete. The text is that of earlier
+            // releases.
             RouteError::CrossShard => {
                 return CommandError::fixed(
                     "CROSSSLOT Keys in request don't hash to the same slot",
                 );
             }
             RouteError::DiskFull => (ErrorKind::DiskFull, "DISKFULL"),
-            // So does Redis call it, and clients try again later.
+            // `LOADING` is Redis's code for this state, and makes clients retry later.
             RouteError::Restoring | RouteError::Unfit(_) => (ErrorKind::TryAgain, "LOADING"),
             _ => (ErrorKind::Internal, "ERR"),
         };
@@ -222,7 +226,8 @@ impl CommandError {
         CommandError { kind, text: Cow::Owned(text) }
     }
 
-    /// Adds the size of the reserve to `DISKFULL`. The leader's refusal has none, so it is that of this node.
+    /// Appends the size of the disk reserve to a `DISKFULL` error. The leader's refusal does not
+    /// carry it, so this node's reserve is shown.
     pub fn with_disk_reserve(
         mut self,
         reserve_bytes: impl FnOnce() -> Option<u64>,

@@ -27,7 +27,7 @@ enum Token {
     Literal(u8),
     One,
     Any,
-    /// One bit for each byte.
+    /// A character class, with one bit for each byte value.
     Class(Box<[u64; 4]>),
 }
 
@@ -72,7 +72,7 @@ impl Glob {
         literals.collect()
     }
 
-    /// True if `pattern` matches the whole of `text`.
+    /// True if the pattern matches the whole of `text`.
     pub fn matches(&self, text: &[u8]) -> bool {
         if text.len() < self.bytes_min {
             return false;

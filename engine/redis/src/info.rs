@@ -19,13 +19,13 @@ pub trait ServerInfo: Send + Sync + 'static {
         true
     }
 
-    /// False while [`ServerInfo::has_databases`] may be out of date: the node has joined, or was restarted, and has
-    /// not heard from another one yet.
+    /// False while [`ServerInfo::has_databases`] may be out of date: the node has joined or
+    /// restarted, and has not heard from another node yet.
     fn is_informed(&self) -> bool {
         true
     }
 
-    /// The users of the cluster. Asked once.
+    /// The users of the cluster. Called once.
     fn users(&self) -> Arc<Users> {
         let users = Users::default();
         users.receive(UserList::default());
@@ -42,12 +42,12 @@ pub trait ServerInfo: Send + Sync + 'static {
         UserScoping::On { since_ms: 0 }
     }
 
-    /// True if shards can log what their leaders have executed.
+    /// True if the shards' format supports calls, whose writes the leader computes and logs.
     fn has_calls(&self) -> bool {
         true
     }
 
-    /// True if shards apply no step of a transaction in which one exceeds a size.
+    /// True if shards abort a whole transaction when one of its steps exceeds a size limit.
     fn has_whole_steps(&self) -> bool {
         true
     }
@@ -67,12 +67,12 @@ pub trait ServerInfo: Send + Sync + 'static {
         String::new()
     }
 
-    /// What the clients of the node listen to. Asked once.
+    /// The Pub/Sub subscriptions of the node's clients. Called once.
     fn subscriptions(&self) -> Arc<Subscriptions> {
         Arc::default()
     }
 
-    /// What the node remembers for its operators. Asked once.
+    /// The node's diagnostics for operators, such as slow requests and latency spikes. Called once.
     fn diagnosis(&self) -> Arc<Diagnosis> {
         Arc::default()
     }
@@ -82,7 +82,7 @@ pub trait ServerInfo: Send + Sync + 'static {
         None
     }
 
-    /// Ends the scripts that run on the node. False: there is none.
+    /// Kills the Lua scripts that are running on the node. Returns false if there is none.
     fn end_scripts(&self) -> bool {
         false
     }
@@ -92,13 +92,15 @@ pub trait ServerInfo: Send + Sync + 'static {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UserScoping {
-    /// All users share them, as on the nodes of earlier releases that the cluster may still have.
+    /// All users share sessions and cursors, as on nodes of earlier releases, which the cluster may
+    /// still have.
     Off,
-    /// Other nodes may have turned it on already.
+    /// An upgrade is in progress, and other nodes may already scope by user.
     Changing,
-    /// Each user has its own.
+    /// Each user has its own sessions and cursors.
     On {
-        /// Until then users may have shared sessions, in milliseconds since the Unix epoch; 0: never.
+        /// The time until which users may have shared sessions, in milliseconds since the Unix
+        /// epoch; 0 if they never did.
         since_ms: u64,
     },
 }
@@ -135,7 +137,7 @@ pub struct ServerStart {
     pub run_id: String,
 }
 
-/// Formats `bytes` as Redis does for people: `1.50M`.
+/// Formats `bytes` in Redis's human-readable form, such as `1.50M`.
 pub fn human_bytes(bytes: u64) -> String {
     const UNITS: [(&str, u64); 4] =
         [("T", 1 << 40), ("G", 1 << 30), ("M", 1 << 20), ("K", 1 << 10)];

@@ -9,7 +9,7 @@
 //! Invariants:
 //!
 //! * One count runs at a time, and only on request.
-//! * A request waits for it only briefly, and never for other nodes.
+//! * A request waits only briefly for a count, and never for other nodes.
 
 use crate::backend::Backend;
 use crate::database::{DATABASES, Database};
@@ -35,10 +35,10 @@ const WAIT_FOR_FEW_MAX: Duration = Duration::from_secs(2);
 /// After this time, a count pauses between pages.
 const UNHURRIED_AFTER: Duration = Duration::from_millis(50);
 
-/// Ratio of a pause to the work before it.
+/// Ratio of a count's pause to the work before it: 9 limits counting to a tenth of the time.
 const REST: u32 = 9;
 
-/// The keys of each database.
+/// The key statistics of each database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count([DatabaseCount; DATABASES as usize]);
 
@@ -46,7 +46,7 @@ pub struct Count([DatabaseCount; DATABASES as usize]);
 struct DatabaseCount {
     keys: u64,
     expiring: u64,
-    /// Sum over all expiring keys.
+    /// The sum of the remaining times to live of all expiring keys.
     left_ms: u128,
 }
 
@@ -115,8 +115,8 @@ impl Count {
     }
 }
 
-/// The lines of `INFO`, with a new count if that is complete soon. `estimate` is that of the number of keys, and
-/// `page_timeout` the time for a page of them.
+/// The keyspace lines of `INFO`, from a new count if that completes soon. `estimate` is the
+/// estimated number of keys, and `page_timeout` the timeout for reading one page of them.
 pub async fn database_lines<B: Backend>(
     counter: Arc<KeyCounter>,
     backend: B,

@@ -1,11 +1,11 @@
-//! What Redis would do and a node refuses.
+//! Limits: requests that Redis would execute, but Flotilla refuses.
 //!
-//! Clients count on Redis: `LRANGE; DEL` in a transaction cannot fail in its first half there. So a [`Limit`] never
-//! becomes the reply of one command among others. It ends the whole transaction or script without effect, and no script
-//! can catch it.
+//! Clients rely on Redis's behaviour: there, the first half of `LRANGE; DEL` in a transaction
+//! cannot fail. So a [`Limit`] never becomes the reply of one command among others. It aborts the
+//! whole transaction or script without effect, and no script can catch it.
 //!
-//! What is absent: limits of time and of log entries (`TrialError`), full disks (`RouteError`), and features that a node
-//! does not have, for which clients probe.
+//! What is absent: limits on time and on the size of log entries (`OverlayError`), full disks
+//! (`RouteError`), and unsupported features, for which clients probe.
 
 /// A refusal that depends on sizes, on the cluster's format, or on damage. Its text follows the code `ERR`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,7 +23,8 @@ pub enum Limit {
     KeyOfPages,
     #[error("the value of {bytes} bytes exceeds the limit of {bytes_max}")]
     Value { bytes: usize, bytes_max: usize },
-    /// Begins with the words of Redis, whose limit is higher.
+    /// A value would grow beyond the limit. The text begins like that of Redis, whose limit is
+    /// higher.
     #[error(
         "string exceeds maximum allowed size (proto-max-bulk-len), which is limits.value_bytes_max here"
     )]

@@ -17,9 +17,9 @@ pub struct CommandId(pub u16);
 #[derive(Clone, Debug)]
 pub struct RespMetrics {
     pub(super) connections: IntGauge,
-    /// Those without TLS.
+    /// Open connections without TLS.
     pub(super) plain: IntGauge,
-    /// Those of clients that have not logged in.
+    /// Open connections of clients that have not logged in.
     pub(super) anonymous: IntGauge,
     pub(super) connections_accepted: IntCounter,
     pub(super) connections_refused: IntCounter,

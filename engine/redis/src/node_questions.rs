@@ -1,7 +1,8 @@
-//! What the Redis servers of a cluster's nodes ask each other: about their clients, and where these reach them.
+//! RPCs between the Redis servers of a cluster's nodes: for Pub/Sub, for their client addresses,
+//! and for `notify-keyspace-events`.
 //!
-//! Invariant: the bytes are part of the protocol between nodes, from format 10 on. A node answers a question that it
-//! does not know with nothing, and a question without an answer counts for nothing.
+//! Invariant: the bytes are part of the protocol between nodes, from format 10 on. A node answers
+//! an unknown request with an empty response, and the caller ignores nodes that do not answer.
 
 use super::info::ServerInfo;
 use super::notifications::classes::Classes;
@@ -14,7 +15,7 @@ use flotilla_shard::{DecodeError, Reader, Writer};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// A list of names ends when it reaches this many bytes.
+/// A list of names in a response is truncated at this many bytes.
 const NAMES_BYTES_MAX: usize = 8 << 20;
 
 const PUBLISH: u8 = 1;
@@ -24,25 +25,25 @@ const PATTERNS: u8 = 4;
 const ENDPOINT: u8 = 5;
 const SETTING: u8 = 6;
 
-/// What a node asks all others.
+/// An RPC that a node's Redis server sends to all other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
-    /// Deliver this message. The answer is how many have got it.
+    /// Delivers a Pub/Sub message. The response is the number of subscribers that got it.
     Publish(Message),
-    /// Which channels do clients listen to? With a pattern: only those that match.
+    /// Lists the channels that have subscribers; with a pattern, only those that match.
     Channels(Option<Bytes>),
-    /// How many clients listen to each of these channels?
+    /// Counts the subscribers of each of these channels.
     Listeners(Vec<Bytes>),
-    /// Which patterns do clients listen to?
+    /// Lists the patterns that have subscribers.
     Patterns,
-    /// Where do clients that know the cluster's nodes reach you?
+    /// Asks for the address at which Redis Cluster clients reach the node.
     Endpoint,
-    /// This is `notify-keyspace-events`. From format 19 on.
+    /// Announces the sender's value of `notify-keyspace-events`. From format 19 on.
     Setting(Versioned),
 }
 
 impl Question {
-    /// Its bytes.
+    /// Encodes the request.
     pub fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::new();
         let mut out = Writer::new(&mut buffer);
@@ -77,7 +78,8 @@ impl Question {
         let mut input = Reader::new(bytes);
         let question = match input.u8()? {
             PUBLISH => Question::Publish(Message {
-                // Copied, because both may stay for long in memory, and others of the same frame with them.
+                // Copy both, since the message may stay in memory for long and would keep the whole
+                // network frame alive.
                 channel: Bytes::copy_from_slice(&input.bytes()?),
                 payload: Bytes::copy_from_slice(&input.bytes()?),
             }),
@@ -101,7 +103,7 @@ impl Question {
         Ok(question)
     }
 
-    /// The answer about a node's subscriptions.
+    /// Handles a Pub/Sub request on a node's `subscriptions`, and returns the encoded response.
     pub fn answer(&self, subscriptions: &Subscriptions) -> Bytes {
         match self {
             Question::Endpoint | Question::Setting(_) => Bytes::new(),
@@ -115,13 +117,13 @@ impl Question {
     }
 }
 
-/// Answers the questions of other nodes.
+/// Handles the RPCs from the Redis servers of other nodes.
 pub struct QuestionResponder {
-    /// What the clients of this node listen to.
+    /// The Pub/Sub subscriptions of this node's clients.
     pub subscriptions: Arc<Subscriptions>,
-    /// Where they reach it.
+    /// The address at which Redis Cluster clients reach this node.
     pub endpoint: Arc<OwnEndpoint>,
-    /// Has its copy of `notify-keyspace-events`.
+    /// Holds this node's copy of `notify-keyspace-events`.
     pub notifications: Arc<Hub>,
 }
 
@@ -146,7 +148,7 @@ impl RedisRpcHandler for QuestionResponder {
 pub struct Endpoint {
     /// The node's id.
     pub node: u64,
-    /// A name or an address; empty if it is not known.
+    /// A host name or an IP address; empty if it is not known.
     pub host: String,
     /// The port.
     pub port: u16,
@@ -162,7 +164,7 @@ impl Endpoint {
         buffer.freeze()
     }
 
-    /// Reads an answer. `None`: the node does not take part.
+    /// Decodes a response. `None` if the node does not serve Redis Cluster clients.
     pub fn decode(answer: Bytes) -> Option<Endpoint> {
         let mut input = Reader::new(answer);
         let (node, port) = (input.u64().ok()?, u16::try_from(input.u32().ok()?).ok()?);
@@ -171,9 +173,9 @@ impl Endpoint {
     }
 }
 
-/// Where clients that know the cluster's nodes reach this one.
+/// Determines the address at which Redis Cluster clients reach this node.
 pub struct OwnEndpoint {
-    /// `None`: such clients are not served.
+    /// `None` if cluster mode is off.
     pub mode: Option<ClusterMode>,
     /// Where the server listens.
     pub local: SocketAddr,
@@ -181,15 +183,17 @@ pub struct OwnEndpoint {
     pub info: Arc<dyn ServerInfo>,
 }
 
-/// Serves clients that take the addresses of several nodes and ask for the cluster's slots.
+/// Settings for serving Redis Cluster clients, which take the addresses of several nodes and ask
+/// for the cluster's slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterMode {
-    /// Where clients reach this node, if not where it listens.
+    /// The host and port at which clients reach this node, if they differ from its listening
+    /// address.
     pub announced: Option<(String, u16)>,
 }
 
 impl OwnEndpoint {
-    /// `None`: clients that ask for the cluster's nodes are not served.
+    /// This node's address for Redis Cluster clients; `None` if cluster mode is off.
     pub fn get(&self) -> Option<Endpoint> {
         let mode = self.mode.as_ref()?;
         let node = self.info.facts().node_id;
@@ -206,7 +210,7 @@ fn counts(counts: impl IntoIterator<Item = u64>) -> Bytes {
     counts.into_iter().flat_map(u64::to_le_bytes).collect()
 }
 
-/// The numbers in an answer.
+/// Decodes the counts in an RPC response.
 pub fn counts_of(answer: &[u8]) -> Vec<u64> {
     answer
         .chunks_exact(8)
@@ -225,7 +229,7 @@ fn names(names: &[Bytes]) -> Bytes {
     buffer.freeze()
 }
 
-/// The names in an answer.
+/// Decodes the names in an RPC response.
 pub fn names_of(answer: Bytes) -> Vec<Bytes> {
     let mut input = Reader::new(answer);
     std::iter::from_fn(|| input.bytes().ok()).collect()

@@ -10,10 +10,11 @@ pub const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// How long a client may take to log in.
 pub(crate) const LOGIN_TIME: LongWait = LongWait::from_secs(10);
 
-/// Maximum number of clients that have not logged in. Newer ones displace them.
+/// Maximum number of clients that have not logged in. Beyond it, new connections evict older ones.
 pub(crate) const UNAUTHENTICATED_MAX: usize = 1024;
 
-/// How long each of that many has at least for its login: enough for all of their TLS handshakes.
+/// The time that an unauthenticated client has to log in before it can be evicted: enough for the
+/// TLS handshakes of `UNAUTHENTICATED_MAX` clients.
 pub(crate) const LOGIN_GRACE: Duration = Duration::from_secs(1);
 
 /// Maximum length of a request before the login, as in Redis.
@@ -22,7 +23,7 @@ pub(crate) const LOGIN_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of arguments of a request before the login, as in Redis.
 const LOGIN_ARGUMENTS_MAX: usize = 10;
 
-/// Limits and times of a RESP server.
+/// Limits and timeouts of a RESP server.
 #[derive(Clone, Debug)]
 pub struct RespOptions {
     /// Connections beyond this many are refused.
@@ -50,11 +51,11 @@ pub struct RespOptions {
     pub pipeline_reads_max: usize,
     /// Unread reply bytes at which the server stops executing further requests of the connection.
     pub unread_bytes_max: usize,
-    /// How long a client may read none of its replies while there is no room for more, before its
+    /// How long a client may read none of its replies while their buffer is full, before its
     /// connection is closed.
     pub unread_timeout: Duration,
-    /// How long a client may read none of its replies while there is no room to receive more
-    /// requests, before these are dropped and answered with an error.
+    /// How long a client may read none of its replies while no more requests can be buffered,
+    /// before further requests are dropped and answered with an error.
     pub shed_after: Duration,
     /// Maximum number of scan positions that are stored.
     pub cursors_max: usize,
@@ -88,9 +89,9 @@ impl Default for RespOptions {
 }
 
 impl RespOptions {
-    /// Limits of the decoder. An argument is kept if its length is valid for a value, so that every
-    /// request up to the largest value gets a specific reply.
-    /// Those of a client that has not logged in are enough for its name and password.
+    /// The decoder's limits. An argument is kept if its length is valid for a value, so that every
+    /// request up to the largest value gets a specific reply. If `needs_login`, the limits are just
+    /// enough for a user name and a password.
     pub(crate) fn decoder_limits(&self, needs_login: bool) -> DecoderLimits {
         if needs_login {
             return DecoderLimits {
@@ -117,7 +118,7 @@ const REQUEST_SLACK_BYTES: usize = 24 << 20;
 const VALUE_BYTES_MAX: u64 = 1 << 30;
 
 impl RespOptions {
-    /// For keys and values up to these sizes.
+    /// The default options, adjusted to these limits on keys, values and connections.
     pub fn within(key_bytes_max: u64, value_bytes_max: u64, connections_max: usize) -> RespOptions {
         let value_bytes_max = value_bytes_max.min(VALUE_BYTES_MAX) as usize;
         RespOptions {

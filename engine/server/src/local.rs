@@ -1,7 +1,9 @@
-//! The socket `local` in the data directory: who can open it administers the cluster's users without a login.
+//! The Unix socket `local` in the data directory. Whoever can open it can administer the cluster's
+//! users without a login.
 //!
-//! Only the node's user and root can open the directory. So a forgotten password can be mended on the node's machine,
-//! whatever the users' rules are, and whether or not certificates are valid.
+//! Only the node's user and root can open the directory. So a forgotten password can be reset on
+//! the node's machine, whatever the users' ACL rules are, and whether or not certificates are
+//! valid.
 
 use std::io;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -17,14 +19,14 @@ fn path(data_dir: &Path) -> PathBuf {
 ///
 /// The operating system's error. Some file systems have no sockets.
 pub(crate) fn listen(data_dir: &Path) -> io::Result<UnixListener> {
-    // That of a process which was killed.
+    // Remove a stale socket that a killed process has left.
     remove(data_dir);
     with_short_path(data_dir, |path| UnixListener::bind(path))
 }
 
 /// Removes the socket.
 pub(crate) fn remove(data_dir: &Path) {
-    // There may be none.
+    // The socket may not exist.
     let _ = std::fs::remove_file(path(data_dir));
 }
 
@@ -37,7 +39,8 @@ pub fn connect(data_dir: &Path) -> io::Result<UnixStream> {
     with_short_path(data_dir, |path| UnixStream::connect(path))
 }
 
-/// The address of a socket has at most about a hundred bytes.
+/// Calls `open` with the socket's path. A socket address has at most about a hundred bytes, so on
+/// Linux a longer path is shortened through `/proc/self/fd`.
 fn with_short_path<T>(data_dir: &Path, open: impl Fn(&Path) -> io::Result<T>) -> io::Result<T> {
     match open(&path(data_dir)) {
         #[cfg(target_os = "linux")]

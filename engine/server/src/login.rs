@@ -1,4 +1,5 @@
-//! How programs that use nodes reach them: with the authorities and the password that the user has given.
+//! Credentials for programs that connect to nodes: the certificate authorities and the password
+//! that the user has given.
 //!
 //! A program logs in once, for all of its connections to nodes.
 
@@ -15,7 +16,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use crate::process::Failure;
 
-/// The user, unless another one is given.
+/// The default user name.
 pub const USER: &str = "default";
 
 static LOGIN: OnceLock<Login> = OnceLock::new();
@@ -67,7 +68,7 @@ pub fn log_in_as(
 ///
 /// # Errors
 ///
-/// If the file cannot be read, has nothing, or can be read by everyone.
+/// If the file cannot be read, is empty, or is world-readable.
 pub fn secret(file: &Path) -> Result<Vec<u8>, Failure> {
     let cannot =
         |error| Failure::usage(format!("cannot read the secret in {}: {error}", file.display()));
@@ -94,7 +95,7 @@ pub enum NodeStream {
 }
 
 impl NodeStream {
-    /// Connects to the node at `address`, as it was agreed with [`log_in`].
+    /// Connects to the node at `address`, with TLS if [`log_in`] was given certificates.
     ///
     /// # Errors
     ///

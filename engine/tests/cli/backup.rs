@@ -15,7 +15,7 @@ use crate::kit::{
     Ended, Node, REQUEST_TIMEOUT, TestCluster, flotilla, free_addresses, run, run_with,
 };
 
-/// Tests write to the disk of the nodes.
+/// Runs `backup create` with `--same-disk`, because tests write to the disk of the nodes.
 fn create(admin: &str, target: &str, more: &[&str]) -> Ended {
     run_with(&[&["backup", "create", target, "--admin-addr", admin, "--same-disk"], more].concat())
 }
@@ -44,7 +44,7 @@ fn a_cluster_is_backed_up_into_a_folder_and_restored() {
     let first = create(&format!("{silent},{}", nodes[1].admin), &folder, &["--rate", "100MiB"]);
     assert_eq!(first.code, Some(0), "{first:?}");
     assert!(first.stdout.contains(": 41 keys in "), "{first:?}");
-    // For an alert when the last one is too old.
+    // This metric allows an alert when the last backup is too old.
     let has_none = |node: &Node| {
         let text = node.get("/metrics").text();
         text.lines().any(|line| line == "flotilla_backup_timestamp_seconds 0")
@@ -69,7 +69,8 @@ fn a_cluster_is_backed_up_into_a_folder_and_restored() {
     let node = restored(&folder, &cluster.path().join("newest"), &["--shards", "2"]);
     assert_eq!(node.redis("DBSIZE"), ":40\r\n");
 
-    // Single keys come back as lines, also into a cluster that has others.
+    // Single keys can be restored through export and import, also into a cluster that has other
+    // keys.
     let lines = run_with(&["backup", "export", full, "--prefix", "lasting"]);
     assert!(lines.stdout.starts_with("{\"key\":\"lasting\",\"value\":\"value\","), "{lines:?}");
     let file = cluster.path().join("lines");
@@ -140,7 +141,7 @@ fn feed(words: &[&str], bytes: &[u8]) -> Ended {
     let mut command = flotilla(&[&["backup"], words].concat());
     let (mut reader, mut writer) = std::io::pipe().unwrap();
     let bytes = bytes.to_vec();
-    // It may end before it has read everything.
+    // The command may exit before it has read everything.
     let feeding = std::thread::spawn(move || drop(writer.write_all(&bytes)));
     let ended = run(command.stdin(reader.try_clone().unwrap()));
     std::io::copy(&mut reader, &mut std::io::sink()).unwrap();
@@ -199,7 +200,7 @@ fn a_pipe_stands_for_a_backup_by_any_of_its_names() {
     }
 }
 
-/// The client of a restore was killed, first before all keys were there, then after that.
+/// The client of a restore is killed, once before all keys are written and once after.
 #[test]
 fn an_interrupted_restore_is_never_served_in_part() {
     let (cluster, nodes) = TestCluster::serve_three();
@@ -237,7 +238,7 @@ fn an_interrupted_restore_is_never_served_in_part() {
     assert_eq!(nodes[2].redis("DBSIZE"), ":0\r\n");
     assert!(restore(&["--cancel"]).stdout.contains("no backup"));
 
-    // The next one takes over.
+    // A new restore takes over from the interrupted one.
     let Begun::Closed(number) = killed.begin(1, &Bytes::new()).unwrap() else {
         panic!("it is new")
     };
@@ -282,7 +283,7 @@ fn what_cannot_be_done_is_refused_with_a_reason() {
     assert!(!Path::new(&path("new")).exists());
 }
 
-/// Users come back with a new cluster, so that a disaster does not end in a lockout.
+/// A restore into a new cluster includes the users, so that a disaster does not end in a lockout.
 #[test]
 fn encrypted_backups_need_their_secret_and_bring_the_users_back() {
     let dir = tempfile::tempdir().unwrap();
@@ -306,7 +307,7 @@ fn encrypted_backups_need_their_secret_and_bring_the_users_back() {
     node.redis("SET another-key v");
     let second = create(&node.admin, &folder, &with);
     assert!(second.stdout.contains("only what changed"), "{second:?}");
-    // A plain one beside them would be readable for everyone.
+    // An unencrypted backup beside the encrypted ones would expose the data.
     let refused = create(&node.admin, &folder, &[]);
     assert!(refused.code == Some(1) && refused.stderr.contains("another secret"), "{refused:?}");
     let lines = dir.path().join("lines");

@@ -25,7 +25,7 @@ fn clients_get_loading_errors_until_a_cluster_is_bootstrapped() {
 
     let second = cluster.serve(2);
     let first = Node::of(first);
-    // The same connection continues by itself.
+    // The same connection works once the cluster is bootstrapped.
     client.await_reply("SET greeting hello", "+OK\r\n");
     assert_eq!(client.ask_value("CLIENT ID"), id);
     assert_eq!(second.redis("GET greeting"), "$5\r\nhello\r\n");

@@ -84,7 +84,7 @@ fn a_cluster_grows_replaces_a_lost_node_and_shrinks() {
     let status = run_with(&["status", "--wait", "1m", "--admin-addr", &admins]);
     assert!(status.stdout.starts_with("Healthy: survives the loss of 1 node"), "{status:?}");
 
-    // The first machine is exchanged.
+    // The first machine is swapped for a new one.
     let too_few = order(&second, &["drain", "1"]);
     assert!(too_few.stderr.contains("let another node join first"), "{too_few:?}");
     let fifth = cluster.serve(5);
@@ -95,7 +95,8 @@ fn a_cluster_grows_replaces_a_lost_node_and_shrinks() {
     let refused = client.join().unwrap();
     assert!(refused.iter().all(|reply| reply.starts_with("-LOADING")), "{refused:?}");
     await_replicas(&[&second, &fourth, &fifth], &[2, 4, 5]);
-    // Its end was ordered: a service manager does not restart it, and no disk is suspected.
+    // The node was removed on purpose, so it exits with 0: a service manager does not restart it,
+    // and the log blames no disk.
     let ended = first.process.wait();
     assert_eq!(ended.code, Some(0), "{ended:?}");
     assert!(ended.stderr.contains("node 1 was removed from the cluster: start it"), "{ended:?}");
@@ -112,12 +113,13 @@ fn a_cluster_grows_replaces_a_lost_node_and_shrinks() {
     let list = succeeds(&fifth, &["list"]);
     assert!(list.contains("node 5") && !list.contains("node 1 "), "{list}");
 
-    // A service repeats its command line, whose member may be gone.
+    // A service restarts with the same command line, although the member that `--join` names may be
+    // gone.
     assert_eq!(fifth.process.end_by(Signal::TERM).code, Some(0));
     let fifth = cluster.serve(5);
     fifth.await_ready();
     assert_eq!(fifth.redis("GET greeting"), "$5\r\nhello\r\n");
-    // Nor does it return, however often it is restarted.
+    // The removed node cannot return, however often it is restarted.
     let old = run(&mut serve(&cluster.dir(1), &["--peer-addr", cluster.address(1)]));
     assert_eq!(old.code, Some(2), "{old:?}");
     assert!(old.stderr.contains("node 1 was removed from the cluster: start it"), "{old:?}");
@@ -130,7 +132,7 @@ fn a_first_node_that_lost_its_directory_is_not_ready() {
     let first = cluster.serve(1);
     first.await_ready();
     let second = cluster.serve(2);
-    // What the cluster offers, a node has as soon as it serves.
+    // A joining node supports all of the cluster's features as soon as it serves.
     assert_eq!(second.redis("SELECT 1"), "+OK\r\n");
     second.await_ready();
     assert_eq!(first.process.end_by(Signal::KILL).code, None);
@@ -147,7 +149,8 @@ fn a_first_node_that_lost_its_directory_is_not_ready() {
     assert!(status.stdout.contains("has lost its data directory?: node 1"), "{status:?}");
 }
 
-/// Scripts that exchange machines wait for it before they go on to the next one.
+/// Scripts that replace machines wait for a node's readiness before they continue with the next
+/// one.
 #[test]
 fn a_new_node_is_ready_when_it_has_its_share() {
     let cluster = TestCluster::new(1).flags(&["--shards", "4"]);
@@ -171,7 +174,7 @@ fn a_node_without_a_free_port_for_others_serves_and_says_how_to_get_one() {
     let status = run_with(&["status", "--admin-addr", &node.admin]);
     assert_eq!(status.code, Some(0), "{status:?}");
     assert!(status.stdout.contains("Hint: no other node can join"), "{status:?}");
-    // A node that joins needs the port.
+    // A node that joins needs its peer port, and fails without it.
     let [member] = free_addresses();
     let joining = ["--join", &member, "--peer-addr", &address];
     let refused = run(&mut serve(&dir.path().join("b"), &joining));

@@ -3,8 +3,8 @@
 use crate::cli::transfer::{call, start};
 use crate::kit::{Client, Ended, Node, RealRedis, path_text, run_with};
 
-/// The keys that [`fill`] writes. The second sorts between the first and the names of its pages, and the last behind all
-/// stored pages.
+/// The keys that [`fill`] writes. The second key sorts between the first key and the names of its
+/// pages, and the last sorts after all stored pages.
 const KEYS: [&str; 10] =
     ["k", "k\\x00", "list", "set", "small", "stream", "unread", "void", "zset", "\\xff\\xffz"];
 
@@ -26,7 +26,7 @@ fn ask(client: &mut Client, command: &str) -> Vec<String> {
     lines
 }
 
-/// Collections of many pages and of several lines in an export, and small ones.
+/// Writes small collections, and large ones that have many pages and several lines in an export.
 fn fill(address: &str) {
     let client = &mut Client::connect(address);
     let words = |each: fn(u32) -> String| (0..1100).map(each).collect::<Vec<_>>().join(" ");
@@ -56,7 +56,7 @@ fn fill(address: &str) {
     }
 }
 
-/// What clients see of the keys of [`fill`] behind `prefix`, apart from idle times.
+/// What clients see of the keys of [`fill`] under `prefix`, apart from idle times.
 fn contents(address: &str, prefix: &str) -> Vec<Vec<String>> {
     let (client, mut found) = (&mut Client::connect(address), Vec::new());
     for key in KEYS {
@@ -115,7 +115,7 @@ fn collections_return_from_backups() {
     let backup = |words: &[&str]| succeeded(run_with(&[&["backup"], words].concat()));
     let create = || backup(&[&["create", &folder, "--same-disk"], &admin[..]].concat()).stdout;
     assert!(create().contains(": 10 keys in "));
-    // More than an offline restore keeps in memory.
+    // The list is larger than what an offline restore keeps in memory.
     let large = "for n = 1, 40 do redis.call('RPUSH', KEYS[1], string.rep('x', 30000)) end";
     for command in ["HDEL k f7", "LTRIM list 500 -1", &format!("EVAL \"{large}\" 1 list")] {
         ask(&mut node.client(), command);
@@ -141,7 +141,8 @@ fn collections_return_from_backups() {
     assert_same(&contents(&restored.resp, ""), &expected);
     assert_eq!(restored.redis("DBSIZE"), ":10\r\n");
 
-    // Beside the collections whose numbers the backup has: changing these must not change the copies.
+    // Restore beside the original collections, which have the same internal numbers. Changing the
+    // originals must not change the copies.
     let copied = backup(&[&["restore", &folder, "--prefix", "l/"], &admin[..]].concat());
     assert!(copied.stdout.contains("restored 10 keys"), "{copied:?}");
     for command in ["HSET k f8 other", "LSET list 300 other", "DEL set stream zset"] {

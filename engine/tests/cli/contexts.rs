@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::kit::{Ended, Node, flotilla, free_addresses, run};
 
-/// A command of a user with this home, in that folder.
+/// A `flotilla` command with `home` as its home folder and working directory.
 fn at_home(home: &Path, line: &str) -> Command {
     let mut command = flotilla(&line.split(' ').collect::<Vec<_>>());
     command.env_remove("FLOTILLA_CONTEXT_FILE").env_remove("XDG_CONFIG_HOME");
@@ -84,7 +84,7 @@ fn a_context_logs_in_at_its_own_addresses_and_is_named_before_a_change() {
     assert_eq!(changed("status") + &changed("get key") + &changed("acl whoami"), "");
     assert_eq!(changed("delete --prefix k"), format!("context prod: {resp}\n"));
 
-    // The same node under another name could be any other.
+    // Under another host name the node could be any server, so the context's login is not sent.
     let other = format!("node list --admin-addr {}", admin.replace("127.0.0.1", "localhost"));
     assert!(ends(1, &mut command(&other)).stderr.contains("add --context prod"));
     ends(0, command(&other).args(["--context", "prod"]));

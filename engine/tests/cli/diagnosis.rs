@@ -1,4 +1,5 @@
-//! "Why?", asked of one node of three, for causes that are made on purpose.
+//! The diagnosis commands, run against one node of three, must name causes that the tests create on
+//! purpose.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -73,7 +74,7 @@ fn a_hot_key_and_its_client_are_named_by_a_node_that_has_neither() {
     with_client((&nodes[0], "pairs"), (&"MSET 0 1 shared 1\r\n".repeat(5), Duration::ZERO), || {
         await_answer(&nodes[2], "explain key shared", &["Its hottest key, shared, has"]);
     });
-    // Nothing more happens that it could print.
+    // No further event will come, so the command must notice the closed pipe without writing.
     let mut follows =
         flotilla(&["events", "-f", "-n", "0", "--kind", "backup", "--admin-addr", &nodes[0].admin]);
     let mut follows = follows.stdout(Stdio::piped()).spawn().unwrap();
@@ -94,7 +95,7 @@ fn a_failover_has_its_reason_and_a_stuck_shard_names_the_nodes_that_it_needs() {
         let shard = &overview["shards"][0];
         Some((shard["shard"].clone(), shard["leader"].as_u64()? as usize))
     });
-    // Whichever shards it still leads, it says nothing more.
+    // Kill the leader: it sends nothing more for any shard that it still leads.
     nodes.remove(leader - 1).process.end_by(Signal::KILL);
     let lost = format!("has lost its connection with node {leader}");
     let elected = format!("it was elected when node {leader} had fallen silent");
@@ -116,7 +117,7 @@ fn a_slow_write_has_the_steps_of_its_leader_on_whatever_node_and_its_key_is_not_
         let thresholds = "CONFIG SET slowlog-log-slower-than 0 latency-monitor-threshold 1";
         assert_eq!(node.redis(thresholds), "+OK\r\n");
     }
-    // Two of the three are forwarded.
+    // Two of the three nodes forward the write to the leader.
     for node in &nodes {
         assert_eq!(node.redis("SLOWLOG RESET\r\nSET private-key private-value"), "+OK\r\n+OK\r\n");
         let entry = node.redis("SLOWLOG GET");
@@ -163,7 +164,8 @@ fn a_full_disk_is_a_finding_and_an_event_and_the_log_names_keys_on_request() {
     node.process.await_log("key=\"refused-key\"");
 }
 
-/// A reserve above the free space stands for a volume that is too small for the default one.
+/// A disk reserve above the free space simulates a volume that is too small for the default
+/// reserve.
 #[test]
 fn a_small_volume_is_explained_by_the_reserve_its_size_and_its_setting() {
     let dir = tempfile::tempdir().unwrap();
@@ -191,7 +193,7 @@ fn a_user_who_may_only_watch_reads_no_keys() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::serve(&dir.path().join("data"), &[]);
     node.redis("CONFIG SET slowlog-log-slower-than 0\r\nSET private-key 1");
-    // A new cluster has users after its first moments.
+    // A new cluster accepts users only shortly after its start, so retry.
     node.await_reply("ACL SETUSER watcher on >secret +flotilla.metrics", "+OK\r\n");
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(b"secret").unwrap();

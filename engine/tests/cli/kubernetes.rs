@@ -1,5 +1,6 @@
-//! The life of the StatefulSet in the Kubernetes manifests, with processes on loopback as its pods: it is created, grows,
-//! and loses volumes. No pod ever gets other arguments or variables than the manifests give it.
+//! The lifecycle of the StatefulSet in the Kubernetes manifests, with processes on loopback as its
+//! pods: it is created, grows, and loses volumes. Pods get only the arguments and variables that
+//! the manifests give them.
 
 use super::packages::{Container, SETTINGS, await_code, create_secrets, pod, port, succeeds};
 use crate::kit::{Process, eventually, free_addresses, run, such_that};
@@ -13,7 +14,7 @@ struct StatefulSet {
     running: BTreeMap<u64, Process>,
     /// The peer, Redis and admin address of each pod.
     addresses: BTreeMap<u64, [String; 3]>,
-    /// What stands for the folders and names of the platform.
+    /// Text substitutions that replace the platform's folders and host names by local ones.
     exchanged: Vec<(String, String)>,
     root: TempDir,
 }
@@ -111,7 +112,8 @@ fn pods_are_added_and_return_without_their_volumes() {
     set.await_nodes(4, &["member"; 4]);
     set.assert_has_key(4);
 
-    // The first founder must not found a second cluster, and a pod that has joined can be replaced too.
+    // The first founder must not create a second cluster when it loses its volume. A pod that
+    // joined later can be replaced too.
     set.lose_volume(1);
     set.start(1);
     set.await_ready(1);
@@ -133,7 +135,7 @@ fn a_pod_without_its_volume_waits_until_the_others_have_a_majority() {
     let mut set = StatefulSet::with_key();
     set.running.clear();
     set.lose_volume(2);
-    // It cannot know that a cluster exists, and waits for the other founders.
+    // Pod 2 cannot know that a cluster exists, and waits for the other founders.
     set.start(2);
     set.running[&2].await_log("waits for other nodes");
     let status = |set: &StatefulSet| run(&mut set.exec(2, &["status"])).stdout;

@@ -20,7 +20,7 @@ fn a_full_disk_for_the_log_is_no_reason_to_end() {
     assert_eq!(node.process.end_by(Signal::TERM).code, Some(0));
 }
 
-/// As after `flotilla serve 2>&1 | tee node.log`, when `tee` has ended.
+/// The log's pipe is closed, as after `flotilla serve 2>&1 | tee node.log` when `tee` has exited.
 #[test]
 fn nodes_whose_logs_have_no_reader_find_a_peer_that_comes_back() {
     let cluster = TestCluster::new(3).flags(&["--log", "debug"]);
@@ -41,7 +41,7 @@ fn nodes_whose_logs_have_no_reader_find_a_peer_that_comes_back() {
     }
 }
 
-/// As in a terminal that was stopped with Ctrl-S.
+/// Nobody reads the log's pipe, as in a terminal that was stopped with Ctrl-S.
 #[test]
 fn a_stalled_reader_does_not_block_the_node() {
     let directory = tempfile::tempdir().unwrap();

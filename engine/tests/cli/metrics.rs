@@ -84,7 +84,7 @@ pub fn check_alerts(text: &str) {
         let metrics =
             words.filter(|word| word.starts_with("flotilla_") || word.starts_with("process_"));
         names.extend(metrics);
-        // Scrapes add the job.
+        // Prometheus adds the `job` label when it scrapes.
         let labels = expression.split('{').skip(1).map(|rest| rest.split_once('}').unwrap().0);
         for label in labels.filter(|label| !label.starts_with("job=")) {
             // `kind=~"a|b"` stands for both.

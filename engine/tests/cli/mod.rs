@@ -196,7 +196,7 @@ fn one_node_serves_and_ends_cleanly_by_either_signal() {
     }
 }
 
-/// A supervisor may start the next process before the last one has ended.
+/// A supervisor may start the next process before the previous one has exited.
 #[test]
 fn a_node_waits_for_the_one_before_it() {
     let dir = tempfile::tempdir().unwrap();
@@ -217,7 +217,7 @@ fn a_node_waits_for_the_one_before_it() {
 #[test]
 fn a_node_that_waits_for_the_one_before_it_ends_by_a_signal() {
     let dir = tempfile::tempdir().unwrap();
-    // Simulates a node that takes longer to end than any start waits.
+    // Simulates a previous node that takes longer to exit than any start waits.
     std::fs::write(dir.path().join("LOCK"), "ending\n").unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
@@ -227,7 +227,7 @@ fn a_node_that_waits_for_the_one_before_it_ends_by_a_signal() {
     assert_eq!(ended.code, Some(0), "{ended:?}");
 }
 
-/// A fault on a huge page delays all clients of the thread.
+/// A page fault on a huge page delays all clients of the faulting thread.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_server_does_without_huge_pages() {
@@ -313,7 +313,7 @@ fn three_nodes_are_one_store_and_status_judges_them() {
     }
 }
 
-/// The others have its old address in `peers`, so it tells them the new one.
+/// The other nodes have the node's old address in `peers`, so it must announce its new one.
 #[test]
 fn a_node_that_came_back_on_another_port_is_found_again() {
     let (mut cluster, mut nodes) = TestCluster::serve_three();
@@ -324,7 +324,7 @@ fn a_node_that_came_back_on_another_port_is_found_again() {
     let needed = run_with(&["node", "check", "1", "--admin-addr", &admins]);
     assert_eq!(needed.code, Some(1), "{needed:?}");
     assert!(needed.stderr.contains("do not stop node 1: 4 of 4 shards"), "{needed:?}");
-    // The others serve without it.
+    // The other nodes serve without node 3.
     await_success(&["node", "check", "3", "--admin-addr", &admins]);
 
     nodes.push(cluster.serve(3));

@@ -7,7 +7,8 @@ use std::net::TcpListener;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-/// The admin port of a node as a release without `/cluster` has it.
+/// Starts a proxy for a node's admin port that behaves like a release without the `/cluster`
+/// routes. Returns its address.
 fn as_earlier_release(node: &Node) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (address, admin) = (listener.local_addr().unwrap().to_string(), node.admin.clone());
@@ -57,7 +58,8 @@ fn one_node_speaks_for_all_and_a_silent_one_forbids_a_stop() {
     let (code, status) = ask("status --wait 50s", &format!("{earlier},{second}"));
     assert_eq!((code, ids(&status["nodes"])), (Some(0), vec![1, 2, 3]), "{status}");
 
-    // Its connections stay open for some seconds: the result must be the same before and after their end.
+    // A stopped process keeps its connections open for some seconds. The result must be the same
+    // before and after they time out.
     nodes[2].process.signal(Signal::STOP);
     let (code, status) = ask("status --wait 0s", second);
     assert!(code == Some(1) && ids(&status["silent"]).contains(&3), "{status}");

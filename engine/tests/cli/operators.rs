@@ -7,7 +7,7 @@ use crate::kit::{Node, Process, TestCluster, eventually, flotilla, free_addresse
 
 use rustix::process::Signal;
 
-/// Log rotation, supervisors and closed terminals send these.
+/// Signals that must not stop a node. Log rotation, supervisors and closed terminals send them.
 const HARMLESS: [(Signal, &str); 3] =
     [(Signal::HUP, "SIGHUP"), (Signal::USR1, "SIGUSR1"), (Signal::USR2, "SIGUSR2")];
 
@@ -38,7 +38,8 @@ fn so_does_one_that_waits_for_the_others_to_bootstrap() {
     assert_eq!(ended.code, Some(0), "{ended:?}");
 }
 
-/// Else no alert could fire for a node that never gets as far as its data.
+/// Without these metrics, no alert could fire for a node that never gets as far as opening its
+/// data.
 #[test]
 fn a_node_that_waits_for_others_serves_the_metrics_of_its_alerts() {
     // The first of two founders, and a joiner whose member does not run.
@@ -58,7 +59,7 @@ fn a_node_that_waits_for_others_serves_the_metrics_of_its_alerts() {
     }
 }
 
-/// The demo belongs to its terminal: without it, it would run forever.
+/// The demo must exit when its terminal closes, or it would run forever.
 #[test]
 fn the_demo_ends_with_its_terminal_and_leaves_nothing() {
     if flotilla::server::process::outlives_terminal() {
@@ -97,7 +98,8 @@ fn the_systemd_unit_does_not_restart_a_wrong_configuration() {
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "it has touched nothing");
 }
 
-/// systemd counts starts by hand too: after a few restarts in a row the node would stay down.
+/// systemd's start limit counts manual starts too: with a limit, the node would stay down after a
+/// few restarts in a row.
 #[test]
 fn the_systemd_unit_allows_any_number_of_restarts() {
     assert!(systemd_unit().lines().any(|line| line == "StartLimitIntervalSec=0"));

@@ -1,6 +1,7 @@
 //! The nodes that the compose file and the Kubernetes manifests describe, as processes on loopback.
 //!
-//! Arguments, variables and probes come from those files. Only the folders and the addresses are exchanged.
+//! Arguments, variables and probes come from those files. Only the folders and the addresses are
+//! replaced.
 
 use crate::kit::{Process, eventually, flotilla, free_addresses, http, run, such_that};
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ fn config(name: &str) -> PathBuf {
 fn documents(name: &str) -> Vec<Value> {
     let parse = |text| {
         let mut document: Value = serde_yaml_ng::from_str(text).unwrap();
-        // Once for each level of `<<`.
+        // Apply YAML merge keys (`<<`) once for each level of nesting.
         (0..2).for_each(|_| document.apply_merge().unwrap());
         document
     };
@@ -43,14 +44,15 @@ pub(super) fn port(key: &str) -> u64 {
 
 /// One container of the image.
 pub(super) struct Container {
-    /// The name under which the platform lets others reach it.
+    /// The host name by which other containers reach this one.
     pub(super) host: String,
     pub(super) arguments: Vec<String>,
     variables: Vec<(String, String)>,
 }
 
 impl Container {
-    /// The program with these arguments and the container's variables, in which `exchanged` texts are replaced.
+    /// A `flotilla` command with these arguments and the container's variables, after applying the
+    /// substitutions in `exchanged`.
     pub(super) fn command(&self, arguments: &[&str], exchanged: &[(String, String)]) -> Command {
         let mut command = flotilla(arguments);
         command.env("FLOTILLA_CONFIG", config("docker/flotilla.toml"));

@@ -1,4 +1,4 @@
-//! `flotilla import --redis`: from small Redis servers of the tests.
+//! `flotilla import --redis`, against small mock Redis servers.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -6,8 +6,8 @@ use std::net::{TcpListener, TcpStream};
 use crate::cli::transfer::{call, start};
 use crate::kit::{flotilla, free_addresses, run};
 
-/// Serves on a free port until the test ends, and returns the address. `connect` returns what replies to the
-/// commands of a connection.
+/// Serves on a free port until the test ends, and returns the address. `connect` creates the
+/// command handler for each connection.
 fn serve<R: FnMut(&[&str]) -> String + 'static>(
     connect: impl Fn() -> R + Send + 'static,
 ) -> String {
@@ -160,10 +160,12 @@ fn keys_of_a_redis_are_copied_and_the_rest_is_named() {
     assert!(itself.stderr.contains("is a Flotilla node"), "{itself:?}");
 }
 
-/// The strings of a Redis 7, with the numbers of their databases. Its user may neither use `MULTI` nor scripts.
+/// The string keys of a mock Redis 7, with the numbers of their databases. Its user may use neither
+/// `MULTI` nor scripts.
 type Strings = &'static [(&'static str, &'static str)];
 
-/// A connection to it. `first` may reply instead.
+/// The command handler for a connection to a mock Redis with `rows`. `first` can override any
+/// reply.
 fn strings(
     rows: Strings,
     mut first: impl FnMut(&[&str]) -> Option<String>,
@@ -248,7 +250,8 @@ fn one_address_stands_for_a_whole_redis_cluster() {
     let alone = call(&node, &["import", "--redis", &two, "--redis-only"]);
     assert_eq!(alone.stdout, "imported 1 key\n", "{alone:?}");
 
-    // A member has another address here, so that its keys would be missing.
+    // A member is listed with an address that is unreachable from here, so its keys would be
+    // missing.
     let list = format!(
         "a 127.0.0.1:1@1 myself,master - 0 0 1 connected 0\nb {gone}@1 master - 0 0 1 connected 1\n"
     );

@@ -1,4 +1,5 @@
-//! With a secret, commands take no plain file for an authenticated one, and write no plain rows beside their target.
+//! With a secret, commands never accept an unencrypted file as authenticated, and leave no
+//! unencrypted rows beside their target.
 
 use crate::kit::{
     Ended, Node, Process, TestCluster, eventually, flotilla, path_text, run, run_with,
@@ -90,7 +91,7 @@ fn a_killed_backup_of_a_stopped_node_leaves_no_plain_copy() {
         assert_eq!(files_in(&folder), [partial.as_path()]);
         fs::remove_file(&partial).unwrap();
     };
-    // The next backup removes the copy, and so does the node.
+    // The next backup removes the leftover working copy, and so does a start of the node.
     kill();
     assert_eq!(run_with(&create).code, Some(0));
     assert_eq!(files_in(&data), before);
@@ -100,7 +101,7 @@ fn a_killed_backup_of_a_stopped_node_leaves_no_plain_copy() {
     eventually("the copy is gone", || !copy.exists());
     drop(node);
 
-    // A folder of that name which is no working copy stays.
+    // A folder with the same name that is not a working copy is kept.
     fs::create_dir(&copy).unwrap();
     fs::write(copy.join("mine"), "").unwrap();
     let _node = cluster.serve(1);

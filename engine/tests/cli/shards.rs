@@ -77,7 +77,8 @@ fn a_split_goes_on_after_all_nodes_were_killed_in_its_middle() {
     says(&first, &["split", "--at", "k30"], 1, "only while 3 nodes respond");
 }
 
-/// Node 1 has the keys below `m`, and the only copy of the others is on node 2, which is lost. Node 1 is stopped.
+/// Leaves node 1 stopped, with the keys below `m`. The only copy of the other keys is on node 2,
+/// which is lost.
 fn lose_the_new_shard(cluster: &TestCluster) {
     let first = cluster.serve(1);
     first.await_ready();
@@ -132,7 +133,8 @@ fn a_shard_that_was_merged_away_is_no_loss() {
     assert_eq!(node.redis("EXISTS a b"), ":2\r\n");
 }
 
-/// Whether the new shard has got its other copies by then or not.
+/// This must hold whether or not the new shard already has its other replicas when the node is
+/// lost.
 #[test]
 fn a_node_that_is_lost_as_it_begins_a_split_leaves_no_shard_without_keys() {
     let (cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();
@@ -150,7 +152,7 @@ fn a_node_that_is_lost_as_it_begins_a_split_leaves_no_shard_without_keys() {
     assert!(!plan.stdout.contains("keys are lost"), "{plan:?}");
     let fourth = cluster.serve(4);
     fourth.await_ready();
-    // Refused if the new shard has a majority by now.
+    // `recover` is refused if the new shard has a majority by now.
     if ask(&["recover", "--lost", "3", "--apply"]).code != Some(0) {
         let replaced = ask(&["node", "replace", "3"]);
         assert_eq!(replaced.code, Some(0), "{replaced:?}");

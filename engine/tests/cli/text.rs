@@ -1,9 +1,10 @@
-//! Names and messages from clients, servers and files stay text: they steer no terminal, and forge no line.
+//! Names and messages from clients, servers and files are escaped: they cannot control a terminal
+//! or forge a line.
 
 use crate::kit::{Node, flotilla, path_text, run, run_with};
 use rustix::process::Signal;
 
-/// Erases the screen, begins a line of its own, and turns the direction of writing around.
+/// A name that erases the screen, starts a new line, and reverses the direction of writing.
 const NAME: &str = "eve\x1b[2J\u{9b}2J\rx\nforged\u{202e}";
 const SHOWN: &str = r"eve\x1b[2J\u{9b}2J\rx\nforged\u{202e}";
 

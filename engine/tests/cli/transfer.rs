@@ -56,7 +56,7 @@ fn an_export_of_one_node_is_imported_by_another() {
     assert!(std::fs::read(file).unwrap() == before, "both nodes have the same keys");
 }
 
-/// More rows than fit into a reply, and than are in flight at once.
+/// Uses more rows than fit into one reply, and more than are in flight at once.
 #[test]
 fn many_keys_survive_in_pages_and_batches() {
     let dir = tempfile::tempdir().unwrap();
@@ -126,7 +126,8 @@ fn an_export_that_fails_leaves_no_file() {
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
-/// The same key in three databases, one of them not UTF-8, and one that expires.
+/// Writes the same three keys into three databases: a plain key, one that is not UTF-8, and one
+/// that expires.
 fn fill_databases(node: &Node) {
     for db in ["0", "1", "15"] {
         for (key, value) in [("a", db), ("\\xff\\xffx", db)] {
@@ -169,14 +170,15 @@ fn every_key_stays_in_its_database() {
     let some = call(&from, &["export", "--db", "1", "--prefix", "a"]);
     assert_eq!(some.stdout, "{\"db\":1,\"key\":\"a\",\"value\":\"1\"}\n");
 
-    // Into one database.
+    // Import into another database with `--db`.
     empty(&to);
     std::fs::write(path("some"), &some.stdout).unwrap();
     let moved = call(&to, &["import", &path("some"), "--db", "2"]);
     assert_eq!(moved.stdout, "imported 1 key into database 2\n", "{moved:?}");
     assert_eq!(call(&to, &["get", "a", "--db", "2"]).stdout, "1\n");
 
-    // From a backup: its lines, and into the running cluster.
+    // From a backup: first by importing its exported lines, then by restoring it into the running
+    // cluster.
     let created =
         run_with(&["backup", "create", &path("b"), "--same-disk", "--admin-addr", &from.admin]);
     assert_eq!(created.code, Some(0), "{created:?}");

@@ -26,7 +26,7 @@ fn addresses_are_taken_as_they_are_copied() {
     assert_eq!(node.process.end_by(Signal::TERM).code, Some(0));
 }
 
-/// None of them gets as far as a request to a node.
+/// Each of these flags is refused before any request is sent to a node.
 #[test]
 fn flags_that_mean_nothing_are_refused_with_one_that_works() {
     for (arguments, example) in [

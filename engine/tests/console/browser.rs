@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::kit::{Process, eventually, free_addresses, http, port_of};
 
-/// Without most of these, Chromium contacts its maker's hosts.
+/// Chromium's flags. Most of them keep it from contacting its vendor's hosts.
 const FLAGS: [&str; 8] = [
     "--headless",
     "--disable-gpu",
@@ -30,7 +30,7 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// `profile` is a new folder.
+    /// Starts the browser, with the new folder `profile` for its data.
     pub fn start(profile: &Path) -> Browser {
         let [address] = free_addresses();
         let port = format!("--port={}", port_of(&address));
@@ -47,7 +47,7 @@ impl Browser {
         }
         let wanted = json!({ "capabilities": { "alwaysMatch": {
             "goog:chromeOptions": { "args": flags, "prefs": {
-                // The default, a new tab, would ask a search engine.
+                // The default start page, a new tab, would contact a search engine.
                 "session": { "restore_on_startup": 4, "startup_urls": ["about:blank"] },
             }},
             "goog:loggingPrefs": { "browser": "ALL", "performance": "ALL" },

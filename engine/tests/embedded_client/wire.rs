@@ -1,4 +1,5 @@
-//! Clients and nodes that are written by the bytes of `docs/internals/formats/peer-protocol.md`, and break its rules.
+//! Hand-written clients and nodes that send the raw bytes of
+//! `docs/internals/formats/peer-protocol.md`, and break its rules.
 
 use super::{assert_refused, connect, metric};
 use crate::kit::{REQUEST_TIMEOUT, TestCluster, eventually_async, shut_down};

@@ -2,17 +2,19 @@
 
 use std::process::Command;
 
-/// With this variable a node divides its waits of many seconds by four: see `flotilla_shard::process::long_wait`. Only tests
-/// that would sit through such a wait set it, because others rely on being faster than one.
+/// The environment variable with which a node divides its waits of many seconds by four: see
+/// `flotilla_shard::process::long_wait`. Only tests that would sit through such a wait set it,
+/// because other tests rely on finishing before the wait ends.
 pub const SHORT_WAITS: &str = "SHORTEN_FLOTILLA_WAITS";
 
-/// Runs the test with this whole name again, in a process that `prepare` has changed. Returns true in that process.
+/// Runs the test with this full name again, in a process that `prepare` has changed. Returns true
+/// in that process.
 pub fn runs_alone(test: &str, prepare: impl FnOnce(&mut Command)) -> bool {
     const ALONE: &str = "FLOTILLA_TEST_ALONE";
     if std::env::var_os(ALONE).is_some() {
         return true;
     }
-    // Not by its path, which another user may be unable to enter.
+    // Do not use the executable's real path, which another user may be unable to enter.
     let mut command = Command::new("/proc/self/exe");
     command.args(["--exact", test]).env(ALONE, "1");
     prepare(&mut command);

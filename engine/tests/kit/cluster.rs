@@ -9,8 +9,9 @@ use tempfile::TempDir;
 
 const NODES_MAX: usize = 5;
 
-/// Nodes are numbered from 1. The first ones found the cluster; later ones join it through node 1, and get their numbers
-/// as ids if they start in order. A node that is started again has the same directory and address.
+/// The directories and addresses of a test cluster. Nodes are numbered from 1. The first nodes
+/// found the cluster; later ones join it through node 1, and get their numbers as ids if they start
+/// in order. A restarted node has the same directory and address.
 ///
 /// The test owns the running nodes, and must keep the cluster for as long as they run.
 pub struct TestCluster {
@@ -28,7 +29,8 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// A cluster of so many founders, none of which runs yet. A single founder gets no id and no list of peers.
+    /// A cluster with this many founders, none of which runs yet. A single founder gets no id and
+    /// no list of peers.
     pub fn new(founders: u64) -> TestCluster {
         TestCluster {
             root: tempfile::tempdir().unwrap(),
@@ -71,12 +73,13 @@ impl TestCluster {
 
 /// Nodes as engines in this process.
 impl TestCluster {
-    /// A node with only its directory and its address: it knows no more about others than the directory does.
+    /// A builder with only the node's directory and address. The node knows only the peers that its
+    /// directory records.
     pub fn bare_builder(&self, id: u64) -> Builder {
         builder_in(self.dir(id)).listen(self.address(id).parse().unwrap())
     }
 
-    /// A founder or a joiner.
+    /// A builder for node `id`, as a founder or as a joining node.
     pub fn builder(&self, id: u64) -> Builder {
         let node = self.bare_builder(id);
         match self.founders {
@@ -122,7 +125,7 @@ impl TestCluster {
         TestCluster { flags: flags.iter().map(|&flag| flag.to_owned()).collect(), ..self }
     }
 
-    /// Gives all nodes a variable of the environment.
+    /// Sets an environment variable for all nodes.
     pub fn variable(self, name: &'static str, value: &str) -> TestCluster {
         self.variable_by_node(name, &[value; NODES_MAX])
     }

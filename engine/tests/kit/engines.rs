@@ -6,7 +6,8 @@ use futures_util::future::{join_all, try_join_all};
 use std::path::Path;
 use std::time::Duration;
 
-/// Shorter than [`super::DEADLINE`], so that a client gets the node's error and not a timeout of its own.
+/// The request timeout of test engines. It is shorter than [`super::DEADLINE`], so that a client
+/// gets the node's error and not a timeout of its own.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// [`Engine::builder`] for tests.

@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
 
-/// A whole response.
+/// A complete HTTP response.
 pub struct Response {
     pub code: u16,
     /// The status line and the headers, as received.
@@ -39,7 +39,8 @@ pub fn request(address: &str, line: &str, headers: &[&str], body: &str) -> io::R
     stream.set_read_timeout(Some(DEADLINE))?;
     let length = format!("Content-Length: {}", body.len());
     let headers = [headers, &["Connection: close", &length]].concat().join("\r\n");
-    // In one write: a server that refuses the headers may close the connection before the body arrives.
+    // Send in one write: a server that refuses the headers may close the connection before the body
+    // arrives.
     let request = format!("{line} HTTP/1.1\r\nHost: {address}\r\n{headers}\r\n\r\n{body}");
     stream.write_all(request.as_bytes())?;
 
@@ -51,7 +52,8 @@ pub fn request(address: &str, line: &str, headers: &[&str], body: &str) -> io::R
     }
     let lower = head.to_lowercase();
     assert!(!lower.contains("\r\ntransfer-encoding:"), "chunks are not supported: {head}");
-    // Some servers keep the connection open, so its end counts only if there is no length.
+    // Some servers keep the connection open, so read to its end only if there is no
+    // `Content-Length`.
     if let Some(length) = lower.lines().find_map(|line| line.strip_prefix("content-length:")) {
         body.resize(length.trim().parse().unwrap(), 0);
         reader.read_exact(&mut body)?;

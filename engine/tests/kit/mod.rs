@@ -41,7 +41,7 @@ fn prepare_process() {
     });
 }
 
-/// As [`eventually`], with a pause that does not grow: for a test that must act in a short moment.
+/// As [`eventually`], but without backoff: for a test that must act within a short time window.
 #[cfg(feature = "server")]
 #[track_caller]
 pub fn promptly(what: &str, mut condition: impl FnMut() -> bool) {

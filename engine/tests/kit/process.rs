@@ -58,7 +58,7 @@ pub fn path_text(path: &Path) -> &str {
 /// A running process. Killed when dropped.
 pub struct Process {
     child: Child,
-    /// Precedes each line of its log in the output of the test.
+    /// The prefix of each line of the process's log in the test's output.
     name: String,
     stdout: Receiver<String>,
     stderr: Receiver<String>,
@@ -70,7 +70,7 @@ impl Process {
         Process::start_with_log(command, Stdio::piped())
     }
 
-    /// The same, with the log redirected.
+    /// Like `start`, with the log redirected to `log`.
     pub fn start_with_log(command: &mut Command, log: Stdio) -> Process {
         prepare_process();
         let spawned = command.stdout(Stdio::piped()).stderr(log).spawn();
@@ -103,7 +103,8 @@ impl Process {
         }
     }
 
-    /// Waits for a line of its log that contains `words`. The lines up to it are not in [`Ended::stderr`].
+    /// Waits for a line of the process's log that contains `words`. The lines up to that one are
+    /// not in [`Ended::stderr`].
     #[track_caller]
     pub fn await_log(&self, words: &str) {
         let deadline = Instant::now() + DEADLINE;
@@ -131,7 +132,7 @@ impl Process {
         std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap()
     }
 
-    /// Waits for the end: the streams close when the process ends.
+    /// Waits until the process has exited, which closes its streams, and returns its output.
     pub fn wait(mut self) -> Ended {
         let deadline = Instant::now() + DEADLINE;
         let rest = |channel: &Receiver<String>| {
@@ -153,7 +154,7 @@ impl Process {
         Ended { code: status.code(), stdout, stderr }
     }
 
-    /// Sends a signal and waits for the end.
+    /// Sends a signal, and waits until the process has exited.
     pub fn end_by(self, signal: Signal) -> Ended {
         self.signal(signal);
         self.wait()
@@ -162,13 +163,14 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // An error means that it has ended already.
+        // An error means that the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// The data directory of a node, such as `node2`; for other commands their first word.
+/// The name of a process in the test's output: a node's data directory, such as `node2`, or the
+/// first word of another command.
 fn name_of(command: &Command) -> String {
     let first = command.get_args().next().unwrap_or(command.get_program());
     let directory = command.get_args().skip_while(|word| *word != "--data-dir").nth(1);
@@ -184,7 +186,8 @@ fn lines(source: impl Read + Send + 'static, name: Option<String>) -> Receiver<S
             if let Some(name) = &name {
                 eprintln!("[{name}] {line}");
             }
-            // The last lines of a process that was dropped are still copied.
+            // Ignore a closed channel, so that the last lines of a dropped process are still
+            // copied.
             let _ = sender.send(line);
         }
     });
@@ -211,7 +214,7 @@ impl Node {
         Node::of(Process::start(&mut serve(data_dir, arguments)))
     }
 
-    /// The same, with [`SHORT_WAITS`].
+    /// Like `serve`, with [`SHORT_WAITS`].
     pub fn serve_with_short_waits(data_dir: &Path, arguments: &[&str]) -> Node {
         Node::of(Process::start(serve(data_dir, arguments).env(SHORT_WAITS, "1")))
     }

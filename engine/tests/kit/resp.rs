@@ -74,7 +74,7 @@ impl Client {
         self.try_line().expect("a whole line in time")
     }
 
-    /// The next `length` bytes, which a line end follows.
+    /// Reads the next `length` bytes, and the line end after them.
     pub fn bytes(&mut self, length: usize) -> Vec<u8> {
         let mut bytes = vec![0; length + 2];
         self.reader.read_exact(&mut bytes).expect("the whole string in time");

@@ -31,15 +31,15 @@ impl Served {
         Served::start_in(tempfile::tempdir().unwrap(), &["c", "k", "n"], connections_max)
     }
 
-    /// For thousands of writes in a row: with these shards, and where syncs take no time, if the
-    /// system has such a place.
+    /// For thousands of writes in a row: starts shards at `borders`, in a memory file system if
+    /// there is one, where fsync takes no time.
     pub fn in_memory(borders: &[&'static str]) -> Served {
         Served::start_in(super::directory_in_memory(), borders, 100)
     }
 
     fn start_in(directory: TempDir, borders: &[&'static str], connections_max: usize) -> Served {
         let runtime = Runtime::new().unwrap();
-        // Else a busy machine would decide what `SLOWLOG` says.
+        // Otherwise a busy machine would add entries to `SLOWLOG`.
         let builder = builder_in(&directory).slow_after(REQUEST_TIMEOUT * 2);
         let engine = runtime.block_on(builder.split_at(borders.iter().copied()).start()).unwrap();
         let server = serve_redis(&engine, connections_max);
@@ -54,7 +54,8 @@ impl Served {
         Client::connect(self.address())
     }
 
-    /// Ends it without notifying clients that are still connected, which takes seconds.
+    /// Stops the server and the engine. Skips notifying connected clients, which would take
+    /// seconds.
     pub fn stop(self) {
         drop(self.server);
         self.runtime.block_on(self.engine.shutdown()).expect("the engine stops");
@@ -70,7 +71,7 @@ pub struct ServedCluster {
 }
 
 impl ServedCluster {
-    /// Starts shards at the lowest key and at each of these.
+    /// Starts a cluster whose shards begin at the lowest key and at each key of `split_at`.
     pub fn start(split_at: &[&'static str]) -> ServedCluster {
         ServedCluster::start_with(split_at, |node, listener| RespServer::start(node, listener, 100))
     }
@@ -86,7 +87,7 @@ impl ServedCluster {
         ServedCluster { runtime, nodes, servers, _cluster: cluster }
     }
 
-    /// A client of the node at this place in `nodes`.
+    /// A client of the node at this index in `nodes`.
     pub fn client(&self, place: usize) -> Client {
         Client::connect(self.servers[place].address())
     }
@@ -96,13 +97,13 @@ impl ServedCluster {
         (0..self.servers.len()).map(|place| self.client(place)).collect()
     }
 
-    /// Stops the last node without notifying its clients, which takes seconds.
+    /// Stops the last node. Skips notifying its clients, which would take seconds.
     pub fn stop_last(&mut self) {
         drop(self.servers.pop());
         self.runtime.block_on(self.nodes.pop().unwrap().shutdown()).expect("the node stops");
     }
 
-    /// Stops all nodes in the same way.
+    /// Stops all nodes without notifying their clients.
     pub fn stop(self) {
         drop(self.servers);
         self.runtime.block_on(super::shut_down(self.nodes));

@@ -1,11 +1,13 @@
 //! Child processes react to signals in the same way, however the tests were started.
 //!
-//! A shell starts background jobs with SIGINT and SIGQUIT ignored, and `nohup` adds SIGHUP. Children inherit that, so a
-//! command that a test interrupts would go on. A handler is not inherited: the child gets the default action.
+//! A shell starts background jobs with SIGINT and SIGQUIT ignored, and `nohup` adds SIGHUP.
+//! Children inherit that, so a command that a test interrupts would keep running. A handler is not
+//! inherited: the child gets the default action.
 
 const INHERITED: [libc::c_int; 3] = [libc::SIGINT, libc::SIGQUIT, libc::SIGHUP];
 
-/// Replaces the ignoring of a signal by a handler that does nothing.
+/// Installs a no-op handler for each inherited signal that is ignored, so that children get its
+/// default action.
 pub(super) fn stop_passing_on_ignored_signals() {
     extern "C" fn do_nothing(_: libc::c_int) {}
     for signal in INHERITED {

@@ -1,9 +1,10 @@
 //! A temporary root with the Debian package's configuration and unit, on which scripts run as an operator types them.
 //!
-//! Only paths and addresses are exchanged. `shell.sh` stands in for systemd and for other terminals.
+//! Only paths and addresses are replaced. `shell.sh` stands in for systemd and for other terminals.
 //!
-//! Invariant: a script that names another address or absolute path than those below is not run, and it finds only the
-//! programs below. So a new block that lacks its mark installs nothing and calls no other host.
+//! Invariant: a script is not run if it names an address or absolute path that this file does not
+//! list, and it finds only the programs in `PROGRAMS`. So a new block that lacks its `not run` mark
+//! installs nothing and contacts no other host.
 
 use super::repository;
 use crate::kit::{free_addresses, path_text, port_of, run};
@@ -17,7 +18,7 @@ use tempfile::TempDir;
 /// Folders that scripts name.
 const FOLDERS: [&str; 3] = ["/etc/flotilla", "/var/lib/flotilla", "/mnt"];
 
-/// Paths that are the real ones.
+/// Absolute paths that scripts may use unchanged.
 const REAL_PATHS: [&str; 3] = ["/dev/null", "/dev/urandom", "/run/systemd/system"];
 
 /// What scripts and `shell.sh` may run besides `flotilla`.
@@ -39,7 +40,7 @@ const MARK: &str = "or put `<!-- not run: REASON -->` above the block";
 
 pub struct Machine {
     root: TempDir,
-    /// For each of [`HOSTS`], by [`PORTS`].
+    /// The local address for each of [`HOSTS`] and each of [`PORTS`].
     addresses: [[String; 3]; 2],
 }
 
@@ -66,7 +67,7 @@ impl Machine {
             ("etc/flotilla/flotilla.toml", settings),
             ("run/flotilla.service", read("configs/systemd/flotilla.service")),
         ] {
-            // Variables replace the addresses.
+            // Only paths need translating here: environment variables override the addresses.
             std::fs::write(machine.root.path().join(path), machine.with_paths(&text)).unwrap();
         }
         machine.run("postinst", &format!("set -- configure\n{}", read("configs/debian/postinst")));
@@ -95,7 +96,8 @@ impl Machine {
 
     fn with_paths(&self, text: &str) -> String {
         let root = path_text(self.root.path());
-        // The root itself may be in one of the folders.
+        // Mark first and replace afterwards, because the root's own path may contain one of the
+        // folders.
         let marked = |text: String, folder: &&str| text.replace(folder, &format!("\0{folder}"));
         FOLDERS.iter().fold(text.to_owned(), marked).replace('\0', root)
     }
@@ -121,7 +123,7 @@ impl Machine {
         own.collect::<String>() + &self.with_paths(&translated.replace("/var/lib/", "/mnt/second/"))
     }
 
-    /// What stands for `word` here, if it is a host, a port or both.
+    /// The local replacement for `word`, if it is a host, a port or both.
     fn address(&self, what: &str, word: &str) -> String {
         let port_at = |port| PORTS.iter().position(|(known, _)| *known == port);
         let host_at = |host| HOSTS.iter().position(|names| names.contains(&host));
@@ -150,12 +152,13 @@ impl Drop for Machine {
     }
 }
 
-/// A node holds a lock on the file with its process id. Without the lock, the id may be another process's by now.
+/// Kills the node whose process id is in the file `path`, if it still holds the file's lock.
+/// Without the lock, the id may belong to another process by now.
 fn kill_if_running(path: &Path) {
     let file = std::fs::File::open(path).unwrap();
     let pid = std::io::read_to_string(&file).unwrap().trim().parse().ok().and_then(Pid::from_raw);
     if let Some(pid) = pid.filter(|_| file.try_lock().is_err()) {
-        // It may have ended just now.
+        // The process may have exited just now.
         let _ = kill_process(pid, Signal::KILL);
         file.lock().unwrap();
     }

@@ -13,14 +13,16 @@ mod machine;
 use machine::Machine;
 use std::path::{Path, PathBuf};
 
-/// The folders of `docs/` whose pages are run. The commands of the others build, test and measure.
+/// The folders of `docs/` whose pages are run. The commands in other folders build, test and
+/// measure.
 const OPERATOR_FOLDERS: [&str; 2] = ["operate", "reference"];
 
 fn repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }
 
-/// The shell blocks of a page that are to be run, each with its line, and with the commands of its comments.
+/// The shell blocks of a page that are to be run, each with its line number and the commands of its
+/// `before` and `after` comments.
 fn blocks(page: &str) -> Vec<(usize, String)> {
     let (mut found, mut marks) = (Vec::new(), Vec::new());
     let mut lines = (1..).zip(page.lines().map(str::trim));
@@ -82,7 +84,7 @@ fn a_block_is_run_unless_it_has_a_reason() {
     assert_eq!(blocks(page), expected.map(|(line, script)| (line, script.to_owned())));
 }
 
-/// Earlier manuals named this directory, and the package another one.
+/// Earlier manuals restored into another directory than the one that the package uses.
 #[test]
 fn the_service_begins_no_empty_cluster_beside_a_restored_one() {
     Machine::with_package().run(
@@ -101,7 +103,8 @@ fn the_service_begins_no_empty_cluster_beside_a_restored_one() {
     );
 }
 
-/// Shows something only if the tests run as root: then the service has another user.
+/// Meaningful only if the tests run as root, because only then does the service run as another
+/// user.
 #[test]
 fn the_service_can_open_what_root_has_written() {
     Machine::with_package().run(

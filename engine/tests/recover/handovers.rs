@@ -1,4 +1,5 @@
-//! Recoveries of copies that have missed a split or a merge, or that stopped in the middle of one.
+//! Forced recovery of replicas that have missed a split or a merge, or that stopped in the middle
+//! of one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,8 @@ use crate::kit::{Node, TestCluster, eventually, http, path_text, run_with, such_
 
 const KEYS: [&str; 5] = ["a", "b", "c", "n", "y"];
 
-/// Nodes with three copies of the shards below and from `m`. All copies have [`KEYS`].
+/// Starts `count` nodes with two shards, split at `m`, of three replicas each. All replicas have
+/// applied the writes of [`KEYS`].
 fn two_shards(count: u64) -> (TestCluster, BTreeMap<u64, Node>) {
     let flags = ["--split-at", "m", "--copies", "3", "--lanes", "1"];
     let cluster = TestCluster::new(count).short_waits().flags(&flags);
@@ -66,7 +68,8 @@ impl Loss {
         Loss { cluster, stale, witness, lost }
     }
 
-    /// The dry run, once the two nodes that are left are connected.
+    /// Returns the output of `recover` without `--apply`, once the two remaining nodes are
+    /// connected.
     fn shown(&self) -> String {
         let shown = eventually("the nodes that are left answer", || {
             let shown = once_disconnected(&self.witness, &self.lost, &[]);
@@ -99,7 +102,7 @@ fn a_copy_of_a_shard_that_has_ended_in_a_merge_goes_on_if_no_other_has_its_keys(
     }
     assert!(shown.contains("return to shard 2"), "{shown}");
     loss.assert_backs_up();
-    // The shard is like any other again.
+    // The recovered shard behaves like any other again.
     eventually("the shards merge again", || order(&loss.stale, &["shard", "merge", "1", "2"]));
     loss.witness.await_reply("DBSIZE", ":5\r\n");
 }
@@ -122,7 +125,8 @@ fn rows_that_a_newer_shard_replaces_are_set_aside() {
     assert!(shown.contains("are set aside"), "{shown}");
 }
 
-/// The followers still have their replicas of the giver, and their meta groups list it as ended.
+/// The followers still have their replicas of the merge's source shard, although their meta group
+/// lists it as ended.
 #[test]
 fn each_directory_has_all_keys_at_the_end_of_a_merge() {
     let (cluster, nodes) = two_shards(3);

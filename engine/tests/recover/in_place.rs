@@ -1,4 +1,4 @@
-//! `flotilla recover --lost`: the nodes that are left go on as the same cluster.
+//! `flotilla recover --lost`: the remaining nodes continue as the same cluster.
 
 use super::{
     apply, await_done, await_replicas, await_shards, files_in, once_disconnected, recover,
@@ -54,13 +54,13 @@ fn one_of_three_goes_on_and_the_others_never_return() {
     }
     assert!(nodes[0].redis(&format!("GET {}", key(7))).contains("new"));
 
-    // New ones join, and each shard gets its copies again.
+    // New nodes join, and each shard gets all its replicas again.
     nodes.extend([cluster.serve(4), cluster.serve(5)]);
     await_replicas(&nodes, 3 * 4);
     assert!(nodes[2].redis(&format!("GET {}", key(8))).contains("new"));
 }
 
-/// A node has missed that another one joined: it must not decide without that.
+/// A node that has missed the join of another node must not decide a recovery without that node.
 #[test]
 fn who_lacks_the_newest_list_of_nodes_is_not_asked() {
     let (cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();
@@ -88,11 +88,12 @@ fn who_lacks_the_newest_list_of_nodes_is_not_asked() {
     assert!(ended.stdout.contains("goes on without the nodes 1, 2, 3"), "{ended:?}");
 }
 
-/// Machines that stood still are taken for lost, and resume after the others have gone on.
+/// Paused machines are taken for lost, and resume after the other nodes have recovered without
+/// them.
 #[test]
 fn paused_nodes_end_when_they_resume() {
     let (_cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();
-    // A new cluster rises to the newest format in its first seconds.
+    // A new cluster upgrades to the newest format in its first seconds.
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
     let paused = nodes.split_off(1);
     paused.iter().for_each(|node| node.process.signal(Signal::STOP));
@@ -124,15 +125,15 @@ fn key(first: u8) -> String {
     format!("\"\\x{first:02x}key\"")
 }
 
-/// A key in this one of eight shards.
+/// A key in shard `group`, of eight shards.
 fn key_in(group: u64) -> String {
     key((group as u8 - 1) * 32)
 }
 
-/// No copy that is left can say how long the shards of that node have had no leader.
+/// No remaining replica can tell how long the shards of the restarting node have had no leader.
 #[test]
 fn a_node_that_restarts_meanwhile_is_not_given_up() {
-    // The node must restart within the wait of the order, so that is not shortened.
+    // The node must restart while the recovery waits, so this test does not shorten the waits.
     let (cluster, mut nodes) = single_copies(TestCluster::new(3));
     let group = shards_of(&nodes[2]).pop_first().unwrap();
     nodes.pop().unwrap().process.end_by(Signal::KILL);
@@ -147,7 +148,8 @@ fn a_node_that_restarts_meanwhile_is_not_given_up() {
     assert!(reply.ends_with(&format!("\r\n{}\r\n", (group - 1) * 32)), "{reply}");
 }
 
-/// It needs no other node for its shards, and the requests are there before it hears of any.
+/// The lost node needs no other node for its shards, and its clients' requests arrive before it
+/// hears from any other node.
 #[test]
 fn a_lost_node_that_resumes_serves_nothing() {
     let (_cluster, mut nodes) = single_copies(TestCluster::new(3).short_waits());
@@ -158,7 +160,8 @@ fn a_lost_node_that_resumes_serves_nothing() {
         client.check("PING", "+PONG\r\n");
         client
     });
-    // `None` once it ends: a refusal may have been on its way when the others were stopped.
+    // `None` once the node exits: a refusal may have been in flight when the other nodes were
+    // stopped.
     let applied = |node: &Node| {
         let status = http::get(&node.admin, "/status").ok()?.json();
         let mut shards = status["shards"].as_array()?.iter();
@@ -170,7 +173,7 @@ fn a_lost_node_that_resumes_serves_nothing() {
     assert_eq!(ended.code, Some(3), "{ended:?}");
     clients[0].send_inline(&format!("GET {}", key_in(group)));
     clients[1].send_inline(&format!("SET {} late", key_in(group)));
-    // The others are a little slower than it is.
+    // Pause the other nodes, so that the lost node handles the requests before it hears from them.
     nodes.iter().for_each(|node| node.process.signal(Signal::STOP));
     paused.process.signal(Signal::CONT);
     promptly("the lost node applies the write", || applied(&paused) != before);
@@ -221,7 +224,7 @@ fn shards_without_a_copy_begin_empty_on_request() {
     let said = format!("of 8 shards cannot serve: {lost}; lost with nodes that are given up");
     assert!(closed.stdout.contains(&said), "{closed:?}");
     assert!(status(&nodes[1]).stdout.contains(&format!("given up: shard {lost};")));
-    // The node that carries out the order dies in the middle of it.
+    // The node that coordinates the recovery is killed in the middle of it.
     let words = ["recover", "--lost", "3", "--apply", "--begin-empty", "--admin-addr"];
     let interrupted = Process::start(&mut flotilla(&[&words[..], &[&nodes[0].admin]].concat()));
     nodes[0].process.await_log("a replica begins here");
@@ -241,7 +244,8 @@ fn shards_without_a_copy_begin_empty_on_request() {
     assert_eq!(after.code, Some(0), "nothing is lost any more: {after:?}");
 }
 
-/// The node whose copies went on dies before the other one has become a voter.
+/// The node whose replicas were chosen by the first recovery is killed before the other node has
+/// become a voter.
 #[test]
 fn a_second_recovery_goes_on_with_the_other_copy_and_keeps_the_lost_out() {
     let cluster = TestCluster::new(5)
@@ -249,7 +253,7 @@ fn a_second_recovery_goes_on_with_the_other_copy_and_keeps_the_lost_out() {
         .flags(&["--shards", "2", "--copies", "5", "--lanes", "1"]);
     let mut nodes = cluster.serve_all();
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
-    // Without these two, all others have every write that is acknowledged.
+    // With nodes 4 and 5 down, each of the other three has every acknowledged write.
     nodes.drain(3..).for_each(|node| drop(node.process.end_by(Signal::KILL)));
     for first in [1, 255] {
         nodes[0].await_reply(&format!("SET {} kept", key(first)), "+OK\r\n");
@@ -271,7 +275,7 @@ fn a_second_recovery_goes_on_with_the_other_copy_and_keeps_the_lost_out() {
     }
 }
 
-/// The folder's newest backup has writes that the copy which goes on never got.
+/// The folder's newest backup has writes that the surviving replica never got.
 #[test]
 fn a_backup_into_the_old_folder_has_what_the_recovered_cluster_has() {
     let (cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();
@@ -308,7 +312,7 @@ fn a_backup_into_the_old_folder_has_what_the_recovered_cluster_has() {
     db.shutdown().unwrap();
 }
 
-/// The journal of the node that is left is damaged.
+/// The journal of the surviving node is damaged.
 #[test]
 fn a_shard_whose_copy_is_unusable_begins_empty_on_request_and_gets_new_copies() {
     let (cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();
@@ -351,10 +355,10 @@ fn flags_of_the_other_way_are_refused() {
     assert!(refused.code == Some(2) && refused.stderr.contains("--lost"), "{refused:?}");
 }
 
-/// The operator thinks better of it while the command waits, and a node returns after that wait.
+/// The operator interrupts the command while it waits, and a node returns after that wait.
 #[test]
 fn an_interrupted_order_gives_up_nobody_and_the_lost_are_heard_again() {
-    // The signal must arrive within the wait of the order, so that is not shortened.
+    // The signal must arrive while the recovery waits, so this test does not shorten the waits.
     let (cluster, mut nodes) = TestCluster::serve_three();
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
     nodes.drain(1..).for_each(|node| drop(node.process.end_by(Signal::KILL)));
@@ -364,7 +368,7 @@ fn an_interrupted_order_gives_up_nobody_and_the_lost_are_heard_again() {
     nodes[0].process.await_log("going on without lost nodes");
     order.end_by(Signal::INT);
     nodes[0].process.await_log("not going on without lost nodes");
-    // An order that was not withdrawn would keep node 2 out for 30 seconds.
+    // A recovery that was not withdrawn would fence off node 2 for 30 seconds.
     let withdrawn = Instant::now();
     nodes.push(cluster.serve(2));
     within(

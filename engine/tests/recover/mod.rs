@@ -1,4 +1,4 @@
-//! Recovery from the loss of most nodes, and what the tests of it share.
+//! Recovery from the loss of most nodes: the tests and their shared helpers.
 
 mod handovers;
 mod in_place;
@@ -57,12 +57,13 @@ fn await_done(node: &Node, request: &str) {
     });
 }
 
-/// Gives the order until the connections to the lost nodes have ended.
+/// Runs `recover --apply`, and retries until the node's connections to the lost nodes have ended.
 fn apply(node: &Node, lost: &str, more: &[&str]) -> Ended {
     once_disconnected(node, lost, &[&["--apply"], more].concat())
 }
 
-/// Runs `recover` until the node has noticed that the lost ones are gone: before, it refuses.
+/// Repeats `recover` until the node has noticed that the lost nodes are gone. Until then it
+/// refuses.
 fn once_disconnected(node: &Node, lost: &str, more: &[&str]) -> Ended {
     let words = [&["recover", "--lost", lost, "--admin-addr", &node.admin], more];
     eventually("the lost nodes do not respond", || {

@@ -10,14 +10,16 @@ use flotilla::server::admin::restore::RestoreOrder;
 use rustix::process::Signal;
 use std::path::Path;
 
-/// Kills a recovery into `new` while the file `step` exists. It begins anew if the kill comes too late.
+/// Kills a recovery into `new` while the file `step` exists. Tries again if the kill comes too
+/// late.
 fn kill_recovery_at(step: &Path, data: &Path, new: &Path) {
     let words = ["recover", "--data-dir", path_text(data), "--into", path_text(new)];
     eventually(&format!("a recovery is killed at {}", step.display()), || {
         let mut recovery = Process::start(&mut flotilla(&words));
         promptly("the recovery reaches the step", || step.exists() || recovery.has_ended());
         drop(recovery);
-        // Data without the mark must be complete: the next recovery would refuse the directory.
+        // Data without the `restoring` marker must be complete, because the next recovery would
+        // refuse the directory.
         let has_data = new.exists() && files_in(new).keys().any(|file| !file.ends_with("LOCK"));
         if has_data && !new.join("restoring").exists() {
             let node = Node::serve(new, &[]);
@@ -49,13 +51,13 @@ fn the_last_of_three_nodes_becomes_a_new_cluster() {
 
     let (data, new) = (cluster.dir(1), cluster.path().join("new"));
     let before = files_in(&data);
-    // It is killed at any step, and repeated. The first step leaves only the lock file.
+    // Kill the recovery at each step, and repeat it. The first step leaves only the lock file.
     std::fs::create_dir(&new).unwrap();
     std::fs::write(new.join("LOCK"), "").unwrap();
     for step in [new.with_extension("copy"), new.join("restoring")] {
         kill_recovery_at(&step, &data, &new);
     }
-    // It was killed between making the folder of its copy and marking it.
+    // Simulate a kill between creating the folder of the working copy and marking it.
     std::fs::create_dir(cluster.path().join("none.copy")).unwrap();
     let tried = recover(&data, &cluster.path().join("none"), &["--dry-run"]);
     assert_eq!(tried.code, Some(0), "{tried:?}");
@@ -75,7 +77,8 @@ fn the_last_of_three_nodes_becomes_a_new_cluster() {
     let left = |path: &Path| path.with_extension("copy").exists();
     assert!(!left(&new) && !cluster.path().join("last.backup.copy").exists());
 
-    // Part of its log is damaged: that is named, and accepted or not.
+    // Part of the node's log is damaged: the recovery reports that, and the operator may accept the
+    // loss.
     for (path, content) in &before {
         let is_journal = path.parent().is_some_and(|folder| folder.ends_with("journal"));
         let place = content.windows(7).position(|bytes| bytes == b"value60");
@@ -146,7 +149,7 @@ fn missing_shards_are_named_and_begin_empty_only_on_request() {
     db.shutdown().unwrap();
 }
 
-/// The keys of the restore were never served, so nothing is missing without them.
+/// The keys of an unfinished restore were never served, so their absence is no loss.
 #[test]
 fn a_directory_that_stopped_during_a_restore_is_recovered() {
     let dir = tempfile::tempdir().unwrap();

@@ -19,7 +19,7 @@ fn what_still_has_a_majority_is_backed_up() {
     }
     // Each shard moves to three of the nodes.
     await_replicas(&nodes, 3 * 8);
-    // The two with the most shards in common.
+    // Choose the two nodes with the most shards in common.
     let shards: Vec<BTreeSet<u64>> = nodes.iter().map(shards_of).collect();
     let pairs = (0..5).flat_map(|one| (one + 1..5).map(move |other| (one, other)));
     let (one, other) =
@@ -31,7 +31,7 @@ fn what_still_has_a_majority_is_backed_up() {
     let (one_id, other_id) = (one as u64 + 1, other as u64 + 1);
     nodes.iter().for_each(|node| node.await_disconnected(&[one_id, other_id]));
 
-    // The others elect new leaders.
+    // The shards that keep their majority elect new leaders.
     let has_majority =
         |group: &u64| !(shards[one].contains(group) && shards[other].contains(group));
     for group in (1..=8).filter(has_majority) {
@@ -56,7 +56,7 @@ fn what_still_has_a_majority_is_backed_up() {
     assert_eq!(found.count(), 32 * (8 - dead));
     db.shutdown().unwrap();
 
-    // The three that are left go on with the last copies of the others.
+    // The three remaining nodes recover the other shards from their last replicas.
     let recovered = run_with(&[&recovering[..], &["--apply"]].concat());
     assert_eq!(recovered.code, Some(0), "{recovered:?}");
     for number in 0..=255u8 {
@@ -64,9 +64,9 @@ fn what_still_has_a_majority_is_backed_up() {
         assert!(reply.contains(&format!("\r\n{number}\r\n")), "{number}: {reply}");
         assert_eq!(nodes[2].redis(&format!("SET \"\\x{number:02x}k\" new")), "+OK\r\n");
     }
-    // They get their copies again.
+    // The recovered shards get all their replicas again.
     await_replicas(&nodes, 3 * 8);
-    // A lost node returns: it learns that, and keeps its data.
+    // A lost node returns: it learns that it was given up, exits, and keeps its data.
     let returned = cluster.spawn(one_id).wait();
     assert!(returned.stderr.contains("was lost with others"), "{returned:?}");
     let old = cluster.dir(one_id);
@@ -77,8 +77,9 @@ fn what_still_has_a_majority_is_backed_up() {
     assert!(saved.stdout.contains(" keys in "), "{saved:?}");
 }
 
-/// Reads all keys in every way while `dead` of eight shards have no majority, and backs up the others into `file`. Each
-/// way waits for the dead shards until its timeout, so all run at the same time.
+/// Reads all keys in every way while `dead` of eight shards have no majority, and backs up the
+/// other shards into `file`. Each read waits for the dead shards until its timeout, so all run
+/// concurrently.
 fn check_partial_reads(node: &Node, dead: usize, file: &Path) {
     let start = |words: &[&str]| Process::start(flotilla(words).arg("--partial"));
     let backup =

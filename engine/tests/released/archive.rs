@@ -33,7 +33,7 @@ fn make_sparse(directory: &Path) {
             continue;
         }
         if !path.is_file() {
-            // The socket for administrators.
+            // Remove the node's local admin socket.
             std::fs::remove_file(&path).unwrap();
             continue;
         }

@@ -1,10 +1,11 @@
-//! The files of each release. Checks skip a release that lacks their kind, so only this list notices a lost file.
+//! The list of each release's files. Other checks skip a release that lacks the files they need, so
+//! only this list detects a lost file.
 
 use super::releases;
 use std::fs;
 use std::path::Path;
 
-/// What every release has.
+/// The files that every release has.
 const FROM_0_1: &[&str] = &[
     "one-node.named",
     "one-node.rows",
@@ -18,7 +19,7 @@ const FROM_0_1: &[&str] = &[
     "three-replicas.tar.gz",
 ];
 
-/// Only releases without collections can write these.
+/// Files that only releases without collections can write.
 const MARKED_KEYS: &[&str] = &["marked-keys.backup", "marked-keys.tar.gz"];
 
 const FROM_0_2_1: &[&str] = &[
@@ -60,7 +61,7 @@ const RELEASES: &[(&str, &[&[&str]])] = &[
     ("631e5e29", &[FROM_0_1, FROM_0_2_1]),
 ];
 
-/// The paths of all files in `folder` and below it, each behind `prefix`.
+/// The paths of all files in `folder` and below it, each preceded by `prefix`.
 fn files(folder: &Path, prefix: &str) -> Vec<String> {
     let entries = fs::read_dir(folder).unwrap().map(Result::unwrap).flat_map(|entry| {
         let name = format!("{prefix}{}", entry.file_name().display());

@@ -14,8 +14,8 @@ const GROUPS: [&str; 3] = ["a", "m", "z"];
 /// The start of the year 2100, in milliseconds since 1970.
 pub const YEAR_2100: u64 = 4_102_444_800_000;
 
-/// Creation time of the session of the writes with ids. Not the time of writing: a node whose clock
-/// is behind it would refuse them.
+/// The creation time of the session that sends the writes with request ids. It is fixed, not the
+/// time of writing, because a node whose clock is behind the creation time would refuse the writes.
 const BORN_MS: u64 = 1_763_733_600_000;
 
 /// One write that succeeds.
@@ -30,7 +30,7 @@ pub fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Write {
     Write::Put(key.into(), value.into(), None)
 }
 
-/// The writes before the bulk. The bulk moves them into the checkpoint.
+/// The writes before the bulk writes, which push them into the checkpoint.
 pub fn early() -> Vec<Write> {
     let mut writes = Vec::new();
     for group in GROUPS {
@@ -73,8 +73,8 @@ pub fn late() -> Vec<Write> {
     writes
 }
 
-/// Writes with ids of one session, and their replies, as a script for Redis clients. Repeating it
-/// must give the same replies.
+/// A script for Redis clients with one session's writes with request ids, and their replies.
+/// Repeating the script must give the same replies.
 pub fn named() -> String {
     let mut script = "connect 2\n".to_owned();
     for (group, sequence) in [("a", 1), ("z", 3)] {
@@ -86,8 +86,8 @@ pub fn named() -> String {
     script
 }
 
-/// Writes to the same keys after those with ids: a repeated write that took effect again would be
-/// visible.
+/// Later writes to the keys of the writes with request ids, so that a retry that took effect again
+/// would be visible.
 pub fn after_named() -> Vec<Write> {
     let third =
         |group| [put(format!("{group}/visits"), "7"), put(format!("{group}/named"), "third")];

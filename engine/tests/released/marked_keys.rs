@@ -1,4 +1,5 @@
-//! Keys that 0.2.0 accepted, and that have the marker of pages.
+//! Keys that release 0.2.0 accepted, although they contain the marker that now identifies pages of
+//! collections.
 //!
 //! A program of that release has written the directory, which is split at `id:m`. Each value is its key. The keys of
 //! [`keys`]`(b'c')` are in the checkpoint, and those of `b'j'` only in the journal. Those of `b'd'` are in the checkpoint,
@@ -41,7 +42,7 @@ fn written() -> Rows {
     keys.chain([Bytes::from_static(b"\xff\xffredit")]).map(|key| (key.clone(), key)).collect()
 }
 
-/// The rows in a cluster that may have pages.
+/// The rows under the keys that they have in a cluster whose format supports pages.
 fn renamed() -> Rows {
     let rename = |(key, value): (Bytes, Bytes)| match key.strip_prefix(MARKER) {
         Some(rest) => ([b"\xff\xffredit\0", rest].concat().into(), value),
@@ -224,7 +225,7 @@ async fn their_backups_are_restored() {
     db.shutdown().await.unwrap();
 }
 
-/// The names of its pages begin with the marker.
+/// The names of this collection's pages begin with the page marker.
 #[tokio::test]
 async fn a_collection_whose_key_is_the_beginning_of_the_marker_is_restored() {
     let (directory, db) = open_upgraded().await;

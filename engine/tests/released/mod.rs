@@ -1,9 +1,10 @@
 //! Data directories of released versions open in this version without loss.
 //!
-//! Each folder beside this file but `states` is named after a release and holds data directories that it wrote,
-//! compressed, with their rows as text and the repeatable writes with ids. `docs/contributing/releasing.md`
-//! explains how to create the next one. The directories of this file hold strings; `states` has those with collections,
-//! unfinished transactions and the like, and backups.
+//! Each folder beside this file, except `states`, is named after a release. It holds compressed
+//! data directories that the release wrote, their rows as text, and scripts of idempotent writes
+//! with request ids. `docs/contributing/releasing.md` explains how to create the next folder. The
+//! directories that this file checks hold strings; `states` has backups, and directories with
+//! collections, unfinished transactions and the like.
 
 pub mod archive;
 mod files;
@@ -31,18 +32,18 @@ const WITHOUT_SPLITS: [&str; 2] = ["6954a67", "f55d1e1"];
 /// How a directory was written and must be opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// By `flotilla serve`, alone, killed.
+    /// Written by a single `flotilla serve`, which was killed.
     OneNode,
-    /// By three `flotilla serve`, killed; one directory each.
+    /// Written by three `flotilla serve` processes, which were killed; one directory each.
     ThreeNodes,
-    /// By a program that embeds the engine.
+    /// Written by a program that embeds the engine.
     OneReplica,
-    /// By a program that embeds the engine, with three replicas in one directory.
+    /// Written by a program that embeds the engine, with three replicas in one directory.
     ThreeReplicas,
 }
 
 impl Kind {
-    /// The file of a release with such a directory, or with its rows.
+    /// The path of a release's file for this kind of directory, with the extension `ending`.
     fn file(self, release: &Path, ending: &str) -> PathBuf {
         let name = match self {
             Kind::OneNode => "one-node",
@@ -117,8 +118,8 @@ fn read_lines(file: &Path) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-/// Checks that no replica of `db` was repaired from others: that would hide data that it could not
-/// read.
+/// Checks that no replica of `db` was repaired from other replicas, which would hide data that it
+/// could not read.
 fn check_whole(db: &Engine, place: &str) {
     const MENDED: [&str; 5] = [
         "flotilla_snapshots_received_total",
@@ -147,8 +148,8 @@ async fn check_rows(db: &Engine, expected: &[String], place: &str) {
     assert!(found == expected, "{place}:\n{}", differences(expected, &found));
 }
 
-/// Repeats writes with ids through a separate server: they must get their first replies. If
-/// `may_be_forgotten`, the session may have expired, because an hour has passed.
+/// Retries the writes with request ids through a separate server: they must get their original
+/// replies. If `may_be_forgotten`, the session may have expired, because an hour has passed.
 async fn repeat(db: &Engine, script: &str, may_be_forgotten: bool) {
     let server = serve_redis(db, 10);
     let target = Server { address: server.address(), is_flotilla: true };
@@ -170,7 +171,7 @@ async fn check(kind: Kind, release: &Path, is_old: bool) {
     // The second start is after this version has written to the directory.
     for start in ["first", "second"] {
         let nodes = kind.open(&copy).await;
-        // First of all: any other write makes shards expire idle sessions.
+        // Do this first, because any other write makes shards expire idle sessions.
         if let Some(script) = &named {
             repeat(&nodes[0], script, is_old).await;
         }
@@ -249,7 +250,8 @@ async fn the_last_node_is_recovered() {
     }
 }
 
-/// A single node of the first release becomes a cluster of three without a copy of its data by hand.
+/// A single node of the first release grows to a cluster of three, without copying its data
+/// manually.
 #[tokio::test]
 async fn one_node_grows_to_three() {
     let release = folder("6954a67");
@@ -259,7 +261,8 @@ async fn one_node_grows_to_three() {
     let first = start_engine(write::small(cluster.builder(1))).await;
     let join = |id| write::small(cluster.builder(id)).start();
 
-    // Its data format comes first: releases that cannot read the change may still return.
+    // A node can join only after the upgrade: until then, a release that cannot read the membership
+    // change may still return.
     let refused = join(2).await.unwrap_err();
     assert!(refused.to_string().contains("upgrade finish"), "{refused}");
     first.upgrade(UpgradeOrder::Finish).unwrap();
@@ -273,7 +276,8 @@ async fn one_node_grows_to_three() {
     shut_down(others).await;
 }
 
-/// Nodes of earlier releases would go on serving keys that have moved.
+/// Splits and merges must wait for the upgrade: nodes of earlier releases would keep serving keys
+/// that have moved.
 #[tokio::test]
 async fn shards_split_and_merge_once_they_have_risen() {
     for release in releases() {
@@ -314,7 +318,8 @@ async fn a_node_can_go_back_to_each_release_until_it_has_risen() {
     }
 }
 
-/// A leader of an earlier release would execute the commands that it knows.
+/// A leader of an earlier release would execute only those commands of the transaction that it
+/// knows.
 #[tokio::test]
 async fn transactions_with_collections_wait_as_a_whole() {
     let copy = Kind::OneNode.unpack(&folder("f55d1e1"));
@@ -347,7 +352,7 @@ async fn transactions_that_store_no_collection_need_no_new_format() {
     node.shutdown().await.unwrap();
 }
 
-/// Shards of earlier formats go on after a step that fails.
+/// Shards of earlier formats continue a transaction after a step that fails.
 #[tokio::test]
 async fn a_limit_fails_its_transaction_before_the_upgrade_is_complete() {
     let copy = Kind::OneNode.unpack(&folder("f55d1e1"));
@@ -365,7 +370,7 @@ async fn a_limit_fails_its_transaction_before_the_upgrade_is_complete() {
     node.shutdown().await.unwrap();
 }
 
-/// Nodes of earlier releases would let everyone in.
+/// Users must wait for the upgrade: nodes of earlier releases would let everyone in.
 #[tokio::test]
 async fn users_wait_for_all_nodes() {
     let copy = Kind::OneNode.unpack(&folder("6954a67"));

@@ -1,4 +1,4 @@
-//! Named writes of users across the upgrade that gives each user sessions of its own.
+//! Users' writes with request ids, across the upgrade that gives each user its own sessions.
 
 use super::{archive, finish_upgrade};
 use crate::kit::{Client, builder_in, serve_redis, start_engine};
@@ -27,7 +27,8 @@ async fn no_write_is_applied_twice_across_the_upgrade() {
                 root.check(&once(before, 1, "of-root"), ":1\r\n");
                 ann.check(&once(before, 2, "of-ann"), ":1\r\n");
             }
-            // Nodes of the earlier release would take it for the same write.
+            // Before the upgrade, users share sessions: nodes of the earlier release would
+            // deduplicate this as the same write.
             root.check(&once(before, 2, "of-ann"), ":1\r\n");
             finish_upgrade(&db).await;
         }

@@ -29,7 +29,7 @@ log_retain = "16MiB"
 disk_reserve = "16MiB"
 "#;
 
-/// The same for embedded engines.
+/// Applies settings like `SETTINGS` to an embedded engine.
 pub fn small(builder: Builder) -> Builder {
     builder
         .value_bytes_max(1 << 20)
@@ -77,23 +77,23 @@ fn send(node: &Node, writes: Vec<Write>, done: &mut Vec<Write>) {
     done.extend(writes);
 }
 
-/// The last writes of servers: late ones, one that expires, and those with ids, whose script is
-/// returned.
+/// Sends a server's last writes: the late ones, one that expires, and those with request ids.
+/// Returns the script of the latter.
 fn finish(node: &Node, done: &mut Vec<Write>) -> String {
     send(node, history::late(), done);
     let expires_at = now_ms() + 1000;
     send(node, vec![Write::Put("z/gone".into(), "soon".into(), Some(expires_at))], done);
     done.push(Write::Delete("z/gone".into()));
     eventually("the row has expired", || now_ms() > expires_at);
-    // These advance the clock of the row's shard beyond its expiry: the row is expired wherever the
-    // directory is opened, although it is not removed yet.
+    // These writes advance the shard's clock beyond the row's expiry. So the row is expired
+    // wherever the directory is opened, although it is not removed yet.
     let named = history::named();
     run(node, &named.replace("\n<", "\n<until"));
     send(node, history::after_named(), done);
     named
 }
 
-/// One server, killed.
+/// Writes a directory with one server, and kills it.
 fn serve_alone(directory: &Path, settings: &str) -> (Vec<Write>, String) {
     let mut done = Vec::new();
     let boundaries = history::BOUNDARIES.join(",");
@@ -108,8 +108,8 @@ fn serve_alone(directory: &Path, settings: &str) -> (Vec<Write>, String) {
     (done, named)
 }
 
-/// Three servers. The third was away while the others compacted their logs, and got a snapshot;
-/// then the first was killed and restarted; in the end all are killed.
+/// Writes directories with three servers. The third is down while the others compact their logs,
+/// and gets a snapshot. Then the first is killed and restarted, and in the end all are killed.
 fn serve_together(cluster: &TestCluster, settings: &str) -> (Vec<Write>, String) {
     let mut done = Vec::new();
     let boundaries = history::BOUNDARIES.join(",");
@@ -152,7 +152,7 @@ pub async fn call(db: &Engine, write: &Write) -> Result<(), Error> {
     }
 }
 
-/// An embedded engine, shut down.
+/// Writes a directory with an embedded engine, and shuts it down.
 async fn embedded(builder: Builder) -> Vec<Write> {
     let mut done = Vec::new();
     let db = small(builder).split_at(history::BOUNDARIES).start().await.unwrap();

@@ -19,7 +19,8 @@ use crate::kit::{Client, eventually, such_that, unescape};
 use std::net::SocketAddr;
 use std::time::Instant;
 
-/// A script sets the time of a key at most this many requests before it checks the time by `<left`.
+/// A script sets a key's expiry at most this many requests before it checks the expiry with
+/// `<left`.
 const LEFT_REQUESTS_MAX: usize = 8;
 
 /// All scripts, by name.
@@ -50,9 +51,9 @@ pub const SCRIPTS: [(&str, &str); 24] = [
     ("users", include_str!("scripts/users.txt")),
 ];
 
-/// A server that speaks the protocol.
+/// A server that speaks the Redis protocol.
 pub struct Server {
-    /// Its address.
+    /// The server's address.
     pub address: SocketAddr,
     /// True for Flotilla, whose intentional differences are then expected.
     pub is_flotilla: bool,

@@ -3,7 +3,7 @@
 use super::value::Request;
 use std::collections::HashMap;
 
-/// Where eight shards are divided.
+/// The split keys of eight shards.
 pub const BORDERS: [&str; 7] = ["c", "f", "i", "l", "o", "r", "u"];
 
 /// For each type the first letters of its keys: two share a shard, the others do not.
@@ -16,7 +16,7 @@ const KEYS: [(&str, [char; 4]); 6] = [
     ("stream", ['p', 'q', 'a', 's']),
 ];
 
-/// What spoiled requests get.
+/// The odd words that are put into deliberately malformed requests.
 const ODD_WORDS: [&str; 14] = [
     "x",
     "-1",
@@ -42,10 +42,11 @@ const ODD_SCORES: [&str; 8] = ["inf", "-inf", "+inf", "0.1", "1e300", "-1e-7", "
 /// Large collections draw from this many members.
 const MANY: usize = 4000;
 
-/// The source of all requests.
+/// The generator of all random requests.
 pub struct Draw {
     state: u64,
-    /// Ids grow over all streams, so that they still fit after a `RENAME`.
+    /// The number of stream ids issued. Ids grow across all streams, so that they still ascend
+    /// after a `RENAME`.
     ids_given: usize,
     ids: HashMap<Vec<u8>, Vec<usize>>,
     /// The key that was drawn last, and the type that it is meant for.
@@ -74,11 +75,11 @@ impl Draw {
         all[self.below(all.len())]
     }
 
-    /// A request by one of `patterns`.
+    /// A random request from one of `patterns`.
     pub fn request(&mut self, patterns: &[&str]) -> Request {
         let (pattern, mut request) = (self.pick(patterns), Request::new());
         self.expand(pattern.trim_start_matches('!'), &mut request);
-        // An argument may become a key, which cannot be empty or long here, unlike in Redis.
+        // An argument may become a key, and unlike Redis, Flotilla refuses empty and long keys.
         let has_plain_words = request.iter().all(|word| (1..1000).contains(&word.len()));
         if !pattern.starts_with('!') && has_plain_words && self.one_in(12) {
             let (place, odd) = (1 + self.below(request.len() - 1), self.pick(&ODD_WORDS));
@@ -174,7 +175,7 @@ impl Draw {
 
     fn member(&mut self) -> Vec<u8> {
         match self.below(40) {
-            // Long ones that differ only at their end.
+            // Long members that differ only at their end.
             0 => {
                 let start = vec![b'L'; self.pick(&[63, 64, 300, 1500, 6000])];
                 [start, vec![self.pick(b"ab")]].concat()
@@ -186,7 +187,8 @@ impl Draw {
         }
     }
 
-    /// An id for the key that was drawn last: a new one, or mostly one that was new for it before.
+    /// A stream id for the key that was drawn last: a new id if `is_new`, otherwise mostly one that
+    /// was issued for this key before.
     fn id(&mut self, is_new: bool) -> String {
         let back = self.pick_below(&[4, 10, 30, 1000]);
         let known = self.ids.entry(self.key.clone()).or_default();

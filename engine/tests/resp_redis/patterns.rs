@@ -1,11 +1,12 @@
-//! The requests that are drawn from.
+//! The patterns from which random requests are drawn.
 //!
 //! `<name>` is a random argument (see `draw.rs`), `a|b` one of several words, `[…]` is there or
 //! not, `{…}` comes up to three times, and `{{…}}` hundreds of times. A pattern that is listed
 //! twice is drawn twice as often.
 //!
-//! Some requests are spoiled: they lose an argument, or get an odd one. Those that begin with `!`
-//! never are, because the reply would then depend on the time, or be huge, or not be defined.
+//! Some requests are deliberately malformed: they lose an argument, or get an odd one. Patterns
+//! that begin with `!` never are, because the reply would then depend on the time, or be huge, or
+//! be undefined.
 
 /// Requests that can be sent alone, in transactions and in scripts.
 pub const ANYWHERE: [&[&str]; 8] = [STRINGS, KEYS, HASHES, SETS, SORTED, LISTS, STREAMS, BITS];
@@ -115,7 +116,8 @@ const LISTS: &[&str] = &[
     "LMPOP 2 <list> <list> LEFT|RIGHT [COUNT <count>]",
 ];
 
-/// Entries are idle for a moment, or with `IDLE` for a day: `<idle>` lies between.
+/// Stream requests. Pending entries are idle either for a moment or, with `IDLE`, for a day;
+/// `<idle>` lies between the two.
 const STREAMS: &[&str] = &[
     "XADD <stream> <new-id> <member> <value> {<member> <value>}",
     "XADD <stream> <new-id> <member> <value>",

@@ -12,11 +12,11 @@ const REQUESTS_BETWEEN_COMPARISONS: usize = 1000;
 /// A run ends at this many differences.
 const DIFFERENCES_MAX: usize = 10;
 
-/// What a run has seen.
+/// The results of a run.
 #[derive(Default)]
 pub struct Report {
     pub differences: Vec<String>,
-    /// Of the requests that were sent alone.
+    /// How many of the requests that were sent alone succeeded, and how many were refused.
     pub succeeded: usize,
     pub refused: usize,
     /// The size of the largest collection that was compared.
@@ -29,7 +29,8 @@ struct Run {
     patterns: Vec<&'static str>,
     /// The number of requests so far.
     sent: usize,
-    /// Those since the content was last compared; the present step's begin at `step_start`.
+    /// The requests since the content was last compared. Those of the current step begin at
+    /// `step_start`.
     recent: Vec<Request>,
     step_start: usize,
     is_in_other_database: bool,
@@ -140,7 +141,8 @@ impl Run {
         let request = self.ordinary();
         let reply = self.servers.compare(&request)?;
         *if reply.is_error() { &mut self.report.refused } else { &mut self.report.succeeded } += 1;
-        // Otherwise keys of the wrong type, and streams that take no more ids, would add up.
+        // Delete such keys now and then. Otherwise keys of the wrong type, and streams that accept
+        // no more ids, would accumulate.
         let text = reply.bytes();
         let is_stuck = text.starts_with(b"WRONGTYPE") || text.ends_with(b"stream top item");
         match request.iter().find(|word| is_key(word)) {
@@ -153,7 +155,8 @@ impl Run {
         }
     }
 
-    /// How much goes with `~` is open, but never more than without it.
+    /// Tests `XTRIM` with `~`. How much it removes is unspecified, but never more than an exact
+    /// trim.
     fn trim_roughly(&mut self) -> Verdict {
         let rough =
             self.next(&["!XTRIM <stream> MAXLEN ~ <length>", "!XTRIM <stream> MINID ~ <id>"]);
@@ -179,7 +182,7 @@ impl Run {
         Ok(())
     }
 
-    /// Describes a difference with the requests that led to it, and lets all servers begin anew.
+    /// Records a difference with the requests that led to it, and resets all servers.
     fn record(&mut self, difference: &str) {
         let (before, step) = self.recent.split_at(self.step_start);
         let is_involved = |word: &Vec<u8>| {

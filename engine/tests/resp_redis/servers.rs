@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 /// `Err` describes a difference.
 pub type Verdict<T = ()> = Result<T, String>;
 
-/// Runs the requests in `ARGV`, each behind the number of its words, and returns all replies.
+/// A Lua script that runs the requests in `ARGV`, each preceded by its number of words, and returns
+/// all replies.
 const SCRIPT: &str = "local replies, at = {}, 1
     while at <= #ARGV do
         replies[#replies + 1] = redis.pcall(unpack(ARGV, at + 1, at + ARGV[at]))
@@ -104,8 +105,8 @@ impl Servers {
         self.agree(replies).map(drop)
     }
 
-    /// Checks a request that picks elements at random: all servers return as many, which exist, and
-    /// differ unless the count is negative.
+    /// Checks a request that picks elements at random: all servers return the same number of
+    /// elements, which exist, and which are distinct unless the count is negative.
     pub fn compare_pick(&mut self, pick: &Request) -> Verdict {
         let (key, width) = (&pick[1], if pick.len() == 4 { 2 } else { 1 });
         let (listing, listed_width) = match pick[0][0] {
@@ -216,7 +217,7 @@ impl Servers {
     }
 }
 
-/// The words of `text`, with `key` behind the first.
+/// The words of `text`, with `key` inserted after the first.
 pub fn on_key(text: &str, key: &[u8]) -> Request {
     let mut words = request(text);
     words.insert(1, key.to_vec());

@@ -1,4 +1,4 @@
-//! Replies as values, and what of them Redis leaves open.
+//! Replies as values, and the normalization of what Redis leaves unspecified.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ pub enum Value {
     /// A number, a status, an error or a null.
     Line(u8, Vec<u8>),
     Text(Vec<u8>),
-    /// An array or a set; or a map, with keys and values in turns.
+    /// An array or a set; or a map, with alternating keys and values.
     Many(u8, Vec<Value>),
 }
 
@@ -61,7 +61,7 @@ impl Value {
         if let Value::Many(_, parts) = self { parts } else { &mut [] }
     }
 
-    /// All strings and numbers in it, however deep.
+    /// All strings and numbers in the reply, at any depth.
     pub fn leaves(&self) -> Vec<&[u8]> {
         match self {
             Value::Many(_, parts) => parts.iter().flat_map(Value::leaves).collect(),
@@ -70,7 +70,7 @@ impl Value {
         }
     }
 
-    /// Only its types and lengths; errors stay as they are.
+    /// The reply reduced to its types and array lengths. Errors stay as they are.
     pub fn shape(&self) -> Value {
         match self {
             Value::Many(mark, parts) => {
@@ -127,7 +127,7 @@ impl Value {
     }
 }
 
-/// The time of a pending entry is its last part but one.
+/// Hides the time of a pending stream entry, which is its second-to-last part.
 fn hide_time(pending: &mut Value) {
     if let [.., time, _] = pending.parts_mut() {
         *time = time.shape();
@@ -152,7 +152,7 @@ pub fn request(text: &str) -> Request {
     text.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// A request for people; long ones are cut.
+/// Formats a request for messages, and truncates long ones.
 pub fn shown(request: &[Vec<u8>]) -> String {
     let words: Vec<String> = request.iter().take(24).map(|word| shown_word(word)).collect();
     match request.len() - words.len() {

@@ -95,7 +95,7 @@ macro_rules! required_items {
     };
 }
 
-/// It implements no more traits than a backend must.
+/// A backend with only the required items, and no more traits than a backend must implement.
 #[derive(Clone)]
 struct Minimal;
 
@@ -202,7 +202,7 @@ fn kept<T: Send + Sync + 'static>(value: T) -> T {
 /// A caller may spawn this future.
 fn spawned<T>(_: impl Future<Output = T> + Send + 'static) {}
 
-/// The same for a future that a caller may poll without pinning it.
+/// A caller may spawn this future, and poll it without pinning it.
 fn polled(_: impl Future<Output = Result<Answer, RouteError>> + Send + Unpin + 'static) {}
 
 /// A backend that wraps another one calls each of its methods.

@@ -7,7 +7,7 @@ pub type Things = BTreeSet<String>;
 
 /// The lines of `surface/{name}.txt`.
 pub fn read(name: &str) -> Things {
-    // A new list is empty.
+    // A list whose file does not exist yet is empty.
     let text = std::fs::read_to_string(path(name)).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }

@@ -21,44 +21,46 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Longest time for the first step: leaders hold writes back for a little longer.
+/// Timeout of the `Pin` step. Leaders hold writes back for slightly longer than this.
 const PIN_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Longest time for the present locks to end: leaders refuse new ones for a little longer.
+/// Timeout for existing transaction locks to be released. Leaders refuse new locks for slightly
+/// longer than this.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Longest time for keys that are on their way to arrive, and the pause between two looks.
+/// How long to wait for keys that are moving between shards to arrive. `REST_PAUSE` is the polling
+/// interval.
 const REST_TIMEOUT: Duration = Duration::from_secs(1);
 const REST_PAUSE: Duration = Duration::from_millis(5);
 
-/// How often the shards learn that their rows will be needed. They let them go after a minute.
+/// Interval of the keep-alive for pinned rows. Without it a shard releases them after a minute.
 const KEEP_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Longest time for a step without rows.
+/// Timeout of a step that transfers no rows.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Longest time for reading a chunk, and the number of attempts.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 const CHUNK_ATTEMPTS: u32 = 4;
 
-/// The first pause after a void attempt; each one is twice as long as the one before.
+/// Initial backoff after a failed attempt. It doubles with each further failure.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Why the rows of a cut cannot be had.
+/// Why a backup point could not be taken or read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupPointError {
     /// A node runs an older release.
     #[error("node {0} runs a release that cannot take part: upgrade all nodes first")]
     OlderRelease(NodeId),
-    /// Every attempt was void until the deadline.
+    /// Every attempt to take the backup point failed until the deadline.
     #[error(
         "the shards did not all hold still at one moment: {0}. Try again when fewer leaders change, or with \
          less load"
     )]
     Void(String),
-    /// The rows are not kept any more.
+    /// A shard no longer has the backup point's rows pinned.
     #[error(
         "shard {group} does not keep the rows of the backup any more: its replica on node {node} has ended, \
          or had no room for them. Begin the backup again"
@@ -66,7 +68,7 @@ pub enum BackupPointError {
     Over {
         /// The shard.
         group: u64,
-        /// The node that kept them.
+        /// The node that had pinned the rows.
         node: NodeId,
     },
     /// A shard cannot be reached.
@@ -74,30 +76,31 @@ pub enum BackupPointError {
     Route(#[from] RouteError),
 }
 
-/// The shards of a cut, and the others.
+/// The shards included in a backup point, and the shards left out.
 type ShardSelection = (Vec<Descriptor>, Vec<Descriptor>);
 
-/// The rows of all shards as of one moment, kept until this is dropped.
+/// The rows of all shards as of one moment. They stay pinned until this value is dropped.
 pub struct BackupPoint {
     core: Arc<RouterCore>,
     id: u64,
     shards: Arc<Vec<(Descriptor, PinnedShard)>>,
-    /// The shards without rows anywhere.
+    /// The shards that the backup point leaves out, so that it has none of their rows.
     missing: Vec<Descriptor>,
     held: Duration,
 }
 
 impl Router {
-    /// Keeps the rows of all shards as of one moment between this call and its return.
+    /// Takes a backup point: pins the rows of all shards as of one moment between this call and its
+    /// return.
     ///
     /// # Errors
     ///
-    /// [`BackupPointError`] if that was not possible until `deadline`.
+    /// [`BackupPointError`] if no backup point could be taken before `deadline`.
     pub async fn take_cut(&self, deadline: Instant) -> Result<BackupPoint, BackupPointError> {
         self.take_cut_of(None, deadline).await
     }
 
-    /// As [`Router::take_cut`], only of the shards with keys of `range`.
+    /// Like [`Router::take_cut`], but only for the shards that overlap `range`.
     ///
     /// # Errors
     ///
@@ -110,8 +113,8 @@ impl Router {
         self.take_with_retries(|shard| shard.range.clip(range).is_some(), false, deadline).await
     }
 
-    /// As [`Router::take_cut`], without the shards that are not among the `remaining` ones. `None`: there are all. Of a
-    /// transaction whose anchor is one of the others, the cut may have a part.
+    /// Like [`Router::take_cut`], but only for the `remaining` shards; `None` means all shards. The
+    /// backup point may contain part of a transaction whose anchor shard is left out.
     ///
     /// # Errors
     ///
@@ -150,11 +153,11 @@ impl Router {
         }
     }
 
-    /// The shards that answer a read until `deadline`: the others have no majority.
+    /// The shards that answer a read before `deadline`. The other shards have no quorum.
     ///
     /// # Errors
     ///
-    /// [`BackupPointError`] if not all shards are known here.
+    /// [`BackupPointError`] if this node does not know all shards.
     pub async fn answering_shards(
         &self,
         deadline: Instant,
@@ -165,7 +168,7 @@ impl Router {
         Ok(answered.map(|(descriptor, _)| descriptor.group).collect())
     }
 
-    /// The number of shards with a voter on `node` that answer no read until `deadline`.
+    /// The number of shards with a voter on `node` that do not answer a read before `deadline`.
     pub async fn silent_shards_on(&self, node: NodeId, deadline: Instant) -> usize {
         let mut shards: Vec<Descriptor> =
             self.known_shards().into_iter().map(|report| report.descriptor).collect();
@@ -174,10 +177,11 @@ impl Router {
         answers.iter().filter(|answer| answer.is_err()).count()
     }
 
-    /// Reads a key of each shard. All requests must be polled together, here and below: one that is not polled loses
-    /// its turn, and is not repeated.
+    /// Starts a read in each shard. The caller must poll all returned requests together, as
+    /// everywhere in this file: a request that is not polled loses its admission turn and is not
+    /// retried.
     fn read_each(&self, shards: &[Descriptor], deadline: Instant) -> Vec<Pending> {
-        // No lock holds up a read of no keys, but older releases only have the other one.
+        // `Restoring` reads no keys, so no lock can block it. Older releases only support `Get`.
         let has_locks = self.core.cluster.has_format(FORMAT_19);
         let reads = shards.iter().map(|it| match has_locks {
             true => Operation::Restoring { range: KeyRange::only(&it.range.start) },
@@ -186,7 +190,8 @@ impl Router {
         self.start_all(reads.collect(), deadline)
     }
 
-    /// Has `shards` refuse new locks for the cut `id`, and waits until they have none.
+    /// Makes `shards` refuse new transaction locks for the backup point `id`, and waits until they
+    /// hold no locks.
     async fn drain(
         &self,
         id: u64,
@@ -222,14 +227,16 @@ impl Router {
         if matches!(step, CutStep::Pin | CutStep::Confirm) {
             return self.start_all(shards.iter().map(operation).collect(), deadline);
         }
-        // The others concern a shard also if its borders have moved.
+        // The other steps are addressed to the shard itself, because they apply even if its
+        // boundaries have moved.
         shards
             .iter()
             .map(|it| Pending::to_shard(self.core.clone(), it, operation(it), deadline))
             .collect()
     }
 
-    /// The shards that are wanted, and the others. With `moving`, keys that are on their way belong to the others.
+    /// Partitions the shards into wanted and unwanted. If `moving` is true, ranges that are moving
+    /// between shards count as unwanted.
     fn choose(
         &self,
         is_wanted: &impl Fn(&Descriptor) -> bool,
@@ -242,7 +249,8 @@ impl Router {
         Ok(shards.into_iter().partition(|it| is_wanted(it) && (!moving || is_whole(it))))
     }
 
-    /// As [`Router::choose`], once the pieces that were on their way have arrived. Drained shards give no more.
+    /// Like [`Router::choose`], but first waits for in-flight handover pieces to arrive. Drained
+    /// shards start no new pieces.
     async fn choose_at_rest(
         &self,
         is_wanted: &impl Fn(&Descriptor) -> bool,
@@ -255,7 +263,7 @@ impl Router {
             if chosen.0.iter().all(|shard| shard.epoch.version == Epoch::FIRST.version) {
                 return Ok(chosen);
             }
-            // Shards refuse these unless the map has their ranges.
+            // A shard refuses this read unless the shard map has its current range.
             let reads = chosen.0.iter().map(|it| Operation::Restoring { range: it.range.clone() });
             let answers = join_all(self.start_all(reads.collect(), until)).await;
             if answers.iter().all(Result::is_ok) && self.choose(is_wanted, true)? == chosen {
@@ -279,7 +287,8 @@ impl Router {
     ) -> Result<BackupPoint, BackupPointError> {
         let core = &self.core;
         let (asked, others) = self.choose(&is_wanted, true)?;
-        // Each shard has a majority, or the others need not wait.
+        // Check that each shard has a quorum first, so that an unavailable shard does not stall the
+        // writes of the others.
         try_join_all(self.read_each(&asked, deadline)).await?;
         let id = core.environment.random();
         let lost = others.iter().filter(|it| others_are_lost && !is_wanted(it));
@@ -295,7 +304,7 @@ impl Router {
             Err(error) => (Err(error), ShardSelection::default()),
         };
         if pinned.is_err() {
-            // The other shards need not hold writes any longer.
+            // Release the shards, so that they stop holding writes back.
             let groups: BTreeSet<GroupId> = descriptors.iter().map(|it| it.group).collect();
             descriptors.extend(asked.into_iter().filter(|it| !groups.contains(&it.group)));
             let until = core.environment.now() + STEP_TIMEOUT;
@@ -307,7 +316,7 @@ impl Router {
         Ok(cut)
     }
 
-    /// Has all shards keep their rows, and confirm that they did so at one moment.
+    /// Pins the rows of all shards, then confirms that all were pinned as of one moment.
     async fn pin(
         &self,
         id: u64,
@@ -343,8 +352,9 @@ impl Router {
         void.map_or(Ok(shards), Err)
     }
 
-    /// The shards of the whole key space, if all nodes that hold them read the frames of a cut. Keys that are on their way
-    /// to another shard count as a shard of their own.
+    /// The shards of the whole key space. Fails if a node with a replica is too old to read the
+    /// messages for backup points. A range that is moving to another shard counts as a shard of its
+    /// own.
     pub(crate) fn all_shards(&self) -> Result<Vec<Descriptor>, BackupPointError> {
         let core = &self.core;
         core.refresh();
@@ -372,28 +382,28 @@ fn void_by(shard: &Descriptor, reason: impl std::fmt::Display) -> BackupPointErr
 }
 
 impl BackupPoint {
-    /// The shards in key order, with what their leaders said.
+    /// The shards in key order, each with its leader's reply to the `Pin` step.
     pub fn shards(&self) -> &[(Descriptor, PinnedShard)] {
         &self.shards
     }
 
-    /// The shards without rows anywhere.
+    /// The shards that the backup point leaves out, so that it has none of their rows.
     pub fn missing(&self) -> &[Descriptor] {
         &self.missing
     }
 
-    /// The longest time for which a shard can have held writes back.
+    /// Upper bound on how long any shard held writes back for this backup point.
     pub fn held(&self) -> Duration {
         self.held
     }
 
-    /// Lets the rows go, and returns when all nodes know it or do not respond.
+    /// Releases the pinned rows. Returns when every node has acknowledged that or timed out.
     pub async fn end(mut self) {
         let shards = std::mem::take(&mut self.shards);
         self.replicas().ask_all(&shards, CutStep::Release).await;
     }
 
-    /// The record of the shard `at` this position.
+    /// Reads the record of the shard at index `at` of `shards()`.
     ///
     /// # Errors
     ///
@@ -405,12 +415,13 @@ impl BackupPoint {
         }
     }
 
-    /// The rows of the shard `at` this position behind the key `after`: as many as fit into `bytes_max`, at least
-    /// one. Those with a version below `since` are counted instead of returned.
+    /// Reads pinned rows after the key `after` from the shard at index `at`: as many as fit into
+    /// `bytes_max`, and at least one. Rows with a version below `since` are counted instead of
+    /// returned.
     ///
     /// # Errors
     ///
-    /// [`BackupPointError`] if the rows are not kept any more, or their node cannot be reached.
+    /// [`BackupPointError`] if the rows are no longer pinned, or their node cannot be reached.
     pub async fn chunk(
         &self,
         at: usize,
@@ -429,7 +440,8 @@ impl BackupPoint {
         BackupPointError::Over { group: descriptor.group.0, node: pinned.node }
     }
 
-    /// Asks until the node answers; for some twenty seconds at most.
+    /// Sends `step` to the node that pinned the shard, and retries for about twenty seconds at
+    /// most.
     async fn ask_again(&self, at: usize, step: CutStep) -> Result<CutAnswer, RouteError> {
         let (descriptor, pinned) = &self.shards[at];
         let mut pause = PAUSE_MIN;
@@ -450,7 +462,8 @@ impl BackupPoint {
         }
     }
 
-    /// Reminds all shards from time to time that their rows are needed, until this is dropped.
+    /// Spawns a task that sends keep-alives for the pinned rows to all shards until the backup
+    /// point is dropped.
     fn keep(&self) {
         let (core, id) = (self.core.clone(), self.id);
         let shards = Arc::downgrade(&self.shards);
@@ -458,7 +471,7 @@ impl BackupPoint {
             while core.environment.after(KEEP_INTERVAL).await.is_ok()
                 && let Some(shards) = shards.upgrade()
             {
-                // Whether they are still kept is found when they are read.
+                // Ignore the replies: if a shard has released its rows, reading them will fail.
                 PinnedReplicas { core: &core, id }.ask_all(&shards, CutStep::Keep).await;
             }
         });
@@ -469,14 +482,14 @@ impl BackupPoint {
     }
 }
 
-/// What a step needs of a [`BackupPoint`], whose end it must not delay.
+/// Sends steps to the replicas of a [`BackupPoint`] without keeping the backup point alive.
 struct PinnedReplicas<'a> {
     core: &'a Arc<RouterCore>,
     id: u64,
 }
 
 impl PinnedReplicas<'_> {
-    /// Asks all replicas at once; the answers do not matter.
+    /// Sends `step` to all pinning replicas concurrently, and ignores the replies.
     async fn ask_all(&self, shards: &[(Descriptor, PinnedShard)], step: CutStep) {
         let ask = |(descriptor, pinned): &(Descriptor, PinnedShard)| {
             let (descriptor, node, step) = (descriptor.clone(), pinned.node, step.clone());
@@ -485,7 +498,7 @@ impl PinnedReplicas<'_> {
         join_all(shards.iter().map(ask)).await;
     }
 
-    /// Asks the replica on `node` itself, whether it still leads or not.
+    /// Sends `step` directly to the replica on `node`, whether or not it is still the leader.
     async fn ask(
         &self,
         descriptor: &Descriptor,
@@ -509,7 +522,8 @@ impl PinnedReplicas<'_> {
             deadline: now + timeout,
             is_meta: false,
         };
-        // Writes that wait for this moment may use up the budget: it must not wait for them.
+        // Writes that are held back for the backup point may exhaust the memory budget, so this
+        // request must not wait for admission.
         let permit = attempt::readmit(core, &operation, Some(group));
         let (prepared, reply) =
             attempt::prepare(core, operation, &terms, Destination { node, group, epoch }, permit);

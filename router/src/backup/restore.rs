@@ -1,23 +1,23 @@
 //! Restores a backup into the running cluster: into all shards, or into those of a prefix.
 //!
-//! All shards close the range before the first row comes, and open it after the last one is there. So no
-//! client takes a part of the backup for all of it, whatever ends in between. While there are keys, nothing is closed
-//! at all:
+//! All shards close the range to clients before the first row is written, and open it after the
+//! last. So no client can see a partial restore, whatever crashes in between. A range that contains
+//! keys is not closed at all. The steps:
 //!
-//! 1. All shards report that they have no keys in the range. Then `Begin` in all of them: they refuse other requests
-//!    for it from now on.
-//! 2. All confirm that they still have no keys there; else they open it again.
-//! 3. `Rows`, in key order, to the shard that holds them.
+//! 1. All shards report that they have no keys in the range. Then `Begin` in all of them: from now
+//!    on they refuse other requests for the range.
+//! 2. All shards confirm that they still have no keys in the range. Otherwise they open it again.
+//! 3. `Rows`, in key order, to the shard that owns them.
 //! 4. `Complete` in the first shard, if the number of rows is right.
 //! 5. `Open` in all shards.
 //!
-//! Restores have ascending numbers, so that a late `Begin` harms none that follows. Whichever way one fails, its own
-//! number is cancelled, and no other.
+//! Restores have ascending numbers, so that a delayed `Begin` cannot harm a later restore. A
+//! restore that fails in any way cancels only its own number.
 //!
-//! A restore that was interrupted leaves the range closed. Whether the next one completes it or begins anew
-//! is decided in the first shard of the range alone, since two may run at once: it is the first one that a
-//! restore closes, cancels or takes over, and the last one that it opens. While it is complete there, all
-//! shards have all rows.
+//! An interrupted restore leaves the range closed. Since two restores may run concurrently, the
+//! first shard of the range alone decides whether the next restore completes the interrupted one or
+//! starts over. A restore closes, cancels or takes over that shard first, and opens it last. While
+//! the first shard records the restore as complete, all shards have all rows.
 //!
 //! What is absent: reading backups.
 
@@ -32,19 +32,21 @@ use flotilla_shard::{
 use futures_util::future::join_all;
 use std::time::{Duration, Instant};
 
-/// Rows of one write, unless a row is larger: applying them delays other requests of the shard.
+/// Maximum bytes of rows per write, unless a single row is larger. Applying the rows delays the
+/// shard's other requests.
 const ROWS_BYTES: usize = 256 << 10;
 
-/// Longest time for an attempt at a step. Steps may be repeated.
+/// Timeout of one attempt at a step. Steps may be retried.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longest time to wait for a new cluster.
+/// How long to wait for a new cluster to reach a format that supports restores.
 const RISE_MAX: Duration = Duration::from_secs(5);
 
-/// Longest time for taking a failed restore back.
+/// Timeout for rolling back a failed restore.
 const WITHDRAW_MAX: Duration = Duration::from_secs(5);
 
-/// How often a cancellation looks again: others may begin meanwhile.
+/// Maximum rounds in which a cancellation checks for restores. New restores may begin between
+/// rounds.
 const CANCELS_MAX: usize = 10;
 
 const PAUSE: Duration = Duration::from_millis(50);
@@ -62,7 +64,7 @@ pub enum RestoreError {
          finish`"
     )]
     OlderFormat,
-    /// There are keys.
+    /// The range to restore already contains keys.
     #[error("there are such keys already: choose an empty cluster, or a prefix that no key has")]
     HasKeys,
     /// Another restore has begun.
@@ -80,9 +82,9 @@ pub enum RestoreError {
     /// Rows are missing.
     #[error("{restored} of {expected} rows were restored")]
     Incomplete {
-        /// Rows that are there.
+        /// The number of rows that were restored.
         restored: u64,
-        /// Rows of the backup.
+        /// The number of rows in the backup.
         expected: u64,
     },
     /// A shard cannot be reached.
@@ -90,33 +92,35 @@ pub enum RestoreError {
     Route(#[from] RouteError),
 }
 
-/// What became of a restore that was to be cancelled.
+/// The outcome of cancelling a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cancelled {
-    /// There was none.
+    /// No restore was in progress.
     None,
-    /// What it had restored was deleted.
+    /// The keys restored so far were deleted.
     Deleted,
-    /// All keys were there already: they are served now.
+    /// All keys had been restored already, so the range was opened to clients.
     Opened,
 }
 
-/// How a restore begins.
+/// The outcome of beginning a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Begun {
-    /// With this number. The range is closed.
+    /// The restore has begun with this number. The range is closed to clients.
     Closed(u64),
-    /// The same backup was restored before, and the command was interrupted at the end: its keys are
-    /// served now.
+    /// An interrupted restore of the same backup had already written all keys. The range is now
+    /// open to clients.
     Complete,
 }
 
 impl Router {
-    /// Closes `range` for the number of a `backup`, if it has no keys.
+    /// Begins to restore the backup with the number `backup`: closes `range` to clients, provided
+    /// that it has no keys.
     ///
     /// # Errors
     ///
-    /// [`RestoreError`]; then the range is as before, as far as shards can be reached.
+    /// [`RestoreError`]. The range is then rolled back to its previous state in all reachable
+    /// shards.
     pub async fn begin_restore(
         &self,
         backup: u64,
@@ -135,16 +139,17 @@ impl Router {
                 return Ok(Begun::Complete);
             }
         }
-        // What an interrupted one has restored is closed already, and will be deleted.
+        // Skip the check after an interrupted restore: its keys are closed to clients already, and
+        // will be deleted.
         if found.is_empty() || complete.is_some() {
             self.check_empty(range, deadline).await?;
         }
-        // Two that begin at once draw different numbers, and the higher one wins.
+        // Concurrent restores draw different random numbers, and the higher number wins.
         let latest = shards.iter().map(|it| it.latest).max().unwrap_or(0);
         let restore = ((latest >> 32) + 1) << 32 | self.core.environment.random() >> 32;
         let begun = self.close(restore, backup, range, deadline).await;
         if begun.is_err() {
-            // It cannot be complete: what cannot be reached does not matter.
+            // The restore cannot be complete yet, so unreachable shards can be ignored.
             let _ = self.withdraw(restore, range, false).await;
         }
         begun.map(|()| Begun::Closed(restore))
@@ -162,7 +167,7 @@ impl Router {
         let others = parts.split_off(1);
         self.restore_step(restore, parts, &begin, deadline).await?;
         self.restore_step(restore, others, &begin, deadline).await?;
-        // Clients may have written until then.
+        // Check again: clients may have written before the range was closed.
         self.check_empty(range, deadline).await
     }
 
@@ -176,8 +181,8 @@ impl Router {
         }
     }
 
-    /// Ends a restore in all shards that can be reached, unless it is complete. If it `may_be_complete`, nothing is
-    /// deleted before the first shard has denied that.
+    /// Rolls back a restore in all reachable shards, unless it is complete. With `may_be_complete`,
+    /// nothing is deleted until the first shard has confirmed that the restore is incomplete.
     async fn withdraw(
         &self,
         restore: u64,
@@ -188,7 +193,8 @@ impl Router {
         let others = parts.split_off(1);
         let until = || self.core.environment.now() + WITHDRAW_MAX;
         match self.restore_step(restore, parts, &RestoreStep::Cancel, until()).await {
-            // Another one has taken over there, so that this one is not complete.
+            // `Over`: another restore has taken over the first shard, so this restore is not
+            // complete.
             Ok(()) | Err(RestoreError::Over) => {}
             Err(RestoreError::Other) => return Ok(()),
             Err(error) if may_be_complete => return Err(error),
@@ -200,7 +206,7 @@ impl Router {
         }
     }
 
-    /// Adds rows to a restore, in key order, and behind those of earlier calls.
+    /// Adds rows to a restore. They must be in key order, and follow the rows of earlier calls.
     ///
     /// # Errors
     ///
@@ -244,9 +250,9 @@ impl Router {
         Ok(())
     }
 
-    /// Opens the range, if it has the `expected` number of rows. Sessions that started until `refuse_until_ms`,
-    /// in milliseconds since the Unix epoch, may have written before the backup: they are refused where they
-    /// are unknown.
+    /// Finishes a restore: opens the range if it has the `expected` number of rows. Sessions that
+    /// started up to `refuse_until_ms` (milliseconds since the Unix epoch) may have written before
+    /// the backup, so shards that do not know such a session refuse it.
     ///
     /// # Errors
     ///
@@ -259,10 +265,11 @@ impl Router {
         refuse_until_ms: u64,
         deadline: Instant,
     ) -> Result<(), RestoreError> {
-        // Each shard once: only there no keys move meanwhile.
+        // Each shard is counted once, because keys do not move within a range that is being
+        // restored.
         let shards = self.restores_in(range, deadline).await?;
         if shards.iter().any(|it| it.opened == restore) {
-            // The response was lost.
+            // An earlier call succeeded, but its response was lost.
             return Ok(());
         }
         let found = || shards.iter().filter_map(|it| it.current.as_ref());
@@ -282,7 +289,8 @@ impl Router {
         self.open(restore, range, refuse_until_ms, deadline).await
     }
 
-    /// Ends the restore with the number `only`, or any: deletes its keys, unless all of them are there already.
+    /// Cancels the restore with the number `only`, or all restores if `None`. Deletes the restored
+    /// keys, unless the restore is complete.
     ///
     /// # Errors
     ///
@@ -295,7 +303,7 @@ impl Router {
         let mut cancelled = Cancelled::None;
         for _ in 0..CANCELS_MAX {
             let shards = match self.restores(deadline).await {
-                // None could begin.
+                // No restore can have begun in the older format.
                 Err(RestoreError::OlderFormat) => return Ok(Cancelled::None),
                 shards => shards?,
             };
@@ -315,7 +323,8 @@ impl Router {
         Err(RestoreError::Other)
     }
 
-    /// As [`Router::restores`]. The shards of a new cluster rise to the newest format in its first seconds.
+    /// Like [`Router::restores`], but waits for the shards of a new cluster, which upgrade to the
+    /// newest format in their first seconds.
     async fn restores_after_rise(&self, deadline: Instant) -> Result<Vec<Restores>, RestoreError> {
         let environment = &self.core.environment;
         let until = deadline.min(environment.now() + RISE_MAX);
@@ -352,8 +361,9 @@ impl Router {
         Ok(found)
     }
 
-    /// Ends the restore that the shard with `range` takes part in, if a recovery has left it none of the restore's keys.
-    /// No other step would reach it there.
+    /// Ends the restore that the shard with `range` takes part in, if forced recovery has left the
+    /// shard with none of the restore's keys. Steps are routed by those keys, so no other step
+    /// would reach the shard.
     pub(crate) async fn end_stray_restore(
         &self,
         range: &KeyRange,
@@ -374,8 +384,8 @@ impl Router {
         Ok(())
     }
 
-    /// Ends a restore in the shards with these `ranges` as [`Router::cancel_restore`] does, without asking the others: they are
-    /// not on this node, which only reads a copy of its directory.
+    /// Ends a restore like [`Router::cancel_restore`], but only in the shards with these `ranges`.
+    /// For a node that only reads a copy of its directory and has no access to the other shards.
     ///
     /// # Errors
     ///
@@ -407,12 +417,12 @@ impl Router {
         Ok(())
     }
 
-    /// Completes a restore that was interrupted when all rows were there.
+    /// Opens the range of a restore that was interrupted after all rows were written.
     async fn open_restored(&self, it: &Restoring, deadline: Instant) -> Result<(), RestoreError> {
         self.open(it.restore, &it.range, it.complete.unwrap_or(0), deadline).await
     }
 
-    /// Opens the range; the first shard at last.
+    /// Opens the range to clients, in the first shard last.
     async fn open(
         &self,
         restore: u64,
@@ -444,7 +454,8 @@ impl Router {
         }
     }
 
-    /// Has the shards of all parts do the same, and repeats it where that may help.
+    /// Sends the same operation to the shard of each range in `left`, and retries where that may
+    /// help.
     async fn ask_all(
         &self,
         mut left: Vec<KeyRange>,
@@ -460,7 +471,8 @@ impl Router {
                 match result {
                     Ok(answer) => answers.push(answer),
                     Err(RouteError::Restoring) => return Err(RestoreError::Other),
-                    // Keys have moved. Those of the restore stay once it has begun.
+                    // Shard boundaries have moved: split the range again. Once the restore has
+                    // begun, its keys no longer move.
                     Err(RouteError::CrossShard) => {
                         again.extend(self.map().split(&part));
                         failure = Some(RouteError::Timeout { maybe_committed: false });

@@ -1,7 +1,8 @@
 //! Keeps a client connected to all nodes of its cluster.
 //!
-//! There is one task for each address: those that the program has named, and those in the newest list of nodes. The
-//! handshake shows which node is there. So nodes may move, and a name may lead to another node each time.
+//! One task runs for each address: the seed addresses from the application, and the addresses in
+//! the newest node list. The handshake shows which node is at an address, so nodes may move, and a
+//! host name may resolve to a different node each time.
 //!
 //! Invariants:
 //!
@@ -23,13 +24,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// Pauses before reconnecting double from the first to the second.
+/// Minimum and maximum of the exponential backoff for reconnecting.
 const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
 
-/// The allowance of each connection, of which it uses 64 MiB like an outbox of a node. The router's budget bounds the sum.
+/// The memory allowance of each connection, whose queue uses 64 MiB of it like a node's outbox. The
+/// router's budget bounds the total.
 const ALLOWANCE_BYTES: usize = 256 << 20;
 
-/// See the module's documentation.
+/// Keeps a client connected to all nodes of its cluster, with one task per address.
 pub(super) struct Connector {
     pub(super) router: Router,
     pub(super) sink: Arc<dyn Inbound>,
@@ -37,14 +39,16 @@ pub(super) struct Connector {
     pub(super) tls: Tls,
     pub(super) cluster_id: u128,
     pub(super) seeds: BTreeSet<String>,
-    /// The addresses with a task, and why the node there refuses the client, if it does.
+    /// The addresses that have a task. The value is the reason why the node there refuses the
+    /// client, if it does.
     pub(super) addresses: Mutex<BTreeMap<String, Option<String>>>,
-    /// Marked after each report of a node.
+    /// Notified after each report from a node.
     pub(super) news: watch::Sender<()>,
 }
 
 impl Connector {
-    /// Runs the tasks of all addresses. The connections that are `opened` are used first. Never returns.
+    /// Runs a task for each address, starting with the connections that are already `opened`. Never
+    /// returns.
     pub(super) async fn run(self: Arc<Self>, mut opened: BTreeMap<String, Opened>) {
         let mut news = self.news.subscribe();
         loop {
@@ -57,7 +61,7 @@ impl Connector {
                     tokio::spawn(supervise(task, move || sink.panicked("a connection")));
                 }
             }
-            // The sender is part of `self`.
+            // Cannot fail: `self` owns the sender.
             let _ = news.changed().await;
         }
     }
@@ -69,7 +73,7 @@ impl Connector {
         nodes.map(|node| node.address.clone()).chain(self.seeds.iter().cloned()).collect()
     }
 
-    /// Connects to `address` again and again, while it is wanted.
+    /// Keeps reconnecting to `address` while it is a seed or in the node list.
     async fn keep(self: Arc<Self>, address: String, mut first: Option<Opened>) {
         let mut pause = PAUSES[0];
         while self.wanted().contains(&address) {
@@ -82,7 +86,7 @@ impl Connector {
             if let Ok(opened) = opened {
                 let (node, since) = (opened.welcome.node, Instant::now());
                 self.serve(opened).await;
-                // Another address of the same node has the connection.
+                // Wait while the same node is connected through another address.
                 while self.links.is_connected(node) {
                     sleep(PAUSES[1]).await;
                 }
@@ -96,7 +100,7 @@ impl Connector {
         self.addresses.lock().remove(&address);
     }
 
-    /// Refuses a node that is not of the client's cluster.
+    /// Refuses a node that belongs to another cluster or has left this one.
     fn check(&self, address: &str, opened: Opened) -> Result<Opened, ConnectError> {
         let (node, found, expected) =
             (opened.welcome.node, opened.welcome.cluster_id, self.cluster_id);
@@ -113,13 +117,15 @@ impl Connector {
         Err(ConnectError { cause: ConnectFailure::OtherCluster, problem })
     }
 
-    /// Nodes that were given up may still run, and be a majority of what the cluster once was.
+    /// True if `node` has left the cluster. Nodes declared lost may still be running, and may form
+    /// a majority of the former cluster.
     fn has_left(&self, node: NodeId) -> bool {
         let list = self.router.cluster().nodes();
         list.is_some_and(|list| list.nodes.get(&node).is_some_and(|it| it.state.has_left()))
     }
 
-    /// Notes how an attempt has ended. While all addresses refuse the client, calls fail at once and with the reason.
+    /// Records the result of a connection attempt. While all addresses refuse the client, requests
+    /// fail immediately with the reason.
     fn note(&self, address: &str, error: Option<&ConnectError>) {
         let refusal = error.filter(|error| error.cause != ConnectFailure::Unreachable);
         let refusal = refusal.map(|error| error.problem.clone());
@@ -133,7 +139,8 @@ impl Connector {
         self.router.set_unfit(refusal.filter(|_| addresses.values().all(Option::is_some)));
     }
 
-    /// Uses the connection until it ends, unless its node has one.
+    /// Serves the connection until it closes. Returns immediately if its node already has a
+    /// connection.
     async fn serve(&self, Opened { mut stream, welcome, reads }: Opened) {
         let (node, queue) =
             (welcome.node, Queue::new(reads, Allowance::new(ALLOWANCE_BYTES, None)));

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 /// Longest time for connecting and the handshake together, as between nodes.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A node closes connections without an answer while many others are in their handshake. If it does so for longer than
-/// this, that is not the reason.
+/// How long to retry if a node closes the connection without a reply, as it does while many other
+/// handshakes are in progress. If that lasts longer, the cause is something else.
 const CLOSED_MAX: Duration = Duration::from_millis(500);
 
 const PAUSE: Duration = Duration::from_millis(50);
@@ -27,7 +27,7 @@ pub(super) struct Opened {
     pub(super) reads: Format,
 }
 
-/// Connects to `address`. A node that is not ready is asked again for the time of `patience`.
+/// Connects to `address`. Retries for up to `patience` while the node is not ready.
 pub(super) async fn dial(
     tls: &Tls,
     address: &str,
@@ -72,7 +72,7 @@ fn is_closed(error: &io::Error) -> bool {
     matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
 }
 
-/// The cause of `error`, and what to do.
+/// Classifies a handshake error, and returns a message that says what to do.
 fn judge(error: HandshakeError, has_tls: bool) -> (ConnectFailure, String) {
     use ConnectFailure as Cause;
     const FOREIGN: &str = "this is not the peer port of a Flotilla node: name its peer_addr, not the port \
@@ -82,7 +82,8 @@ fn judge(error: HandshakeError, has_tls: bool) -> (ConnectFailure, String) {
                           certificates, leave out certs";
     match error {
         HandshakeError::Io(error) if has_tls && error.kind() == ErrorKind::InvalidData => {
-            // The TLS handshake explains its errors, but the node's refusal of a certificate comes with the first read.
+            // Errors of the TLS handshake are explained already, but the node's rejection of the
+            // client's certificate only arrives with the first read.
             (Cause::Tls, explain(error).to_string())
         }
         HandshakeError::Io(error) if has_tls && is_closed(&error) => (Cause::Tls, NO_TLS.into()),
@@ -96,7 +97,7 @@ fn judge(error: HandshakeError, has_tls: bool) -> (ConnectFailure, String) {
         }
         HandshakeError::ProtocolVersion { .. } => (Cause::OlderRelease, error.to_string()),
         HandshakeError::Refused(refusal) => match refusal.reason {
-            // Earlier releases do not know the kind of the request.
+            // Earlier releases do not know the `ClientHello` kind.
             RefusalReason::Malformed => (Cause::OlderRelease, OLDER.to_owned()),
             RefusalReason::ProtocolVersion | RefusalReason::OtherFormat => {
                 (Cause::OlderRelease, refusal.text)
@@ -117,13 +118,16 @@ pub enum ConnectFailure {
     Unreachable,
     /// Another program answers, or a node's port for Redis clients or for operators.
     NotAPeerPort,
-    /// The node is of a release that serves no such clients, or its cluster has not completed the upgrade.
+    /// The node's release does not serve clients without data, or its cluster has not completed the
+    /// upgrade.
     OlderRelease,
-    /// The node requires a certificate, has none, or one side does not accept that of the other.
+    /// The node requires a certificate or has none itself, or one side rejects the other's
+    /// certificate.
     Tls,
-    /// The node belongs to another cluster than the expected one, or than another node that was named.
+    /// The node belongs to a different cluster than expected, or than the node at another given
+    /// address.
     OtherCluster,
-    /// The node serves no further clients, or none at all.
+    /// The node has reached its limit of clients, or accepts no clients at all.
     Refused,
 }
 
@@ -131,8 +135,8 @@ pub enum ConnectFailure {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{problem}")]
 pub struct ConnectError {
-    /// For programs.
+    /// The kind of failure, for programs to match on.
     pub cause: ConnectFailure,
-    /// For people: the address, what has happened there, and what to do.
+    /// A message for people: the address, what went wrong, and what to do.
     pub problem: String,
 }

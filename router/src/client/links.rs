@@ -1,7 +1,8 @@
-//! The open connections of a client, and what their nodes lead.
+//! The open connections of a client, and the groups that each connected node leads.
 //!
-//! Invariant: a node counts as the leader of a group only while it is connected and says so itself. Each connection keeps
-//! the order of its reports, so a late report of a former leader is corrected by its next one.
+//! Invariant: a node counts as the leader of a group only while it is connected and reports that
+//! itself. Each connection delivers reports in order, so a former leader's stale report is
+//! corrected by its next report.
 
 use crate::local_shards::LocalShards;
 use crate::transport::{PeerMessage, Queue, SendReport, Transport};
@@ -14,16 +15,18 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-/// See the module's documentation.
+/// A client's open connections, and the leaders that their nodes report.
 #[derive(Debug, Default)]
 pub(super) struct Links {
     queues: RwLock<BTreeMap<NodeId, Arc<Queue>>>,
-    /// The nodes that say that they lead each group, the latest last. A deposed leader notices only after a while.
+    /// For each group, the nodes that claim to lead it, with the latest claim last. There may be
+    /// several, because a deposed leader notices only after a while.
     leaders: RwLock<BTreeMap<GroupId, Vec<NodeId>>>,
 }
 
 impl Links {
-    /// Sends to `node` through `queue` from now on. False: it has a connection already.
+    /// Registers `queue` as the connection to `node`. Returns false if the node already has a
+    /// connection.
     pub(super) fn open(&self, node: NodeId, queue: &Arc<Queue>) -> bool {
         Arc::ptr_eq(self.queues.write().entry(node).or_insert_with(|| queue.clone()), queue)
     }
@@ -38,7 +41,7 @@ impl Links {
         self.queues.read().keys().copied().collect()
     }
 
-    /// `node` leads these groups, and no others.
+    /// Records that `node` leads exactly these groups.
     pub(super) fn note_led(&self, node: NodeId, groups: Vec<GroupId>) {
         let mut new: BTreeSet<GroupId> = groups.into_iter().collect();
         let mut leaders = self.leaders.write();
@@ -84,17 +87,17 @@ impl Transport for Links {
 
 /// Stands in for the local replicas in the router of a client.
 ///
-/// It reports leaders as a local replica would, so the router abandons a request to a silent node as soon as another node
-/// leads the shard.
+/// Reports leaders as a local replica would, so that the router abandons a request to an
+/// unresponsive node as soon as another node leads the shard.
 pub(super) struct NoShards {
     pub(super) links: Arc<Links>,
     pub(super) runtime: Handle,
-    /// Takes the reason why the client cannot go on.
+    /// Receives the reason for a fatal failure of the client.
     pub(super) failure: watch::Sender<Option<String>>,
 }
 
 impl LocalShards for NoShards {
-    // No descriptor names the client, so that its router submits nothing here.
+    // No descriptor lists the client as a replica, so its router never submits a request here.
     fn submit(&self, _: Request) {}
 
     fn submit_all(&self, _: Vec<Request>) {}

@@ -1,7 +1,7 @@
 //! A client without data: a [`Router`] that has no replicas, and one connection to the peer port of each node.
 //!
-//! Retries, names of writes, scans and transactions are those of any router. Each node reports the shards that it leads, so
-//! that a request goes to its leader in one hop.
+//! Retries, request ids, scans and transactions work as in any router. Each node reports the shards
+//! that it leads, so that a request reaches its leader in one hop.
 //!
 //! | file | subject |
 //! | --- | --- |
@@ -31,13 +31,15 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-/// Stands for the client where its router names its own node. Nodes count from 1.
+/// The node id that a client's router uses for itself. Real node ids start at 1.
 pub const CLIENT: NodeId = NodeId(0);
 
-/// How long connecting waits for the leaders of all shards. Without some of them the others can still be used.
+/// How long `connect` waits to learn the leaders of all shards. If some are still missing then, the
+/// other shards are usable.
 const SHARDS_AWAITED: Duration = Duration::from_secs(2);
 
-/// How often the pace of requests is measured: while there are some, and while there are none.
+/// Intervals for sampling the request completion rate: while requests are in flight, and while
+/// idle.
 const MEASURE_INTERVALS: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(250)];
 
 /// Options of a [`Client`].
@@ -47,9 +49,9 @@ pub struct ClientOptions {
     pub addresses: BTreeSet<String>,
     /// The name that the cluster must have; `None`: any.
     pub cluster_name: Option<String>,
-    /// Protects the connections.
+    /// TLS configuration for the connections.
     pub tls: Tls,
-    /// How long nodes may say that they are not ready.
+    /// How long to keep retrying nodes that report that they are not ready.
     pub patience: Duration,
     /// Memory for requests in flight.
     pub budget: Budget,
@@ -58,21 +60,22 @@ pub struct ClientOptions {
 /// A client that has found its cluster. Clones share all state.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// Takes the requests.
+    /// The router that executes the client's requests.
     pub router: Router,
     /// The name of the cluster.
     pub cluster_name: String,
-    /// Distinguishes it from others of that name.
+    /// The cluster id, which distinguishes clusters of the same name.
     pub cluster_id: u128,
-    /// The settings that its nodes share, as one of them has them.
+    /// The cluster-wide settings, as reported by one of the nodes.
     pub settings: SharedSettings,
-    /// The reason why the client cannot go on: one of its tasks has panicked.
+    /// Set to the reason when the client fails permanently because one of its tasks has panicked.
     pub failure: watch::Receiver<Option<String>>,
     links: Arc<Links>,
 }
 
 impl Client {
-    /// Connects to a cluster. The client's tasks run on the present runtime, which must have one thread, and end with it.
+    /// Connects to a cluster. The client's tasks run on the current runtime, which must be
+    /// single-threaded, and end with it.
     ///
     /// # Errors
     ///
@@ -95,7 +98,7 @@ impl Client {
         let shards = NoShards { links: links.clone(), runtime: Handle::current(), failure: failed };
         let router =
             Router::new(RouterOptions::new(CLIENT), shards, links.clone(), budget, metrics);
-        // No node admits a client before.
+        // Nodes admit clients only once the cluster has reached this format.
         router.cluster().note_risen(FORMAT_19);
         let (news, mut reported) = watch::channel(());
         tokio::spawn(tls.clone().watch());
@@ -123,7 +126,7 @@ impl Client {
         self.links.connected()
     }
 
-    /// The leaders of all shards, as far as they are connected.
+    /// The leader of each shard whose leader is connected.
     pub fn leaders(&self) -> BTreeMap<GroupId, NodeId> {
         let mut leaders = self.links.leaders();
         leaders.remove(&META_GROUP);
@@ -131,7 +134,8 @@ impl Client {
     }
 }
 
-/// Lets `budget` admit as much as the cluster completes in time. On a node the lanes do that.
+/// Samples the completion rate, so that `budget` admits only as much as the cluster completes in
+/// time. On a node the lanes do this.
 async fn measure(budget: Budget) {
     loop {
         tokio::time::sleep(MEASURE_INTERVALS[usize::from(budget.used_bytes() == 0)]).await;

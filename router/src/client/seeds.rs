@@ -1,7 +1,7 @@
-//! The first contact of a client: finds the cluster at the addresses that the program has named.
+//! A client's first contact: finds the cluster at the seed addresses that the application gave.
 //!
-//! One node that answers is enough. But addresses that lead to two clusters are an error: otherwise the faster one would get
-//! the data.
+//! One responding node is enough. Addresses that lead to two different clusters are an error,
+//! because otherwise the cluster that responds faster would get the data.
 
 use super::dial::{ConnectError, ConnectFailure, Opened, dial};
 use crate::transport::tls::Tls;
@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// How long the other addresses may take once a node has answered. Those that take longer are compared later.
+/// How long to wait for the other seed addresses once one node has responded. Slower nodes have
+/// their cluster id checked later.
 const OTHERS_AWAITED: Duration = Duration::from_millis(500);
 
-/// Connects to all `addresses` at once. Returns at least one connection, all to one cluster, which has the `name` if there
-/// is one.
+/// Connects to all `addresses` concurrently. Returns at least one connection. All lead to the same
+/// cluster, which is called `name` if that is given.
 pub(super) async fn find(
     tls: &Tls,
     addresses: &BTreeSet<String>,
@@ -43,7 +44,8 @@ pub(super) async fn find(
     }
 }
 
-/// Refuses a connection to another cluster than the one with `name`, or than that of the `others`.
+/// Refuses a connection whose cluster is not called `name`, or differs from the cluster of the
+/// `others`.
 fn compare(
     address: &str,
     opened: &Opened,
@@ -63,7 +65,8 @@ fn compare(
     Err(ConnectError { cause: ConnectFailure::OtherCluster, problem })
 }
 
-/// One error for all addresses. An answer says more than silence, so it comes first and decides the cause.
+/// Combines the errors of all addresses. An error from a node that responded is more informative
+/// than an unreachable address, so it comes first and determines the cause.
 fn join(mut errors: Vec<ConnectError>) -> ConnectError {
     errors.sort_by_key(|error| (error.cause == ConnectFailure::Unreachable, error.problem.clone()));
     let cause = errors.first().map_or(ConnectFailure::Unreachable, |error| error.cause);

@@ -21,8 +21,8 @@ use std::time::Instant;
 /// Number of cursor bits that identify the issuer.
 pub const ISSUER_BITS: u32 = 10;
 
-/// The [`ISSUER_BITS`] of the cursors that `node` issues. Unique among nodes with ids below 1024; others
-/// may share them.
+/// The [`ISSUER_BITS`] of the cursors that `node` issues. Unique among nodes with ids below 1024;
+/// nodes with higher ids may collide.
 pub fn issuer_bits(node: NodeId) -> u64 {
     node.0 % (1 << ISSUER_BITS)
 }
@@ -39,7 +39,7 @@ impl RpcHandler for Arc<dyn RedisRpcHandler> {
     }
 }
 
-/// The positions behind the cursors that this node has issued.
+/// Looks up the key at which a scan continues, for the cursors that this node has issued.
 pub trait CursorPositions: Send + Sync {
     /// The key at which the scan continues; `None` if the cursor is unknown or was dropped.
     fn position(&self, cursor: u64) -> Option<Bytes>;
@@ -52,13 +52,14 @@ impl RpcHandler for Arc<dyn CursorPositions> {
 }
 
 impl Router {
-    /// From now on `handler` serves [`Topic::Redis`].
+    /// Registers `handler` for [`Topic::Redis`].
     pub fn answer_questions(&self, handler: Arc<dyn RedisRpcHandler>) {
         self.serve_rpc(Topic::Redis, Arc::new(handler));
     }
 
-    /// Sends `request` to the Redis servers of all other connected nodes before it returns. The future has the responses
-    /// that arrive in time. That of a node without a Redis server is empty.
+    /// Sends `request` to the Redis servers of all other connected nodes before it returns. The
+    /// future yields the responses that arrive in time. A node without a Redis server gives an
+    /// empty response.
     pub fn ask_others(
         &self,
         request: Bytes,
@@ -72,7 +73,7 @@ impl Router {
         async move { results.await.into_iter().filter_map(response).collect() }
     }
 
-    /// From now on `positions` serves [`Topic::Cursor`].
+    /// Registers `positions` as the handler for [`Topic::Cursor`].
     pub fn share_positions(&self, positions: Arc<dyn CursorPositions>) {
         self.serve_rpc(Topic::Cursor, Arc::new(positions));
     }

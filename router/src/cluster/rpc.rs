@@ -46,15 +46,17 @@ struct TopicRules {
     framing: Framing,
     /// Only nodes whose release reads this format are called. `None`: the caller deals with older releases.
     format_min: Option<Format>,
-    /// A call fails at once unless the node is connected. Otherwise the transport decides whether it takes the request.
+    /// If true, a call fails immediately unless the node is connected. If false, the transport
+    /// decides whether it accepts the request.
     needs_connection: bool,
-    /// Shortens the caller's deadline.
+    /// Upper bound on a call's duration, which may shorten the caller's deadline.
     timeout: Option<Duration>,
     /// A call that does not reach the node is retried after this pause. Only for idempotent requests.
     retry_pause: Option<Duration>,
 }
 
-/// How a request is put into a message, so that the receiver can tell its topic. Released formats have fixed this.
+/// How a request is put into a message, so that the receiver can tell its topic. Released wire
+/// formats fix the framing of each topic.
 enum Framing {
     /// A `Question` whose first byte no other topic claims.
     Untagged,
@@ -132,7 +134,8 @@ pub enum RpcError {
     /// The deadline has passed, or the connection broke. The request may have been served.
     #[error("no answer in time")]
     Late,
-    /// The node has responded with nothing: it has no handler for the topic, or the handler has no result.
+    /// The node sent an empty response: it has no handler for the topic, or the handler has no
+    /// result.
     #[error("it has no admin server, or that is starting or busy")]
     Unserved,
 }
@@ -143,7 +146,8 @@ pub trait RpcHandler: Send + Sync {
     fn handle(&self, request: Bytes, responder: Responder<'_>);
 }
 
-/// Takes the response to one request. If it is dropped unused, the caller gets [`RpcError::Late`].
+/// Sends the response to one RPC request. If it is dropped unused, the caller gets
+/// [`RpcError::Late`].
 pub struct Responder<'a>(Caller<'a>);
 
 enum Caller<'a> {
@@ -154,8 +158,8 @@ enum Caller<'a> {
 }
 
 impl Responder<'_> {
-    /// Responds now. The caller gets `None` as [`RpcError::Unserved`], and also an empty response unless the topic is
-    /// [`Topic::Cursor`].
+    /// Responds now. `None` reaches the caller as [`RpcError::Unserved`]. So does an empty
+    /// response, unless the topic is [`Topic::Cursor`].
     pub fn send(self, response: Option<Bytes>) {
         match self.0 {
             Caller::Remote { id, batch, .. } => batch.push(id.response(response)),
@@ -211,7 +215,7 @@ pub(crate) struct Rpc {
     last_sequence: AtomicU64,
 }
 
-/// Dropping it ends the call with [`RpcError::Late`].
+/// An RPC that waits for its response. Dropping it fails the call with [`RpcError::Late`].
 struct OpenCall {
     deadline: Instant,
     response: oneshot::Sender<Option<Bytes>>,
@@ -285,19 +289,19 @@ pub(super) fn cursor_request(cursor: u64) -> Bytes {
     Bytes::copy_from_slice(&cursor.to_le_bytes())
 }
 
-/// The cursor in such a request.
+/// The cursor in a request of `Topic::Cursor`.
 pub(super) fn cursor_of(request: &[u8]) -> Option<u64> {
     request.try_into().ok().map(u64::from_le_bytes)
 }
 
 impl Router {
-    /// From now on `handler` serves the requests of `topic`.
+    /// Registers `handler` for the requests of `topic`.
     pub fn serve_rpc(&self, topic: Topic, handler: Arc<dyn RpcHandler>) {
         self.core.rpc.handlers[topic as usize].store(Some(Arc::new(handler)));
     }
 
-    /// Calls all other nodes that have not left the cluster. The result has each of them, in the order of their ids.
-    /// Unless the topic has retries, the requests are sent before this returns.
+    /// Calls all other nodes that have not left the cluster, and yields each node's result, ordered
+    /// by node id. Unless the topic has retries, the requests are sent before this returns.
     ///
     /// # Panics
     ///

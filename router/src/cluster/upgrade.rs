@@ -1,23 +1,26 @@
 //! Agreement of a cluster's nodes on a newer data format.
 //!
-//! Every second, and more often while anything changes, a node sends a [`Report`] to its peers: the format that its
-//! release reads, the mark of its data directory, and the format that it has risen to. With the reports of all nodes it takes two steps.
-//! Each is durable before the next:
+//! Every second, and more often while anything changes, a node sends a [`Report`] to its peers: the
+//! format that its release reads, the format mark of its data directory, and the format that it is
+//! upgraded to. Based on the reports of all nodes it takes two steps, each durable before the next:
 //!
-//! 1. When all members have read a format for long enough, or an operator orders `finish`, it **marks** its
-//!    directory: older releases then refuse to open it.
-//! 2. When all members have marked their directories, it **rises**: the shards that it leads change to the
-//!    format by an entry in their logs.
+//! 1. When all members have supported a format for long enough, or an operator orders `finish`, the
+//!    node **marks** its directory. Older releases then refuse to open the directory.
+//! 2. When all members have marked their directories, the node **upgrades** (`risen` in the code):
+//!    the shards that it leads switch to the format by an entry in their logs.
 //!
-//! Until the second step a node can go back. It withdraws its mark, waits until every other member has
-//! acknowledged this without having risen, and then removes the mark from the directory.
+//! Until the second step a node can roll back. It withdraws its mark, waits until every other
+//! member has acknowledged this without having upgraded, and then removes the mark from the
+//! directory.
 //!
 //! Invariants:
 //!
-//! * If any member has risen to a format, the directories of all members are marked with it.
-//! * A report contains only what the directory holds durably: after a decision of [`Upgrade::next`], no
-//!   report is sent until the marks are written.
-//! * A report that is older than the last one is ignored, so that a late report cannot undo a withdrawal.
+//! * If any member has upgraded to a format, the directories of all members are marked with that
+//!   format.
+//! * A report contains only what the directory holds durably: after a decision of
+//!   [`Upgrade::next`], no report is sent until the marks are written.
+//! * A report that is older than the last one is ignored, so that a late report cannot undo a
+//!   withdrawal.
 //!
 //! What is absent: the directory (see the engine), the log entries (see the shards), and changes of
 //! membership.
@@ -34,7 +37,7 @@ use std::time::Duration;
 pub struct Marks {
     /// Releases that do not read this format refuse the directory.
     pub marked: Format,
-    /// The directory may contain shards of this format.
+    /// The format to which the node is upgraded. The directory may contain shards of this format.
     pub risen: Format,
     /// True if an operator holds the node at its present format.
     pub is_held: bool,
@@ -49,50 +52,50 @@ impl Default for Marks {
 /// A member other than this node.
 #[derive(Clone, Copy, Debug, Default)]
 struct Member {
-    /// The highest format of logs and stores that it reads, from its last handshake; `None` before the
-    /// first.
+    /// The highest format of logs and stores that the member reads, from its last handshake. `None`
+    /// before the first handshake.
     speaks: Option<Format>,
     is_connected: bool,
     report: Option<Report>,
 }
 
-/// Why a node has not risen to the newest format that its release reads.
+/// Why a node is not yet upgraded to the newest format that its release reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waiting {
-    /// It has risen.
+    /// The node is upgraded.
     Nothing,
     /// An operator holds this node at its present format.
     Held,
     /// An operator holds these members at their present format.
     HeldBy(Vec<NodeId>),
-    /// The node goes back, and these members have not acknowledged that yet.
+    /// The node is rolling back, and these members have not acknowledged that yet.
     Back(Vec<NodeId>),
-    /// These members were never connected since the start.
+    /// These members have not been connected since this node started.
     Unknown(Vec<NodeId>),
     /// These members run releases that read only older formats: node and format.
     Older(Vec<(NodeId, Format)>),
-    /// This much time has to pass.
+    /// The remaining delay before the automatic upgrade.
     Time(Duration),
     /// These members have not marked their directories yet.
     Unmarked(Vec<NodeId>),
 }
 
-/// Why a node cannot go back: the format to which the cluster has risen.
+/// The node cannot roll back, because the cluster is already upgraded to this format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "too late: the cluster was upgraded to format {0}, which older releases cannot read; keep this release"
 )]
 pub struct TooLate(pub Format);
 
-/// One node's side of the agreement.
+/// One node's state machine for the agreement on a format upgrade.
 #[derive(Debug)]
 pub struct Upgrade {
     newest: Format,
-    /// Time for which all members must have read a format before it is used.
+    /// How long all members must have supported a format before it is used.
     after: Duration,
     /// The marks of the directory, including those that are being written.
     marks: Marks,
-    /// The first serial after the mark was withdrawn.
+    /// The first report serial after the mark was withdrawn.
     withdrawn: Option<u64>,
     wanted: Format,
     /// True if the cluster was bootstrapped in this run of the node, so that there is no older release to
@@ -108,9 +111,10 @@ pub struct Upgrade {
 }
 
 impl Upgrade {
-    /// Creates the state of a node whose release reads formats up to `newest`. Its directory has `marks`
-    /// and was opened `boot` times; `others` are the other members. With `is_new`, the cluster was
-    /// bootstrapped in this run of the node: it rises at once if all members can.
+    /// Creates the state of a node whose release reads formats up to `newest`. Its directory has
+    /// `marks` and was opened `boot` times. `others` are the other members. `is_new` means that the
+    /// cluster was bootstrapped in this run of the node, so it upgrades immediately if all members
+    /// can.
     pub fn new(
         newest: Format,
         after: Duration,
@@ -147,13 +151,14 @@ impl Upgrade {
         let speaks = speaks.or(member.speaks);
         self.changes += u64::from((is_connected, speaks) != (member.is_connected, member.speaks));
         (member.is_connected, member.speaks) = (is_connected, speaks);
-        // Another release runs there now.
+        // The member runs another release now, so its last report is stale.
         if member.report.is_some_and(|report| Some(report.speaks) != member.speaks) {
             member.report = None;
         }
     }
 
-    /// A replica on this node has `format`, so a member has risen to it: perhaps one that has left before it could report.
+    /// Records that a local replica has `format`. This proves that some member has upgraded to it,
+    /// perhaps a member that left before it could report.
     pub fn hosts(&mut self, format: Format) {
         self.hosted = self.hosted.max(format);
     }
@@ -173,7 +178,7 @@ impl Upgrade {
         }
     }
 
-    /// The report for `to`.
+    /// The report to send to the member `to`.
     pub fn report_for(&self, to: NodeId) -> Report {
         let last = self.others.get(&to).and_then(|member| member.report);
         let Marks { marked, risen, is_held } = self.marks;
@@ -195,7 +200,8 @@ impl Upgrade {
         let reported = self.others.values().filter_map(|member| Some(member.report?.risen)).max();
         let reported = reported.unwrap_or(FORMAT_OLDEST).max(self.hosted).min(self.newest);
         if reported > self.marks.risen {
-            // That decision required marks in all directories, so no member relies on the withdrawal.
+            // That upgrade required marks in all directories, so no member relies on the
+            // withdrawal.
             self.withdrawn = None;
             return self.change(Marks {
                 marked: self.marks.marked.max(reported),
@@ -211,7 +217,8 @@ impl Upgrade {
         }
         let target = self.all_read(now);
         if target > self.marks.marked && self.is_due(target, now) {
-            // Ask all members for it: those that restarted meanwhile would wait for the full time again.
+            // Request the format from all members. Otherwise members that restarted meanwhile would
+            // wait for the full delay again.
             self.wanted = self.wanted.max(target);
             return self.change(Marks { marked: target, ..self.marks });
         }
@@ -226,8 +233,8 @@ impl Upgrade {
         self.change(Marks { risen: all_marked, ..self.marks })
     }
 
-    /// The last marks could not be written, so the directory's content is unknown. It must hold `marks`,
-    /// the previous ones, before any other method is called.
+    /// Records that the last marks could not be written, so the directory's content is unknown. The
+    /// directory must hold `marks`, the previous marks, before any other method is called.
     pub fn not_written(&mut self, marks: Marks) {
         self.serial += 1;
         self.marks = marks;
@@ -247,7 +254,7 @@ impl Upgrade {
         Some(marks)
     }
 
-    /// The format that all members read. Notes the time when it changes.
+    /// The highest format that all members read. Records the time whenever that changes.
     fn all_read(&mut self, now: Duration) -> Format {
         let others = self.others.values().map(|member| member.speaks.unwrap_or(FORMAT_OLDEST));
         let format = others.min().unwrap_or(self.newest).min(self.newest);
@@ -276,7 +283,7 @@ impl Upgrade {
         unaware.map(|(node, _)| *node).collect()
     }
 
-    /// Orders the newest format as soon as all members read it, and ends a hold.
+    /// Orders the upgrade to the newest format as soon as all members read it, and ends a hold.
     pub fn finish(&mut self) -> Marks {
         self.wanted = self.newest;
         self.withdrawn = None;
@@ -289,7 +296,7 @@ impl Upgrade {
     ///
     /// # Errors
     ///
-    /// [`TooLate`] if the cluster has risen to the newest format already.
+    /// [`TooLate`] if the cluster is already upgraded to the newest format.
     pub fn hold(&mut self) -> Result<Marks, TooLate> {
         if self.marks.risen >= self.newest {
             return Err(TooLate(self.marks.risen));
@@ -300,12 +307,13 @@ impl Upgrade {
         Ok(self.marks)
     }
 
-    /// Holds the node, and removes its mark once all members have acknowledged that. Then every release that reads the
-    /// format to which the cluster has risen can open its directory again.
+    /// Rolls back: holds the node, and removes its mark once all members have acknowledged that.
+    /// Then every release that reads the cluster's current format can open the directory again.
     ///
     /// # Errors
     ///
-    /// [`TooLate`] if the cluster has risen to the newest format, which no earlier release reads.
+    /// [`TooLate`] if the cluster is already upgraded to the newest format, which no earlier
+    /// release reads.
     pub fn back(&mut self) -> Result<Marks, TooLate> {
         let marks = self.hold()?;
         if marks.marked > marks.risen {
@@ -319,17 +327,18 @@ impl Upgrade {
         self.is_new
     }
 
-    /// True if this node certainly knows to which format the cluster has risen. After a join, and after a restart
-    /// during an upgrade, it has to hear of that from a member first.
+    /// True if this node knows for certain to which format the cluster is upgraded. After a join,
+    /// or a restart during an upgrade, it first needs a report from a member.
     pub fn is_informed(&self) -> bool {
-        // Older releases send no report, and prevent that the cluster rises.
+        // Older releases send no report, and they prevent the upgrade.
         let tells = |member: &Member| {
             member.report.is_some() || member.speaks.is_some_and(|speaks| speaks < self.newest)
         };
         self.marks.risen >= self.newest || self.others.is_empty() || self.others.values().any(tells)
     }
 
-    /// Increases whenever this node or what it knows of the others takes a step: the next one may follow soon.
+    /// A counter that increases whenever this node's state or its view of another member changes.
+    /// The next step may then follow soon.
     pub fn changes(&self) -> u64 {
         self.changes
     }

@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 /// The row of the meta group that has the list.
 const ROW: MetaRow<UserList> = MetaRow::new(b"users", UserList::to_bytes, UserList::decode);
 
-/// Longest time until the node has stored the list.
+/// How long a change of users waits for this node to persist the new list.
 const KEPT_MAX: Duration = Duration::from_secs(2);
 
-/// The next users, from the present ones; `None`: nothing changes.
+/// Computes the new users from the current users. Returns `None` if nothing changes.
 pub type Edit<E> =
     Box<dyn Fn(&BTreeMap<Bytes, Bytes>) -> Result<Option<BTreeMap<Bytes, Bytes>>, E> + Send + Sync>;
 
@@ -31,7 +31,8 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// [`RouteError`] if the meta group cannot be reached; within, the error of `edit`.
+    /// [`RouteError`] if the meta group cannot be reached. The inner result has the error of
+    /// `edit`.
     pub async fn change_users<E>(
         &self,
         edit: Edit<E>,
@@ -63,13 +64,14 @@ impl Router {
         let version = list.version;
         users.receive(list);
         self.share_users();
-        // On a full disk the list is stored later.
+        // Wait for a limited time only: on a full disk the list is stored later.
         select(pin!(users.keep(version)), pin!(self.core.environment.after(KEPT_MAX))).await;
         Ok(Ok(()))
     }
 
-    /// Takes the newer list of this node and the meta group for both. A cluster without users has an empty one there: if
-    /// there is none at all, it is not known whether there are users. False: there is none.
+    /// Reconciles this node's user list with the meta group's: the newer list replaces the other.
+    /// Returns false if neither has a list, so that it is unknown whether there are users. A
+    /// cluster without users has an empty list in the meta group.
     ///
     /// # Errors
     ///
@@ -78,7 +80,7 @@ impl Router {
         let (list, row) = self.read_users(deadline).await?;
         let known = self.cluster().users().list();
         match known.filter(|known| row.is_none() || known.version > list.version) {
-            // Another node may write at the same time. The next look will tell.
+            // Another node may write concurrently. The next call checks the result.
             Some(known) => {
                 if ROW.compare_and_swap(self, row, &known, deadline).await? {
                     tracing::info!(version = known.version, "the meta group has the list of users");
@@ -94,7 +96,7 @@ impl Router {
         }
     }
 
-    /// The list in the meta group, and the version of its row.
+    /// The user list in the meta group, and the version of its row.
     ///
     /// # Errors
     ///
@@ -107,14 +109,14 @@ impl Router {
         Ok(row.map(|row| (row.value, Some(row.version))).unwrap_or_default())
     }
 
-    /// Sends the list to all other nodes that are connected.
+    /// Sends the user list to all other connected nodes.
     fn share_users(&self) {
         let (Some(list), Some(nodes)) = (self.cluster().users().list(), self.cluster().nodes())
         else {
             return;
         };
         for node in nodes.nodes.keys().filter(|node| **node != self.core.options.node) {
-            // What is lost is sent again.
+            // If the message is lost, the list is sent again later.
             let message = PeerMessage::Users(UserList::clone(&list));
             let _ = self.core.transport.send(*node, vec![message]);
         }

@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 /// bootstrap.
 pub const FORMAT_VERSION: u32 = 1;
 
-/// The upper 32 bits of the id of a cluster that places its shards by itself from the start. Earlier releases chose all
-/// bits at random. As part of the id the mark is durable on all nodes from the first moment, in bytes that those
-/// releases read.
+/// The upper 32 bits of the id of a cluster that has automatic placement enabled from the start.
+/// Earlier releases chose all bits at random. As part of the id, this marker is durable on all
+/// nodes from the first moment, in a form that those releases can read.
 const AUTOMATIC: u128 = 0x706c_616e;
 
 /// The result of a cluster's bootstrap. Never changes; members and shards may change later.
@@ -34,19 +34,20 @@ pub struct BootstrapRecord {
 /// A node at the time of the bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapNode {
-    /// The identity of its data directory.
+    /// The incarnation that identifies the node's data directory.
     pub incarnation: u64,
-    /// Its address as the coordinator lists it. Addresses may change later.
+    /// The node's address as the coordinator lists it. Addresses may change later.
     pub address: String,
 }
 
 impl BootstrapRecord {
-    /// The id of a new cluster: 96 random bits below a mark.
+    /// Generates the id of a new cluster: 96 random bits below the marker for automatic placement.
     pub fn new_cluster_id() -> u128 {
         AUTOMATIC << 96 | rand::random::<u128>() >> 32
     }
 
-    /// False if an earlier release has founded the cluster: its placement is paused until an operator resumes it.
+    /// True if automatic placement is enabled from the start. If an earlier release created the
+    /// cluster, placement is paused until an operator resumes it.
     pub fn begins_automatic(&self) -> bool {
         self.cluster_id >> 96 == AUTOMATIC
     }

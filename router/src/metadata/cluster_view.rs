@@ -26,12 +26,12 @@ pub enum FormatMissing {
 #[derive(Debug, Default)]
 pub struct ClusterView {
     nodes: ArcSwapOption<NodeList>,
-    /// The version of the list in the data directory.
+    /// The version of the node list in the data directory.
     stored: AtomicU64,
     risen: AtomicU8,
     is_rising: AtomicBool,
     shards: Mutex<BTreeMap<GroupId, ShardReport>>,
-    /// The nodes that were the last to report each shard. Only leaders do.
+    /// The node that last reported each shard. Only leaders send reports.
     leaders: Mutex<BTreeMap<GroupId, NodeId>>,
     /// Groups that have ended. Late reports of them are dropped.
     groups: Mutex<GroupList>,
@@ -51,7 +51,7 @@ impl ClusterView {
         self.nodes.load_full()
     }
 
-    /// Takes a node list, unless a newer one is known.
+    /// Stores a node list, unless a newer one is known.
     pub fn receive_nodes(&self, list: NodeList) {
         let list = Arc::new(list);
         self.nodes.rcu(|known| match known {
@@ -60,27 +60,28 @@ impl ClusterView {
         });
     }
 
-    /// The list with this version is in the data directory now.
+    /// Records that the node list with this version is persisted in the data directory.
     pub fn note_stored(&self, version: u64) {
         self.stored.store(version, Relaxed);
     }
 
-    /// The version of the list in the data directory; 0: there is none.
+    /// The version of the node list in the data directory, or 0 if there is none.
     pub fn stored_version(&self) -> u64 {
         self.stored.load(Relaxed)
     }
 
-    /// The cluster has risen to this format.
+    /// Records that the cluster is upgraded to this format.
     pub fn note_risen(&self, format: Format) {
         self.risen.fetch_max(format, Relaxed);
     }
 
-    /// The format to which the cluster has risen; 0: unknown.
+    /// The format to which the cluster is upgraded, or 0 if unknown.
     pub fn risen(&self) -> Format {
         self.risen.load(Relaxed)
     }
 
-    /// Whether the cluster is about to rise, or this node about to learn that it has.
+    /// Records whether the cluster is about to upgrade its format, or this node is about to learn
+    /// that it has.
     pub fn note_rising(&self, is_rising: bool) {
         self.is_rising.store(is_rising, Relaxed);
     }
@@ -118,12 +119,13 @@ impl ClusterView {
         &self.users
     }
 
-    /// Sizes, load and absences.
+    /// The load statistics: sizes, load and unreachable nodes.
     pub fn survey(&self) -> &StatsTable {
         &self.survey
     }
 
-    /// Grows whenever anything changes that the plan depends on, except for the node list.
+    /// A counter that increases whenever any input of the planner changes, except for the node
+    /// list.
     pub fn changes(&self) -> u64 {
         self.changes.load(Relaxed) + self.survey.changes()
     }
@@ -146,7 +148,8 @@ impl ClusterView {
         self.addresses.lock().clone()
     }
 
-    /// `node` can be reached at `address`, as it has reported itself, or answered there.
+    /// Records that `node` is reachable at `address`, because it reported that address or responded
+    /// there.
     pub fn receive_address(&self, node: NodeId, address: String) {
         self.addresses.lock().insert(node, address);
     }
@@ -156,7 +159,7 @@ impl ClusterView {
         self.shards.lock().clone()
     }
 
-    /// Those of `replicas` that their groups have removed, with the newest reports of these.
+    /// Finds the `replicas` that their groups have removed, each with its group's newest report.
     pub fn removing(&self, replicas: &[(GroupId, ReplicaId)]) -> Vec<(ShardReport, ReplicaId)> {
         let shards = self.shards.lock();
         let known = replicas.iter().filter_map(|(group, id)| Some((shards.get(group)?, *id)));
@@ -194,12 +197,12 @@ impl ClusterView {
         self.shards.lock().keys().copied().collect()
     }
 
-    /// True if `group` is known to have given all its keys away.
+    /// True if `group` is known to have ended, after handing over all its keys.
     pub fn has_ended(&self, group: GroupId) -> bool {
         self.groups.lock().has_ended(group)
     }
 
-    /// What is known of the numbers of groups.
+    /// The known group list: the next group id, and the groups that have ended.
     pub(crate) fn group_list(&self) -> GroupList {
         self.groups.lock().clone()
     }
@@ -216,7 +219,7 @@ impl ClusterView {
         }
     }
 
-    /// Takes reports of shards, except for those of which newer ones are known.
+    /// Stores shard reports, skipping any for which a newer report is known.
     pub fn receive_shards(&self, mut reports: Vec<ShardReport>) {
         let groups = self.groups.lock();
         reports.retain(|report| !groups.has_ended(report.descriptor.group));

@@ -13,11 +13,12 @@ pub struct Report {
     pub acknowledged: u64,
     /// The highest format that the sender's release reads, frame formats included, as in its handshakes.
     pub speaks: Format,
-    /// The mark of its directory. While an operator holds the sender (`is_held`): the format it has risen to.
+    /// The format mark of the sender's directory. While an operator holds the sender (`is_held`),
+    /// this equals `risen`.
     pub marked: Format,
-    /// The format that it has risen to.
+    /// The format to which the sender is upgraded.
     pub risen: Format,
-    /// The format that an operator ordered at once; 0: none.
+    /// The format to which an immediate upgrade was requested, or 0 if none.
     pub wanted: Format,
     /// True if an operator holds the sender at its present format.
     pub is_held: bool,

@@ -1,11 +1,14 @@
-//! The numbers of groups: the next one to give out, and those that have ended. One row of the meta group has them.
+//! The group list: the next group id to allocate, and the ids of groups that have ended. It is one
+//! row of the meta group.
 //!
 //! Invariants:
 //!
-//! * A number is given out once.
-//! * A group is listed as ended only when no key can be in it any more. A node that learns that deletes its replica once
-//!   others serve the keys, without asking a member: there may be none left.
-//! * Only a forced recovery takes a group off the list. It begins a new era, whose lists replace those of earlier ones.
+//! * An id is allocated only once.
+//! * A group is listed as ended only when it can no longer own any key. A node that learns of this
+//!   deletes its replica once other shards serve the keys. It does not ask a member of the group,
+//!   since there may be none left.
+//! * Only a forced recovery takes a group off the list. It begins a new era, whose lists replace
+//!   the lists of earlier eras.
 
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, GroupId, Reader, Writer};
@@ -15,14 +18,16 @@ use std::collections::BTreeMap;
 /// The row of the meta group that has the list.
 pub(crate) const ROW: &[u8] = b"groups";
 
-/// An era has so many numbers. A recovery skips as many: lost nodes may have used the next ones.
+/// The number of group ids in an era. A forced recovery skips this many, because lost nodes may
+/// have used the next ids.
 const ERA: u64 = 1 << 16;
 
-/// See the module's documentation.
+/// The next group id to allocate, and the ids of the groups that have ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GroupList {
     pub(crate) next: u64,
-    /// The first and last numbers of runs. Between two runs lies a group that lives, so they stay few.
+    /// Runs of consecutive ended group ids, as first and last id. A live group lies between any two
+    /// runs, so there are few.
     ended: BTreeMap<u64, u64>,
 }
 
@@ -35,7 +40,8 @@ impl GroupList {
         self.end_run(group.0, group.0);
     }
 
-    /// Adds all that `other` knows, unless that is of an earlier era.
+    /// Merges `other` into this list. A list of an earlier era is ignored, and a list of a later
+    /// era replaces this one.
     pub(crate) fn absorb(&mut self, other: &GroupList) {
         match (other.next / ERA).cmp(&(self.next / ERA)) {
             Ordering::Less => {}
@@ -44,7 +50,8 @@ impl GroupList {
         }
     }
 
-    /// Begins an era after those of this list, of `known` and of the number `next`. The `living` groups have not ended in it.
+    /// Begins an era later than that of this list, of `known` and of the id `next`. The `living`
+    /// groups are unmarked as ended.
     pub(crate) fn begin_era(&mut self, known: &GroupList, next: u64, living: &[GroupId]) {
         self.add(known);
         self.next = self.next.max(next) + ERA;

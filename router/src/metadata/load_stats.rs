@@ -10,72 +10,75 @@ use flotilla_shard::{DecodeError, GroupId, NodeId, Reader, Writer};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The latest figures of all nodes and shards.
+/// The latest load statistics of all nodes and shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LoadStats {
-    /// By node. One that is away keeps its last ones.
+    /// The statistics of each node. An unreachable node keeps its last reported statistics.
     pub nodes: BTreeMap<NodeId, NodeStats>,
-    /// By shard, from the last leader that has measured it.
+    /// The statistics of each shard, from the last leader that measured it.
     pub shards: BTreeMap<GroupId, ShardStats>,
 }
 
-/// A node as it describes itself.
+/// The statistics that a node reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeStats {
-    /// Names the nodes that may fail together with it; empty: none does.
+    /// The node's failure domain: nodes with the same zone may fail together. Empty if the node
+    /// shares it with no other.
     pub zone: String,
-    /// The number of its lanes.
+    /// The number of the node's lanes.
     pub lanes: u32,
-    /// Its disk has room.
+    /// True if the node's disk has space for more replicas.
     pub takes_replicas: bool,
-    /// It has run for a while, and has no reason to leave leading to others.
+    /// True if the node has been running for a while, and has no reason to avoid leading shards.
     pub takes_leaderships: bool,
-    /// Its machine has no processor time to spare.
+    /// True if the node's machine has no spare CPU time.
     pub is_saturated: bool,
-    /// It makes the plan, and placement is not paused.
+    /// True if the node runs the planner, and placement is not paused.
     pub is_planning: bool,
-    /// The members to which it has no connection.
+    /// The members to which the node has no connection.
     pub away: Vec<NodeId>,
 }
 
-/// A shard as its leader has measured it over one period.
+/// The load statistics of a shard, as its leader measured them over one period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardStats {
     /// The shard.
     pub group: GroupId,
-    /// The version of its range throughout that period.
+    /// The version of the shard's range throughout the measured period.
     pub version: u64,
-    /// About how many bytes its keys and values have.
+    /// The approximate size of the shard's keys and values, in bytes.
     pub bytes: u64,
     /// Keys that were read or written each second.
     pub load: u64,
     /// Keys that were written each second, averaged over several periods.
     pub writes: u64,
-    /// Its load decides where it is led.
+    /// True if the shard has enough load for the planner to choose its leader.
     pub is_busy: bool,
-    /// It has been small and quiet for long enough to be merged.
+    /// True if the shard has been small and quiet for long enough to be merged.
     pub is_small: bool,
-    /// Orders that have failed a short time ago; all during a handover.
+    /// The kinds of orders that the shard declines: those that failed recently, or all during a
+    /// handover.
     pub declined: DeclinedOrders,
 }
 
-/// Orders that a shard's leader does not want for a while.
+/// The kinds of planner orders that a shard's leader declines for a while.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeclinedOrders {
-    /// To transfer the leadership.
+    /// Declines leader transfers.
     pub transfer: bool,
-    /// To split by load: no key divides the requests.
+    /// Declines splits by load, because no key divides the requests.
     pub split_by_load: bool,
-    /// To split or merge at all.
+    /// Declines all splits and merges.
     pub handover: bool,
 }
 
 impl DeclinedOrders {
-    /// What a shard declines while its keys are on their way.
+    /// The orders that a shard declines during a handover.
     pub(crate) const ALL: DeclinedOrders =
         DeclinedOrders { transfer: true, split_by_load: true, handover: true };
 
-    /// What a shard with a single key declines. Others never report this, since `handover` includes splits by load.
+    /// The orders that a shard with a single key declines. Other shards never report this
+    /// combination, since `handover` already includes splits by load.
     pub(crate) const SINGLE_KEY: DeclinedOrders =
         DeclinedOrders { transfer: false, ..DeclinedOrders::ALL };
 
@@ -87,7 +90,7 @@ impl DeclinedOrders {
         self == DeclinedOrders::SINGLE_KEY
     }
 
-    /// True if such an order is not wanted.
+    /// True if orders of this kind are declined.
     pub fn includes(self, duty: OrderKind) -> bool {
         match duty {
             OrderKind::Transfer(_) => self.transfer,
@@ -98,10 +101,10 @@ impl DeclinedOrders {
 }
 
 impl NodeStats {
-    /// The least number of bytes of encoded figures.
+    /// Minimum size of the encoded statistics, in bytes.
     pub const ENCODED_BYTES_MIN: usize = 4 + 4 + 4 + 4;
 
-    /// Appends the bytes of the figures to `out`.
+    /// Appends the encoded statistics to `out`.
     pub fn encode(&self, out: &mut Writer<'_>) {
         out.bytes(self.zone.as_bytes());
         out.u32(self.lanes);
@@ -132,10 +135,10 @@ impl NodeStats {
 }
 
 impl ShardStats {
-    /// The number of bytes of encoded figures.
+    /// Size of the encoded statistics, in bytes.
     pub const ENCODED_BYTES: usize = 5 * 8 + 5;
 
-    /// Appends the bytes of the figures to `out`.
+    /// Appends the encoded statistics to `out`.
     pub fn encode(&self, out: &mut Writer<'_>) {
         for number in [self.group.0, self.version, self.bytes, self.load, self.writes] {
             out.u64(number);
@@ -169,10 +172,10 @@ impl ShardStats {
     }
 }
 
-/// Further orders are dropped until these are taken. The plan repeats them.
+/// Maximum number of queued planner orders. Further orders are dropped; the planner repeats them.
 const ORDERS_MAX: usize = 64;
 
-/// Sizes, load and absences in the cluster, as known to this node.
+/// The cluster's load statistics and dead nodes, as known to this node.
 #[derive(Debug, Default)]
 pub struct StatsTable {
     state: Mutex<State>,
@@ -181,7 +184,7 @@ pub struct StatsTable {
 #[derive(Debug, Default)]
 struct State {
     figures: LoadStats,
-    /// The shards among them that are busy.
+    /// The shards that are busy according to their statistics.
     busy: BTreeSet<GroupId>,
     dead: BTreeSet<NodeId>,
     changes: u64,
@@ -189,7 +192,7 @@ struct State {
 }
 
 impl StatsTable {
-    /// Takes the figures of the node `from`, and of some shards that it leads.
+    /// Stores the statistics of the node `from`, and of some shards that it leads.
     pub fn receive(&self, from: NodeId, node: NodeStats, shards: &[ShardStats]) {
         let mut state = self.state.lock();
         let mut has_changed = state.figures.nodes.get(&from) != Some(&node);
@@ -204,19 +207,19 @@ impl StatsTable {
         state.changes += u64::from(has_changed);
     }
 
-    /// Drops the figures of shards that have ended.
+    /// Drops the statistics of shards that have ended.
     pub fn retain(&self, exists: impl Fn(GroupId) -> bool) {
         let mut state = self.state.lock();
         state.figures.shards.retain(|group, _| exists(*group));
         state.busy.retain(|group| exists(*group));
     }
 
-    /// All figures.
+    /// A copy of all load statistics.
     pub fn figures(&self) -> LoadStats {
         self.state.lock().figures.clone()
     }
 
-    /// The figures of the nodes.
+    /// The statistics of all nodes.
     pub fn nodes(&self) -> BTreeMap<NodeId, NodeStats> {
         self.state.lock().figures.nodes.clone()
     }
@@ -228,18 +231,20 @@ impl StatsTable {
         zoned.map(|(node, figures)| (*node, figures.zone.clone())).collect()
     }
 
-    /// True if `node`, which is away, has been so for `placement.replace_after`, or ever since this node's start.
+    /// True if the unreachable `node` has been away for `placement.replace_after`, or ever since
+    /// this node started.
     pub fn stays_away(&self, node: NodeId) -> bool {
         let state = self.state.lock();
         state.dead.contains(&node) || !state.figures.nodes.contains_key(&node)
     }
 
-    /// The figures of one shard.
+    /// The statistics of one shard.
     pub fn shard(&self, group: GroupId) -> Option<ShardStats> {
         self.state.lock().figures.shards.get(&group).copied()
     }
 
-    /// The shards whose leaders the plan chooses: the busy ones, while a node that `is_reached` makes a plan.
+    /// The shards whose leaders the planner chooses: the busy shards, provided that a node that
+    /// `is_reached` is planning.
     pub fn led_by_plan(&self, is_reached: impl Fn(NodeId) -> bool) -> BTreeSet<GroupId> {
         let state = self.state.lock();
         let mut nodes = state.figures.nodes.iter();
@@ -259,12 +264,12 @@ impl StatsTable {
         self.state.lock().dead.clone()
     }
 
-    /// Grows whenever figures or dead nodes change.
+    /// A counter that increases whenever the statistics or the dead nodes change.
     pub fn changes(&self) -> u64 {
         self.state.lock().changes
     }
 
-    /// Takes orders for shards that are led here.
+    /// Queues planner orders for shards that this node leads.
     pub fn receive_orders(&self, orders: Vec<Order>) {
         let mut state = self.state.lock();
         state.orders.extend(orders);

@@ -25,7 +25,7 @@ const COPIES_DEFAULT: usize = 3;
 pub struct NodeList {
     /// Grows by one with each change. 1: as at the bootstrap.
     pub version: u64,
-    /// The nodes, with those that were removed.
+    /// The nodes, including removed nodes.
     pub nodes: BTreeMap<NodeId, ListedNode>,
     /// The number of voters that each shard should have; `None`: as many as the cluster had nodes at
     /// its bootstrap, and three once a cluster of one or two has grown.
@@ -35,29 +35,29 @@ pub struct NodeList {
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedNode {
-    /// The identity of its data directory.
+    /// The incarnation that identifies the node's data directory.
     pub incarnation: u64,
-    /// Its peer address, `host:port`; empty if it has none yet.
+    /// The node's peer address, `host:port`. Empty if it has none yet.
     pub address: String,
-    /// What is to become of it.
+    /// The node's membership state.
     pub state: MemberState,
-    /// True if it is one of those that bootstrapped the cluster.
+    /// True if the node took part in the cluster's bootstrap.
     pub is_founder: bool,
 }
 
-/// What is to become of a node.
+/// The membership state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum MemberState {
-    /// It has joined the cluster, and gets its share of the replicas.
+    /// The node has joined the cluster, and is receiving its share of the replicas.
     Joining,
-    /// It keeps its replicas.
+    /// The node is a full member and keeps its replicas.
     Member,
-    /// Its replicas move to other nodes.
+    /// The node's replicas are being moved to other nodes.
     Draining,
-    /// Its data are lost: its replicas are replaced on other nodes, and it never returns.
+    /// The node's data is lost. Its replicas are replaced on other nodes, and it can never rejoin.
     Lost,
-    /// It holds no replicas, and never returns.
+    /// The node holds no replicas, and can never rejoin.
     Removed,
 }
 
@@ -81,7 +81,7 @@ impl MemberState {
         }
     }
 
-    /// True if the node never returns.
+    /// True if the node is lost or removed, and can never rejoin.
     pub fn has_left(self) -> bool {
         matches!(self, MemberState::Lost | MemberState::Removed)
     }
@@ -107,7 +107,7 @@ impl NodeList {
         self.nodes.iter().filter(|(_, listed)| listed.state.is_usable()).map(|(node, _)| *node)
     }
 
-    /// The bytes of the list.
+    /// Encodes the list.
     pub fn to_bytes(&self) -> Bytes {
         let mut buffer = BytesMut::new();
         self.encode(&mut Writer::new(&mut buffer));

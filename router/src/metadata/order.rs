@@ -1,4 +1,5 @@
-//! What the plan asks of the node that leads a shard, besides placements, and its bytes.
+//! The planner's orders to a shard's leader (leader transfers, splits and merges), and their
+//! encoding.
 
 use flotilla_shard::{DecodeError, GroupId, NodeId, Reader, Writer};
 
@@ -7,7 +8,8 @@ use flotilla_shard::{DecodeError, GroupId, NodeId, Reader, Writer};
 pub struct Order {
     /// The shard.
     pub group: GroupId,
-    /// The version of its range. At any other the order has no effect, so it can be repeated.
+    /// The version of the shard's range. At any other version the order has no effect, which makes
+    /// it idempotent.
     pub version: u64,
     /// What is to be done.
     pub duty: OrderKind,
@@ -18,9 +20,9 @@ pub struct Order {
 pub enum OrderKind {
     /// Transfer the leadership to the replica on this node.
     Transfer(NodeId),
-    /// Split into halves with as many bytes.
+    /// Split into halves of equal size.
     SplitBySize,
-    /// Split into halves with as many requests.
+    /// Split into halves with equal numbers of requests.
     SplitByLoad,
     /// Hand all keys to this neighbour.
     Merge(GroupId),

@@ -20,13 +20,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
-/// The most bytes of a list: each node sends it to each other one after every change.
+/// Maximum size of a user list in bytes. Every node sends the list to every other node after each
+/// change.
 pub const LIST_BYTES_MAX: usize = 1 << 20;
 
 /// All users of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserList {
-    /// Grows by one with each change. 0: there never was one.
+    /// Increases by one with each change. 0 if the list was never changed.
     pub version: u64,
     /// The rules of each user, by name.
     pub users: BTreeMap<Bytes, Bytes>,
@@ -41,7 +42,7 @@ impl UserList {
         self.users.iter().map(|(name, rules)| 8 + name.len() + rules.len()).sum()
     }
 
-    /// The bytes of the list.
+    /// Encodes the list.
     pub fn to_bytes(&self) -> Bytes {
         let mut buffer = BytesMut::new();
         self.encode(&mut Writer::new(&mut buffer));
@@ -75,18 +76,19 @@ impl UserList {
     }
 }
 
-/// The newest list that a node knows.
+/// The newest user list that this node knows.
 pub struct Users {
     list: watch::Sender<Option<Arc<UserList>>>,
-    /// The number of lists so far.
+    /// The number of user lists that this node has adopted so far.
     serial: AtomicU64,
-    /// How often lists in between were missed.
+    /// How often the node has skipped versions of the list.
     jumps: AtomicU64,
-    /// What the node knew before its start. Others may have changed it since.
+    /// The list that the node knew before it started. Other nodes may have changed it since.
     former: Mutex<Option<Arc<UserList>>>,
-    /// Has the list stored at once, if it is stored at all.
+    /// Callback that triggers persisting the list immediately. `None` if this node does not persist
+    /// it.
     persist: Mutex<Option<Box<dyn Fn() + Send>>>,
-    /// The version that is stored.
+    /// The version of the list that is persisted.
     kept: watch::Sender<u64>,
 }
 
@@ -111,30 +113,31 @@ impl Users {
         self.list.borrow().clone()
     }
 
-    /// Another number after each change; 0 while the list is not known. Cheap enough to be asked with each request.
+    /// A number that changes with each new list, and is 0 while the list is unknown. Cheap enough
+    /// to check on every request.
     pub fn serial(&self) -> u64 {
         self.serial.load(Ordering::Acquire)
     }
 
-    /// Grows when changes were missed, by which users may have been removed and created again: who logged in before must
-    /// be looked at again.
+    /// A counter that increases when the node has skipped versions of the list. Users may have been
+    /// deleted and recreated in between, so existing logins must be checked again.
     pub fn jumps(&self) -> u64 {
         self.jumps.load(Ordering::Acquire)
     }
 
-    /// Notes what the node knew before its start. It counts as soon as another node has sent its list, or with
-    /// [`Users::begin`].
+    /// Records the list that the node knew before it started. The list takes effect once another
+    /// node has sent its own, or on [`Users::begin`].
     pub fn remember(&self, list: UserList) {
         *self.former.lock() = Some(Arc::new(list));
     }
 
-    /// Uses what the node knew before its start, if nothing newer is known.
+    /// Adopts the list that the node knew before it started, unless a newer list is known.
     pub fn begin(&self) {
         let former = self.former.lock().clone();
         former.into_iter().for_each(|list| self.receive(UserList::clone(&list)));
     }
 
-    /// Takes a list, unless a newer one is known.
+    /// Adopts `list`, unless a newer one is known.
     pub fn receive(&self, list: UserList) {
         let former = self.former.lock().take();
         let list = match former {
@@ -154,17 +157,19 @@ impl Users {
         });
     }
 
-    /// `persist` has the list stored, and [`Users::note_kept`] called.
+    /// Registers the callback `persist`, which must arrange for the list to be stored and
+    /// [`Users::note_kept`] to be called.
     pub fn keep_with(&self, persist: Box<dyn Fn() + Send>) {
         *self.persist.lock() = Some(persist);
     }
 
-    /// This version is stored.
+    /// Records that this version of the list is persisted.
     pub fn note_kept(&self, version: u64) {
         self.kept.send_replace(version);
     }
 
-    /// Returns when the node has stored this version: after a restart it relies on that until it hears of a newer one.
+    /// Waits until the node has persisted this version. After a restart the node relies on the
+    /// persisted list until it receives a newer one.
     pub(crate) async fn keep(&self, version: u64) {
         match &*self.persist.lock() {
             Some(persist) => persist(),
@@ -173,7 +178,7 @@ impl Users {
         let _ = self.kept.subscribe().wait_for(|kept| *kept >= version).await;
     }
 
-    /// Reports changes from now on.
+    /// Subscribes to changes of the list.
     pub fn subscribe(&self) -> watch::Receiver<Option<Arc<UserList>>> {
         self.list.subscribe()
     }

@@ -21,14 +21,15 @@ pub(crate) type ReplyReceiver = oneshot::Receiver<Result<Answer, Refusal>>;
 /// log's index.
 const REQUEST_OVERHEAD_BYTES: u64 = 256;
 
-/// This part of the time that a request has left is kept for serving it: it waits for room until then. A
-/// write that is proposed at the last moment would end in doubt.
+/// A request's remaining time divided by this is reserved for serving it, and it waits for
+/// admission only until then. A write proposed at the last moment would end with an unknown
+/// outcome.
 const SERVED_WITHIN_PART: u32 = 5;
 
 /// An attempt that is ready to be sent.
 pub(crate) enum Attempt {
     Local(Request),
-    /// For another node of this process.
+    /// A request for another node in this process.
     InProcess {
         node: NodeId,
         request: Request,
@@ -56,28 +57,29 @@ pub(crate) struct RequestParams {
     pub(crate) origin: Origin,
     pub(crate) consistency: Consistency,
     pub(crate) entered: Instant,
-    /// When the present attempt began, or the present wait for room.
+    /// When the current attempt, or the current wait for admission, began.
     pub(crate) sent: Instant,
     pub(crate) deadline: Instant,
-    /// The keys are those of the meta group.
+    /// True if the request is for the meta group.
     pub(crate) is_meta: bool,
 }
 
 impl RequestParams {
-    /// True for a watcher or a blocked client. It waits by design, so it counts neither as work in flight nor in latencies.
+    /// True for a watch or a blocking command. Such a request waits by design, so it counts neither
+    /// as work in flight nor in latency metrics.
     pub(crate) fn is_waiting(&self) -> bool {
         matches!(self.kind, OperationKind::Changes | OperationKind::Wait)
     }
 }
 
-/// A request begins.
+/// Counts a request as in flight, unless it waits by design.
 pub(crate) fn note_start(core: &RouterCore, terms: &RequestParams) {
     if !terms.is_waiting() {
         core.in_flight.enter();
     }
 }
 
-/// It ends. Returns the time that it took, unless it waits by design.
+/// Records the end of a request. Returns its duration, unless it waits by design.
 pub(crate) fn note_end(
     core: &RouterCore,
     terms: &RequestParams,
@@ -91,8 +93,8 @@ pub(crate) fn note_end(
     took
 }
 
-/// Reserves memory for `operation` until the permit is dropped, or lets it wait for that. One shard
-/// cannot use up the budget of all.
+/// Admits `operation`: reserves its memory until the permit is dropped, or queues it until memory
+/// is free. One shard cannot use up the whole budget.
 pub(crate) fn admit(
     core: &RouterCore,
     operation: &Operation,
@@ -125,7 +127,8 @@ pub(crate) fn prepare(
 ) -> (Attempt, ReplyReceiver) {
     let RequestParams { origin, consistency, entered, sent, deadline, .. } = *terms;
     let is_own = node == core.options.node;
-    // The node that plans reads the meta group every second, also while all clients are idle.
+    // Do not wake the periodic sweep for local requests to the meta group: the planning node sends
+    // one every second, even while all clients are idle.
     if !(is_own && terms.is_meta) {
         core.alarm.ring();
     }

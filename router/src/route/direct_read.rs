@@ -1,8 +1,10 @@
 //! Reads on the caller's thread, of shards that are led in this process under a lease.
 //!
-//! Invariant: what a request would be refused for, a direct read is not served for either. The caller then starts a request.
+//! Invariant: a direct read is not served in any case in which a normal request would be refused.
+//! The caller then starts a normal request.
 //!
-//! What is absent: when a replica allows it (`flotilla_shard`'s grants).
+//! What is absent: the conditions under which a replica allows direct reads (`flotilla_shard`'s
+//! grants).
 
 use crate::metrics::Outcome;
 use crate::route::map::{Located, locate};
@@ -12,7 +14,8 @@ use flotilla_shard::{Answer, Consistency, KeyRange, Operation};
 use std::sync::atomic::Ordering;
 
 impl Router {
-    /// The linearizable answer to a get, or to a page of one shard, if this thread can find it now. Unless it `may_block`, the disk is not read.
+    /// Serves a get, or a page of one shard, linearizably on the calling thread. `None` if that is
+    /// not possible now. Without `may_block`, the disk is not read.
     pub fn read_directly(
         &self,
         read: &Operation,
@@ -28,7 +31,8 @@ impl Router {
             Located::Unknown | Located::Across => return None,
         };
         let answer = core.lanes.read_directly(group, read, may_block).or_else(|| {
-            // Weaker reads stay with this node's replica, so that the next one does not see less than this one.
+            // Reads with weaker consistency stay on the local replica, so that a later read cannot
+            // see older data than an earlier one.
             if consistency != Consistency::Linearizable {
                 return None;
             }
@@ -40,7 +44,8 @@ impl Router {
         Some(answer)
     }
 
-    /// The same for [`Router::page`]. It may block on the disk.
+    /// Like [`Router::page`], but served on the calling thread. `None` if that is not possible now.
+    /// May block on the disk.
     pub fn page_directly(
         &self,
         range: &KeyRange,

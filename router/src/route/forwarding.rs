@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 type ReplySender = oneshot::Sender<Result<Answer, Refusal>>;
 type ReplyReceiver = oneshot::Receiver<Result<Answer, Refusal>>;
 
-/// Number of tables, to reduce contention; a power of two.
+/// Number of lock stripes of the table, to reduce contention. A power of two.
 const STRIPES: usize = 16;
 
 /// Time that a node has to reply after another node has become the leader. A deposed leader may still
@@ -56,7 +56,8 @@ pub(crate) struct ForwardInfo {
     /// The group's leader when it was sent, as known to this node.
     pub(crate) leader: Option<NodeId>,
     pub(crate) is_write: bool,
-    /// Its sender has to know if there was no reply at all: then it gets none.
+    /// True for a call. If its reply is lost, the reply channel is dropped instead of getting a
+    /// timeout, because the sender must know that no reply came at all.
     pub(crate) is_call: bool,
     pub(crate) at: Instant,
     pub(crate) deadline: Instant,
@@ -153,7 +154,8 @@ impl ForwardTable {
         }
     }
 
-    /// Ends requests to a node if this one has learned of another leader since they were sent.
+    /// Fails the requests whose target node was replaced by another known leader since they were
+    /// sent.
     pub(crate) fn lose_overtaken(&self, now: Instant, leader: impl Fn(GroupId) -> Option<NodeId>) {
         let is_due = |at: Instant| now.saturating_duration_since(at) >= OVERTAKEN_AFTER;
         let is_overtaken = |sent: &ForwardInfo| {
@@ -290,7 +292,8 @@ mod tests {
             let sent = ForwardInfo { leader, at: now, ..sent(node, is_write, deadline) };
             forwards.enter(sent, budget.acquire(1)).1
         };
-        // The third went to a node that the local replica did not take for the leader, because of a hint.
+        // A hint sent the third request to a node that the local replica did not consider the
+        // leader.
         let (mut write, mut read, mut hinted) = (enter(2, true), enter(2, false), enter(3, true));
         let look = |after_ms, leader| {
             forwards.lose_overtaken(now + Duration::from_millis(after_ms), |_| leader);

@@ -1,8 +1,8 @@
 //! Leaders of groups, as reported by other nodes.
 //!
-//! Every new leader reports itself to all nodes, and a replica that refuses a request names its leader. The local
-//! replica is the better source. These hints are used if there is none, while it knows no leader, or if its leader
-//! did not reply.
+//! Every new leader announces itself to all nodes, and a replica that refuses a request names its
+//! leader. The local replica is the better source, so these hints are used only if there is no
+//! local replica, it knows no leader, or its leader did not reply.
 //!
 //! Invariant: a wrong hint costs a round trip, never a wrong result, because the queried replica checks. A
 //! hint that failed is dropped.

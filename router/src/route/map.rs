@@ -5,11 +5,11 @@
 //!
 //! Invariants:
 //!
-//! * For every key, the map returns the newest known descriptor whose range holds the key: the highest
-//!   version, then the highest `conf_version`, then the highest group id. The order of updates does not
-//!   matter.
-//! * A covered key stays covered. Keys that a shard has given lead to its older descriptor until the
-//!   taker's is known.
+//! * For every key, the map returns the newest known descriptor whose range holds the key: the
+//!   highest version, then the highest `conf_version`, then the highest group id. The order of
+//!   updates does not matter.
+//! * A covered key stays covered. Keys that a shard has handed over still map to its older
+//!   descriptor until the destination shard's descriptor is known.
 //! * Pieces are sorted by start and do not overlap.
 //!
 //! What is absent: leaders (see [`crate::route::leaders`]) and the source of descriptors.
@@ -29,7 +29,7 @@ use std::sync::Arc;
 pub struct Piece {
     /// The keys of this piece.
     pub range: KeyRange,
-    /// The newest descriptor known for them.
+    /// The newest known descriptor for these keys.
     pub descriptor: Arc<Descriptor>,
 }
 
@@ -50,7 +50,8 @@ impl RangeMap {
         self.lookup_bound(flotilla_shard::pages::position(key))
     }
 
-    /// The piece in which a range begins that has this `start`. A bound is never the name of a page.
+    /// The piece that contains the range bound `start`. Unlike a key, a bound is never interpreted
+    /// as the name of a collection page.
     pub fn lookup_bound(&self, start: &[u8]) -> Option<&Piece> {
         self.index_of(start).map(|index| &self.pieces[index])
     }
@@ -142,9 +143,10 @@ impl RangeMap {
         Some(part)
     }
 
-    /// Groups the `indexes` of `keys` by piece, pieces in key order. Keys that the map does not cover come
-    /// first, in one group: they may lie in one shard, which has to handle them at one moment. Their request
-    /// waits until the map covers them, and is divided then if they lie in several.
+    /// Groups the `indexes` of `keys` by piece, with the pieces in key order. Keys that the map
+    /// does not cover come first, in one group, because they may lie in one shard, which has to
+    /// handle them atomically. Their request waits until the map covers them, and is then divided
+    /// if they lie in several shards.
     pub fn group_keys(&self, keys: &[Bytes], indexes: &[usize]) -> Vec<Vec<usize>> {
         // `None`, for unknown keys, comes before all pieces.
         let mut groups: BTreeMap<Option<usize>, Vec<usize>> = BTreeMap::new();
@@ -154,7 +156,7 @@ impl RangeMap {
         groups.into_values().collect()
     }
 
-    /// True if `descriptor` is nothing new, as far as one look-up tells.
+    /// True if one lookup shows that `descriptor` would not change the map.
     pub(crate) fn knows(&self, descriptor: &Descriptor) -> bool {
         let has_all = |piece: &Piece| {
             piece.range.covers(&descriptor.range) && newer(descriptor, &piece.descriptor).is_le()
@@ -167,7 +169,7 @@ impl RangeMap {
     pub fn learn(&self, descriptors: impl IntoIterator<Item = Descriptor>) -> Option<RangeMap> {
         let mut descriptors: Vec<Descriptor> =
             descriptors.into_iter().filter(|descriptor| !descriptor.range.is_empty()).collect();
-        // Leaders repeat what is known, which is not worth a copy of the map.
+        // Leaders repeat known descriptors. Drop these to avoid copying the map.
         descriptors.retain(|it| {
             let piece = self.pieces.get(self.first_touching(&it.range.start));
             !piece.is_some_and(|piece| piece.range == it.range && *piece.descriptor == *it)
@@ -292,7 +294,8 @@ pub(crate) fn locate<'a>(map: &'a RangeMap, operation: &Operation) -> Located<'a
     let mut spot = PieceSearch { map, found: None };
     match operation.target() {
         Target::Keys(keys) => keys.iter().for_each(|key| spot.key(key)),
-        // The anchor of a transaction. A border may lie between a key and its alias.
+        // The range stands for a transaction's anchor. Look it up as a key, since a shard boundary
+        // may lie between a key and its alias.
         Target::Range(range) if operation.is_write() && is_alias(&range.start) => {
             spot.key(&range.start);
         }

@@ -2,12 +2,15 @@
 //!
 //! One request:
 //!
-//! * `pending` drives it from start to result. Its page has the rules for retries.
-//! * `target` chooses the replica for each attempt, from the `map` of key ranges and the cached `leaders`.
-//! * `attempt` reserves memory and builds the attempt. `forwarding` tracks attempts that were sent to other nodes.
+//! * `pending` drives the request from start to result. Its module page has the rules for retries.
+//! * `target` chooses the replica for each attempt, from the `map` of key ranges and the cached
+//!   `leaders`.
+//! * `attempt` reserves memory and builds the attempt. `forwarding` tracks attempts that were sent
+//!   to other nodes.
 //! * `session` gives each write a session and a sequence number, which makes retries idempotent.
 //! * `in_flight` counts the requests that have not ended, and `timing` records the slow ones.
-//! * `direct_read` bypasses all this for reads that a leader in this process can serve under its lease.
+//! * `direct_read` bypasses all this for reads that a leader in this process can serve under its
+//!   lease.
 //!
 //! Several shards:
 //!

@@ -31,7 +31,7 @@ impl Router {
         shards.into_values().collect()
     }
 
-    /// The keys that have left a shard, and of which no other one has said that it has them.
+    /// The key ranges that have left one shard, and that no other shard has reported as its own.
     pub fn unowned_keys(&self) -> Vec<KeyRange> {
         let known = self.known_shards().into_iter().map(|shard| shard.descriptor);
         let mut versions: BTreeMap<GroupId, u64> = BTreeMap::new();
@@ -48,7 +48,8 @@ impl Router {
         unowned.map(|piece| piece.range.clone()).collect()
     }
 
-    /// As [`Router::unowned_keys`], without those that are just on their way.
+    /// Like [`Router::unowned_keys`], but without the keys of a handover that is still making
+    /// progress.
     pub fn stranded_keys(&self) -> Vec<KeyRange> {
         let (unowned, core) = (self.unowned_keys(), &self.core);
         let is_still = core.environment.now() >= *core.map_changed_at.lock() + STRANDED_AFTER;
@@ -59,9 +60,9 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// [`RouteError`] if it cannot be reached.
+    /// [`RouteError`] if the shard cannot be reached.
     pub async fn shard_of(&self, key: &Bytes, deadline: Instant) -> Result<Descriptor, RouteError> {
-        // It is answered only if the map has the shard's present range.
+        // This read succeeds only if the map has the shard's current range.
         self.start(Operation::Restoring { range: KeyRange::only(key) }, deadline).await?;
         let shard = self.map().lookup_bound(key).map(|piece| Descriptor::clone(&piece.descriptor));
         Ok(shard.expect("a key that was routed stays in the map"))

@@ -31,14 +31,17 @@
 //!
 //! If the keys of a write lie in several shards, its attempt is a [transaction](crate::route::transaction).
 //!
-//! A script runs a client's code in the leader's process, and may be what has ended it. So it goes to no third leader after
-//! two were lost while they had it. A leader that hands over or stops replies, and does not count; nor does a node that was
-//! not taken for the leader. Other requests, also other calls, run no such code, and are repeated until the deadline.
+//! A script runs a client's code in the leader's process, and may be what crashed that process. So
+//! after two leaders were lost while they had a script, it is not sent to a third. A leader that
+//! transfers leadership or stops gracefully still replies, and does not count. Nor does a node that
+//! was only tried as a guess. Other requests, including other calls, run no client code, and are
+//! retried until the deadline.
 //!
-//! A read is never in doubt: a lost read is repeated.
+//! A read is never in doubt: a lost read is simply retried.
 //!
-//! A request for which the node has no room waits for its turn. It ends as `Busy` if that does not come in
-//! time, or at once if too much waits already. A step of a backup never waits, and is not repeated after `Busy`.
+//! A request that does not fit into the node's memory budget waits in the admission queue. It fails
+//! with `Busy` if its turn does not come in time, or immediately if the queue is too long. A step
+//! of a backup never waits, and is not retried after `Busy`.
 //!
 //! A request needs no timer of its own: lanes reply at the deadline, and a periodic sweep ends overdue
 //! forwarded requests. Only the rare pause before a retry sets a timer, on the shards' runtime, so that the
@@ -47,12 +50,14 @@
 //!
 //! Invariants:
 //!
-//! * The call that starts the request makes the first attempt, if there is room for it; polling makes the
-//!   others.
-//! * A request holds its bytes of the memory budget from its first attempt to its end, pauses included.
+//! * The call that starts the request makes the first attempt, if the request is admitted
+//!   immediately. Polling makes the later attempts.
+//! * A request holds its bytes of the memory budget from its first attempt to its end, pauses
+//!   included.
 //! * A failed request releases everything at once, before its caller polls.
 //! * A request ends once. Then its sequence counts as finished, and no attempt follows.
-//! * A write gets another name only if it certainly had no effect under the present one.
+//! * A write gets a new request id (session and sequence number) only if it certainly had no effect
+//!   under the current one.
 //!
 //! What is absent: the choice of the replica (see [`crate::route::target`]).
 
@@ -80,8 +85,8 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// Number of attempts without a pause after a hint or a new descriptor. Then comes a pause, since nodes may
-/// be redirecting the request in a circle.
+/// Maximum number of immediate retries after a leader hint or a new descriptor. Then the request
+/// backs off, since nodes may be redirecting it in a circle.
 const FOLLOWS_MAX: u32 = 3;
 
 /// The future of an operation's result. Dropping it does not cancel what was sent.
@@ -92,18 +97,21 @@ pub struct Pending {
     terms: RequestParams,
     /// Reserved memory between attempts. An attempt takes the permit along and releases it at its end.
     permit: Option<Permit>,
-    /// Keeps a write's sequence unfinished; `None` for reads, and for writes whose name the caller chose.
+    /// Keeps the write's sequence number unfinished. `None` for reads, and for writes whose request
+    /// id the caller chose.
     ticket: Option<Ticket>,
     tries: RetryState,
-    /// The time for which it has waited for room.
+    /// The total time that the request has waited for admission.
     waited: Duration,
-    /// The outcome of an attempt is unknown; see the table above.
+    /// True once the outcome of any attempt is unknown. See the table in the module's
+    /// documentation.
     in_doubt: bool,
-    /// An attempt was a transaction.
+    /// True if any attempt ran as a transaction.
     was_coordinated: bool,
-    /// It is a part of a transaction that was admitted.
+    /// True if the request is part of a transaction that was already admitted.
     is_admitted: bool,
-    /// A program has met locks in its shard again and again, or its leader cannot run it.
+    /// True if a call must run as a transaction, because it repeatedly ran into locks in its shard,
+    /// or the leader cannot run it.
     needs_locks: bool,
     /// The first leader that was lost while it had this script, and when.
     lost_leader: Option<Box<(NodeId, Instant)>>,
@@ -113,11 +121,11 @@ pub struct Pending {
 enum State {
     /// The next attempt is due.
     Due,
-    /// There is no room for the next attempt.
+    /// The next attempt waits for admission.
     Waiting(Waiting),
     /// An attempt was sent to `node`. `forward` is its id if that is another node.
     Sent { node: NodeId, group: GroupId, forward: Option<u64>, reply: ReplyReceiver },
-    /// A transaction does the write.
+    /// A transaction is executing the write.
     Coordinated(oneshot::Receiver<Result<Answer, RouteError>>),
     /// A pause before the next attempt.
     Pausing(oneshot::Receiver<()>),
@@ -141,7 +149,8 @@ impl Pending {
         pending
     }
 
-    /// A request of a transaction, under `name` or a new one. It goes on while the node stops, and never waits for room.
+    /// A step of a transaction, with the request id `name` or a new one. It continues while the
+    /// node is stopping, and never waits for admission.
     pub(crate) fn step(
         core: Arc<RouterCore>,
         operation: Operation,
@@ -154,7 +163,8 @@ impl Pending {
         pending
     }
 
-    /// A request to `shard`, whatever keys it has, that may be repeated at will. Otherwise as [`Pending::step`].
+    /// An idempotent request addressed to `shard`, whichever keys that has. Otherwise like
+    /// [`Pending::step`].
     pub(crate) fn to_shard(
         core: Arc<RouterCore>,
         shard: &Descriptor,
@@ -205,7 +215,7 @@ impl Pending {
         }
     }
 
-    /// Sets a name that the caller chose, instead of a generated one.
+    /// Uses a request id that the caller chose, instead of a generated one.
     pub(crate) fn named(mut self, origin: Origin) -> Pending {
         self.ticket = None;
         self.terms.origin = origin;
@@ -218,7 +228,7 @@ impl Pending {
         self
     }
 
-    /// The request is for the meta group, whatever its keys are.
+    /// Addresses the request to the meta group, whatever its keys are.
     pub(crate) fn for_meta(mut self) -> Pending {
         self.terms.is_meta = true;
         self
@@ -277,7 +287,7 @@ impl Pending {
         match target::choose_target(&self.core, &self.operation, &self.terms, &mut self.tries) {
             Target::Replica(to @ Destination { node, group, .. }) => {
                 if self.permit.is_none() && !self.admit(Some(group)) {
-                    // The next choice may be another one.
+                    // Remember the node: after the wait, choosing again might pick another one.
                     self.tries.next = Some(node).filter(|_| !first);
                     return None;
                 }
@@ -309,8 +319,9 @@ impl Pending {
         }
     }
 
-    /// True for writes that are atomic over several shards. Unnamed deletions are divided by their callers, unless
-    /// they may have taken effect before their shard was split.
+    /// True for writes that are atomic over several shards. Callers divide a deletion by shard
+    /// themselves, unless they chose its request id, or it may have taken effect before its shard
+    /// was split.
     fn may_span_shards(&self) -> bool {
         match &self.operation {
             Operation::Write(Write::Delete { .. }) => self.is_named_by_caller() || self.in_doubt,
@@ -328,7 +339,8 @@ impl Pending {
         }
     }
 
-    /// A new cluster rises in its first moments. An upgrade may take days: then the request fails with `error`.
+    /// Waits for a format upgrade that is imminent, as in the first moments of a new cluster.
+    /// Otherwise fails with `error`, since a rolling upgrade may take days.
     fn await_format(&mut self, missing: FormatMissing, error: RouteError) {
         match missing {
             FormatMissing::Imminent => self.pause(Cause::Rising),
@@ -338,7 +350,8 @@ impl Pending {
 
     /// Makes the next attempt as a transaction.
     fn coordinate(&mut self) {
-        // Its time goes to waiting for keys, and says nothing about one shard.
+        // Admit without a shard: a transaction spends its time waiting for locks, which says
+        // nothing about one shard.
         if self.permit.is_none() && !self.admit(None) {
             return;
         }
@@ -361,9 +374,10 @@ impl Pending {
         None
     }
 
-    /// Reserves memory for the request. False: it waits for its turn, or has failed. A write in doubt was
-    /// admitted before and is always admitted again: a refusal would leave its outcome unknown, although a
-    /// retry can settle it. So is a step of a backup, because the writes that hold the room may wait for it.
+    /// Reserves memory for the request. Returns false if it is queued for admission or has failed.
+    /// A write in doubt was admitted before and is always admitted again, because a refusal would
+    /// leave its outcome unknown although a retry can settle it. A step of a backup is always
+    /// admitted too, because the writes that hold the memory may be waiting for it.
     fn admit(&mut self, group: Option<GroupId>) -> bool {
         if self.in_doubt || self.is_admitted || self.is_step() {
             self.permit = Some(attempt::readmit(&self.core, &self.operation, group));
@@ -380,7 +394,8 @@ impl Pending {
         self.permit.is_some()
     }
 
-    /// It is this request's turn, or its place is lost.
+    /// Handles the end of a wait for admission. `permit` is `None` if the request lost its place in
+    /// the queue.
     fn waited(&mut self, permit: Option<Permit>, until: Instant) {
         let now = self.core.environment.now();
         self.waited += now.saturating_duration_since(std::mem::replace(&mut self.terms.sent, now));
@@ -455,7 +470,8 @@ impl Pending {
         let pause = self.pause_length().min(left);
         self.tries.attempt += 1;
         self.tries.follows = 0;
-        // A pausing request occupies memory too. If there is none, its turn ends the pause.
+        // A request in backoff occupies memory too. If none is free, the wait for admission
+        // replaces the pause.
         if self.permit.is_none() && !self.admit(self.tries.group) {
             return;
         }
@@ -597,7 +613,8 @@ fn writes_alias(operation: &Operation) -> bool {
     has_alias
 }
 
-/// The format to which the cluster must have risen before `operation` is sent, if it may be sent in one that has not.
+/// The format to which the cluster must be upgraded before `operation` is sent. `None` if the
+/// router need not check.
 fn format_to_await(operation: &Operation) -> Option<flotilla_shard::Format> {
     match operation {
         Operation::Write(
@@ -611,7 +628,8 @@ fn format_to_await(operation: &Operation) -> Option<flotilla_shard::Format> {
     }
 }
 
-/// The connections of a node that has died end one by one. An attempt that is sent there so much later has met a new process.
+/// An attempt sent to a node at least this long after losing it counts as having reached a
+/// restarted process. The margin is needed because a dead node's connections close one by one.
 const RESTART_MIN: Duration = Duration::from_millis(500);
 
 impl Pending {
@@ -623,7 +641,8 @@ impl Pending {
         result: Result<Answer, Refusal>,
     ) -> Option<Answer> {
         let refusal = match result {
-            // Committed without effect on any replica: the keys have left meanwhile. The next refusal says which.
+            // The entry committed without effect on any replica, because its keys had left the
+            // shard. The next attempt's refusal will carry the new range.
             Ok(Answer::Written(WriteOutcome::Failed(CommandFailure::OutOfRange))) => {
                 self.pause(Cause::OutOfRange);
                 return None;
@@ -632,13 +651,14 @@ impl Pending {
                 Refusal::Restoring
             }
             Ok(Answer::Written(WriteOutcome::Failed(CommandFailure::Locked))) => {
-                // Others wait for the lock at their next attempt.
+                // A call retries as a transaction. Other writes wait for the lock at their next
+                // attempt.
                 self.needs_locks = matches!(self.operation, Operation::Write(Write::Call(_)));
                 self.follow(Cause::Locked);
                 return None;
             }
-            // Either not applied under this name, or applied by an earlier attempt whose result the shard
-            // has dropped.
+            // The write was either not applied under this request id, or applied by an earlier
+            // attempt whose result the shard has dropped.
             Ok(Answer::Written(WriteOutcome::Failed(
                 failure @ (CommandFailure::SessionExpired { .. } | CommandFailure::Acknowledged),
             ))) if self.in_doubt || self.ticket.is_some() => {
@@ -646,8 +666,8 @@ impl Pending {
                 return None;
             }
             Ok(answer) if self.operation.is_answered_by(&answer) => return Some(answer),
-            // The first write under a name is the only one that takes effect, so no attempt at this one
-            // did.
+            // An earlier write used this request id. Only the first write with an id takes effect,
+            // so no attempt of this write did.
             Ok(Answer::Written(_)) if self.operation.is_write() && self.is_named_by_caller() => {
                 self.in_doubt = false;
                 self.fail(RouteError::NameTaken);
@@ -678,8 +698,9 @@ impl Pending {
     /// Ends the request after a refusal, or prepares the next attempt.
     fn judge_refusal(&mut self, node: NodeId, group: GroupId, refusal: Refusal) {
         if let Refusal::Busy { .. } = refusal {
-            // For the moment: a leader has little room for requests of other nodes, or for large responses. Or
-            // it takes part in another backup: if both repeated their steps, each would wait for the other.
+            // `Busy` is transient: the leader is short of memory for forwarded requests or large
+            // responses. For a backup step it means that the leader takes part in another backup.
+            // If both backups retried their steps, they would deadlock.
             match self.is_step() {
                 true => self.fail(self.core.busy()),
                 false => self.pause(Cause::Busy),
@@ -740,7 +761,7 @@ impl Pending {
     /// Handles an attempt to which `node` has not replied at all.
     fn unanswered(&mut self, node: NodeId, group: GroupId) {
         let now = self.core.environment.now();
-        // A node that was tried in turn may have just been elected.
+        // A node that was only tried as a guess may just have been elected.
         let has_led = !self.tries.is_guess || self.core.lanes.leader(group) == Some(node);
         if let Operation::Write(Write::Call(call)) = &self.operation
             && has_led
@@ -759,10 +780,10 @@ impl Pending {
         self.lost(node, group);
     }
 
-    /// Handles an attempt of unknown outcome: its reply was lost, or the node that replied does not know
-    /// it.
+    /// Handles an attempt with an unknown outcome: its reply was lost, or the replying node does
+    /// not know the outcome.
     fn lost(&mut self, node: NodeId, group: GroupId) {
-        // All other steps of a transaction may be repeated at will.
+        // All steps of a transaction except the commit are idempotent.
         let is_harmless = self.is_admitted
             && !matches!(&self.operation, Operation::Write(write) if write.is_commit());
         if self.operation.is_write() && !is_harmless && !self.in_doubt {
@@ -778,8 +799,8 @@ impl Pending {
         }
     }
 
-    /// The shard does not accept the write under its present name. If it certainly had no effect, it gets
-    /// another name.
+    /// Handles a shard's rejection of the write's request id. If the write certainly had no effect,
+    /// it is retried with a new id.
     fn renamed(&mut self, failure: &CommandFailure) {
         if self.in_doubt {
             // `fail` turns any error into "maybe committed".
@@ -800,8 +821,8 @@ impl Pending {
     }
 
     fn not_leader(&mut self, node: NodeId, group: GroupId, leader: Option<NodeId>) {
-        // There was no hint when this node was tried in turn. One that has arrived since may be newer than its reply,
-        // and a new leader reports itself only once.
+        // This node was a guess, so there was no hint then. A hint that has arrived since may be
+        // newer than the reply, and a new leader announces itself only once, so keep it.
         if self.tries.is_guess && leader.is_some() && self.core.hints.get(group).is_some() {
             return self.follow(Cause::NotLeader);
         }
@@ -828,12 +849,14 @@ impl Pending {
     }
 
     fn learned(&mut self, descriptors: Vec<Descriptor>, cause: Cause) {
-        // Nothing new: the queried replica is behind this map, or the keys are on their way to another shard.
+        // Back off if nothing is new: the replica lags behind this map, or the keys are moving to
+        // another shard.
         let is_new = self.core.learn(descriptors) || self.core.refresh_throttled();
         if is_new { self.follow(cause) } else { self.pause(cause) }
     }
 
-    /// True for a write that is too long only for the format which its shard is about to leave.
+    /// True for a write that is too large only for its shard's current format, which is about to be
+    /// upgraded.
     fn fits_after_rise(&self, refusal: &Refusal) -> bool {
         let Refusal::TooLarge { bytes, bytes_max } = *refusal else { return false };
         let cluster = &self.core.cluster;

@@ -12,7 +12,8 @@
 //! * A write that took effect in some shards only ends in [`RouteError::Partial`], never in an error that
 //!   promises "no effect".
 //!
-//! What is absent: snapshots (`cut`), and atomic writes (`transaction`).
+//! What is absent: consistent snapshots of all shards (`backup::point`), and atomic writes
+//! (`transaction`).
 
 use crate::error::RouteError;
 use crate::route::pending::Pending;
@@ -230,7 +231,8 @@ impl Router {
         self.read_whole(keys, operation, bytes_max, keys_only, deadline)
     }
 
-    /// Reads `keys` by `operation` if one shard has them all, also when it answers. Else as [`Router::read_together`].
+    /// Reads `keys` with `operation` if one shard has them all, and still has when it responds.
+    /// Otherwise falls back to [`Router::read_together`].
     fn read_whole(
         &self,
         keys: Vec<Bytes>,
@@ -262,8 +264,9 @@ impl Router {
         map.lookup(first).is_some_and(|piece| keys.all(|key| piece.range.contains(key)))
     }
 
-    /// Reads keys of several shards until their [`Marks`](flotilla_shard::Marks) show that no transaction came between. If
-    /// they do so again and again, it locks the keys.
+    /// Reads keys of several shards optimistically, and retries until their
+    /// [`Marks`](flotilla_shard::Marks) show that no transaction interfered. After repeated
+    /// interference it locks the keys.
     fn read_together(
         &self,
         keys: Vec<Bytes>,
@@ -289,7 +292,7 @@ impl Router {
         }
     }
 
-    /// `None`: the values may have half of a transaction.
+    /// One optimistic read of `keys`. `None` if the values may include only part of a transaction.
     fn read_optimistically(
         &self,
         keys: Arc<[Bytes]>,
@@ -320,7 +323,8 @@ impl Router {
         }
     }
 
-    /// `None`: the values are too large for that.
+    /// Reads `keys` under transaction locks. `None` if that is not possible, for example because
+    /// the values are too large.
     async fn read_locked(
         &self,
         keys: &[Bytes],

@@ -1,16 +1,17 @@
-//! Names every write of this router, so that its shard recognizes a repetition.
+//! Gives every write of this router a request id (session and sequence number), so that its shard
+//! can deduplicate retries.
 //!
-//! A session numbers its writes over all shards, and tracks the sequence below which all writes are
-//! finished: their callers have a result, and they are never sent again. Below it, shards may drop their
-//! records.
+//! A session numbers its writes across all shards, and tracks a watermark below which all writes
+//! are finished: their callers have a result, and they are never sent again. Shards may drop their
+//! deduplication records below the watermark.
 //!
 //! A node has a few sessions, and each thread uses one of them, so that threads do not compete for one
 //! counter.
 //!
 //! Invariants:
 //!
-//! * A sequence of a session names one write, over all shards. Session ids are random, new at every start,
-//!   and never reused. A session that a shard has dropped is replaced.
+//! * A session and a sequence number identify one write, across all shards. Session ids are random,
+//!   new at every start, and never reused. A session that a shard has dropped is replaced.
 //! * `lowest_unacknowledged` never exceeds an unfinished sequence, and never decreases.
 //!
 //! What is absent: the shards' records of writes, and retries.
@@ -40,15 +41,15 @@ impl Sessions {
         Sessions { sessions: (0..SESSIONS).map(fresh).collect() }
     }
 
-    /// Names a write of the thread with number `slot`. The write counts as unfinished until the ticket is
-    /// dropped.
+    /// Allocates a request id for a write of the thread with number `slot`. The write counts as
+    /// unfinished until the ticket is dropped.
     pub fn begin(&self, slot: usize) -> Ticket {
         Session::begin(&self.sessions[slot & (SESSIONS - 1)].load())
     }
 
-    /// Renames a write that a shard refused because it admits only sessions that started after
-    /// `watermark_ms`. The session is replaced for all later writes, once, even if several of its writes
-    /// are refused.
+    /// Allocates a new request id for a write that a shard refused because it admits only sessions
+    /// that started after `watermark_ms`. The session is replaced for all later writes, and only
+    /// once, even if several of its writes are refused.
     pub fn renew(
         &self,
         expired: &Origin,
@@ -140,7 +141,7 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// The write's name; the same for every attempt.
+    /// The write's request id, which is the same for every attempt.
     pub fn origin(&self) -> Origin {
         self.origin
     }
@@ -160,12 +161,12 @@ impl Drop for Ticket {
 struct Window {
     /// The sequence of the first bit; a multiple of 64.
     base: u64,
-    /// 1: finished. The first word is never full.
+    /// A set bit means that the sequence is finished. The first word is never full.
     words: VecDeque<u64>,
 }
 
 impl Window {
-    /// Sequence 0 is not used and counts as finished.
+    /// Creates a window in which only the unused sequence 0 is finished.
     fn new() -> Window {
         Window { base: 0, words: VecDeque::from([1]) }
     }

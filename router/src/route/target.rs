@@ -31,19 +31,20 @@ pub(crate) struct RetryState {
     pub(crate) next: Option<NodeId>,
     /// The node that failed the last attempt.
     pub(crate) avoid: Option<NodeId>,
-    /// Nothing said that the node of the last attempt leads: it was tried in turn.
+    /// True if the node of the last attempt was a guess: it was tried in round-robin order, without
+    /// any sign that it leads.
     pub(crate) is_guess: bool,
     /// The shard of the last attempt.
     pub(crate) group: Option<GroupId>,
     /// Reason for the latest retry; `None` before the first.
     pub(crate) cause: Option<Cause>,
-    /// The shard that gets the request, whatever keys it has.
+    /// Set if the request is addressed to this shard instead of being routed by key.
     pub(crate) addressee: Option<Box<Descriptor>>,
 }
 
 /// Where the next attempt goes.
 pub(crate) enum Target {
-    /// To this replica.
+    /// The attempt goes to this replica.
     Replica(Destination),
     /// No replica can be tried now; a later attempt may find one.
     NoneNow(Cause),
@@ -91,11 +92,12 @@ pub(crate) fn choose_target(
     Target::Replica(Destination { node, group: descriptor.group, epoch: descriptor.epoch })
 }
 
-/// Chooses a replica of `shard`, or of what it has become since.
+/// Chooses a replica of `shard`, using a newer descriptor of it if one is known.
 fn choose_in(core: &RouterCore, mut shard: Box<Descriptor>, tries: &mut RetryState) -> Target {
     if let Some(newer) = core.cluster.descriptor_of(shard.group).filter(|it| it.epoch > shard.epoch)
     {
-        // After a lost majority a newer report may name only lost nodes.
+        // After a quorum loss, a report with a newer range may list only lost nodes. So take its
+        // replicas only if its membership is newer too.
         let replicas = if newer.epoch.conf_version > shard.epoch.conf_version {
             &newer.replicas
         } else {
@@ -149,7 +151,8 @@ fn any_replica(core: &RouterCore, descriptor: &Descriptor, tries: &RetryState) -
     if has_own && tries.cause.is_none() {
         return Some(me);
     }
-    // If the leader falls silent, its successor's report ends the attempt. Nothing reports a silent follower.
+    // Prefer the leader: if it stops responding, its successor's report ends the attempt. Nothing
+    // reports an unresponsive follower.
     if !has_own
         && let Some(leader) = core.known_leader(descriptor.group)
         && Some(leader) != tries.avoid

@@ -1,4 +1,4 @@
-//! The time of a request that has ended, for the [diagnosis](flotilla_shard::diagnosis) of its node.
+//! Records the timing of finished requests for the node's [diagnosis](flotilla_shard::diagnosis).
 
 use super::attempt::RequestParams;
 use super::target::RetryState;
@@ -11,23 +11,24 @@ use std::time::{Duration, SystemTime};
 
 /// A request of a client that has ended.
 pub(super) struct FinishedRequest<'r> {
-    /// If it has failed, only its key is left.
+    /// The request's operation. Of a failed request only the first key is left.
     pub(super) operation: &'r Operation,
     pub(super) terms: &'r RequestParams,
     pub(super) tries: &'r RetryState,
-    /// For room.
+    /// The time that the request waited for admission.
     pub(super) waited: Duration,
     pub(super) took: Duration,
     pub(super) outcome: Outcome,
-    /// It was done as a transaction, in several entries with other names.
+    /// True if the request ran as a transaction, in several log entries with other request ids.
     pub(super) was_coordinated: bool,
 }
 
 impl FinishedRequest<'_> {
-    /// Records it if it is slow, or a write of the sample.
+    /// Records the request if it is slow, or is a sampled write.
     pub(super) fn record(&self, diagnosis: &Diagnosis) {
         let name = self.terms.origin.name();
-        // A leader times only what it applies as one entry. The rest would look like time on the way to it.
+        // A leader only times writes that it applies as one entry. For other requests, all time
+        // would appear to be spent on the way to the leader.
         let is_entry = self.operation.is_write()
             && !self.was_coordinated
             && self.terms.kind != OperationKind::Call;

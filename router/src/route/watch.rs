@@ -1,12 +1,16 @@
-//! Follows the changes of a range of keys, in whichever shards they lie and wherever these are led.
+//! Follows the changes of a key range, across all shards that overlap it and wherever their leaders
+//! are.
 //!
-//! A watcher keeps one request under way for each shard, which waits at the leader until there are changes. All that it knows
-//! is what it has [seen](Seen), so a request may be repeated or dropped at will.
+//! A watcher keeps one long-polling request in flight per shard, which waits at the leader until
+//! there are changes. Its only state is what it has [seen](Seen), so a request may be retried or
+//! dropped at any time.
 //!
 //! Invariants:
 //!
-//! * Each change is returned once, and those of a key in their order. After a gap nothing is returned.
-//! * It holds one answer for each shard at most. While its caller is slow it asks for no more.
+//! * Each change is returned once, and the changes of one key in order. After a gap nothing more is
+//!   returned.
+//! * A watcher buffers at most one response per shard. While its caller is slow, it requests no
+//!   more.
 //!
 //! What is absent: keeping the changes (the shards do that), and an order between keys of different shards.
 
@@ -30,37 +34,42 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// How long a request waits at the leader. It is sent again then, which shows that the leader lives.
+/// How long a request for changes waits at the leader. It is then sent again, which shows that the
+/// leader is alive.
 const WAIT_MS: u32 = 2_000;
 
-/// The answers of all shards have so many bytes together, about; and each at least so many.
+/// Approximate limit on the bytes of all shards' responses together, and the minimum limit for one
+/// shard's response.
 const ANSWERS_BYTES: [usize; 2] = [16 << 20, 16 << 10];
 
-/// How often the shards hear that the keys are still watched. Several times may fail.
+/// How often a watcher renews its registration with the shards. Several renewals in a row may fail
+/// before it expires.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(WATCHED_FOR_MS / 12);
 
 /// Why a watcher returns no change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
-    /// A shard no longer has changes that the watcher lacks. It is of no more use.
+    /// A shard has discarded changes that the watcher has not yet seen. The watcher cannot be used
+    /// any more.
     #[error("the watcher has fallen behind")]
     Behind,
-    /// A shard cannot be reached. The watcher may be asked again, and misses nothing.
+    /// A shard cannot be reached. The watcher may be polled again, and misses no change.
     #[error(transparent)]
     Route(#[from] RouteError),
 }
 
-/// See the module's documentation.
+/// Follows the changes of a key range, with one long-polling request per shard.
 pub struct Watcher {
     core: Arc<RouterCore>,
-    /// How long a shard may be out of reach before the caller hears of it.
+    /// How long a shard may be unreachable before the caller gets an error.
     timeout: Duration,
-    /// Without `page`.
+    /// The changes returned so far, not counting those from `page`.
     seen: Seen,
     page: Option<Page>,
     /// The map by which the range is divided.
     map: Option<Arc<RangeMap>>,
-    /// By their first keys: the parts of the range, each with the number of the request that counts for it.
+    /// The parts of the range by first key, each with the number of its current request. Responses
+    /// to other requests are ignored.
     parts: BTreeMap<Bytes, (KeyRange, u64)>,
     requests: u64,
     answers: FuturesUnordered<BoxFuture<'static, PartResult>>,
@@ -96,7 +105,7 @@ impl Router {
         Ok(Watcher::new(self.core.clone(), seen, timeout))
     }
 
-    /// Goes on where a watcher, of any node, had `seen` so much.
+    /// Resumes watching from the position `seen`, which may come from a watcher on any node.
     ///
     /// # Errors
     ///
@@ -107,7 +116,8 @@ impl Router {
     }
 }
 
-/// Has the shards keep the changes of `range`. Returns their parts and present versions.
+/// Tells the shards to retain the changes of `range`. Returns each shard's part of the range and
+/// its current version.
 async fn retain_changes(
     core: &Arc<RouterCore>,
     range: KeyRange,
@@ -126,7 +136,7 @@ async fn retain_changes(
         ranges.iter().flat_map(|range| map.split(range)).map(start).collect()
     };
     let answers = gather(cut(&[range]), cut).await.map_err(|error| match error {
-        // No key is changed.
+        // These writes change no key, so report the cause instead of a partial write.
         RouteError::Partial { cause } => *cause,
         error => error,
     })?;
@@ -154,7 +164,7 @@ impl Watcher {
         }
     }
 
-    /// All that was returned so far.
+    /// The watcher's position: all changes that it has returned so far.
     pub fn seen(&self) -> Seen {
         let mut seen = self.seen.clone();
         self.page.iter().for_each(|page| page.add_to(&mut seen));
@@ -201,13 +211,14 @@ impl Watcher {
             Ok(other) => unexpected(&other),
             Err(error) => WatchError::Route(error),
         };
-        // The part is asked for again by the next call, within the borders of that time.
+        // The next poll requests this part again, with the shard boundaries that apply then.
         self.parts.remove(&range.start);
         self.map = None;
         if error == WatchError::Route(RouteError::CrossShard) { Ok(()) } else { Err(error) }
     }
 
-    /// Divides the range as the shards do. Requests for other parts no longer count.
+    /// Divides the range by the current shard boundaries. Requests for outdated parts are ignored
+    /// from now on.
     fn follow_map(&mut self) {
         let map = self.core.map.load_full();
         if self.map.as_ref().is_some_and(|known| Arc::ptr_eq(known, &map)) {
@@ -223,7 +234,8 @@ impl Watcher {
         self.map = Some(map);
     }
 
-    /// The request is a task of its own: it has a deadline, and the caller may pause for long.
+    /// Requests the changes of `range`. The request runs as its own task, because it has a deadline
+    /// and the caller may not poll for a long time.
     fn ask(&mut self, range: KeyRange) {
         let bytes_max = (ANSWERS_BYTES[0] / self.parts.len().max(1)).max(ANSWERS_BYTES[1]) as u32;
         let seen = Box::new(self.seen.clip(&range));
@@ -246,14 +258,15 @@ impl Watcher {
             self.renewed_at = now;
             let (core, range, timeout) =
                 (self.core.clone(), self.seen.range().clone(), self.timeout);
-            // If it fails, the requests for changes do too, and tell the caller.
+            // Ignore errors: if the renewal fails, the requests for changes fail too and report
+            // that to the caller.
             self.core.spawn(async move { drop(retain_changes(&core, range, timeout).await) });
         }
     }
 }
 
 impl Page {
-    /// Adds the changes that were returned.
+    /// Adds the changes that were returned from this page to `seen`.
     fn add_to(&self, seen: &mut Seen) {
         let through = self.through.filter(|_| self.returned == self.changes.len());
         seen.pass(&self.range, self.changes[..self.returned].last(), through);

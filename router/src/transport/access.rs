@@ -1,6 +1,7 @@
-//! What clients and operators need to be served: TLS, and a password.
+//! Access protection for the ports of clients and operators: TLS and passwords.
 //!
-//! There may be several passwords, so that programs can move to a new one at their own pace.
+//! Several passwords may be valid at once, so that applications can switch to a new one at their
+//! own pace.
 //!
 //! What is absent: users with different rights ([`users`](crate::metadata::user_list)), and the file with the passwords.
 
@@ -11,15 +12,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-/// Interval of looking for new passwords.
+/// Interval at which the passwords are reloaded.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What clients and operators need to be served. The default: nothing.
+/// The TLS and password that clients and operators need to connect. By default neither is needed.
 #[derive(Clone, Debug, Default)]
 pub struct Protection {
     /// Encrypts connections.
     pub tls: Tls,
-    /// The password of the user `default`; `None`: it needs none, unless the cluster's users say otherwise.
+    /// The password of the user `default`. With `None` that user needs no password, unless the
+    /// cluster's user list says otherwise.
     pub password: Option<Password>,
 }
 
@@ -32,8 +34,8 @@ pub struct Password(Arc<Passwords>);
 
 struct Passwords {
     read: Arc<ReadPasswords>,
-    /// Their SHA-256, so that they are not in memory. An attacker who can read that has everything anyway, so a slow
-    /// hash would gain nothing.
+    /// The SHA-256 hashes of the passwords, so that the plain text is not kept in memory. An
+    /// attacker who can read memory has everything anyway, so a slow hash would gain nothing.
     hashes: ArcSwap<Vec<[u8; 32]>>,
 }
 
@@ -42,19 +44,20 @@ impl Password {
     ///
     /// # Errors
     ///
-    /// That of `read`.
+    /// The error of `read`.
     pub fn new(read: Arc<ReadPasswords>) -> io::Result<Password> {
         let hashes = ArcSwap::from_pointee(hashes(&*read)?);
         Ok(Password(Arc::new(Passwords { read, hashes })))
     }
 
-    /// True if `attempt` is one of them.
+    /// True if `attempt` is one of the valid passwords.
     pub fn is(&self, attempt: &[u8]) -> bool {
-        // The hashes are compared, and not the passwords: the time tells nothing about those.
+        // Compare hashes instead of passwords, so that the timing reveals nothing about the
+        // passwords.
         self.0.hashes.load().contains(&hash(attempt))
     }
 
-    /// Takes up new passwords soon after they are written, for as long as it is polled.
+    /// Reloads the passwords periodically, for as long as the future is polled.
     pub async fn watch(self) {
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;

@@ -1,9 +1,9 @@
-//! What a new node and a member of its cluster say to each other when it joins, and their bytes.
+//! The messages between a joining node and a member of the cluster, and their encoding.
 //!
 //! A new node asks any member by [`join`](super::join()). The member's [`Admission`] adds it to the node list
 //! and returns what a member must know. The format is specified in `docs/internals/formats/peer-protocol.md`.
 //!
-//! What is absent: the change of the node list, which is a write to group 0.
+//! What is absent: the change of the node list, which is a write to the meta group.
 
 use super::wire::handshake::{HandshakeRefusal, RefusalReason};
 use crate::metadata::bootstrap_record::BootstrapRecord;
@@ -17,18 +17,18 @@ use std::pin::Pin;
 /// A new node asks to be admitted to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinRequest {
-    /// The name of the cluster that it is to join.
+    /// The name of the cluster that the node wants to join.
     pub cluster_name: String,
-    /// The identity of its data directory, by which a repeated request is recognized.
+    /// The incarnation of the node's data directory, by which a retried request is recognized.
     pub incarnation: u64,
-    /// Its peer address, `host:port`, for the other nodes. If the host is missing or unspecified (`0.0.0.0`,
-    /// `::`), the member inserts the one from which the connection came.
+    /// The node's peer address, `host:port`, for the other nodes. If the host is missing or
+    /// unspecified (`0.0.0.0`, `::`), the member substitutes the connection's source address.
     pub address: String,
-    /// The highest format that its release reads.
+    /// The highest format that the node's release reads.
     pub reads: Format,
 }
 
-/// The admission of a node.
+/// The response to a node that was admitted to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinAnswer {
     /// The id of the new node.
@@ -43,20 +43,21 @@ pub struct JoinAnswer {
 pub trait Admission: Send + Sync {
     /// Adds the node to the node list, unless it is there already, and returns its id.
     ///
-    /// The future is dropped if it takes too long, and several may run at a time. The node then repeats its
-    /// request, perhaps to another member.
+    /// The future is dropped if it takes too long, and the node then retries, perhaps with another
+    /// member. Several calls may run concurrently.
     ///
     /// # Errors
     ///
-    /// Why the node cannot join, and what to do, for its operator.
+    /// A message for the operator: why the node cannot join, and what to do.
     fn admit(&self, request: JoinRequest) -> AdmissionFuture;
 
-    /// As [`Admission::admit`], which it calls by default. If the node `takes_place` of the one that is listed under its
-    /// address, that one is given up.
+    /// Like [`Admission::admit`], which it calls by default. With `takes_place`, the new node
+    /// replaces the node that is listed under its address, which is declared lost.
     ///
     /// # Errors
     ///
-    /// The refusal. After [`RefusalReason::NotReady`] the node asks again, after any other it gives up.
+    /// The refusal. The node retries after [`RefusalReason::NotReady`], and gives up after any
+    /// other reason.
     fn decide(&self, request: JoinRequest, takes_place: bool) -> DecisionFuture {
         let _ = takes_place;
         let admitting = self.admit(request);
@@ -79,7 +80,7 @@ impl fmt::Debug for dyn Admission {
 }
 
 impl JoinRequest {
-    /// The payload. The envelope has the format.
+    /// Encodes the payload of the request. The `reads` field travels in the envelope instead.
     pub(super) fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::new();
         let mut out = Writer::new(&mut buffer);
@@ -100,7 +101,7 @@ impl JoinRequest {
 }
 
 impl JoinAnswer {
-    /// The payload of an answer by `member`.
+    /// Encodes the payload of the response that `member` sends.
     pub(super) fn encode(&self, member: NodeId) -> Bytes {
         let mut buffer = BytesMut::new();
         let mut out = Writer::new(&mut buffer);
@@ -122,7 +123,8 @@ impl JoinAnswer {
     }
 }
 
-/// True if `host`, as in `host:port`, names no machine.
+/// True if `host`, the first part of `host:port`, is empty or an unspecified address such as
+/// `0.0.0.0`.
 pub(super) fn is_unspecified(host: &str) -> bool {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     bare.is_empty() || bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_unspecified())

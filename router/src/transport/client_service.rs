@@ -1,4 +1,5 @@
-//! What a node offers to clients without data: who gets in, what they may ask, and what they learn about the cluster.
+//! A node's service for clients without data: which clients are admitted, which requests they may
+//! send, and what they are told about the cluster.
 //!
 //! What is absent: their connections (`tcp/client_connection.rs`), and the client itself ([`crate::client`]).
 
@@ -13,17 +14,18 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// Most reports in one message.
+/// Maximum number of shard reports in one message.
 const REPORTS_MAX: usize = 256;
 
-/// The node behind a peer port, as the connections of clients use it. Called on transport threads, ten times a second for
-/// each client: implementations must not block.
+/// The node's interface for the connections of clients without data. Called on transport threads,
+/// ten times a second per client, so implementations must not block.
 pub trait ClientService: fmt::Debug + Send + Sync {
-    /// Decides whether a client is served now. One that `is_certified` has shown a certificate for nodes of the cluster.
+    /// Decides whether a client is served now. `is_certified` means that it has presented a node
+    /// certificate of the cluster.
     ///
     /// # Errors
     ///
-    /// The refusal. An open connection is closed.
+    /// The refusal. If the client is already connected, its connection is closed.
     fn admit(&self, is_certified: bool) -> Result<(), HandshakeRefusal>;
 
     /// What clients need to find their shards.
@@ -33,21 +35,23 @@ pub trait ClientService: fmt::Debug + Send + Sync {
     fn budget(&self) -> &Budget;
 }
 
-/// What a node knows about the way to the shards. Its parts are shared by all clients.
+/// The routing information that a node sends to its clients. Its parts are shared between all
+/// clients.
 #[derive(Clone, Debug, Default)]
 pub struct Layout {
     /// The newest list of nodes.
     pub nodes: Option<Arc<NodeList>>,
     /// The groups that the node leads.
     pub led: Arc<BTreeMap<GroupId, ShardReport>>,
-    /// The format to which the cluster has risen.
+    /// The format to which the cluster is upgraded.
     pub risen: Format,
-    /// True if it is about to rise.
+    /// True if a format upgrade is imminent.
     pub is_rising: bool,
 }
 
 impl Layout {
-    /// The messages for a client that knows `sent`. The connection loses none, so nothing is repeated.
+    /// The messages that update a client which has already received `sent`. The connection loses no
+    /// messages, so nothing is sent twice.
     pub(super) fn news(&self, sent: &Layout) -> Vec<PeerMessage> {
         let mut messages = Vec::new();
         if let Some(list) = &self.nodes
@@ -71,8 +75,8 @@ impl Layout {
     }
 }
 
-/// True if a client may send `request`: it reads or writes keys, or asks about shards. The meta group has the users and the
-/// nodes; of it a client reads only which shards have ended.
+/// True if a client may send `request`: it reads or writes keys, or queries the state of shards.
+/// The meta group holds the users and nodes, so a client may read only its list of ended groups.
 pub(super) fn is_for_clients(request: &ForwardedRequest) -> bool {
     match &request.operation {
         Operation::Get { key } if request.group == META_GROUP => *key == group_list::ROW,

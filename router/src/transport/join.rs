@@ -1,10 +1,10 @@
-//! The side of a new node when it joins a cluster: finds a member that admits it.
+//! The joining node's side of a join: finds a member that admits it to the cluster.
 //!
 //! Invariants:
 //!
-//! * A call may be repeated after any outcome. The member recognizes the data directory, and returns the
-//!   same node id.
-//! * Each attempt is bounded in time.
+//! * A join is idempotent, and may be retried after any outcome. The member recognizes the data
+//!   directory, and returns the same node id.
+//! * Each attempt has a timeout.
 //!
 //! What is absent: the data directory, which stores the answer.
 
@@ -27,8 +27,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// After this time without an answer, the port is checked for another protocol.
 const SILENCE: Duration = Duration::from_secs(1);
-/// The first line of a program that speaks HTTP or the Redis protocol gets an error at once. A member waits
-/// for the rest of the handshake, and ignores the connection when it ends.
+/// A probe to which an HTTP or Redis server responds with an error immediately. A cluster member
+/// instead waits for the rest of the handshake, and ignores the connection when it closes.
 const PROBE: &[u8] = b"FLOTPEER\r\n\r\n";
 const UNKNOWN_PROTOCOL: &str = "another protocol";
 
@@ -48,7 +48,7 @@ pub enum JoinError {
         /// All addresses that were tried, each with the reason.
         attempts: Vec<(String, String)>,
     },
-    /// Another program listens there.
+    /// Another program listens at the address.
     #[error(
         "{address} speaks {}, so it is not a peer port: give the peer address of a member",
         protocol.unwrap_or(UNKNOWN_PROTOCOL)
@@ -56,7 +56,7 @@ pub enum JoinError {
     NotPeerPort {
         /// The address.
         address: String,
-        /// What it speaks, if that was recognized: `Redis` or `HTTP`.
+        /// The protocol that the program speaks, if recognized: `Redis` or `HTTP`.
         protocol: Option<&'static str>,
     },
     /// The member belongs to a cluster of another name.
@@ -64,7 +64,7 @@ pub enum JoinError {
     OtherCluster {
         /// The address of the member.
         address: String,
-        /// The member's words, with both names.
+        /// The member's message, which has both cluster names.
         reason: String,
     },
     /// The member's release does not know how to admit nodes.
@@ -80,7 +80,7 @@ pub enum JoinError {
     NotReady {
         /// The address of the member.
         address: String,
-        /// The member's words.
+        /// The member's message.
         reason: String,
     },
     /// The member refused the node.
@@ -88,7 +88,7 @@ pub enum JoinError {
     Refused {
         /// The address of the member.
         address: String,
-        /// The member's words.
+        /// The member's message.
         reason: String,
     },
 }
@@ -132,12 +132,13 @@ impl JoinError {
         match refusal.reason {
             RefusalReason::OtherCluster => JoinError::OtherCluster { address, reason },
             RefusalReason::NotReady => JoinError::NotReady { address, reason },
-            // Releases up to 0.2.1 give this as final, also while their members only restart.
+            // Releases up to 0.2.1 report this as a final refusal, even while their members are
+            // only restarting.
             RefusalReason::NotAdmitted if reason.contains("list of nodes cannot be reached") => {
                 let reason = "most members of the cluster do not respond".to_owned();
                 JoinError::NotReady { address, reason }
             }
-            // So do all releases refuse a greeting that they do not know.
+            // This is how all releases refuse a kind of greeting that they do not know.
             RefusalReason::Malformed if reason.contains("unknown kind") => {
                 JoinError::OlderRelease { address }
             }
@@ -151,8 +152,8 @@ impl JoinError {
 ///
 /// # Errors
 ///
-/// [`JoinError`] if none has admitted the node, as far as is known: the answer of a member may be lost. The
-/// call may be repeated.
+/// [`JoinError`] if no member is known to have admitted the node; a member's response may have been
+/// lost. The call may be retried.
 pub async fn join(
     tls: &Tls,
     addresses: &[String],
@@ -161,8 +162,9 @@ pub async fn join(
     ask_all(tls, addresses, Kind::Join, &request).await
 }
 
-/// As [`join`], but a node that is listed under the same address and does not respond is given up: this one stands where
-/// that has lost its data. Members of earlier releases cannot do that, and are asked for a plain admission.
+/// Like [`join`], but replaces a node that has lost its data: an unresponsive node listed under the
+/// same address is declared lost. Members of earlier releases cannot do that, and are asked for a
+/// plain admission.
 ///
 /// # Errors
 ///
@@ -194,7 +196,8 @@ async fn ask_all(
             }
         };
         for target in &targets {
-            // A name with several addresses does not tell which member is meant.
+            // A host name with several addresses does not identify the member, so use the resolved
+            // address then.
             let dialed = if targets.len() == 1 { address.clone() } else { target.to_string() };
             match ask(tls, *target, &dialed, kind, request).await {
                 Ok(answer) => return Ok(answer),
@@ -205,7 +208,8 @@ async fn ask_all(
             }
         }
     }
-    // Members of this release admit the node later, in which case the others need not.
+    // Members of this release will admit the node on a retry, so do not fall back to a plain join
+    // because of older members.
     if kind == Kind::JoinInPlace && errors.iter().any(|it| matches!(it, JoinError::NotReady { .. }))
     {
         errors.retain(|error| !matches!(error, JoinError::OlderRelease { .. }));
@@ -213,7 +217,7 @@ async fn ask_all(
     Err(summary(errors))
 }
 
-/// The most decisive error. If no member answered, it lists all.
+/// Picks the most decisive error. If no member responded, the error lists all attempts.
 fn summary(errors: Vec<JoinError>) -> JoinError {
     let Some(first) = errors.iter().min_by_key(|error| error.rank()).cloned() else {
         return JoinError::NoAddress;
@@ -246,7 +250,8 @@ async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(targets)
 }
 
-/// Asks the member at `target`, which is called `address`.
+/// Sends the join request to the member at `target`. `address` is its name for messages and the
+/// node list.
 async fn ask(
     tls: &Tls,
     target: SocketAddr,
@@ -322,8 +327,8 @@ async fn exchange(
     Ok((member, answer))
 }
 
-/// Inserts the dialed address of the member that answered if the list has none. A node that was alone never
-/// needed one.
+/// Fills in the dialed address of the responding member if the node list has none for it. A node
+/// that ran alone never needed an address.
 fn with_address((member, mut answer): (NodeId, JoinAnswer), dialed: &str) -> JoinAnswer {
     if let Some(listed) = answer.list.nodes.get_mut(&member)
         && listed.address.rsplit_once(':').is_none_or(|(host, _)| is_unspecified(host))
@@ -345,8 +350,8 @@ async fn protocol(stream: &TcpStream) -> io::Result<Option<&'static str>> {
     })
 }
 
-/// Returns the protocol of `target` if it is a known one that waits for the end of a line. Otherwise never
-/// returns.
+/// Probes `target` and returns its protocol, if that is a known line-based protocol. Otherwise
+/// never returns.
 async fn recognize(target: SocketAddr) -> &'static str {
     sleep(SILENCE).await;
     let probe = async {

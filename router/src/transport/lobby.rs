@@ -1,13 +1,15 @@
-//! Bounds the connections of a port that have not shown yet who they are, without letting them keep others out.
+//! Limits the unauthenticated connections of a port, without letting them lock other clients out.
 //!
-//! A plain limit would let a few idle connections block health probes, operators and other nodes. So a newcomer to a
-//! full lobby displaces an earlier connection, which is closed. Connections are grouped by their address, and by whether
-//! they have sent anything. The oldest of the largest group goes first: a host that floods the port displaces itself.
+//! A plain limit would let a few idle connections block health probes, operators and other nodes.
+//! So a new connection to a full lobby displaces an earlier one, which is closed. Connections are
+//! grouped by source address, and by whether they have sent anything. The oldest connection of the
+//! largest group goes first, so a host that floods the port displaces its own connections.
 //!
 //! Invariants:
 //!
-//! * Every connection gets some time before it can be displaced, so that a burst of honest clients waits in the kernel's
-//!   queue and its members do not displace each other. That time also limits the rate at which strangers cause work.
+//! * Every connection gets a grace period before it can be displaced, so that a burst of legitimate
+//!   clients waits in the kernel's queue instead of displacing each other. The grace period also
+//!   limits the rate at which unauthenticated connections cause work.
 //! * A connection that has given up its [`Seat`] is not displaced.
 
 use futures_util::future::{AbortHandle, Abortable, Pending, pending};
@@ -21,16 +23,18 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-/// The least part of its time that a connection gets. With less, honest clients would displace each other at a full port.
+/// The minimum fraction of the grace period that a connection gets. With less, legitimate clients
+/// would displace each other at a full port.
 const GRACE_PART_MIN: f64 = 0.25;
 
-/// A node opens so many connections at once. Many groups of this size are no flood.
+/// The number of connections that a node opens at once. Many groups of this size do not count as a
+/// flood.
 const HONEST_MAX: usize = 3;
 
-/// Connections outside the largest group get this many times as long.
+/// Connections outside the largest group get this multiple of the grace period.
 const MINORITY_FACTOR: u32 = 10;
 
-/// The connections of one port that are not known yet. Clones share them.
+/// The unauthenticated connections of one port. Clones share the same state.
 #[derive(Clone)]
 pub struct Lobby(Arc<LobbyState>);
 
@@ -42,12 +46,13 @@ struct LobbyState {
     vacated: Notify,
 }
 
-/// The address of connections, and whether they have sent anything.
+/// The key by which connections are grouped: their source address, and whether they have sent
+/// anything.
 type Group = (IpAddr, bool);
 
 #[derive(Default)]
 struct Seats {
-    /// No group is empty. Ids rise with time.
+    /// The connections by group and id. No group is empty, and newer connections have higher ids.
     groups: BTreeMap<Group, BTreeMap<u64, Occupant>>,
     count: usize,
     last_id: u64,
@@ -58,7 +63,7 @@ struct Occupant {
     close: Box<dyn FnOnce() + Send>,
 }
 
-/// A connection's place in a lobby. Drop it when the connection ends, or has shown who it is.
+/// A connection's slot in a lobby. Drop it when the connection closes or has authenticated.
 pub struct Seat {
     lobby: Lobby,
     group: Group,
@@ -69,8 +74,8 @@ pub struct Seat {
 pub type Displaced = Abortable<Pending<()>>;
 
 impl Lobby {
-    /// A lobby for `capacity` connections, each of which gets at least `grace` while it is full. So it passes at least
-    /// `capacity / grace` connections from the kernel's queue.
+    /// Creates a lobby for `capacity` connections. While it is full, each gets at least `grace`
+    /// before it is displaced, so it accepts connections at a rate of at least `capacity / grace`.
     pub fn new(capacity: usize, grace: Duration) -> Lobby {
         Lobby(Arc::new(LobbyState {
             capacity,
@@ -80,16 +85,16 @@ impl Lobby {
         }))
     }
 
-    /// Seats a connection that was just accepted, as soon as there is room.
+    /// Gives a newly accepted connection a slot, as soon as one is free.
     pub async fn admit(&self, from: SocketAddr) -> (Seat, Displaced) {
         self.make_room(|| false).await;
         let (handle, registration) = AbortHandle::new_pair();
         (self.enter(from, move || handle.abort()), Abortable::new(pending(), registration))
     }
 
-    /// Waits until there is room for one more connection, and displaces one if need be. `is_port_full` tells whether
-    /// another limit is reached, towards which the connections here count. Returns false if it is, and none is left
-    /// to displace.
+    /// Waits until a slot is free, and displaces a connection if necessary. `is_port_full` reports
+    /// whether another limit is reached that includes the lobby's connections. Returns false if
+    /// that limit is reached and no connection is left to displace.
     pub async fn make_room(&self, is_port_full: impl Fn() -> bool) -> bool {
         loop {
             let mut vacated = pin!(self.0.vacated.notified());
@@ -100,7 +105,8 @@ impl Lobby {
                 if !is_port_full && seats.count < self.0.capacity {
                     return true;
                 }
-                // With fewer seats in use, the queue must move as fast.
+                // Shorten the grace period if fewer slots are in use, so that the accept queue
+                // moves at the same rate.
                 let filled = seats.count as f64 / self.0.capacity as f64;
                 let grace = self.0.grace.mul_f64(filled.max(GRACE_PART_MIN));
                 let Some((due, group, id)) = seats.next_to_go(grace) else { return false };
@@ -113,12 +119,12 @@ impl Lobby {
                 }
                 due
             };
-            // Either way it is time to look again.
+            // Check again when a slot is freed or the grace period ends.
             let _ = timeout_at(due, vacated).await;
         }
     }
 
-    /// Seats a connection after [`Lobby::make_room`]. `close` is called if it is displaced.
+    /// Gives a connection a slot after [`Lobby::make_room`]. `close` is called if it is displaced.
     pub fn enter(&self, from: SocketAddr, close: impl FnOnce() + Send + 'static) -> Seat {
         let mut seats = self.0.seats.lock();
         seats.last_id += 1;
@@ -144,7 +150,7 @@ impl Seats {
         Some(occupant)
     }
 
-    /// The connection whose time is over first, and when that is.
+    /// The connection whose grace period ends first, and when it ends.
     fn next_to_go(&self, grace: Duration) -> Option<(Instant, Group, u64)> {
         let largest = self.groups.values().map(BTreeMap::len).max()?;
         let is_flood = largest > HONEST_MAX || largest * 4 > self.count;

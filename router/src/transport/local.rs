@@ -200,7 +200,7 @@ impl LocalTransport {
         topology.is_open(self.node, to) && topology.nodes[&self.node].salt == self.salt
     }
 
-    /// The link to `to` and the salt of its present run, if messages can pass now.
+    /// The link to `to` and the salt of that node's current run, if messages can pass now.
     fn open_link(&self, to: NodeId) -> Option<(Arc<Link>, u64)> {
         let find = |topology: &Topology| {
             let link = topology.links.get(&(self.node, to))?.clone();

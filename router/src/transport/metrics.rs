@@ -145,7 +145,7 @@ impl PeerMetrics {
     }
 }
 
-/// Counts in a gauge until it is dropped.
+/// Increments a gauge, and decrements it again when dropped.
 pub(crate) struct GaugeGuard<'g>(&'g IntGauge);
 
 impl<'g> GaugeGuard<'g> {

@@ -113,8 +113,8 @@ pub trait Transport: Send + Sync {
     /// True if requests would be accepted now, as far as is known.
     fn is_connected(&self, node: NodeId) -> bool;
 
-    /// True after a standstill of the process, until the peers have said whether they still accept this node, or are
-    /// away. Meanwhile its callers get no results.
+    /// True after the process was paused, until the peers have confirmed that they still accept
+    /// this node, or are unreachable. Meanwhile the node's callers get no results.
     fn may_be_given_up(&self) -> bool {
         false
     }
@@ -143,14 +143,16 @@ pub trait Inbound: Send + Sync + 'static {
     /// A permanent task of the transport has panicked.
     fn panicked(&self, _what: &str) {}
 
-    /// A peer of an earlier release has reported that this node runs on an old copy of its data directory. It
-    /// must not take part in anything.
+    /// A peer of an earlier release has reported that this node runs on a stale copy of its data
+    /// directory. The node must not take part in anything.
     fn is_old_copy(&self, _reason: &str) {}
 
-    /// Another start of this node is alive, and no peer has admitted this one: it must end, and change nothing.
+    /// Another process with this node's id is alive, and no peer has admitted this process. It must
+    /// exit without changing anything.
     fn is_outranked(&self, _reason: &str) {}
 
-    /// A member has reported that this node was removed from the cluster, or given up: it never returns.
+    /// A member has reported that this node was removed from the cluster or declared lost. It can
+    /// never rejoin.
     fn has_left(&self, _reason: &str) {}
 
     /// Snapshot messages can reach `node` from now on; earlier ones may be lost.

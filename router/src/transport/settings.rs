@@ -1,9 +1,10 @@
-//! Settings that should be the same on all nodes, compared when nodes meet.
+//! Settings that should be the same on all nodes. They are compared when nodes connect.
 //!
-//! Each node answers with its own, by their names. The node that asks decides what follows: a node that joins is refused by
-//! itself, and members only report a difference, because settings change by restarts, one node after the other.
+//! Each node responds with its own values, by name. The requesting node decides what follows: a
+//! joining node refuses to join, while a member only reports the difference, because settings are
+//! changed by rolling restarts.
 //!
-//! What is absent: which settings these are (the engine's).
+//! What is absent: the choice of these settings, which is the engine's.
 
 use super::wire::handshake::{HandshakeError, Kind, read_greeting, write_greeting};
 use crate::transport::tls::Tls;
@@ -13,14 +14,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Longest time for an answer.
+/// Timeout for the response to a settings request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Values of settings by their names, such as `limits.value_bytes_max`.
 pub type SharedSettings = BTreeMap<String, u64>;
 
-/// Asks the node at `address` for the settings that it shares with others. `None` if it does not answer, or is of a
-/// release that does not know the question. Needs a tokio runtime with IO and time.
+/// Asks the node at `address` for its cluster-wide settings. `None` if it does not respond, or its
+/// release does not know this request. Needs a tokio runtime with IO and time.
 pub async fn settings_of(tls: &Tls, address: &str) -> Option<SharedSettings> {
     let asked = async {
         let mut stream = tls.dial(address).await?;

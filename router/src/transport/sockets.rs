@@ -31,7 +31,7 @@ fn widen(listener: &TcpListener) -> io::Result<()> {
 #[derive(Debug)]
 pub struct Port {
     listener: tokio::net::TcpListener,
-    /// The clients of the port, in the plural, for the log.
+    /// A plural noun for the port's clients, used in log messages.
     clients: &'static str,
 }
 
@@ -47,7 +47,8 @@ impl Port {
         Ok(Port { listener: tokio::net::TcpListener::from_std(listener)?, clients })
     }
 
-    /// The next connection. Waits while the system has no room for one. Cancelling it loses none.
+    /// Accepts the next connection, and retries while the system lacks the resources for it.
+    /// Cancel-safe: no connection is lost.
     pub async fn accept(&self) -> (tokio::net::TcpStream, SocketAddr) {
         loop {
             match self.listener.accept().await {
@@ -103,7 +104,7 @@ pub fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(addresses)
 }
 
-/// Connects to another node, without a delay for small messages.
+/// Connects to another node, with `TCP_NODELAY` set.
 ///
 /// # Errors
 ///
@@ -134,8 +135,8 @@ pub fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
 ///
 /// # Errors
 ///
-/// If the machine has none of them, or the port is taken on any of them: clients that use that
-/// address would reach another server.
+/// If the machine has none of the addresses, or the port is taken on any of them. Clients that use
+/// that address would reach another server.
 pub fn listen(address: &str) -> io::Result<Vec<TcpListener>> {
     let addresses = resolve(address)?;
     let mut tried = 0;
@@ -254,7 +255,7 @@ mod tests {
         }
     }
 
-    /// As many clients as may connect at once; the test accepts none of them.
+    /// Hundreds of clients can connect at once while the server accepts none of them.
     #[test]
     fn hundreds_of_clients_may_wait() {
         let listeners = listen("127.0.0.1:0").unwrap();

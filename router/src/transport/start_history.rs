@@ -1,19 +1,22 @@
-//! The starts of data directories, by which old copies of them are recognized.
+//! The start history of data directories, by which stale copies of a directory are detected.
 //!
-//! A node that runs on an old copy of its directory has lost votes and log entries that others rely on.
-//! Each start of a directory has a number, which the directory counts, and a random nonce. Every node keeps
-//! the start in which it met each other one last ([`Starts`]). A directory that does not remember that start
-//! among its own ([`OwnStartHistory`]) was copied before it, and has forgotten what its node did since.
+//! A node that runs on a stale copy of its directory has lost votes and log entries that others
+//! rely on. Each start of a node has a number, counted in its directory, and a random nonce. Every
+//! node stores the last start in which it saw each peer ([`Starts`]). A directory that lacks that
+//! start in its own history ([`OwnStartHistory`]) was copied before that start, and has lost what
+//! its node did since.
 //!
-//! Releases that do not read format 11 cannot be asked. For them the numbers decide: a copy continues from the
-//! number at which it was taken, so its next number was used before with another nonce, or is even lower.
+//! Releases that do not read format 11 cannot be asked about their history, so their start numbers
+//! are compared instead. A copy continues from the number at which it was taken, so its next number
+//! was already used with another nonce, or is even lower.
 //!
-//! Invariant: a start is stored durably before any message of its node is accepted. If that fails, the node
-//! is accepted all the same, and its start is known only until this process ends.
+//! Invariant: a peer's start is stored durably before any of its messages is accepted. If storing
+//! fails, the peer is accepted anyway, and its start is remembered only until this process ends.
 //!
-//! What is absent: which of two living starts is the real one (`tcp/duplicate_node.rs`); the files (see the engine); and
-//! copies that were taken while the directory was in use. Replicas on such a copy detect it by the messages of
-//! their leaders: see `replica/messages.rs` in the shard crate.
+//! What is absent: deciding which of two live processes is the real node (`tcp/duplicate_node.rs`);
+//! the files (see the engine); and copies that were taken while the directory was in use. Replicas
+//! on such a copy detect it by the messages of their leaders: see `replica/consensus.rs` in the
+//! shard crate.
 
 use super::wire::message::node_name;
 use flotilla_shard::NodeId;
@@ -23,10 +26,10 @@ use std::sync::Arc;
 use std::{fmt, io};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// One start of a node.
+/// Identifies one start of a node, that is, one run of its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Start {
-    /// Counted by the data directory, from 1.
+    /// The start's number, counted in the data directory from 1.
     pub number: u32,
     /// Random; 0 from releases before 0.2.
     pub nonce: u32,
@@ -54,8 +57,9 @@ impl Start {
 
 /// What a data directory remembers about the starts of its own node.
 pub trait OwnStartHistory: Send + Sync {
-    /// Other nodes have `met` these starts of this node. True if the directory remembers all of them, or if
-    /// nothing depends any more on what it has forgotten. False if that is still under way. May block.
+    /// Checks the starts of this node that other nodes have seen (`met`). True if the directory
+    /// remembers all of them, or if nothing depends any longer on what it has lost. False while
+    /// that repair is still in progress. May block.
     fn continues(&self, met: &[Start]) -> bool;
 }
 
@@ -74,7 +78,7 @@ pub struct Starts {
     known: Mutex<BTreeMap<NodeId, Start>>,
     /// Held while a new start is written.
     save: Mutex<SaveStarts>,
-    /// Held by the only thread that may wait for the disk.
+    /// Permit for the one thread that may block on the disk.
     turn: Arc<Semaphore>,
 }
 
@@ -84,7 +88,7 @@ impl fmt::Debug for Starts {
     }
 }
 
-/// The error for a node of which a later start is known: its directory is an old copy.
+/// The error for a node of which a later start is known, so that its directory is a stale copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the data directory of {name} is an old copy: it has been started {number} times, and {name} was met in start \
@@ -94,9 +98,9 @@ impl fmt::Debug for Starts {
 pub struct OldCopy {
     /// The node.
     pub node: NodeId,
-    /// Its present start.
+    /// The node's current start.
     pub start: Start,
-    /// Its last known start.
+    /// The node's last known start.
     pub known: Start,
 }
 
@@ -122,12 +126,12 @@ impl Starts {
         self.known.lock().get(&node) == Some(&start)
     }
 
-    /// The start in which `node` was last met.
+    /// The last known start of `node`.
     pub fn known(&self, node: NodeId) -> Option<Start> {
         self.known.lock().get(&node).copied()
     }
 
-    /// Remembers that `node` was met in this start. May block.
+    /// Durably records `start` as the last known start of `node`. May block.
     pub fn record(&self, node: NodeId, start: Start) {
         let save = self.save.lock();
         let mut known = self.known.lock().clone();
@@ -135,15 +139,16 @@ impl Starts {
             return;
         }
         if let Err(error) = save(&known) {
-            // It is still known while this process runs. Refusing the peer would do more harm, for example
-            // on a full disk.
+            // The start is still remembered while this process runs. Refusing the peer would do
+            // more harm, for example on a full disk.
             tracing::warn!(%node, %error, "cannot store the last start of a peer");
         }
         *self.known.lock() = known;
     }
 }
 
-/// Compares two starts of a node whose release cannot be asked.
+/// Detects a stale directory by start numbers alone, for a node whose release cannot be asked about
+/// its history.
 pub(crate) fn compare(node: NodeId, start: Start, known: Start) -> Result<(), OldCopy> {
     if known != start && known.number >= start.number {
         return Err(OldCopy { node, start, known });
@@ -167,7 +172,7 @@ mod tests {
             (start(6, 8), false),
             (start(5, 1), false),
             (start(7, 1), true),
-            // On the way back to a release without nonces.
+            // A node that was rolled back to a release without nonces.
             (start(7, 0), true),
         ] {
             assert_eq!(compare(NodeId(2), met, known).is_ok(), is_admitted, "{met:?}");
@@ -199,7 +204,8 @@ mod tests {
         assert_eq!(starts.known(NodeId(1)), Some(start(3, 3)));
     }
 
-    /// A returning node opens several connections, on threads with other work.
+    /// A restarted peer opens several connections, which are handled on threads that have other
+    /// work and must not block.
     #[test]
     fn readers_do_not_wait_for_the_disk() {
         let (saving, is_saving) = std::sync::mpsc::channel();

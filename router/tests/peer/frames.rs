@@ -129,7 +129,7 @@ fn message() -> impl Strategy<Value = PeerMessage> {
     prop_oneof![
         (any::<u64>(), any::<u64>(), raft_message()).prop_map(|(group, replica, message)| {
             let (from, to) = (ReplicaId(replica), ReplicaId(replica ^ 1));
-            // Some have generations of lanes.
+            // Some messages have lane generations.
             let epoch = group.saturating_sub(u64::MAX / 2);
             let generations = LaneGenerations {
                 leader: LaneGeneration(epoch),
@@ -525,14 +525,14 @@ fn a_keepalive_is_a_frame_without_messages() {
     assert_eq!((decoded, out.len()), (FrameContent::Keepalive(sign), 0));
 }
 
-/// Nodes of all releases talk to each other. The seeds of the fuzzer are frames of earlier builds; those that it
-/// lacks are written out.
+/// Nodes of all releases must understand each other's frames. The fuzzer's seeds are frames of
+/// earlier builds, and the kinds that they lack are spelled out here.
 #[test]
 fn frames_keep_their_bytes() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/seeds/peer_frames");
     let seeds = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap());
     let seeds = seeds.filter(|seed| seed.file_name().to_string_lossy().starts_with("me"));
-    // Four bytes for the fuzzer, and the length of the frame.
+    // Skip the fuzzer's four bytes and the length of the frame.
     let mut frames: Vec<Vec<u8>> =
         seeds.map(|seed| std::fs::read(seed.path()).unwrap()[6..].to_vec()).collect();
     assert!(frames.len() > 30);
@@ -577,7 +577,7 @@ fn pieces_never_add_up_to_more_than_a_frame_may_hold() {
     encode_fragment(&mut buffer, &piece, false);
     encode_fragment(&mut buffer, &piece, false);
     assert!(matches!(decode(&mut buffer), Err(FrameError::Length { .. })));
-    // Nor may empty pieces.
+    // An empty last piece is not a valid message either.
     let mut buffer = BytesMut::new();
     encode_fragment(&mut buffer, &[], true);
     assert!(matches!(decode(&mut buffer), Err(FrameError::Message(_))));

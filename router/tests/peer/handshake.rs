@@ -17,7 +17,7 @@ async fn refused(greeting: Vec<u8>) -> (u8, String) {
     refused_with_count(greeting, 1.0).await
 }
 
-/// The same for a refusal that counts in the metric of refused nodes as `count`.
+/// Like `refused`, but expects the metric of refused handshakes to reach `count`.
 async fn refused_with_count(greeting: Vec<u8>, count: f64) -> (u8, String) {
     let (listener, _) = listen();
     let one = start(options(1, &[(2, ""), (3, "")]), listener);
@@ -242,8 +242,8 @@ fn call(id: u64) -> PeerMessage {
     message
 }
 
-/// Its sender looks for another way, or tries again. If it was dropped without a word, the client would wait until its
-/// deadline.
+/// A refused request is rerouted or retried by its sender. If it were dropped silently, the client
+/// would wait until its deadline.
 #[tokio::test]
 async fn requests_are_refused_while_the_release_of_the_peer_is_unknown() {
     let (listener, _) = listen();
@@ -252,7 +252,7 @@ async fn requests_are_refused_while_the_release_of_the_peer_is_unknown() {
     assert_eq!(report.refused_requests, [7, 8]);
 }
 
-/// An older release would treat them as damage and close the connection.
+/// An older release would treat unknown messages as corruption and close the connection.
 #[tokio::test]
 async fn older_releases_get_no_messages_that_they_cannot_read() {
     let (peer, address) = FakePeer::new(2).await;
@@ -277,7 +277,7 @@ async fn older_releases_get_no_messages_that_they_cannot_read() {
     let mut frames = FrameReader::new(data);
     let received = frames.next().await.expect("a frame");
     let [PeerMessage::Request { body, .. }] = &received[..] else { panic!("{received:?}") };
-    // It responds to the messages that remain.
+    // Only the request arrives, converted to an operation that the older release knows.
     assert_eq!(body.operation, Operation::GetMany { keys: vec!["a".into()] });
     let report = Report { serial: 7, ..Report::default() };
     one.transport.send(NodeId(2), vec![PeerMessage::Formats(report), heartbeat(9)]);

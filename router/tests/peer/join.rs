@@ -185,8 +185,8 @@ async fn a_cluster_that_does_not_decide_is_reported() {
     says(&error, &["not decided within 50ms", "most of its nodes run", "try again"]);
 }
 
-/// A decision may take longer than a handshake. The new node then checks whether the port speaks another
-/// protocol, which is no wrong connection for the member.
+/// A decision may take longer than a handshake. The new node then probes whether the port speaks
+/// another protocol, and the member must not count that probe as a bad connection.
 #[tokio::test]
 async fn a_slow_decision_is_awaited() {
     let members = Members::new(0);
@@ -199,7 +199,8 @@ async fn a_slow_decision_is_awaited() {
     members.until_waiting(1).await;
     let mut check = TcpStream::connect(&one_address).await.unwrap();
     check.write_all(b"FLOTPEER\r\n\r\n").await.unwrap();
-    // It ends with the time for a handshake, which began later than the request.
+    // The probe's connection closes at the handshake timeout, which started later than the join
+    // request.
     assert_eq!(within("the end", check.read_to_end(&mut Vec::new())).await.unwrap(), 0);
     assert!(!joining.is_finished());
     members.may_decide.add_permits(1);
@@ -229,7 +230,7 @@ async fn program(until: u8, answer: &'static [u8]) -> String {
 #[tokio::test]
 async fn other_programs_are_recognized() {
     let request = || newcomer(2, "a:1");
-    // Waits for the end of a line, which a greeting does not have.
+    // This fake Redis server waits for the end of a line, which a greeting does not have.
     let redis = program(b'\n', b"-ERR unknown command 'FLOTPEER'\r\n").await;
     let http = program(4, b"HTTP/1.1 400 Bad Request\r\n\r\n").await;
     let other = program(4, b"220 mail.example ESMTP\r\n").await;
@@ -345,13 +346,13 @@ async fn malformed_requests_are_refused() {
     // An answer instead of a request.
     let (_, answer) = greet(one.transport.local_address(), &envelope(VERSION, 6, &valid)).await;
     assert_eq!(refusal(answer).0, 9);
-    // A valid one, from a release that reads the oldest format.
+    // A valid request, from a release that reads the oldest format.
     let (_, (kind, _)) = greet(one.transport.local_address(), &envelope(VERSION, 5, &valid)).await;
     assert_eq!(kind, 6);
 }
 
-/// They wait for the cluster in a bounded number, peers can connect meanwhile, and all are admitted in the
-/// end.
+/// The number of joining nodes that wait for a decision is bounded, peers can connect meanwhile,
+/// and all nodes are admitted in the end.
 #[tokio::test]
 async fn a_flood_of_new_nodes_is_bounded() {
     const COUNT: u64 = 200;
@@ -381,7 +382,7 @@ async fn a_flood_of_new_nodes_is_bounded() {
         .collect();
     members.until_waiting(64).await;
     within("a refusal", has_failed.recv()).await.unwrap();
-    // The others may still be in their handshakes.
+    // The other joining nodes may still be in their handshakes.
     let hello = Hello::good(500, 1).bytes();
     let (kind, _) = eventually_async("the handshake of a peer is answered", async || {
         let mut stream = TcpStream::connect(&one_address).await?;

@@ -95,7 +95,7 @@ async fn another_incarnation_replaces_the_peer() {
 
     let now = PeerAddress { address: address(&wiped), incarnation: 999 };
     one.transport.set_peers(BTreeMap::from([(TWO, now)]));
-    // In this order: otherwise the new connection would look lost.
+    // The events must come in this order, or the new connection would look lost.
     one.events.until(Event::Disconnected(TWO)).await;
     one.events.until(Event::Connected(TWO)).await;
     wiped.events.until(Event::Connected(ONE)).await;
@@ -105,7 +105,7 @@ async fn another_incarnation_replaces_the_peer() {
     assert_eq!(refusal(answer).0, 4);
 }
 
-/// The pauses between attempts are endless here, so only the new address can end one.
+/// The reconnect backoff is endless here, so only the new address can end it.
 #[tokio::test]
 async fn a_new_address_is_dialed_at_once() {
     let two = start(options(2, &[(1, "")]), listen().0);
@@ -132,7 +132,8 @@ async fn a_new_address_is_dialed_at_once() {
     one.transport.send(TWO, vec![append(7, Bytes::new())]);
     assert_eq!(ids(&moved.events.received(ONE).await), [7]);
 
-    // An open connection outlives a change of the address, which counts after it.
+    // An open connection survives a change of the address. The new address applies to the next
+    // connection.
     let mut again = start(moved_options(3), listen().0);
     one.transport.set_peers(listed(&[(2, &address(&again))]));
     one.transport.send(TWO, vec![append(8, Bytes::new())]);

@@ -1,4 +1,4 @@
-//! Copies of data directories that call the nodes which their originals know.
+//! Nodes on copied data directories that connect to the peers of their originals.
 
 use crate::peer::support::*;
 use bytes::Bytes;
@@ -17,7 +17,8 @@ use tokio::net::TcpSocket;
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
 
-/// A directory that needs some questions before nothing depends on what it has forgotten.
+/// A start history that reports a stale directory for several inquiries, until nothing depends on
+/// what it has lost.
 #[derive(Default)]
 struct Memory {
     questions_left: AtomicUsize,
@@ -33,7 +34,8 @@ impl OwnStartHistory for Memory {
     }
 }
 
-/// Options of a node whose directory remembers all starts that others have met. Signs of life are frequent.
+/// Options of a node whose directory remembers all starts that other nodes have seen. Its
+/// keepalives are frequent.
 fn quick(me: u64, boot: u32, peers: &[(u64, &str)]) -> TransportOptions {
     let mut options = options(me, peers);
     options.timing.keep_alive = Duration::from_millis(100);
@@ -42,8 +44,9 @@ fn quick(me: u64, boot: u32, peers: &[(u64, &str)]) -> TransportOptions {
     options
 }
 
-/// Options of a node that decides about starts. It waits a little longer than `keep_alive` for a sign of life or an
-/// answer, and admits the new start without one. With the interval of [`quick`] a busy machine is late for that.
+/// Options of a node that decides whether to admit a new start. It waits a little longer than
+/// `keep_alive` for activity or a response, and then admits the new start anyway. The interval of
+/// [`quick`] is too short for that on a busy machine.
 fn patient(keep_alive: Duration, mut options: TransportOptions) -> TransportOptions {
     options.timing.keep_alive = keep_alive;
     options
@@ -92,7 +95,8 @@ async fn a_copy_ends_and_its_living_original_is_not_disturbed() {
     }
 }
 
-/// A service starts the copy again and again, which counts its starts past those of the original.
+/// A service manager restarts the copy again and again, so that its start number overtakes the
+/// original's.
 #[tokio::test]
 async fn an_original_returns_however_often_its_copy_was_started() {
     let (mut one, two, _reserved) = pair().await;
@@ -127,7 +131,7 @@ async fn others_know_that_the_original_is_alive() {
     assert!(reason.contains(&second_address), "where the original is: {reason}");
 }
 
-/// Node 3 looks at its connections for longer than node 1 waits for a node that is away.
+/// Node 3 observes its connections for longer than node 1 waits for an unreachable node.
 #[tokio::test]
 async fn a_late_answer_of_a_living_node_counts() {
     let ((second, second_address), (third, third_address)) = (listen(), listen());
@@ -184,7 +188,7 @@ async fn an_old_copy_is_admitted_once_nothing_depends_on_what_it_has_forgotten()
     assert!(asked.iter().all(|met| *met == [Start { number: 1, nonce: 1001 }]), "{asked:?}");
 }
 
-/// They cannot be asked.
+/// Earlier releases cannot answer inquiries about their starts.
 #[tokio::test]
 async fn numbers_decide_about_earlier_releases() {
     let one = start(quick(1, 1, &[(2, "")]), listen().0);
@@ -218,7 +222,8 @@ async fn a_hello_is_readable_to_earlier_releases() {
     assert_eq!(hello, good.payload());
 }
 
-/// A start of node 2 hangs while node 1 decides about it, and another one calls node 3, which asks node 1.
+/// One start of node 2 hangs while node 1 decides about it. Then another start connects to node 3,
+/// which asks node 1.
 #[tokio::test]
 async fn a_start_that_was_given_up_is_no_rival_of_the_next_one() {
     let (first, first_address) = listen();
@@ -228,7 +233,7 @@ async fn a_start_that_was_given_up_is_no_rival_of_the_next_one() {
     };
     let mut options = quick(1, 1, &[(2, ""), (3, "")]);
     options.starts = met();
-    // Node 1 must ask its question within this time.
+    // Node 1 must send its inquiry within this time.
     options.timing.handshake_timeout = Duration::from_secs(2);
     let _one = start(options, first);
     let mut options = quick(3, 1, &[(1, &first_address), (2, "")]);
@@ -241,7 +246,7 @@ async fn a_start_that_was_given_up_is_no_rival_of_the_next_one() {
     hung.write_all(&greeting).await.unwrap();
     let (kind, _) = within("a question", read_envelope(&mut hung)).await.unwrap();
     assert!(kind > 3, "neither a welcome nor a refusal: {kind}");
-    // It gets no answer, and closes.
+    // Node 1 gets no response, and closes the connection.
     let closed = async { while read_envelope(&mut hung).await.is_ok() {} };
     within("the end of the handshake", closed).await;
     let mut again = start(quick(2, 2, &[(3, &address(&three))]), listen().0);

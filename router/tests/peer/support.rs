@@ -113,12 +113,13 @@ pub fn reserve_port() -> (TcpSocket, String) {
     (socket, address)
 }
 
-/// Node ids, times 100, are also the incarnations.
+/// The incarnation of a node in these tests: its id times 100.
 pub fn incarnation(node: u64) -> u64 {
     node * 100
 }
 
-/// No timeout ends a connection, however busy the machine is. A test of a timeout shortens it.
+/// Transport options with timeouts so long that none closes a connection, however busy the machine
+/// is. A test of a timeout shortens it.
 pub fn options(me: u64, peers: &[(u64, &str)]) -> TransportOptions {
     let mut options = TransportOptions::new(NodeId(me), incarnation(me), 1, CLUSTER);
     options.timing.silence_max = DEADLINE;

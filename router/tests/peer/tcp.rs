@@ -282,7 +282,7 @@ async fn bytes_that_are_no_frame_close_their_connection_only() {
     bad_checksum[0] = 40;
     for (nth, garbage) in [oversized, bad_checksum].into_iter().enumerate() {
         let mut hello = Hello { class: 1, ..Hello::good(1, 2) };
-        // A node that is alive comes in one start only.
+        // Use the start of the running node 1: a live node is accepted with one start only.
         hello.from.2 = 1 << 32 | 1;
         let (mut stream, (kind, _)) = greet(address, &hello.bytes()).await;
         assert_eq!(kind, 2);

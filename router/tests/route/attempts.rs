@@ -212,7 +212,7 @@ async fn requests_without_room_wait_for_their_turn() {
     for pending in &mut waiting {
         assert!(futures_util::poll!(pending).is_pending());
     }
-    // It gives up, and keeps no others waiting.
+    // The last request is abandoned, and must not block the others.
     drop(waiting.pop());
     assert_eq!(world.targets(), [1], "they hold nothing of the shard");
     world.shared.lock().held.clear();
@@ -261,8 +261,8 @@ async fn a_busy_leader_is_asked_again() {
     assert!(matches!(error, RouteError::Busy { .. }), "{error}");
 }
 
-/// Writes that a backup holds back may fill the memory. If two backups repeated their steps, each would wait
-/// for the other.
+/// Writes that a backup holds back may fill the memory budget. And if two backups retried their
+/// steps, they would deadlock.
 #[tokio::test]
 async fn a_step_of_a_backup_waits_for_nothing() {
     let world = World::new(&[]);
@@ -417,12 +417,12 @@ async fn damage_of_the_only_replica_is_reported_at_once() {
         assert_eq!(world.targets(), [1], "once");
         assert!(world.shared.lock().rows.is_empty());
 
-        // Unless an earlier attempt may have taken effect.
+        // The write is in doubt instead if an earlier attempt may have taken effect.
         world.fault(1, Fault::Refuse(Refusal::Timeout { maybe_committed: true }));
         world.fault(1, Fault::Refuse(refusal.clone()));
         assert_eq!(world.router(1).start(put("a", "1"), late()).await, Err(IN_DOUBT));
 
-        // It never leads, so that no node names it, but it is tried nevertheless.
+        // The damaged replica never leads, so no node names it as leader. It is tried nevertheless.
         world.shared.lock().leaders.clear();
         let before = world.targets().len();
         world.fault(1, Fault::Refuse(refusal));

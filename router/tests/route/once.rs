@@ -24,7 +24,8 @@ fn expired(watermark_ms: u64) -> Fault {
     Fault::Fail(CommandFailure::SessionExpired { watermark_ms })
 }
 
-/// The names of the writes that node 1 received, in order. Other nodes that were tried before had named it.
+/// The request ids of the writes that node 1 received, in order. Any nodes tried before redirected
+/// to node 1.
 fn origins(world: &World) -> Vec<Origin> {
     let shared = world.shared.lock();
     let here = shared.seen.iter().filter(|seen| seen.node == NodeId(1));
@@ -62,7 +63,8 @@ async fn a_lost_forward_that_took_effect_after_all_is_not_doubled() {
     assert_eq!(world.effects_of("1"), 1, "the first attempt was in the log too");
 }
 
-/// Starts `operation` at node 3, and ends nodes 1 and 2 while each has it. Node 1 leads, then `second`, then node 3.
+/// Starts `operation` at node 3, and kills nodes 1 and 2 while each holds the request. Node 1
+/// leads, then `second`, then node 3.
 async fn outlive_two(
     world: &World,
     operation: Operation,
@@ -157,7 +159,7 @@ async fn a_call_becomes_a_transaction_if_only_its_own_node_can_run_it() {
 
     world.router(2).run_calls_with(Arc::new(Interpreter));
     [NO_INTERPRETER, "no locks"].into_iter().for_each(refuse);
-    // For the release.
+    // Hold the request that releases the transaction's locks.
     world.fault(1, Fault::Hold);
     let refused = world.router(2).start(call(), late()).await;
     assert_eq!(refused, Err(RouteError::Storage("no locks".to_owned())));
@@ -275,7 +277,7 @@ async fn a_name_given_by_the_caller_is_kept() {
     assert_eq!(start(late()).await, Err(IN_DOUBT));
 }
 
-/// Must be reported at once, since each repetition would give the same result.
+/// A reused request id must be reported immediately, since every retry would give the same result.
 #[tokio::test]
 async fn a_name_that_another_kind_of_write_has_is_taken() {
     let world = World::new(&[]);
@@ -290,7 +292,8 @@ async fn a_name_that_another_kind_of_write_has_is_taken() {
     assert_eq!(origins(&world).len(), 4, "asked once, and once more after the loss");
 }
 
-/// If a shard evicted such a session, it would refuse all sessions up to that time.
+/// If a shard evicted a session from the future, it would refuse all sessions that started before
+/// that time.
 #[tokio::test]
 async fn a_session_from_the_future_is_refused() {
     let world = World::new(&[]);
@@ -428,7 +431,7 @@ async fn no_write_takes_effect_twice_in_a_storm() {
     }
 }
 
-/// The same faults are noticed if writes have no names.
+/// The storm's faults do cause duplicate writes if writes have no request ids.
 #[cfg(feature = "test-switches")]
 #[tokio::test]
 async fn without_sessions_the_storm_doubles_writes() {

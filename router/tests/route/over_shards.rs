@@ -106,8 +106,8 @@ async fn a_split_on_the_way_divides_the_parts_again() {
     assert!(world.shared.lock().rows.is_empty());
 }
 
-/// A node that has just joined knows no shard. Each must still get all its keys in one request: else a reader
-/// sees half of a write, and half of a deletion.
+/// A node that has just joined knows no shard. Each shard must still get all its keys in one
+/// request, or a reader could see half of a write or half of a deletion.
 #[tokio::test]
 async fn the_keys_of_a_shard_stay_together_while_the_shards_are_unknown() {
     let world = World::unknown(&["p"]);
@@ -144,7 +144,7 @@ async fn a_change_done_in_part_never_looks_undone() {
     assert!(matches!(&error, RouteError::Partial { .. }), "{error}");
     assert!(error.maybe_committed() && !error.is_retryable());
     assert!(error.to_string().contains("disk"), "{error}");
-    // All shards refused it, so that the error promises no effect.
+    // All shards refused the deletion, so the error promises that it had no effect.
     for node in 1..=3 {
         world.fault(node, full());
     }
@@ -155,7 +155,7 @@ async fn a_change_done_in_part_never_looks_undone() {
     world.fault(2, Fault::Refuse(Refusal::Timeout { maybe_committed: true }));
     world.fault(3, full());
     let change = world.router(1).delete_range(KeyRange::whole(), soon());
-    // It stays in doubt, since there is no leader to retry with.
+    // The deletion stays in doubt, since there is no leader to retry with.
     world.shared.lock().leaders.clear();
     assert_eq!(change.await, Err(RouteError::Timeout { maybe_committed: true }));
 }

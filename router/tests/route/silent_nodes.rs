@@ -1,4 +1,5 @@
-//! Requests of a node that has no replica of their shard, while another node is silent and its connection stays open.
+//! Requests from a node that has no replica of their shard, while another node is unresponsive but
+//! its connection stays open.
 
 use crate::route::world::{Fault, World, get, late, put, value};
 use bytes::Bytes;
@@ -50,7 +51,7 @@ async fn requests_leave_a_silent_leader_when_its_successor_reports() {
     assert_eq!(world.effects_of("2"), 1);
 }
 
-/// The silence of a follower causes no election, so nothing would end a request to it.
+/// An unresponsive follower causes no election, so nothing would end a request to it.
 #[tokio::test]
 async fn requests_go_to_the_reported_leader_and_not_to_a_follower() {
     for consistency in [Consistency::Linearizable, Consistency::Local] {

@@ -37,14 +37,14 @@ pub struct MockShards {
     pub descriptors: Vec<Descriptor>,
     pub leaders: BTreeMap<GroupId, NodeId>,
     pub rows: BTreeMap<Bytes, Bytes>,
-    /// Faults for the next requests, on whatever node.
+    /// The faults to inject into the next requests of each node.
     pub faults: BTreeMap<NodeId, VecDeque<Fault>>,
     pub held: Vec<Request>,
     /// All requests that reached a node, in order.
     pub seen: Vec<SeenRequest>,
     /// All puts that changed rows, in order.
     pub effects: Vec<(Bytes, Bytes)>,
-    /// Results of named writes.
+    /// The results of writes, by session and sequence number.
     pub answers: BTreeMap<(u64, u64), WriteOutcome>,
 }
 
@@ -334,7 +334,8 @@ impl MockShards {
         })
     }
 
-    /// The guarantee of a state machine: one name, one effect, one result.
+    /// Applies a write with the state machine's guarantee: each request id has one effect and one
+    /// result.
     fn apply(&mut self, origin: &Origin, shard: &KeyRange, write: &Write) -> WriteOutcome {
         let name = (origin.session, origin.sequence);
         if origin.session != 0

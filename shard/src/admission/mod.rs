@@ -1,5 +1,5 @@
-//! Admission control: the memory that a node has reserved for requests, and the memory that they
-//! leave behind.
+//! Admission control: accounts for the memory that a node reserves for requests, and for the memory
+//! that requests cause elsewhere.
 //!
 //! Mailboxes, channels and caches have no bounds of their own: everything in them was paid for at
 //! admission, so they are bounded together, and no queue refuses an admitted request. Later it can
@@ -13,8 +13,8 @@
 //! finished soon and others may pass those that wait ([`Pace`]). A request that finds no room waits
 //! for its turn ([`queue`]).
 //!
-//! Both rules are those of the node whose client sent the request. The node that leads its shard
-//! only bounds the memory of such requests: they are limited by the pace at which it serves them.
+//! Both rules apply on the node whose client sent the request. The node that leads the shard only
+//! bounds the memory of forwarded requests: the pace at which it serves them already limits them.
 //!
 //! Invariants:
 //!
@@ -63,17 +63,16 @@ pub enum Part {
     Outboxes,
     /// Replies that clients have not read, and requests that arrived meanwhile.
     Replies,
-    /// Rows that reads have gathered and not handed over.
+    /// Rows that reads have collected and not yet returned.
     Reads,
-    /// Foreseeable replies of a noticeable size that connections have requested: memory that they
-    /// will hold soon. Not part of the total.
+    /// Sizable replies that connections have requested and will hold soon. Not part of the total.
     Expected,
     /// Rows in memory above the store. Not part of the total.
     Memtables,
 }
 
 impl Part {
-    /// All, in a fixed order.
+    /// All parts, in a fixed order.
     pub const ALL: [Part; 7] = [
         Part::Admitted,
         Part::LogCaches,
@@ -107,7 +106,7 @@ const NO_GROUP: u32 = u32::MAX;
 /// The group index of a permit for a request that another node has admitted.
 const FORWARDED: u32 = u32::MAX - 1;
 
-/// A stuck group may hold this fraction of the floor.
+/// A stuck group may hold `Pace::bytes_min` divided by this.
 const STUCK_PART: u64 = 8;
 
 /// The rule by which a request was refused.
@@ -122,7 +121,7 @@ pub enum Rule {
 }
 
 impl Rule {
-    /// All, in a fixed order.
+    /// All rules, in a fixed order.
     pub const ALL: [Rule; 3] = [Rule::Bytes, Rule::Time, Rule::Group];
 
     /// The name in metrics.
@@ -146,9 +145,9 @@ struct BudgetShared {
     parts: [AtomicU64; Part::ALL.len()],
     groups: Vec<GroupUsage>,
     bytes_max: u64,
-    /// `None`: only the rule of bytes applies.
+    /// The time limit for work in flight. `None`: only the byte limit applies.
     pace: Option<Pace>,
-    /// Number of living permits.
+    /// Number of outstanding permits.
     requests: AtomicU64,
     /// Bytes of permits whose requests were served, since the start.
     finished_bytes: AtomicU64,
@@ -162,7 +161,7 @@ struct BudgetShared {
     sampler: Mutex<Sampler>,
     /// Number of requests in `queue`, to be read without its lock.
     waiting: AtomicU64,
-    /// Bytes of the requests that wait there.
+    /// Bytes of the requests in `queue`.
     waiting_bytes: AtomicU64,
     queue: Mutex<Queue>,
 }
@@ -171,7 +170,7 @@ struct BudgetShared {
 #[derive(Debug, Default)]
 struct GroupUsage {
     held_bytes: AtomicU64,
-    /// Something was finished since the last sample.
+    /// The group has finished a request since the last sample.
     moved: AtomicBool,
     is_stuck: AtomicBool,
 }
@@ -203,15 +202,15 @@ impl BudgetShared {
         self.refusals[rule as usize].fetch_add(count, Relaxed);
     }
 
-    /// How many of `admitted_bytes` wait for the work of this node's clients, rather than for that of
-    /// others or for something that may never come, such as a quorum.
+    /// The part of `admitted_bytes` that counts against the time limit. Excludes forwarded
+    /// requests, and those of stuck groups, which may wait for a quorum that never comes.
     fn moving_bytes(&self, admitted_bytes: u64) -> u64 {
         let others = self.stuck_bytes.load(Relaxed) + self.forwarded_bytes.load(Relaxed);
         admitted_bytes.saturating_sub(others)
     }
 
-    /// Adds `bytes` to the admitted ones, and to those of the group `number`; or changes nothing and
-    /// returns the rule that forbids it.
+    /// Adds `bytes` to the node's admitted bytes and to those of group `number`, or changes nothing
+    /// and returns the rule that forbids it.
     fn reserve(&self, number: u32, bytes: u64) -> Result<(), Rule> {
         let group = self.groups.get(number as usize);
         if let Some(group) = group.filter(|group| group.is_stuck.load(Relaxed)) {
@@ -230,11 +229,13 @@ impl BudgetShared {
         result
     }
 
-    /// Checks a request of `bytes` beside `before` admitted bytes, and adds it to those of its group.
+    /// Checks whether a request of `bytes` fits on top of `before` admitted bytes, and if so
+    /// charges it to its group.
     fn check(&self, group: Option<&GroupUsage>, before: u64, bytes: u64) -> Result<(), Rule> {
         let sum_bytes = before.saturating_add(self.accounts_bytes());
-        // Requests of other nodes never stop coming, and have a limit of their own: a large request would wait
-        // for ever for the moment without any, and all that wait behind it too.
+        // Ignore forwarded requests here: they never stop coming and have their own limit. A large
+        // request that waited for a moment without any would starve, and so would all requests
+        // behind it.
         let own = before.saturating_sub(self.forwarded_bytes.load(Relaxed));
         if own != 0 && sum_bytes.saturating_add(bytes) > self.bytes_max {
             return Err(Rule::Bytes);
@@ -322,7 +323,7 @@ impl Budget {
     }
 
     /// Takes `bytes` for a request that another node has admitted; `None` if there is no memory. A
-    /// quarter of it is left to this node's clients.
+    /// quarter of the budget is reserved for this node's clients.
     pub fn acquire_forwarded(&self, bytes: u64) -> Option<Permit> {
         let shared = &self.shared;
         let before = shared.forwarded_bytes.fetch_add(bytes, Relaxed);
@@ -337,8 +338,8 @@ impl Budget {
     }
 
     /// Takes `bytes` for a retry of an admitted request whose permit was returned with the lost
-    /// attempt. Never refused: an admitted request is carried through, and the bytes are missing
-    /// for others.
+    /// attempt. Never refused, because an admitted request is carried through; the bytes still
+    /// count against other requests.
     pub fn carry_on(&self, group: Option<GroupId>, bytes: u64) -> Permit {
         self.shared.part(Part::Admitted).fetch_add(bytes, Relaxed);
         let number = group.map_or(NO_GROUP, number_of);
@@ -393,7 +394,7 @@ impl Budget {
         shared.stuck_bytes.store(stuck_bytes, Relaxed);
     }
 
-    /// Bytes that requests may have in flight by the rule of time; `None` if it does not apply.
+    /// Bytes that may be in flight under the time limit; `None` if the budget has no time limit.
     pub fn paced_bytes_max(&self) -> Option<u64> {
         self.shared.pace.map(|_| self.shared.limit_bytes.load(Relaxed))
     }
@@ -413,7 +414,7 @@ impl Budget {
         Account { shared: self.shared.clone(), part }
     }
 
-    /// Bytes held by living permits.
+    /// Bytes held by outstanding permits.
     pub fn used_bytes(&self) -> u64 {
         self.part_bytes(Part::Admitted)
     }
@@ -423,7 +424,7 @@ impl Budget {
         self.shared.part(part).load(Relaxed)
     }
 
-    /// Everything that is bounded together.
+    /// Bytes of all permits and accounts that count against the maximum.
     pub fn total_bytes(&self) -> u64 {
         self.used_bytes().saturating_add(self.shared.accounts_bytes())
     }
@@ -473,7 +474,7 @@ pub struct Permit {
 }
 
 impl Permit {
-    /// The budget that it was taken from.
+    /// The budget that the permit was taken from.
     pub fn budget(&self) -> Budget {
         Budget { shared: self.shared.clone() }
     }
@@ -483,8 +484,8 @@ impl Permit {
         self.bytes
     }
 
-    /// The request was not served: refused, lost, or late. Its end does not count towards the
-    /// measured pace.
+    /// Marks the request as not served (refused, lost or late), so that it does not count towards
+    /// the measured throughput.
     pub fn note_unserved(&mut self) {
         self.served = false;
     }

@@ -17,12 +17,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The pace is measured over at least this long: in a shorter window, one batch more or less would
-/// show.
+/// Shortest window for measuring throughput. In a shorter one, a single batch would skew the
+/// result.
 pub(super) const WINDOW_MIN: Duration = Duration::from_millis(250);
 
-/// The best of this many windows counts, so that a short pause, such as a slow sync, does not lower
-/// the limit.
+/// Number of recent windows whose highest throughput sets the limit, so that a short pause, such as
+/// a slow fsync, does not lower it.
 const WINDOWS: usize = 4;
 
 /// A group is stuck when it finished nothing in this many windows although it had work all the
@@ -98,8 +98,8 @@ mod tests {
         assert_eq!(throughput.limit_bytes(&PACE), 5_000);
     }
 
-    /// A queue in front of a server of a fixed pace with endless requests: the limit approaches the
-    /// pace from below, and work is finished within the stated time.
+    /// Models a fixed-rate server with unlimited demand: the limit converges from below, and work
+    /// is finished within the target time.
     #[test]
     fn work_in_hand_settles_at_the_stated_time() {
         let mut throughput = Throughput::default();

@@ -8,25 +8,26 @@ use super::tree::{Collection, Locator, Source, Tree, descend};
 use bytes::Bytes;
 use std::ops::Range;
 
-/// A shorter node looks for a neighbour to join.
+/// A node smaller than this is merged with a sibling if both fit into one.
 const SHORT_BYTES: usize = NODE_BYTES_MAX / 4;
 
-/// The longest node that results from that, or moves up into the head: the next item must not split it again.
+/// Maximum size of a node that results from a merge or moves up into the head. The slack keeps the
+/// next insert from splitting it again.
 const JOINED_BYTES_MAX: usize = NODE_BYTES_MAX * 3 / 4;
 
 #[derive(Clone, Copy)]
 enum Change<'a> {
     Put(&'a [u8]),
-    /// Before the item that has this place.
+    /// Inserts before the item at the given position.
     Insert(&'a [u8]),
     Remove,
 }
 
-/// A node after a change, `None` if it is the same; and the value before.
+/// The changed node (`None` if unchanged), and the item's previous value.
 type EditResult = (Option<Node>, Option<Bytes>);
 
 impl<S: Source> Collection<S> {
-    /// Sets the value of `key`, and returns the one before.
+    /// Sets the value of `key`, and returns the previous value.
     pub fn put(&mut self, tree: Tree, key: &[u8], value: &[u8]) -> Result<Option<Bytes>, S::Error> {
         self.change(tree, Locator::Key(key), Change::Put(value))
     }
@@ -36,7 +37,8 @@ impl<S: Source> Collection<S> {
         self.change(tree, Locator::Key(key), Change::Remove)
     }
 
-    /// Adds an item to a sequence, with `rank` items before it, or at its end.
+    /// Inserts an item into a sequence at position `rank`, or at the end if the sequence is
+    /// shorter.
     pub fn insert_at(&mut self, tree: Tree, rank: u64, value: &[u8]) -> Result<(), S::Error> {
         self.change(tree, Locator::Rank(rank), Change::Insert(value)).map(drop)
     }
@@ -83,7 +85,7 @@ impl<S: Source> Collection<S> {
         Ok(((edited != *node).then_some(edited), before))
     }
 
-    /// `node` without the items of `ranks`, which it has.
+    /// Returns `node` without the items at `ranks`, all of which must exist.
     fn cut(&mut self, node: &Node, ranks: Range<u64>) -> Result<Node, S::Error> {
         if node.level() == 0 {
             let mut gone = node.slots().take(ranks.end as usize).skip(ranks.start as usize);
@@ -105,7 +107,7 @@ impl<S: Source> Collection<S> {
         Ok(node)
     }
 
-    /// `parent` with `child` in place of the one in `slot`.
+    /// Returns `parent` with `child` in place of the child in `slot`.
     fn replace_child(
         &mut self,
         parent: &Node,
@@ -125,7 +127,8 @@ impl<S: Source> Collection<S> {
         Ok(parent.splice(slot.locator.clone(), &links))
     }
 
-    /// `parent` after the `child` in `slot` was joined with its smaller neighbour; `None` if there is no room.
+    /// Merges the `child` in `slot` with its smaller sibling and returns the new `parent`; `None`
+    /// if they do not fit into one node.
     fn join(
         &mut self,
         parent: &Node,
@@ -153,7 +156,8 @@ impl<S: Source> Collection<S> {
         Ok(Some(parent.splice(low.locator.start..high.locator.end, &links)))
     }
 
-    /// Writes `node` into `page`, and into new ones what does not fit. Appends the slots for their parent to `links`.
+    /// Writes `node` to `page`, splitting it into new pages if it is too large. Appends the
+    /// parent's slots for these pages to `links`.
     fn store(&mut self, page: u64, key: &[u8], node: Node, links: &mut Vec<u8>) {
         match node.halves() {
             Some((low, separator, high)) => {
@@ -168,8 +172,8 @@ impl<S: Source> Collection<S> {
         }
     }
 
-    /// A long root moves into pages, also a single long item: the head is written with every change. A short only child
-    /// takes the root's place.
+    /// Sets the root of `tree`. A large root moves into pages, even if it is a single item, because
+    /// every change rewrites the head. A small only child replaces the root.
     fn set_root(&mut self, tree: Tree, mut root: Node) -> Result<(), S::Error> {
         while root.bytes().len() > NODE_BYTES_MAX && (root.level() == 0 || root.halves().is_some())
         {
@@ -198,7 +202,8 @@ fn only_child(node: &Node) -> Option<Link> {
     slots.next().filter(|_| node.level() > 0 && slots.next().is_none()).map(|slot| slot.link())
 }
 
-/// False if the child of `parent` is a leaf without room for `bytes` more: its link tells, so it need not be read.
+/// False if the linked child of `parent` is a leaf without room for `bytes` more. The link holds
+/// the size, so the child need not be read.
 fn may_fit(parent: &Node, link: Link, bytes: usize) -> bool {
     parent.level() > 1 || link.bytes as usize + bytes <= JOINED_BYTES_MAX
 }

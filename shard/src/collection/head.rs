@@ -1,11 +1,12 @@
-//! The bytes of a head, as `docs/redis/collections.md` has them, and the kinds of values.
+//! The encoding of a collection's head, as specified in `docs/redis/collections.md`, and the kinds
+//! of values.
 
 use super::node::{Node, put_bytes, put_number, take_bytes, take_number};
 use crate::codec::DecodeError;
 use bytes::Bytes;
 use flotilla_storage::pages::{HAS_PAGES, OWNER, number_in_head};
 
-/// What the value of a key is. The number is that in the flags of its row.
+/// The type of a key's value. The discriminant is stored in the flags of the row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
     /// Bytes: no collection.
@@ -27,7 +28,7 @@ impl Kind {
     const ALL: [Kind; 6] =
         [Kind::String, Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream];
 
-    /// That of a row with these flags.
+    /// The kind of a row with these flags.
     pub fn of(flags: u8) -> Kind {
         Kind::decode(flags).unwrap_or_default()
     }
@@ -36,7 +37,7 @@ impl Kind {
         Kind::ALL.get(usize::from(number)).copied().ok_or(DecodeError("unknown kind of value"))
     }
 
-    /// Its name in Redis.
+    /// The type's name in Redis.
     pub fn name(self) -> &'static str {
         ["string", "hash", "set", "zset", "list", "stream"][self as usize]
     }
@@ -47,21 +48,21 @@ impl Kind {
     }
 }
 
-/// The value of a collection's key.
+/// The value stored under a collection's key: its metadata and the roots of its trees.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Head {
-    /// Below 128.
+    /// The encoding tag that was set for the collection. Below 128.
     pub encoding: u8,
-    /// Drawn with the first page.
+    /// The pseudo-random id in the keys of the collection's pages, assigned with the first page.
     pub number: Option<u128>,
-    /// The highest number that a page has had.
+    /// The highest page number allocated so far.
     pub last_page: u64,
     pub meta: Bytes,
     pub roots: Vec<Node>,
 }
 
 impl Head {
-    /// `None` unless the bytes are those of a head.
+    /// Decodes a head; `None` if the bytes are invalid.
     pub(crate) fn read(value: &Bytes) -> Option<Head> {
         let (number, encoding) = (number_in_head(value), Kind::encoding_in(value));
         let mut rest = value.get(if number.is_some() { 17 } else { 1 }..)?;

@@ -1,38 +1,39 @@
 //! The bytes of a node of a tree: its level, then slots with a key and a value each.
 //!
-//! The slots of a leaf, level 0, are the items. Those of an inner node are [`Link`]s, whose keys separate the children: each
-//! is above all keys before its child, and above none in it. The first one is empty. Nodes are changed by splicing their
-//! bytes, without taking them apart.
+//! The slots of a leaf (level 0) are the items. The slots of an inner node are [`Link`]s with
+//! separator keys: each separator is greater than all keys left of its child, and at most the
+//! child's smallest key. The first separator is empty. Nodes are edited by splicing their bytes,
+//! without decoding them.
 
 use bytes::Bytes;
 use std::ops::Range;
 
-/// A longer node is split, unless it has too few slots.
+/// A node larger than this is split, unless it has too few slots.
 pub(super) const NODE_BYTES_MAX: usize = 1024;
 
-/// A node whose slots are whole.
+/// An encoded B+ tree node in which no slot is truncated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Node(Bytes);
 
 /// One slot of a node.
 #[derive(Clone, Debug)]
 pub(super) struct Slot<'a> {
-    /// Its bytes in the node.
+    /// The slot's byte range in the node.
     pub locator: Range<usize>,
     pub key: &'a [u8],
     pub value: &'a [u8],
 }
 
-/// What an inner node knows of a child.
+/// An inner node's reference to a child, with the totals of the child's subtree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Link {
     pub page: u64,
-    /// The items below it, and the bytes of their slots.
+    /// The number of items in the subtree; `bytes` is the size of their slots.
     pub count: u64,
     pub bytes: u64,
 }
 
-/// Appends seven bits at a time, the lowest first.
+/// Appends a varint: seven bits per byte, the lowest first.
 pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -76,7 +77,7 @@ pub(super) fn put_slot(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
 }
 
 impl Link {
-    /// Appends it as a slot.
+    /// Appends the link as a slot with `key`.
     pub(super) fn put(self, out: &mut Vec<u8>, key: &[u8]) {
         put_bytes(out, key);
         out.push(0);
@@ -87,7 +88,7 @@ impl Link {
 }
 
 impl Slot<'_> {
-    /// Of an inner node.
+    /// Decodes the slot's value as a link. Only for slots of inner nodes.
     #[inline]
     pub(super) fn link(&self) -> Link {
         let mut input = self.value;
@@ -99,7 +100,7 @@ impl Slot<'_> {
 impl Node {
     pub(super) const EMPTY: Node = Node(Bytes::from_static(&[0]));
 
-    /// `None` unless the bytes are those of a node.
+    /// Validates an encoded node; `None` if the bytes are invalid.
     pub(crate) fn read(bytes: Bytes) -> Option<Node> {
         let node = Node(bytes);
         let end = node.slots().last().map_or(1, |slot| slot.locator.end);
@@ -140,7 +141,7 @@ impl Node {
         })
     }
 
-    /// The pages of its children.
+    /// The page numbers of the node's children.
     pub(crate) fn children(&self) -> impl Iterator<Item = u64> {
         self.slots().take_while(|_| self.level() > 0).map(|slot| slot.link().page)
     }
@@ -150,7 +151,7 @@ impl Node {
         Node::of(self.level(), &[&self.0[1..locator.start], slots, &self.0[locator.end..]])
     }
 
-    /// What its parent has to know if it lies in `page`.
+    /// The link by which a parent refers to this node if it is stored in `page`.
     pub(super) fn link(&self, page: u64) -> Link {
         if self.level() == 0 {
             return Link {
@@ -164,8 +165,9 @@ impl Node {
         })
     }
 
-    /// Two halves and the key that separates them; `None` if the node is short, or has too few slots. Inner nodes keep
-    /// two each, however long their keys are: else a tree would grow without end.
+    /// Splits the node into two halves and their separator key; `None` if it is small enough or has
+    /// too few slots. Each half of an inner node keeps at least two slots, however long the keys
+    /// are, or the tree's height would grow without bound.
     pub(super) fn halves(&self) -> Option<(Node, Bytes, Node)> {
         if self.0.len() <= NODE_BYTES_MAX {
             return None;
@@ -182,7 +184,7 @@ impl Node {
         Some((half(low), self.0.slice_ref(key), half(high)))
     }
 
-    /// One node with the slots of this one and of the `next`, which `key` separates.
+    /// Merges this node with its right sibling `next`; `key` is their separator.
     pub(super) fn join(&self, key: &[u8], next: &Node) -> Node {
         if self.level() == 0 {
             return Node::of(0, &[&self.0[1..], &next.0[1..]]);

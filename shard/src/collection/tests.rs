@@ -1,4 +1,4 @@
-//! Trees beside a vector, over rows in memory.
+//! Tests that compare collection trees with a vector as the model, over in-memory rows.
 
 use super::node::NODE_BYTES_MAX;
 use super::*;
@@ -41,7 +41,7 @@ impl Rows {
         }
     }
 
-    /// Returns the bytes that were written.
+    /// Saves the collection and returns the number of bytes written.
     fn save(&self, collection: Collection<&Rows>) -> usize {
         let Some(CollectionWrite { key, head, pages, .. }) = collection.save() else { return 0 };
         let (mut rows, mut bytes) = (self.rows.borrow_mut(), 0);
@@ -55,7 +55,7 @@ impl Rows {
         bytes
     }
 
-    /// No page is missing, and none is left over.
+    /// Asserts that no page is missing or orphaned.
     fn check_pages(&self) {
         let (rows, mut reached) = (self.rows.borrow(), BTreeSet::new());
         if let Some(head) = rows.get(&b"k"[..]).map(|head| Head::read(head).unwrap()) {
@@ -72,7 +72,7 @@ impl Rows {
     }
 }
 
-/// Numbers below a bound.
+/// A seeded generator of pseudo-random numbers below a given bound.
 fn dice(seed: u64) -> impl FnMut(u64) -> u64 {
     let mut count = 0_u64;
     move |bound| {
@@ -81,7 +81,8 @@ fn dice(seed: u64) -> impl FnMut(u64) -> u64 {
     }
 }
 
-/// Mostly short; with some seeds all begin alike for longer than a node is.
+/// A random text, usually short. With some seeds all texts share a prefix that is longer than a
+/// node.
 fn text(seed: u64, roll: &mut impl FnMut(u64) -> u64) -> Bytes {
     let common = [0, 0, 90, 1500][seed as usize % 4];
     let tail = if roll(40) == 0 { roll(3000) } else { roll(60) };

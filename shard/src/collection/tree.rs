@@ -1,4 +1,4 @@
-//! A collection that is open: looking up its items, and what saving it writes.
+//! An open collection: item lookups, and the rows that saving it writes.
 
 use crate::collection::head::{Head, Kind};
 use crate::collection::node::{Link, Node, Slot};
@@ -12,14 +12,15 @@ pub trait Source {
     /// Why a page cannot be read.
     type Error;
 
-    /// The page with this name; `None` if there is no such row.
+    /// The page stored under the key `name`; `None` if there is no such row.
     ///
     /// # Errors
     ///
-    /// The source's.
+    /// If the source cannot read the row.
     fn page(&self, name: &Bytes) -> Result<Option<Bytes>, Self::Error>;
 
-    /// A number that no collection of the shard has had.
+    /// Generates an id for the pages of the collection at `key`, which no collection of the shard
+    /// has had.
     fn draw(&self, key: &[u8]) -> u128;
 
     /// The error for a head or a page that is missing or invalid.
@@ -33,35 +34,35 @@ pub struct Tree(pub usize);
 /// An item of a tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// Empty in a sequence.
+    /// The item's key; empty in a sequence.
     pub key: Bytes,
-    /// Its value.
+    /// The item's value.
     pub value: Bytes,
 }
 
 /// What saving a collection writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CollectionWrite {
-    /// Its key.
+    /// The collection's key.
     pub key: Bytes,
-    /// Its kind.
+    /// The collection's type.
     pub kind: Kind,
-    /// `None`: the key is removed with the last item.
+    /// The new head. `None` deletes the key, because the last item was removed.
     pub head: Option<Bytes>,
-    /// The expiry of the key stays.
+    /// The collection existed before, so its key keeps its expiry.
     pub existed: bool,
-    /// By their names; `None`: removed.
+    /// The changed pages, by stored key; `None` deletes the page.
     pub pages: Vec<(Bytes, Option<Bytes>)>,
 }
 
-/// How an item is looked for.
+/// Addresses an item by key or by rank.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Locator<'a> {
     Key(&'a [u8]),
     Rank(u64),
 }
 
-/// A collection with its changes, which count only once it is [saved](Collection::save).
+/// A collection with buffered changes, which take effect only once it is [saved](Collection::save).
 pub struct Collection<S> {
     source: S,
     key: Bytes,
@@ -69,7 +70,7 @@ pub struct Collection<S> {
     pub(super) head: Head,
     existed: bool,
     pub(super) is_changed: bool,
-    /// `None`: removed.
+    /// The changed pages, by page number; `None` if the page was removed.
     pub(super) written: BTreeMap<u64, Option<Node>>,
     had_pages: bool,
 }
@@ -77,18 +78,18 @@ pub struct Collection<S> {
 static EMPTY: Node = Node::EMPTY;
 
 impl<S: Source> Collection<S> {
-    /// One without items. Saving it replaces the value of `key`.
+    /// Creates an empty collection. Saving it replaces the value of `key`.
     pub fn new(source: S, key: Bytes, kind: Kind) -> Collection<S> {
         let (head, written) = (Head::default(), BTreeMap::new());
         let (existed, is_changed, had_pages) = (false, false, false);
         Collection { source, key, kind, head, existed, is_changed, written, had_pages }
     }
 
-    /// The one whose key has the value `head`.
+    /// Opens the collection whose `key` has the value `head`.
     ///
     /// # Errors
     ///
-    /// [`Source::broken`].
+    /// [`Source::broken`] if `head` is invalid.
     pub fn open(
         source: S,
         key: Bytes,
@@ -100,17 +101,17 @@ impl<S: Source> Collection<S> {
         Ok(Collection { head, existed: true, had_pages, ..Collection::new(source, key, kind) })
     }
 
-    /// It is saved even if nothing else changes.
+    /// Marks the collection as changed, so that it is saved even if nothing else changes.
     pub fn touch(&mut self) {
         self.is_changed = true;
     }
 
-    /// True if it was stored when it was opened.
+    /// True if the collection was already stored when it was opened.
     pub fn exists(&self) -> bool {
         self.existed
     }
 
-    /// Its kind.
+    /// The collection's type.
     pub fn kind(&self) -> Kind {
         self.kind
     }
@@ -125,23 +126,23 @@ impl<S: Source> Collection<S> {
         self.head.roots.iter().all(Node::is_empty)
     }
 
-    /// The bytes that its kind keeps besides the trees.
+    /// Type-specific metadata that is stored beside the trees.
     pub fn meta(&self) -> &[u8] {
         &self.head.meta
     }
 
-    /// Replaces them. They are written with every change, so they should be few.
+    /// Replaces the metadata. Keep it small: it is written with every change.
     pub fn set_meta(&mut self, meta: Vec<u8>) {
         self.is_changed |= self.head.meta != meta;
         self.head.meta = meta.into();
     }
 
-    /// How Redis would keep it: 0 while it is compact.
+    /// The encoding that Redis would use for this collection; 0 for the compact one.
     pub fn encoding(&self) -> u8 {
         self.head.encoding
     }
 
-    /// Replaces that, with a number below 128.
+    /// Sets the encoding, a number below 128.
     pub fn set_encoding(&mut self, encoding: u8) {
         let encoding = encoding & !pages::HAS_PAGES;
         self.is_changed |= std::mem::replace(&mut self.head.encoding, encoding) != encoding;
@@ -151,7 +152,7 @@ impl<S: Source> Collection<S> {
     ///
     /// # Errors
     ///
-    /// Those of the source, here and wherever pages are read.
+    /// If the source cannot read a page. The same holds for all methods that read pages.
     pub fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Bytes>, S::Error> {
         let (leaf, _) = self.leaf(tree, Locator::Key(key))?;
         let slot = leaf.slots().find(|slot| slot.key == key);
@@ -164,12 +165,12 @@ impl<S: Source> Collection<S> {
         Ok(before + leaf.slots().take_while(|slot| slot.key < key).count() as u64)
     }
 
-    /// The item with so many before it.
+    /// The item at the zero-based position `rank`.
     pub fn at(&self, tree: Tree, rank: u64) -> Result<Option<Item>, S::Error> {
         self.items(tree, rank..rank.saturating_add(1), false).next().transpose()
     }
 
-    /// The items with these ranks, as far as there are any.
+    /// Iterates over the items at `ranks`. Ranks past the end are ignored.
     pub fn items(
         &self,
         tree: Tree,
@@ -194,7 +195,8 @@ impl<S: Source> Collection<S> {
         })
     }
 
-    /// What has to be written; `None` if nothing has changed. Only a stream stays without items.
+    /// Returns the rows to write; `None` if nothing has changed. An empty collection is deleted,
+    /// unless it is a stream.
     pub fn save(self) -> Option<CollectionWrite> {
         if !self.is_changed && self.written.is_empty() {
             return None;
@@ -247,7 +249,7 @@ impl<S: Source> Collection<S> {
         node.filter(fits).ok_or_else(|| self.source.broken(&self.key))
     }
 
-    /// The number of a page that has never been used.
+    /// Allocates a page number that this collection has never used.
     pub(super) fn new_page(&mut self) -> u64 {
         self.head.number.get_or_insert_with(|| self.source.draw(&self.key));
         self.head.last_page += 1;
@@ -255,8 +257,8 @@ impl<S: Source> Collection<S> {
     }
 }
 
-/// The slot of the child for `locator`, the number of items before it, and the place within it. The rank behind all items
-/// belongs to the last child.
+/// Returns the slot of the child for `locator`, the number of items before that child, and the
+/// locator within it. A rank past the last item belongs to the last child.
 pub(super) fn descend<'a, 'b>(
     inner: &'a Node,
     locator: Locator<'b>,
@@ -277,14 +279,15 @@ pub(super) fn descend<'a, 'b>(
     }
 }
 
-/// What is left to do; the last comes first.
+/// An element of the stack of an iteration over a tree.
 enum PendingSlot {
     Item(Item),
     /// A child of this node, and the rank of its first item.
     Child(Node, Link, u64),
 }
 
-/// Adds the slots of `node`, whose first item has the rank `first`, that have some of `ranks`.
+/// Pushes the slots of `node` that overlap `ranks` onto `work`. `first` is the rank of the node's
+/// first item.
 fn unfold(
     node: &Node,
     mut first: u64,

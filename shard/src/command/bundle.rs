@@ -1,14 +1,14 @@
 //! Bundles: log entries with several writes.
 //!
-//! An entry costs every replica about as much as a small write: in Raft, in the journal, and on the way to
-//! the others. So writes that wait together share one. A write of a bundle is otherwise a command like any
-//! other: it has an origin, a version and an outcome of its own.
+//! A log entry costs every replica about as much as a small write: in Raft, in the journal and on
+//! the network. So writes that wait together share one entry. A bundled write is otherwise a normal
+//! command, with its own origin, version and outcome.
 //!
 //! Invariants:
 //!
-//! * No write of a bundle needs earlier rows. So applying never stops within one, and the applied index
-//!   means all of it.
-//! * They share stamp and limits, and take effect in their order.
+//! * No bundled write reads existing rows. So applying never pauses inside a bundle, and the
+//!   applied index covers all of it.
+//! * The writes of a bundle share timestamp and limits, and take effect in order.
 //!
 //! What is absent: which writes wait together (`replica::writes`).
 
@@ -22,7 +22,7 @@ pub const BUNDLED_WRITES_MAX: usize = 1024;
 /// The most bytes of keys and values in a bundle. Larger entries would save nothing.
 pub const BUNDLED_BYTES_MAX: u64 = 64 << 10;
 
-/// Bytes of a write in a bundle beyond its key and value, at least: its origin and kind.
+/// Minimum encoded size of a bundled write, without key and value: its origin and kind.
 const WRITE_BYTES_MIN: usize = 33;
 
 impl Write {
@@ -68,12 +68,12 @@ impl Bundle {
 
 /// The commands in a log entry, in the order in which they are applied.
 pub struct Commands {
-    /// `None` after the end.
+    /// The input that is not decoded yet; `None` after the last command.
     unread: Option<Unread>,
 }
 
 enum Unread {
-    /// An entry that is a command.
+    /// An entry with a single command.
     Command(Bytes),
     Bundle {
         stamp_ms: u64,

@@ -1,10 +1,11 @@
-//! Calls: programs of clients over the rows of one shard.
+//! Calls: client programs, such as scripts, that run over the rows of one shard.
 //!
-//! A [`Write::Call`](super::Write::Call) travels from the client's node to the leader of the shard, and is never in a
-//! log. The leader runs calls that wait together one after the other, and proposes one
-//! [`Write::Called`](super::Write::Called) with what they have written. So replicas agree, whatever a program does.
+//! A [`Write::Call`](super::Write::Call) travels from the client's node to the shard's leader, and
+//! is never logged. The leader runs waiting calls one after the other, and proposes one
+//! [`Write::Called`](super::Write::Called) with their writes. So replicas agree even if a program
+//! is not deterministic.
 //!
-//! What is absent: the language of programs (the engine's), and running them (`machine::trial`,
+//! What is absent: the language of programs (the engine's), and running them (`machine::overlay`,
 //! `replica::calls`).
 
 use super::operands::{Guard, Origin};
@@ -14,27 +15,27 @@ use crate::collection::Kind;
 use bytes::Bytes;
 use flotilla_storage::pages;
 
-/// A program with its arguments.
+/// A client program with its arguments, such as a script or a command on a collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// Keys that it declares, or one that it was found to need: they determine the shard.
+    /// The keys that the call declares, or one that it was found to need. They determine the shard.
     pub keys: Vec<Bytes>,
-    /// Conditions on keys. If one does not hold, the program is not run.
+    /// Conditions on keys. If one does not hold, the call is not run.
     pub guards: Vec<Guard>,
-    /// For the program's interpreter.
+    /// The program and its arguments, opaque to all but the interpreter.
     pub body: Bytes,
 }
 
 codec! { struct Call { keys, guards, body } }
 
-/// What calls have done. All of it takes effect, or nothing.
+/// The effects of a batch of calls, which are applied atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Called {
-    /// The versions of the keys that were read, or looked for.
+    /// The versions of the keys that the calls read, including keys that they found absent.
     pub guards: Vec<Guard>,
     /// The keys that were written, each once.
     pub rows: Vec<(Bytes, CalledRow)>,
-    /// The reply to each call, for repetitions.
+    /// The reply to each call, stored to deduplicate retries.
     pub replies: Vec<(Origin, Bytes)>,
 }
 
@@ -48,13 +49,13 @@ codec! {
 pub enum CalledRow {
     /// The key was removed.
     Deleted,
-    /// It has this value.
+    /// The key was set to a value.
     Put {
         /// The value.
         value: Bytes,
-        /// When it expires, by the shard's clock, in milliseconds since the Unix epoch.
+        /// When the key expires, by the shard's clock, in milliseconds since the Unix epoch.
         expires_at_ms: Option<u64>,
-        /// That of the value.
+        /// The value's type.
         kind: Kind,
     },
 }
@@ -84,7 +85,7 @@ impl Codec for CalledRow {
 }
 
 impl Called {
-    /// True if it writes the head or a page of a collection.
+    /// True if the calls write the head or a page of a collection.
     pub(super) fn has_collections(&self) -> bool {
         self.rows.iter().any(|(key, row)| {
             pages::is_name(key)

@@ -58,8 +58,8 @@ impl Write {
         }
     }
 
-    /// Adds `by_ms` to all times to live. They count from a stamp, which may be a fraction of a millisecond
-    /// old, and no value may end early.
+    /// Adds `by_ms` to all relative times to live. They count from the command's timestamp, which
+    /// may be a fraction of a millisecond old, and no value may expire early.
     pub(crate) fn prolong(&mut self, by_ms: u64) {
         self.for_each_expiry(&mut |expiry| {
             if let Expiry::After(after_ms @ 1..) = expiry {
@@ -70,8 +70,9 @@ impl Write {
 }
 
 impl Entry {
-    /// Converts the times of the shard's clock, which has not reached `clock_ms` yet or just shows it, for
-    /// clients: to their wall clocks, which it is ahead of by `shift_ms`, with the remaining time to live.
+    /// Converts the entry's expiry from the shard's clock to the clients' wall clocks, and fills in
+    /// the remaining time to live. The shard's clock shows at most `clock_ms`, and is `shift_ms`
+    /// ahead of the wall clocks.
     pub(crate) fn convert_times(&mut self, clock_ms: Option<u64>, shift_ms: i64) {
         let Some(at_ms) = self.expires_at_ms else { return };
         // An existing row has some time left.

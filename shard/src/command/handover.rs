@@ -1,14 +1,16 @@
-//! The writes by which one shard hands keys over to its neighbour: the one way in which shards split and merge.
+//! The writes by which a shard hands keys over to its neighbour. All splits and merges use them.
+//! The giver is the source shard, the taker the destination.
 //!
 //! ```text
 //! taker:  Expect ─────────────> Take ─────────────> Take ───────────> Finish
 //! giver:          Give ──> read      Give ──> read       ... Finish
 //! ```
 //!
-//! The giver stops serving a piece at its border, whose rows then stay as they are. The taker logs them, and serves
-//! them from that entry on. What the taker has is never taken back: from the first [`HandoverStep::Give`] on, any leader of
-//! the taker goes on to the end, or without room moves the end to its present border. Every step may be repeated, and
-//! arrive late.
+//! The source stops serving a piece at its boundary, which freezes the piece's rows. The
+//! destination logs the rows, and serves them from that entry on. Keys that the destination has
+//! taken never move back: after the first [`HandoverStep::Give`], any leader of the destination
+//! completes the handover, or, if it runs out of space, ends it at its current boundary. Every step
+//! is idempotent and may arrive late.
 //!
 //! What is absent: the effects of the steps (`machine::handovers`), and who sends them (the router's `handover`).
 
@@ -22,37 +24,41 @@ use flotilla_storage::{GroupId, KeyRange, pages};
 /// Keys that are to move from one shard to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Handover {
-    /// The shard that has them, as it was when this was decided. At any other version it does not begin.
+    /// The source shard's descriptor when the handover was planned. At any other version the
+    /// handover does not begin.
     pub giver: Descriptor,
-    /// The shard that gets them: a neighbour, or one without keys.
+    /// The destination shard: a neighbour, or a shard without keys.
     pub taker: GroupId,
-    /// The keys, at one end of the giver's range.
+    /// The keys to move, at one end of the source shard's range.
     pub range: KeyRange,
-    /// The greatest keys go first: the taker lies above the giver.
+    /// The greatest keys move first, because the destination's range lies above the source's.
     pub is_downward: bool,
 }
 
 codec! { struct Handover { giver, taker, range, is_downward } size(0) }
 
-/// Rows on their way to the taker, with all that the giver knows about them.
+/// One piece of a handover: rows for the destination shard, with the source shard's metadata for
+/// them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandedPiece {
-    /// Its keys, whether they have rows or not. None for [pages that go ahead](HandedPiece::lacks_pages) of their head.
+    /// The piece's key range, including keys without rows. Empty for [pages that go
+    /// ahead](HandedPiece::lacks_pages) of their head.
     pub range: KeyRange,
     /// The rows, each head before its pages.
     pub rows: Vec<(Bytes, Row)>,
-    /// The giver's session table: writes of these keys may be repeated at the taker. From format 17 on the history of these
-    /// keys follows, if they are watched.
+    /// The source's session table, so that the destination can deduplicate retried writes. From
+    /// format 17 on it is followed by the change history of these keys, if they are watched.
     pub sessions: Bytes,
-    /// The giver's counter of versions. Deleted rows may have had higher ones than those that are left.
+    /// The source's version counter. Deleted rows may have had higher versions than the remaining
+    /// rows.
     pub rows_version: u64,
-    /// The version of the giver's range.
+    /// The version of the source's range.
     pub range_version: u64,
-    /// The highest number of a restore that the giver has seen.
+    /// The highest restore number that the source has seen.
     pub latest_restore: u64,
-    /// The giver's clock, by which the rows expire, when they were read.
+    /// The source's clock, by which the rows expire, when the rows were read.
     pub clock_ms: u64,
-    /// Its offset from the wall clocks then.
+    /// The offset of `clock_ms` from the wall clocks at that time.
     pub ahead_ms: i64,
 }
 
@@ -62,34 +68,42 @@ codec! {
     }
 }
 
-/// One step.
+/// One step of a handover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandoverStep {
-    /// For the taker: it takes part in no other handover until this one is finished.
+    /// To the destination: reserves it for this handover. It joins no other until this one is
+    /// finished.
     Expect(Handover),
-    /// For the giver: it serves these keys no more. They are all that it has given so far, and the next piece.
+    /// To the source: stop serving these keys. The range covers all keys given so far and the next
+    /// piece.
     Give(Handover, KeyRange),
-    /// For the taker: stores the next piece, and serves it.
+    /// To the destination: store the next piece and serve it.
     Take(Handover, HandedPiece),
-    /// For the giver: unless the handover has begun, it never will. Answered like [`HandoverStep::Give`].
+    /// To the source: cancels the handover for good, unless it has begun. Answered like
+    /// [`HandoverStep::Give`].
     ///
-    /// From format 20 on also for the taker: it takes no more keys, and its handover has only those that it has taken.
+    /// From format 20 on also to the destination: take no more keys, and shrink the handover to the
+    /// keys already taken.
     Withdraw(Handover),
-    /// For the giver when all was taken: it deletes the rows. Then for the taker, also if the giver has refused.
+    /// Ends the handover. Sent to the source once all pieces were taken, which then deletes the
+    /// rows. Then sent to the destination, also if the source has refused.
     ///
-    /// With the handover of a taker that has withdrawn, the giver serves all other keys again.
+    /// If the handover was shrunk by a destination that withdrew, the source serves the remaining
+    /// keys again.
     Finish(Handover),
-    /// For a shard without keys, and without a handover: it ends.
+    /// Ends a shard that has no keys and is in no handover.
     Retire,
-    /// After a [lost majority](crate::survivors), when steps that others have relied on are missing in a log.
+    /// Sets the shard's range by force. Used after a [lost majority](crate::survivors), when a log
+    /// lacks handover steps that other shards have relied on.
     Assign {
-        /// The version of the shard's range that this was decided for.
+        /// The version of the shard's range for which this step was planned.
         version: u64,
-        /// Its new version.
+        /// The range's new version.
         next_version: u64,
-        /// Its keys from now on. Other rows are deleted, and from format 20 on their locks.
+        /// The shard's new range. Rows outside it are deleted, and from format 20 on their locks
+        /// too.
         range: KeyRange,
-        /// New rows get higher versions.
+        /// New rows get versions above this.
         rows_version: u64,
     },
 }
@@ -109,11 +123,11 @@ codec! {
 /// The result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandoverOutcome {
-    /// It has its effect, by now or before.
+    /// The step has taken effect, now or earlier.
     Done,
-    /// Locks, a backup or a restore are in the way for now.
+    /// Locks, a backup or a restore block the step; retry later.
     Later,
-    /// It does not fit the shard's state, and never will.
+    /// The step does not fit the shard's state, and never will.
     Refused,
 }
 
@@ -128,14 +142,14 @@ codec! {
 /// A shard's part in handovers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum HandoverRole {
-    /// None.
+    /// The shard is in no handover.
     #[default]
     Idle,
-    /// It gives keys, and keeps their rows until the end.
+    /// The shard is the source, and keeps the rows of given keys until the handover finishes.
     Giving(Box<Handover>),
-    /// It takes keys.
+    /// The shard is the destination.
     Taking(Box<Handover>),
-    /// It has no keys, and never gets any.
+    /// The shard is retired: it has no keys, and never gets any.
     Ended,
 }
 
@@ -149,7 +163,8 @@ codec! {
 }
 
 impl Handover {
-    /// True if the keys lie at the giver's end, on the side of a taker that has these `keys`.
+    /// True if the keys to move lie at the end of the source's range that borders a destination
+    /// with these `keys`.
     pub fn fits(&self, keys: &KeyRange) -> bool {
         let borders = match self.is_downward {
             true => self.range.end.as_ref() == Some(&keys.start),
@@ -160,40 +175,40 @@ impl Handover {
             && (keys.is_empty() || borders)
     }
 
-    /// True if `part` has the keys of `range` that go first.
+    /// True if `part` is a non-empty beginning of `range`, in the direction in which keys move.
     pub fn begins(&self, range: &KeyRange, part: &KeyRange) -> bool {
         let is_first =
             if self.is_downward { part.end == range.end } else { part.start == range.start };
         is_first && !part.is_empty() && range.covers(part)
     }
 
-    /// What is left to take for a taker that has these `keys`.
+    /// The keys that remain to be moved to a destination that holds `keys`.
     pub fn rest(&self, keys: &KeyRange) -> KeyRange {
         self.range.without(keys).unwrap_or_else(KeyRange::empty)
     }
 
-    /// True if the giver has no keys afterwards.
+    /// True if the source has no keys afterwards.
     pub fn is_merge(&self) -> bool {
         self.range == self.giver.range
     }
 }
 
 impl HandedPiece {
-    /// The key and the number of a collection that is too large for a piece: the taker must get its pages first. Its head
-    /// is the only row then.
+    /// The key and page id of a collection that is too large for one piece, so that the destination
+    /// must fetch its pages first. Its head is then the piece's only row.
     pub fn lacks_pages(&self) -> Option<(&Bytes, u128)> {
         let [(key, head)] = &self.rows[..] else { return None };
         Some((key, pages::number_in(head)?))
     }
 
-    /// Bytes of its keys, values and sessions.
+    /// Bytes of the piece's keys, values and sessions.
     pub fn payload_bytes(&self) -> usize {
         self.payload_len()
     }
 }
 
 impl HandoverStep {
-    /// True if it brings the head or a page of a collection.
+    /// True if the step carries the head or a page of a collection.
     pub(super) fn has_collections(&self) -> bool {
         let HandoverStep::Take(_, piece) = self else { return false };
         piece.rows.iter().any(|(key, row)| row.flags != 0 || pages::is_name(key))
@@ -201,22 +216,23 @@ impl HandoverStep {
 }
 
 impl HandoverRole {
-    /// True if the shard gives keys in `handover`.
+    /// True if the shard is the source of `handover`.
     pub fn gives(&self, handover: &Handover) -> bool {
         matches!(self, HandoverRole::Giving(own) if **own == *handover)
     }
 
-    /// If the shard gives keys: as it was before. It has the rows of that range until the end.
+    /// If the shard is a handover's source: its descriptor from before the handover. It keeps the
+    /// rows of that range until the handover finishes.
     pub fn before_giving(&self) -> Option<&Descriptor> {
         if let HandoverRole::Giving(handover) = self { Some(&handover.giver) } else { None }
     }
 
-    /// True if the shard takes keys in `handover`.
+    /// True if the shard is the destination of `handover`.
     pub fn takes(&self, handover: &Handover) -> bool {
         matches!(self, HandoverRole::Taking(own) if **own == *handover)
     }
 
-    /// True if the shard gives keys in a handover of which the taker has left only `part`.
+    /// True if the shard is the source of a handover that the destination has shrunk to `part`.
     pub fn gives_more_than(&self, part: &Handover) -> bool {
         let HandoverRole::Giving(own) = self else { return false };
         let is_part = part.range.is_empty() || own.begins(&own.range, &part.range);

@@ -1,8 +1,8 @@
 //! The command that changes the members of a shard.
 //!
-//! Raft uses the members of an entry as soon as the entry is in a log, long before it is applied. So
-//! it looks for them in the bytes ([`configuration_in`]), and each such entry names the one before
-//! it: together with the hard state, which names the latest, a restart finds them all without
+//! Raft uses a membership entry as soon as it is in the log, long before it is applied, so Raft
+//! reads the members from the raw payload ([`configuration_in`]). Each such entry points to the
+//! previous one, and the hard state points to the latest, so a restart finds them all without
 //! reading the whole log.
 
 use super::{KIND_AT, MEMBERS};
@@ -28,7 +28,7 @@ pub struct MembersChange {
 codec! { pub struct MembersChange { at, previous, conf_version, members } }
 
 impl MembersChange {
-    /// The change in the payload of a log entry, if it is one.
+    /// Decodes the membership change in a log entry's payload; `None` for all other entries.
     pub fn of(payload: &[u8]) -> Option<MembersChange> {
         if payload.get(KIND_AT) != Some(&MEMBERS) {
             return None;

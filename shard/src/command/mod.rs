@@ -25,8 +25,8 @@
 //!
 //! * The first byte of a command is the format version; a replica that does not know it stops
 //!   rather than guesses.
-//! * Time in a command is the leader's stamp, never the local clock. A row whose expiry is not
-//!   after the stamp is absent for the command.
+//! * Time in a command is the leader's timestamp, never the local clock. A row whose expiry is not
+//!   after that timestamp is absent for the command.
 //!
 //! What is absent: applying changes (`machine`), and limits on sizes (checked at admission).
 
@@ -71,32 +71,33 @@ pub const COMMAND_VERSION: u8 = 2;
 pub enum Change {
     /// A client's change.
     Write(Write),
-    /// Advances the time: rows that expire at the stamp or earlier have expired. The shard's clock
-    /// is never behind `ms`, which leaders before 0.2 set ahead of it, because they served reads up
-    /// to there by their own clocks.
+    /// Advances the time: rows that expire at or before the command's timestamp have expired. The
+    /// shard's clock is never behind `ms`. Leaders before 0.2 set `ms` ahead of the clock, because
+    /// they served reads up to then by their own clocks.
     Ceiling {
         /// Milliseconds since the Unix epoch.
         ms: u64,
     },
-    /// Advances the time, like [`Change::Ceiling`]. Only in shards that have risen.
+    /// Advances the time, like [`Change::Ceiling`]. Only in shards upgraded beyond the oldest
+    /// format.
     Time {
         /// The offset of the shard's clock from the median of the nodes' wall clocks, in
         /// milliseconds: the clock continues from there after all replicas were restarted.
         ahead_ms: i64,
     },
-    /// Raises the shard to this format. Written only when every member of the cluster has marked
-    /// its directory as one of a release that reads it.
+    /// Upgrades the shard to this format. Written only after every node of the cluster has marked
+    /// its data directory as belonging to a release that reads the format.
     RaiseFormat {
         /// The new format; no effect if it is lower than the shard's.
         format: Format,
     },
-    /// Changes the members of the shard. Only in shards that have risen. Boxed, because it is rare
-    /// and long.
+    /// Changes the members of the shard. Only in shards upgraded beyond the oldest format. Boxed,
+    /// because it is rare and large.
     Members(Box<MembersChange>),
 }
 
 const MEMBERS: u8 = 132;
-/// In place of a change: the entry is a [`Bundle`].
+/// The tag that marks an entry as a [`Bundle`], in place of the tag of a change.
 const BUNDLE: u8 = 133;
 
 codec! {
@@ -131,8 +132,8 @@ mod known_format {
 pub struct Command {
     /// The session of the caller; all zero for changes without a client.
     pub origin: Origin,
-    /// The shard's clock when the leader accepted the command, milliseconds since the Unix epoch;
-    /// within one group stamps never decrease.
+    /// The shard's clock when the leader accepted the command, in milliseconds since the Unix
+    /// epoch. Timestamps never decrease within a group.
     pub stamp_ms: u64,
     /// The limit on values when the command was accepted: it is part of the command so that
     /// replicas with different settings still agree on the result of an append.
@@ -191,7 +192,8 @@ impl Command {
     }
 }
 
-/// The place of the kind in a command: behind its version, four fields of the origin, and two numbers.
+/// Offset of the change's tag in an encoded command: after the version byte, the four fields of the
+/// origin, the timestamp and the value limit.
 const KIND_AT: usize = 1 + 6 * 8;
 
 fn encode_header(origin: &Origin, stamp_ms: u64, value_bytes_max: u64, out: &mut Writer<'_>) {

@@ -8,10 +8,10 @@ use flotilla_raft::Index;
 use flotilla_storage::pages;
 use flotilla_storage::store::Row;
 
-/// The origin of a write, by which a retry is recognized and applied once.
+/// A write's request id and session state, by which retries are deduplicated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
-    /// The session: of a router, drawn at random, or named by a client. 0: no session.
+    /// The session id: random for a router's session, or chosen by a client. 0: no session.
     pub session: u64,
     /// When that session was started, milliseconds since the Unix epoch.
     pub session_born_ms: u64,
@@ -27,7 +27,7 @@ codec! {
 }
 
 impl Origin {
-    /// Session and sequence, which tell its write from all others.
+    /// The write's unique request id: session and sequence number.
     pub fn name(&self) -> (u64, u64) {
         (self.session, self.sequence)
     }
@@ -38,22 +38,22 @@ impl Origin {
 pub struct Entry {
     /// The stored bytes.
     pub value: Bytes,
-    /// From the shard's counter, which only grows.
+    /// The value's version, from the shard's monotonic counter.
     pub version: u64,
     /// When the key expires, milliseconds since the Unix epoch; `None`: never.
     pub expires_at_ms: Option<u64>,
     /// The remaining time to live when the reply was sent, by the shard's own clock. Not stored,
     /// and absent in replies from older releases.
     pub left_ms: Option<u64>,
-    /// Of a collection the bytes are its head, which means nothing to a client.
+    /// The value's type. For a collection, `value` is its head, which is opaque to clients.
     pub kind: Kind,
 }
 
-/// Stands before the kind of an entry that is no string.
+/// The tag that precedes the kind of an entry that is not a string.
 const COLLECTION: u8 = 4;
 
 impl Entry {
-    /// Appends the bytes that `Some(self)` has.
+    /// Appends the encoding of `Some(self)`.
     pub(super) fn encode_present(&self, out: &mut Writer<'_>) {
         if self.kind != Kind::String {
             out.u8(COLLECTION);
@@ -129,17 +129,17 @@ impl From<Row> for Entry {
     }
 }
 
-/// The effect of a write on a key's expiry. An expiry that is not after the command's stamp removes
-/// the key.
+/// The effect of a write on a key's expiry. An expiry that is not after the command's timestamp
+/// removes the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
-    /// It stays as it is.
+    /// The key keeps its expiry.
     Keep,
     /// The key does not expire (any more).
     Never,
     /// At this time, milliseconds since the Unix epoch.
     At(u64),
-    /// This many milliseconds after the command's stamp.
+    /// This many milliseconds after the command's timestamp.
     After(u64),
 }
 
@@ -177,8 +177,9 @@ codec! {
 pub struct Guard {
     /// The key.
     pub key: Bytes,
-    /// The expected version; 0: the key must be absent. An [`absence`](Guard::absence): it must
-    /// have been absent ever since; only between nodes, never in a log.
+    /// The expected version; 0: the key must be absent. An [`absence`](Guard::absence) requires
+    /// that the key has stayed absent since a log index; it is only sent between nodes, never
+    /// logged.
     pub version: u64,
 }
 
@@ -188,11 +189,12 @@ impl Guard {
     /// No key ever has this version.
     pub const NEVER: u64 = u64::MAX;
 
-    /// Where the numbers for absences begin. Versions stay far below: they count writes.
+    /// The lowest pseudo-version that encodes an absence. Real versions count writes and stay far
+    /// below.
     const ABSENCES: u64 = 1 << 63;
 
-    /// The version that stands for a key that was absent when `index` was applied. Replicas that do
-    /// not know absences never find such a version.
+    /// The pseudo-version of a key that was absent when `index` was applied. On replicas that do
+    /// not support absences, it never matches.
     pub fn absence(index: Index) -> u64 {
         Guard::ABSENCES | index.0
     }
@@ -209,11 +211,11 @@ impl Guard {
 pub struct NewRow {
     /// The key.
     pub key: Bytes,
-    /// Its value; `None` removes it.
+    /// The new value; `None` removes the key.
     pub value: Option<Bytes>,
     /// When the value expires. Never [`Expiry::Keep`] in the steps of a transaction, which read no rows.
     pub expiry: Expiry,
-    /// That of its value. Only transactions write collections, and their pages.
+    /// The value's type. Only transactions write collections and their pages as such rows.
     pub kind: Kind,
 }
 
@@ -252,7 +254,7 @@ impl NewRow {
 pub struct Requirement {
     /// The key.
     pub key: Bytes,
-    /// What it must be; `None`: present, with any value.
+    /// The key's expected state; `None`: present, with any value.
     pub expect: Option<Expect>,
 }
 

@@ -39,26 +39,26 @@ pub enum CommandFailure {
         "a row that this command needs is damaged, and no other replica has it; store a new value there"
     )]
     RowDamaged,
-    /// The reply for this sequence is not kept (any more): its session has acknowledged it, or it
-    /// was too large to keep. The present command changed nothing, but an earlier copy of it may
-    /// have; without an earlier copy, nothing took effect.
+    /// The reply for this sequence number is not stored (any more): the session has acknowledged
+    /// it, or it was too large. This command changed nothing, but an earlier attempt of the same
+    /// write may have.
     #[error("the answer to this write is no longer kept")]
     Acknowledged,
-    /// The shard does not know the session, and it is uncertain whether it ever did. The present command
-    /// changed nothing, but an earlier copy of it may have; without an earlier copy, nothing took
-    /// effect.
+    /// The shard does not know the session, and may have evicted it. This command changed nothing,
+    /// but an earlier attempt of the same write may have.
     #[error("the session has expired: sessions born up to {watermark_ms} are not admitted")]
     SessionExpired {
         /// A session must have started after this, in milliseconds since the Unix epoch.
         watermark_ms: u64,
     },
-    /// A backup is being restored there: see [`RestoreStep`](super::RestoreStep).
+    /// A backup is being restored into these keys: see [`RestoreStep`](super::RestoreStep).
     #[error("{RESTORING_MESSAGE}")]
     Restoring,
     /// A step of a restore that has ended, or that another one has replaced.
     #[error("the restore has ended: it was cancelled, or another one has begun in its place")]
     RestoreOver,
-    /// A transaction has locked a key. Not recorded: the write may be repeated.
+    /// A transaction has locked a key. This outcome is not stored in the session table, so the
+    /// write may be retried.
     #[error("a transaction has locked a key")]
     Locked,
     /// The command needs a string, and the key has a collection.
@@ -85,7 +85,7 @@ codec! {
     }
 }
 
-/// What is said about keys to which a backup is being restored.
+/// The error message for keys into which a backup is being restored.
 pub(crate) const RESTORING_MESSAGE: &str = "these keys are being restored from a backup. If that was interrupted, repeat it, \
                                  or end it with `flotilla backup restore --cancel`";
 
@@ -153,14 +153,15 @@ pub enum WriteOutcome {
     Renamed {
         /// The version of the change; the shard's last one if nothing changed.
         version: u64,
-        /// False if the new key existed and must not.
+        /// False if the new key existed and the rename was only for an absent one.
         renamed: bool,
     },
     /// Of [`Write::Copy`](super::Write::Copy).
     Copied {
         /// The version of the change; the shard's last one if nothing changed.
         version: u64,
-        /// False if the source key was absent, or the target key existed and must not.
+        /// False if the source key was absent, or the target key existed and was not to be
+        /// replaced.
         copied: bool,
     },
     /// Of [`Write::Atomic`](super::Write::Atomic).
@@ -179,19 +180,19 @@ pub enum WriteOutcome {
     Restored,
     /// Of [`Write::Call`](super::Write::Call).
     Called {
-        /// From the program's interpreter.
+        /// The interpreter's reply.
         reply: Bytes,
     },
-    /// Of [`Write::Call`](super::Write::Call): the program needs this key, which another shard has. It
-    /// has written nothing.
+    /// Of [`Write::Call`](super::Write::Call): the call needs this key, which belongs to another
+    /// shard. Nothing was written.
     Elsewhere {
         /// The key.
         key: Bytes,
     },
-    /// Of [`Write::Conditional`](super::Write::Conditional): a requirement does not hold. Else its outcome is that of
-    /// a batch.
+    /// Of [`Write::Conditional`](super::Write::Conditional): a requirement does not hold. If all
+    /// hold, the outcome is `Batch`.
     Unmet {
-        /// The key of the first such requirement.
+        /// The key of the first requirement that does not hold.
         key: Bytes,
     },
     /// Of [`Write::Transaction`](super::Write::Transaction).

@@ -26,7 +26,7 @@ impl Claim<'_> {
 }
 
 impl Write {
-    /// The locks that the write takes, if it is that step of a transaction.
+    /// The lock request, if the write is the lock step of a transaction.
     pub fn as_lock(&self) -> Option<&Lock> {
         match self {
             Write::Transaction { step, .. } => match &**step {
@@ -42,12 +42,14 @@ impl Write {
         matches!(self, Write::Transaction { step, .. } if matches!(**step, TransactionStep::Commit { .. }))
     }
 
-    /// True for the steps that end a transaction. Nothing holds them back, since others wait for them.
+    /// True for all steps of a transaction except the lock. They are never held back, because other
+    /// requests wait for them.
     pub fn ends_transaction(&self) -> bool {
         matches!(self, Write::Transaction { .. }) && self.as_lock().is_none()
     }
 
-    /// The format that a shard needs for writes that wait until it has risen.
+    /// The format to which a shard must be upgraded before it accepts this write, for the writes
+    /// that wait for that.
     pub fn format(&self) -> Format {
         match self {
             Write::Sweep { .. } => FORMAT_19,
@@ -62,7 +64,7 @@ impl Write {
         }
     }
 
-    /// The ranges that steps of the write delete. Only a transaction can do such a write.
+    /// The ranges that the write's steps delete. A write with such steps must run as a transaction.
     pub fn step_ranges(&self) -> impl Iterator<Item = &KeyRange> {
         let steps = if let Write::Steps { steps, .. } = self { &steps[..] } else { &[] };
         steps.iter().filter_map(|step| match step {
@@ -71,7 +73,8 @@ impl Write {
         })
     }
 
-    /// The first result of `find` for what the write claims.
+    /// Calls `find` for each key and range that must be unlocked for the write, and returns the
+    /// first `Some`.
     pub(crate) fn find_claim<T>(&self, mut find: impl FnMut(Claim<'_>) -> Option<T>) -> Option<T> {
         let ranges = match (self, self.as_lock()) {
             (_, Some(lock)) => &lock.ranges[..],
@@ -80,7 +83,8 @@ impl Write {
                 RestoreStep::Begin { range, .. } => std::slice::from_ref(range),
                 _ => return None,
             },
-            // The first changes nothing that a reader sees; the second has its locks.
+            // Reaping changes nothing that a reader sees, and a transaction's later steps already
+            // hold their locks.
             (Write::Reap { .. } | Write::Transaction { .. }, _) => return None,
             _ => &[],
         };
@@ -138,9 +142,10 @@ impl Write {
             | Write::CompareAndSwap { new: None, .. } => true,
             Write::Steps { steps, .. } => steps.iter().all(Write::is_delete_only),
             Write::Conditional { rows, .. } => rows.iter().all(|row| row.value.is_none()),
-            // The lock has asked for the room that the later steps need.
+            // The lock step has checked for the disk space that the later steps need.
             Write::Transaction { .. } => self.as_lock().is_none_or(|lock| !lock.stores),
-            // The taker had room when the piece was given, whose keys no shard serves meanwhile.
+            // The destination had space when the piece was given, and no shard serves the piece's
+            // keys until it is taken.
             Write::Handover(_) => true,
             Write::Restore { step, .. } => !matches!(**step, RestoreStep::Rows(_)),
             Write::Batch { changes, .. } => {
@@ -309,7 +314,8 @@ impl Write {
             Write::Conditional { rows, .. } => {
                 rows.iter().filter(|row| row.value.is_some()).for_each(|row| visit(&row.key));
             }
-            // These have only the last row of each key: one that they delete may have had a value in between.
+            // These writes hold only the final row of each key: a key that they delete may have had
+            // a value in between.
             Write::Transaction { step, .. } => step.rows().iter().for_each(|row| visit(&row.key)),
             Write::Called(called) => called.rows.iter().for_each(|(key, _)| visit(key)),
             Write::Put { key, .. }

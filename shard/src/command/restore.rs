@@ -1,8 +1,8 @@
-//! The writes by which a backup comes into a running cluster.
+//! The writes that restore a backup into a running cluster.
 //!
-//! Each is for the part of a range that one shard holds. From [`RestoreStep::Begin`] to
-//! [`RestoreStep::Open`] the shard serves no other request there, so that no client takes a part of the
-//! backup for all of it. Every step may be repeated: it has its effect once.
+//! Each write covers the part of a range that one shard holds. From [`RestoreStep::Begin`] to
+//! [`RestoreStep::Open`] the shard serves no other request in that range, so that no client sees a
+//! partial restore. Every step is idempotent.
 //!
 //! What is absent: the order of the steps over all shards (the router's `restore`), and their effects
 //! (`machine::restoring`).
@@ -12,28 +12,29 @@ use bytes::Bytes;
 use flotilla_storage::store::Row;
 use flotilla_storage::{KeyRange, pages};
 
-/// One step.
+/// One step of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RestoreStep {
-    /// Closes the range for all others. Takes over from another restore of the same range that did not
-    /// get to its end, and deletes what that one had restored.
+    /// Closes the range to all other requests. Supersedes an unfinished restore of the same range,
+    /// and deletes the rows that it had restored.
     Begin {
         /// The number of the backup.
         backup: u64,
-        /// The keys in all shards.
+        /// The whole range to restore, across all shards.
         range: KeyRange,
     },
-    /// Adds rows, in the [order](flotilla_storage::pages::order) of transfers. Those up to the last key of an earlier step are there already.
+    /// Adds rows, in the [order](flotilla_storage::pages::order) of transfers. Rows up to the last
+    /// key of an earlier step are already present.
     Rows(Vec<(Bytes, Row)>),
-    /// All rows of all shards are there: from now on it can only be opened.
+    /// All shards have all their rows. From now on the restore can only be opened.
     Complete {
-        /// For [`RestoreStep::Open`].
+        /// The value to use for [`RestoreStep::Open`].
         refuse_until_ms: u64,
     },
-    /// Opens the range, with what is in it.
+    /// Reopens the range to clients, with the restored rows.
     Open {
-        /// Sessions that started until then may have written before the backup: they are refused, unless
-        /// the shard knows them. Milliseconds since the Unix epoch.
+        /// Sessions that started up to this time may have written before the backup, so they are
+        /// refused unless the shard knows them. Milliseconds since the Unix epoch.
         refuse_until_ms: u64,
     },
     /// Deletes what was restored, and opens the range.
@@ -51,7 +52,7 @@ codec! {
 }
 
 impl RestoreStep {
-    /// True if it brings the head or a page of a collection.
+    /// True if the step carries the head or a page of a collection.
     pub(super) fn has_collections(&self) -> bool {
         let RestoreStep::Rows(rows) = self else { return false };
         rows.iter().any(|(key, row)| row.flags != 0 || pages::is_name(key))
@@ -61,11 +62,11 @@ impl RestoreStep {
 /// The restores that a shard has seen. Later ones have higher numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restores {
-    /// The highest number so far: lower ones cannot begin any more.
+    /// The highest restore number seen. Restores with lower numbers can no longer begin.
     pub latest: u64,
-    /// The number of the last one that was complete, if this is its first shard.
+    /// The number of the last completed restore, if this shard is the first of its range.
     pub opened: u64,
-    /// The one that has begun and not ended.
+    /// The restore in progress, if any.
     pub current: Option<Restoring>,
 }
 
@@ -74,18 +75,18 @@ codec! { struct Restores { latest, opened, current } }
 /// A restore that has begun and not ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restoring {
-    /// Its number.
+    /// The restore's number.
     pub restore: u64,
     /// The number of the backup.
     pub backup: u64,
-    /// The keys that it closes, in all shards.
+    /// The range that the restore closes, across all shards.
     pub range: KeyRange,
-    /// Rows that were added, with those that had expired.
+    /// Number of rows added so far, including rows that had expired.
     pub rows: u64,
     /// The last key that was added.
     pub last: Option<Bytes>,
-    /// All rows of all shards are there. Then sessions that started until this time are refused from the
-    /// opening on: see [`RestoreStep::Open`]. Milliseconds since the Unix epoch.
+    /// Set once all shards have all their rows. Sessions that started up to this time are refused
+    /// after the range is opened: see [`RestoreStep::Open`]. Milliseconds since the Unix epoch.
     pub complete: Option<u64>,
 }
 

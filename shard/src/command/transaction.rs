@@ -1,14 +1,18 @@
 //! The steps of a transaction, which is a write whose keys lie in several shards, and their outcomes.
 //!
-//! A router coordinates it, by two-phase locking:
+//! A router coordinates a transaction, by two-phase locking:
 //!
-//! 1. [`TransactionStep::Lock`] to each shard, which answers with the rows that the write needs.
-//! 2. The router runs the write over these. [`TransactionStep::Commit`] in the log of the *anchor*, the shard of one
-//!    of the keys, is the decision. The anchor stores its own rows, and keeps those of the others.
-//! 3. The others get their rows with [`TransactionStep::Release`], and the anchor [forgets](TransactionStep::Forget).
+//! 1. [`TransactionStep::Lock`] goes to each shard, which answers with the rows that the write
+//!    needs.
+//! 2. The router runs the write over these rows. [`TransactionStep::Commit`] in the log of the
+//!    *anchor*, the shard of one of the keys, is the commit point. The anchor applies its own rows,
+//!    and keeps those of the other participants.
+//! 3. The other participants get their rows with [`TransactionStep::Release`], and the anchor
+//!    [forgets](TransactionStep::Forget) the transaction.
 //!
-//! If the router dies, any other one [resolves](TransactionStep::Resolve) the transaction at the anchor, and does the
-//! third step. So time decides when that happens, but never how a transaction ends.
+//! If the coordinator dies, any other router [resolves](TransactionStep::Resolve) the transaction
+//! at the anchor, and does the third step. Timeouts decide when that happens, but never a
+//! transaction's outcome.
 //!
 //! What is absent: applying the steps (`machine::transactions`), and waiting for locks (`replica::locks`).
 
@@ -17,12 +21,13 @@ use crate::codec;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
-/// Identifies a transaction in all shards. If it is aborted, its write goes on as another one.
+/// Identifies a transaction in all shards. After an abort, the write is retried as a new
+/// transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TransactionId {
-    /// The session of its router.
+    /// The session of the coordinating router.
     pub session: u64,
-    /// Its number in that session.
+    /// The transaction's sequence number in that session.
     pub sequence: u64,
 }
 
@@ -31,52 +36,56 @@ codec! { struct TransactionId { session, sequence } }
 /// What is needed to end a transaction without its router.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
-    /// Shards record it like the name of a write, so that a late [`Lock`] does not lock.
+    /// The transaction's request id. Shards record it like that of a write, so that a delayed
+    /// [`Lock`] takes no locks.
     pub name: Origin,
-    /// The shard of this key decides.
+    /// The anchor key. Its shard holds the commit decision.
     pub anchor: Bytes,
-    /// A leader that has seen it for so long has it resolved.
+    /// A leader that has seen the transaction for this long asks for it to be resolved.
     pub lifetime_ms: u32,
 }
 
 codec! { struct Transaction { name, anchor, lifetime_ms } }
 
-/// Keys of one shard that a transaction locks: all of them, or none. They add to those that it has locked before.
+/// An all-or-nothing request to lock keys of one shard, in addition to any that the transaction
+/// already holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lock {
-    /// Whose locks they are.
+    /// The transaction that takes the locks.
     pub transaction: Transaction,
-    /// Keys whose rows are not needed.
+    /// Keys to lock without reading their rows.
     pub keys: Vec<Bytes>,
-    /// Keys whose rows are in the outcome.
+    /// Keys to lock and read; the outcome contains their rows.
     pub reads: Vec<Bytes>,
-    /// Keys of which the outcome says whether they are as expected.
+    /// Keys to lock and check; the outcome says whether all have the expected versions.
     pub guards: Vec<Guard>,
-    /// Ranges, including the keys that are absent there.
+    /// Ranges to lock, including their absent keys.
     pub ranges: Vec<KeyRange>,
-    /// Wait for other transactions, instead of a conflict. Only for one that holds no greater keys.
+    /// Wait for other transactions instead of reporting a conflict. To avoid deadlock, only for a
+    /// transaction that holds no greater keys.
     pub waits: bool,
-    /// The transaction may store values: a full disk refuses it here, since it cannot later.
+    /// The transaction may store values. A full disk refuses it at this step, because later steps
+    /// cannot be refused.
     pub stores: bool,
 }
 
 codec! { struct Lock { transaction, keys, reads, guards, ranges, waits, stores } }
 
-/// One step in one shard. Each may come again, after it had its effect.
+/// One step of a transaction in one shard. Every step may be retried after it has taken effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransactionStep {
     /// Locks keys, unless the transaction has ended here.
     Lock(Lock),
-    /// Decides, if the transaction still has the lock of its anchor key and the command's origin is new. The locks end in
-    /// any case.
+    /// Commits, if the transaction still holds the lock on its anchor key and the command is no
+    /// duplicate. Releases the locks in any case.
     Commit {
         /// The transaction.
         id: TransactionId,
         /// The rows of the anchor.
         rows: Vec<NewRow>,
-        /// The version of all rows, and those of the other shards.
+        /// The commit version, and the rows that are owed to the other shards.
         owed: Decision,
-        /// What repetitions of the write get.
+        /// The outcome that retries of the write receive.
         reply: WriteOutcome,
     },
     /// Aborts the transaction in its anchor, unless it has committed.
@@ -84,14 +93,14 @@ pub enum TransactionStep {
         /// The transaction.
         name: Origin,
     },
-    /// Ends the locks of a transaction that has committed, or never will.
+    /// Releases the locks of a transaction that has committed, or never will.
     Release {
         /// The transaction.
         name: Origin,
-        /// Its rows in this shard, if any.
+        /// The transaction's rows for this shard, if any.
         decision: Decision,
     },
-    /// All shards have the rows of these transactions.
+    /// Drops the anchor's records of these transactions, whose rows all shards have received.
     Forget(Vec<TransactionId>),
 }
 
@@ -106,26 +115,26 @@ codec! {
 }
 
 impl TransactionId {
-    /// That of the transaction with this name.
+    /// The id of the transaction whose request id is `name`.
     pub fn of(name: &Origin) -> TransactionId {
         TransactionId { session: name.session, sequence: name.sequence }
     }
 }
 
 impl Transaction {
-    /// Its id.
+    /// The transaction's id.
     pub fn id(&self) -> TransactionId {
         TransactionId::of(&self.name)
     }
 }
 
 impl Lock {
-    /// The keys whose rows are looked at.
+    /// The keys whose rows are read: for the outcome, or to check a guard.
     pub fn read_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.reads.iter().chain(self.guards.iter().map(|guard| &guard.key))
     }
 
-    /// True if it locks the anchor key.
+    /// True if the request locks the anchor key.
     pub(crate) fn has_anchor(&self) -> bool {
         let anchor = &self.transaction.anchor;
         self.all_keys().any(|key| key == anchor) || self.ranges.iter().any(|it| it.contains(anchor))
@@ -138,7 +147,7 @@ impl Lock {
 }
 
 impl TransactionStep {
-    /// The transaction whose locks the step takes or ends.
+    /// The transaction whose locks the step takes or releases.
     pub fn id(&self) -> Option<TransactionId> {
         match self {
             TransactionStep::Lock(lock) => Some(lock.transaction.id()),
@@ -150,7 +159,7 @@ impl TransactionStep {
         }
     }
 
-    /// The rows that it writes in its shard.
+    /// The rows that the step writes in its own shard.
     pub(crate) fn rows(&self) -> &[NewRow] {
         match self {
             TransactionStep::Commit { rows, .. } => rows,
@@ -159,7 +168,7 @@ impl TransactionStep {
         }
     }
 
-    /// True if it writes, or keeps for other shards, the head or a page of a collection.
+    /// True if the step writes, or keeps for other shards, the head or a page of a collection.
     pub(super) fn has_collections(&self) -> bool {
         let owed =
             if let TransactionStep::Commit { owed, .. } = self { &owed.rows[..] } else { &[] };
@@ -170,7 +179,7 @@ impl TransactionStep {
     pub(super) fn is_answered_by(&self, outcome: &WriteOutcome) -> bool {
         use TransactionOutcome::{Conflict, Done, Locked, Owed};
         match (self, outcome) {
-            // A repetition gets the reply of the write that first had its name.
+            // A retried commit gets the stored reply of the first write with its request id.
             (TransactionStep::Commit { .. }, _) => true,
             (TransactionStep::Lock(lock), WriteOutcome::Transaction(Locked(locked))) => {
                 lock.reads.len() == locked.rows.len()
@@ -187,9 +196,9 @@ impl TransactionStep {
 /// The rows of a committed transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// The version of all of them: above the counters that all locks reported.
+    /// The commit version of all rows: above the version counters that all locked shards reported.
     pub version: u64,
-    /// In key order, each key once.
+    /// The rows in key order, each key once.
     pub rows: Vec<NewRow>,
 }
 
@@ -202,11 +211,11 @@ pub enum TransactionOutcome {
     Locked(Box<Locked>),
     /// Nothing was locked: other requests use the keys, or the transaction has ended here.
     Conflict,
-    /// This command was the decision.
+    /// This command committed the transaction.
     Committed,
     /// The transaction had lost its locks: it never commits.
     Aborted,
-    /// It has committed, and other shards may still lack these rows.
+    /// The transaction has committed, and other shards may still lack these rows.
     Owed(Box<Decision>),
     /// Nothing is left to do in this shard.
     Done,
@@ -224,14 +233,14 @@ codec! {
     }
 }
 
-/// A shard as it was when keys were locked.
+/// The state of a shard at the moment when a transaction locked keys in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Locked {
-    /// Its version counter.
+    /// The shard's version counter.
     pub version: u64,
-    /// Its clock, in milliseconds since the Unix epoch.
+    /// The shard's clock, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// The longest value.
+    /// Maximum size of a value.
     pub value_bytes_max: u64,
     /// All guards of the lock hold.
     pub guards_hold: bool,

@@ -11,16 +11,16 @@ use flotilla_storage::KeyRange;
 pub struct KeyChange {
     /// The version of the shard after the command. A transaction's row may have a lower one.
     pub version: u64,
-    /// What has happened.
+    /// The change.
     pub what: Happened,
 }
 
 codec! { struct KeyChange { version, what } }
 
-/// See [`KeyChange`].
+/// The kind and data of a [`KeyChange`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Happened {
-    /// The key has got this row.
+    /// The key was set to this entry.
     Put(Bytes, Entry),
     /// The key is absent now.
     Deleted(Bytes),
@@ -78,10 +78,11 @@ pub enum Changes {
     Next {
         /// The changes.
         changes: Vec<KeyChange>,
-        /// With these the watcher has all up to this version. `None`: more are there already.
+        /// With these changes the watcher is complete up to this version. `None`: more changes are
+        /// already available.
         through: Option<u64>,
     },
-    /// The shard does not have all changes that the watcher lacks.
+    /// The shard no longer has all the changes that the watcher needs.
     Gone,
 }
 
@@ -93,7 +94,7 @@ codec! {
 }
 
 impl KeyChange {
-    /// The first key that it concerns.
+    /// The first key that the change affects.
     pub(crate) fn start(&self) -> &Bytes {
         match &self.what {
             Happened::Put(key, _) | Happened::Deleted(key) => key,
@@ -101,7 +102,7 @@ impl KeyChange {
         }
     }
 
-    /// The first key behind those that it concerns.
+    /// The exclusive end of the keys that the change affects; `None` if unbounded.
     pub(crate) fn end(&self) -> Option<Bytes> {
         match &self.what {
             Happened::Put(key, _) | Happened::Deleted(key) => Some(KeyRange::successor(key)),
@@ -109,7 +110,7 @@ impl KeyChange {
         }
     }
 
-    /// The part that concerns `range`.
+    /// The part of the change that lies in `range`, if any.
     pub(crate) fn clip(&self, range: &KeyRange) -> Option<KeyChange> {
         let Happened::Cleared(own) = &self.what else {
             return range.contains(self.start()).then(|| self.clone());
@@ -117,14 +118,14 @@ impl KeyChange {
         Some(KeyChange { version: self.version, what: Happened::Cleared(own.clip(range)?) })
     }
 
-    /// The memory that it takes.
+    /// The memory that the change occupies.
     pub fn bytes(&self) -> usize {
         size_of::<KeyChange>() + self.payload_len()
     }
 }
 
 impl Changes {
-    /// The changes in it.
+    /// The changes in the answer; empty for `Gone`.
     pub fn list(&self) -> &[KeyChange] {
         match self {
             Changes::Next { changes, .. } => changes,
@@ -144,8 +145,8 @@ impl Changes {
 
 /// The position of a watcher: for each key of its range, the version of the shard up to which it has all changes.
 ///
-/// The versions stay valid when keys move, because a shard that takes keys continues above the version of the
-/// shard that gave them.
+/// The versions stay valid when keys move, because the destination shard's version counter
+/// continues above the source's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
     range: KeyRange,
@@ -156,7 +157,7 @@ pub struct Seen {
 codec! { pub struct Seen { range, parts } size(range.payload_len()) check(Seen::check) }
 
 impl Seen {
-    /// All changes of `range` up to `version`.
+    /// The position of a watcher that has all changes of `range` up to `version`.
     pub fn new(range: KeyRange, version: u64) -> Seen {
         Seen { parts: vec![(range.start.clone(), version)], range }
     }
@@ -178,7 +179,7 @@ impl Seen {
         })
     }
 
-    /// The same within `range`.
+    /// The parts and their versions, clipped to `range`.
     pub(crate) fn parts_in(&self, range: &KeyRange) -> impl Iterator<Item = (KeyRange, u64)> {
         let parts = self.parts_from(self.part_index(&range.start));
         parts.map_while(|(part, version)| Some((part.clip(range)?, version)))
@@ -193,13 +194,13 @@ impl Seen {
         self.range.contains(key) && self.parts[self.part_index(key)].1 < version
     }
 
-    /// What is seen of `range`, which must be a part of the watched keys.
+    /// The position restricted to `range`, which must lie within the watched keys.
     pub fn clip(&self, range: &KeyRange) -> Seen {
         let parts = self.parts_in(range).map(|(part, version)| (part.start, version));
         Seen { range: range.clone(), parts: parts.collect() }
     }
 
-    /// All changes of `range` up to `version` are seen too.
+    /// Marks all changes of `range` up to `version` as seen.
     pub fn raise(&mut self, range: &KeyRange, version: u64) {
         let Some(range) = range.clip(&self.range) else { return };
         let first = self.divide_at(&range.start);
@@ -209,11 +210,13 @@ impl Seen {
         self.parts.dedup_by_key(|(_, version)| *version);
     }
 
-    /// The watcher has got the changes of `range` up to the `last` one, and with it all `through` a version if that is known.
+    /// Advances the position in `range`: to the version `through` if it is known, else to the
+    /// `last` change that the watcher received.
     pub fn pass(&mut self, range: &KeyRange, last: Option<&KeyChange>, through: Option<u64>) {
         match (through, last) {
             (Some(version), _) => self.raise(range, version),
-            // Its command may have changed further keys, which come behind it.
+            // The last change's command may also have changed greater keys, which are still to
+            // come.
             (None, Some(last)) => {
                 self.raise(range, last.version.saturating_sub(1));
                 self.raise(&KeyRange::new(range.start.clone(), last.end()), last.version);
@@ -222,7 +225,7 @@ impl Seen {
         }
     }
 
-    /// Has a part begin at `key`, and returns its index.
+    /// Splits the parts so that one begins at `key`, and returns its index.
     fn divide_at(&mut self, key: &Bytes) -> usize {
         let at = self.part_index(key);
         if self.parts[at].0 == key {
@@ -233,7 +236,7 @@ impl Seen {
         at + 1
     }
 
-    /// Fails unless the parts divide the range.
+    /// Fails unless the parts partition the range.
     fn check(&self) -> Result<(), DecodeError> {
         let Seen { range, parts } = self;
         let is_sound = parts.first().is_some_and(|(start, _)| *start == range.start)

@@ -221,15 +221,15 @@ pub enum Write {
         /// Clipped to the shard's own range when applied.
         range: KeyRange,
     },
-    /// Runs a program on the leader. Only between nodes, never in a log.
+    /// Runs a call on the leader. Only sent between nodes, never logged.
     Call(Box<Call>),
-    /// What programs have done. From format 10 on.
+    /// The effects of a batch of calls. From format 10 on.
     Called(Box<Called>),
     /// A step of a restore. From format 10 on.
     Restore {
-        /// The number of the restore, drawn at random.
+        /// The number of the restore.
         restore: u64,
-        /// The part that the shard holds.
+        /// The part of the restored range that the shard holds.
         range: KeyRange,
         /// The step. Boxed, because it is rare and long.
         step: Box<RestoreStep>,
@@ -243,31 +243,31 @@ pub enum Write {
     },
     /// A step of a write over several shards. From format 15 on.
     Transaction {
-        /// Determines the shard.
+        /// The keys by which the step is routed to a shard.
         range: KeyRange,
         /// The step.
         step: Box<TransactionStep>,
     },
     /// A step by which keys move between two shards. It is addressed to a group. From format 16 on.
     Handover(Box<HandoverStep>),
-    /// Several writes in order, if all requirements hold before; none if one of them fails. Its outcome is that of an atomic
-    /// write, up to the step that has failed. From format 17 on.
+    /// Several writes in order, all or nothing, if all requirements hold beforehand. The outcome is
+    /// that of an atomic write, up to the first step that fails. From format 17 on.
     Steps {
         /// Conditions on keys.
         requirements: Vec<Requirement>,
-        /// Puts, deletions, batches, sums and expiries. The router also takes deletions of ranges: it locks these, and
-        /// deletes their keys one by one.
+        /// Puts, deletes, batches, increments and expiry changes. The router also accepts range
+        /// deletes: it locks the range and deletes its keys one by one.
         steps: Vec<Write>,
     },
-    /// Has the shard keep the changes of a range for an hour. Its outcome is that of a batch, with the shard's version.
-    /// From format 17 on.
+    /// Makes the shard keep the changes of a range for an hour. The outcome is that of a batch,
+    /// with the shard's version. From format 17 on.
     Watch {
-        /// The part that the shard holds.
+        /// The part of the watched range that the shard holds.
         range: KeyRange,
     },
     /// Removes pages of collections that no longer exist. Only leaders write it. From format 19 on.
     Sweep {
-        /// Their stored keys.
+        /// The stored keys of the pages.
         pages: Vec<Bytes>,
     },
 }

@@ -1,4 +1,4 @@
-//! What has happened on a node, each with its reason.
+//! A node's recent events, each with its reason.
 
 use super::RingBuffer;
 use flotilla_storage::GroupId;
@@ -6,7 +6,8 @@ use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts, Registry};
 use std::time::{Duration, Instant, SystemTime};
 
-/// The log gets at most so many events in [`LOGGED_PERIOD`]: ten thousand shards may elect leaders at once.
+/// Maximum number of events that are logged per [`LOGGED_PERIOD`]: ten thousand shards may elect
+/// leaders at once.
 const LOGGED_MAX: u32 = 100;
 const LOGGED_PERIOD: Duration = Duration::from_secs(10);
 
@@ -23,9 +24,9 @@ pub enum EventKind {
     Merge,
     /// Rows are sent to another replica.
     Snapshot,
-    /// Writes are stopped or slowed, or go on.
+    /// Writes are stopped, throttled or resumed.
     Writes,
-    /// A disk has damaged something.
+    /// Data on the disk is corrupt.
     Disk,
     /// A node has come or gone.
     Node,
@@ -34,11 +35,11 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    /// Their names, in this order.
+    /// The names of the kinds, in the order of the variants.
     pub const NAMES: [&'static str; 9] =
         ["leader", "move", "split", "merge", "snapshot", "writes", "disk", "node", "backup"];
 
-    /// Its name in metrics and in JSON.
+    /// The kind's name in metrics and in JSON.
     pub fn name(self) -> &'static str {
         EventKind::NAMES[self as usize]
     }
@@ -47,9 +48,9 @@ impl EventKind {
 /// Something that a node has done or noticed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeEvent {
-    /// By the node's wall clock.
+    /// When the event happened, by the node's wall clock.
     pub at: SystemTime,
-    /// What it is about.
+    /// The event's category.
     pub kind: EventKind,
     /// The shard; `None` if it concerns the node as a whole.
     pub group: Option<GroupId>,
@@ -60,7 +61,8 @@ pub struct NodeEvent {
 /// The latest events of a node.
 #[derive(Debug)]
 pub struct Events {
-    /// Apart, so that the elections after a failure do not push out the failure.
+    /// Events of the node as a whole. Kept apart from those of shards, so that the elections after
+    /// a failure do not evict the failure.
     of_node: RingBuffer<NodeEvent, 256>,
     of_shards: RingBuffer<NodeEvent, 1024>,
     counts: IntCounterVec,
@@ -84,7 +86,7 @@ impl Events {
         registry.register(Box::new(self.counts.clone()))
     }
 
-    /// Records an event that has a line in the log already.
+    /// Records an event that the caller has already logged.
     pub fn record(&self, kind: EventKind, group: Option<GroupId>, text: impl Into<String>) {
         self.counts.with_label_values(&[kind.name()]).inc();
         let event = NodeEvent { at: SystemTime::now(), kind, group, text: text.into() };
@@ -104,7 +106,7 @@ impl Events {
         self.record(kind, group, text);
     }
 
-    /// All that are remembered, the oldest first.
+    /// All retained events, the oldest first.
     pub fn all(&self) -> Vec<NodeEvent> {
         let mut events = [self.of_node.all(), self.of_shards.all()].concat();
         events.sort_by_key(|event| event.at);
@@ -112,7 +114,7 @@ impl Events {
     }
 }
 
-/// The events that the log has got lately.
+/// The state of the rate limit for logging events.
 #[derive(Debug, Default)]
 struct LogRateLimit {
     since: Option<Instant>,
@@ -121,7 +123,8 @@ struct LogRateLimit {
 }
 
 impl LogRateLimit {
-    /// `Some` if the log takes another event: the number of those that it has not taken before.
+    /// `Some` if another event may be logged, with the number of events suppressed since the last
+    /// logged one.
     fn admit(&mut self, now: Instant) -> Option<u64> {
         if self.since.is_none_or(|since| now >= since + LOGGED_PERIOD) {
             (self.since, self.count) = (Some(now), 0);

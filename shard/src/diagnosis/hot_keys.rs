@@ -1,7 +1,8 @@
-//! A sample of the keys that are requested from the replicas of a node, taken only while someone looks.
+//! A sample of the keys that are requested from a node's replicas, taken only while an operator
+//! asks for it.
 //!
-//! It is a reservoir: each key of each request is in it with the same probability, however many there are. So a key's
-//! share of the sample estimates its share of the load.
+//! This is reservoir sampling: each key of each request is sampled with the same probability,
+//! however many there are. So a key's share of the sample estimates its share of the load.
 
 use super::slow::KEY_BYTES_MAX;
 use crate::command::{TransactionStep, Write};
@@ -14,24 +15,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-/// The size of the sample. A share of a tenth is then right within 1.5 points, nineteen times of twenty.
+/// The size of the sample. It estimates a share of 10 % within 1.5 percentage points, at 95 %
+/// confidence.
 const SAMPLE_KEYS: u64 = 2048;
 
-/// A key that is rarer in a full sample may be there by chance.
+/// Minimum number of occurrences of a hot key in a full sample. Fewer may be chance.
 const SEEN_MIN: u64 = 5;
 
 /// A key that was requested often.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HotKey {
-    /// Its shard.
+    /// The key's shard.
     pub group: GroupId,
-    /// The key; of a long one its beginning and a digest.
+    /// The key; a long one is shortened to a prefix and a digest.
     pub key: Bytes,
-    /// About how often.
+    /// Estimated number of requests for the key.
     pub count: u64,
 }
 
-/// The sample of a node. One looker at a time.
+/// A node's sample of requested keys. Only one sample can be taken at a time.
 #[derive(Debug, Default)]
 pub struct KeySample {
     is_taken: AtomicBool,
@@ -64,7 +66,7 @@ impl KeySample {
         hot
     }
 
-    /// A lane has got a request.
+    /// Samples the keys of a request that a lane has received, if sampling is on.
     pub(crate) fn note(&self, request: &Request) {
         if !self.is_taken.load(Relaxed) || request.group == META_GROUP {
             return;
@@ -101,7 +103,8 @@ impl KeySample {
     }
 }
 
-/// A copy, since a slice would keep the whole request in memory. Long keys that begin alike stay different.
+/// Copies `key`, since a slice would keep the whole request in memory. A long key is cut to a
+/// prefix and a digest, so that keys with a common prefix stay distinct.
 fn shortened(key: &[u8]) -> Bytes {
     if key.len() <= KEY_BYTES_MAX {
         return Bytes::copy_from_slice(key);

@@ -1,19 +1,20 @@
-//! What a node remembers so that an operator can ask "why?": events, slow requests, hot keys.
+//! Diagnostic data that a node keeps for operators: events, slow requests, hot keys.
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `events` | what has happened, and for which reason |
+//! | `events` | recent events and their reasons |
 //! | `steps` | the steps of a request, and the time that writes spend in each |
 //! | `slow` | the latest slow requests |
 //! | `spikes` | the slowest request of each second, for Redis' `LATENCY` |
-//! | `hot_keys` | a sample of the requested keys, while someone looks |
+//! | `hot_keys` | a sample of the requested keys, taken on demand |
 //!
 //! Invariants:
 //!
 //! * All of it is in memory, bounded, and lost at a restart. Nothing that the node does depends on it.
 //! * A request that is neither slow nor sampled takes no lock here.
 //!
-//! What is absent: other nodes, rates and words for people. The admin server has these.
+//! What is absent: data of other nodes, rates, and human-readable output. The admin server provides
+//! these.
 
 mod events;
 mod hot_keys;
@@ -38,10 +39,10 @@ use prometheus::Registry;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Of one node.
+/// The diagnostic data of one node.
 #[derive(Debug, Default)]
 pub struct Diagnosis {
-    /// What has happened here.
+    /// The node's recent events.
     pub events: Events,
     /// Requests that were slow.
     pub slow: SlowLog,
@@ -66,7 +67,7 @@ pub struct SnapshotProgress {
     pub to: NodeId,
     /// Bytes of rows that were sent.
     pub sent_bytes: u64,
-    /// About how many bytes it has; at least `sent_bytes`.
+    /// Estimated total size of the snapshot; at least `sent_bytes`.
     pub bytes: u64,
 }
 
@@ -82,7 +83,7 @@ pub struct DiskSpace {
 }
 
 impl Diagnosis {
-    /// Adds its metrics to `registry`.
+    /// Registers the diagnostic metrics with `registry`.
     ///
     /// # Errors
     ///
@@ -93,11 +94,12 @@ impl Diagnosis {
         self.times.register(registry)
     }
 
-    /// A leader on this node has applied a write.
+    /// Records the timing of a write that a leader on this node has applied.
     pub(crate) fn write_applied(&self, write: &WriteTiming, journal: &JournalHealth) {
         let took = write.applied.saturating_duration_since(write.sent);
         let is_sampled = self.times.samples(write.name);
-        // The rest of a slow request's time may be spent before it arrives here.
+        // Record from half the threshold: a slow request may spend the rest of its time before it
+        // reaches the leader.
         let (is_slow, is_spike) = (self.slow.is_slow(took * 2), self.spikes.is_spike(took));
         if !(is_sampled || is_slow || is_spike) {
             return;

@@ -1,7 +1,8 @@
 //! The latest slow requests.
 //!
-//! The node that has received a request knows its key and its whole time; its leader knows the steps in the middle.
-//! Each keeps its part, and the admin server, which reads both, puts them together by the write's name. So replies carry nothing extra.
+//! The node that received a request knows its key and its total latency; the shard's leader knows
+//! the steps in between. Each records its part, and the admin server joins the parts by request id.
+//! So replies carry nothing extra.
 
 use super::RingBuffer;
 use super::steps::{Step, Steps, WriteName};
@@ -15,50 +16,52 @@ use std::time::{Duration, Instant, SystemTime};
 /// A request that takes this long is slow, by default.
 pub const SLOW_AFTER: Duration = Duration::from_millis(100);
 
-/// Only the beginning of a longer key is kept.
+/// Longer keys are truncated to this many bytes.
 pub const KEY_BYTES_MAX: usize = 128;
 
-/// The log gets at most one slow request in this time.
+/// At most one slow request is logged per this interval.
 const LOGGED_EVERY: Duration = Duration::from_secs(10);
 
-/// A slow request, as the node that has received it knows it.
+/// A slow request, as recorded by the node that received it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlowRequest {
-    /// Its end.
+    /// When the request ended.
     pub at: SystemTime,
-    /// Its kind, as in metrics.
+    /// The kind of operation, as labelled in metrics.
     pub operation: &'static str,
-    /// The beginning of its first key.
+    /// A prefix of the request's first key.
     pub key: Bytes,
-    /// The shard of its last attempt.
+    /// The shard of the request's last attempt.
     pub group: Option<GroupId>,
-    /// Its name, if it is a write.
+    /// The request id, if the request is a write.
     pub name: Option<WriteName>,
-    /// How it has ended, as in metrics.
+    /// The request's outcome, as labelled in metrics.
     pub outcome: &'static str,
-    /// Why its last attempt was needed, as in metrics; `None` if that was the first.
+    /// The reason for the last retry, as labelled in metrics; `None` if the request was not
+    /// retried.
     pub retried: Option<&'static str>,
-    /// Its time.
+    /// The time spent in each step.
     pub steps: Steps,
 }
 
 /// A write that has taken long at its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlowWrite {
-    /// Which write it is.
+    /// The write's request id.
     pub name: WriteName,
-    /// Its time there.
+    /// The time spent in each step at the leader.
     pub steps: Steps,
 }
 
 /// The slow requests of a node.
 #[derive(Debug)]
 pub struct SlowLog {
-    /// In microseconds; `u64::MAX`: none is slow.
+    /// The threshold for slow requests in microseconds; `u64::MAX` turns the slow log off.
     after_us: AtomicU64,
     logs_keys: AtomicBool,
     requests: RingBuffer<SlowRequest, 128>,
-    /// Many more, since they belong to the requests of all nodes.
+    /// Slow writes at this node's leaders. Larger than `requests`, since these writes come from the
+    /// clients of all nodes.
     writes: RingBuffer<SlowWrite, 2048>,
     count: IntCounter,
     logged_at: Mutex<Option<Instant>>,
@@ -85,7 +88,7 @@ impl SlowLog {
         registry.register(Box::new(self.count.clone()))
     }
 
-    /// The time from which a request is slow; `None`: none is.
+    /// The latency from which a request counts as slow; `None` if the slow log is off.
     pub fn after(&self) -> Option<Duration> {
         Some(self.after_us.load(Relaxed)).filter(|us| *us < u64::MAX).map(Duration::from_micros)
     }
@@ -96,12 +99,12 @@ impl SlowLog {
         self.after_us.store(after_us.unwrap_or(u64::MAX), Relaxed);
     }
 
-    /// Sets whether lines in the log name keys.
+    /// Sets whether log lines include keys.
     pub fn set_logs_keys(&self, logs_keys: bool) {
         self.logs_keys.store(logs_keys, Relaxed);
     }
 
-    /// True if a request that took so long is slow.
+    /// True if a request with the latency `took` counts as slow.
     pub fn is_slow(&self, took: Duration) -> bool {
         took.as_micros() >= u128::from(self.after_us.load(Relaxed))
     }

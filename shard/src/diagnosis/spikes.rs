@@ -1,4 +1,5 @@
-//! The longest time of each second for commands and for the steps of writes, as Redis' latency monitor keeps them.
+//! The highest latency of each second, for commands and for the steps of writes, like Redis'
+//! latency monitor.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -8,34 +9,34 @@ use std::time::{Duration, SystemTime};
 /// Spikes that are kept for each name, as in Redis.
 const HISTORY_MAX: usize = 160;
 
-/// The longest time in one second.
+/// The highest latency in one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Spike {
     /// Seconds since the Unix epoch.
     pub second: u64,
-    /// The time in milliseconds.
+    /// The latency in milliseconds.
     pub ms: u64,
 }
 
-/// The spikes of one name.
+/// The latency spikes recorded under one name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SpikeHistory {
-    /// The latest ones, the oldest first; at least one.
+    /// The latest spikes, the oldest first; never empty.
     pub spikes: VecDeque<Spike>,
-    /// The longest of all, also of those that are forgotten.
+    /// The highest latency of all, including spikes that were evicted.
     pub max_ms: u64,
 }
 
-/// The spikes of a node. None are kept until it has a threshold.
+/// The latency spikes of a node. None are recorded until a threshold is set.
 #[derive(Debug, Default)]
 pub struct Spikes {
-    /// 0: none.
+    /// The lowest latency that is recorded; 0 turns recording off.
     threshold_ms: AtomicU64,
     by_name: Mutex<BTreeMap<&'static str, SpikeHistory>>,
 }
 
 impl Spikes {
-    /// The least time of a spike in milliseconds; 0: none are kept.
+    /// The lowest latency that counts as a spike, in milliseconds; 0: none are recorded.
     pub fn threshold_ms(&self) -> u64 {
         self.threshold_ms.load(Relaxed)
     }
@@ -45,13 +46,13 @@ impl Spikes {
         self.threshold_ms.store(threshold_ms, Relaxed);
     }
 
-    /// True if such a time is kept.
+    /// True if the latency `took` reaches the threshold.
     pub fn is_spike(&self, took: Duration) -> bool {
         let threshold_ms = self.threshold_ms();
         threshold_ms > 0 && took.as_millis() >= u128::from(threshold_ms)
     }
 
-    /// Keeps a time that has just ended, if it is long enough.
+    /// Records a latency that was just measured, if it reaches the threshold.
     pub fn note(&self, name: &'static str, took: Duration) {
         if self.is_spike(took) {
             let second = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs());

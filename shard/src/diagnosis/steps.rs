@@ -8,50 +8,50 @@ use std::ops::Index;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// One of so many writes is timed while no operator looks.
+/// One in this many writes is timed, unless an operator is observing.
 const SAMPLED_EVERY: u64 = 16;
 
-/// The session and the sequence of a write, by which the nodes recognize it.
+/// A write's request id: its session and sequence number.
 pub type WriteName = (u64, u64);
 
 /// A part of the time of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It waited for its turn, on the node that has received it.
+    /// Waiting for admission on the node that received the request.
     Admission,
     /// Earlier attempts, and the pauses between them.
     Retry,
-    /// From its arrival on the leader's node to its proposal.
+    /// From the write's arrival on the leader's node to its proposal.
     Queue,
-    /// Until the leader's journal has written it: earlier batches, and its own.
+    /// Until the leader's journal has written the entry, including the wait for earlier batches.
     Append,
-    /// The sync of the leader's journal.
+    /// The fsync of the leader's journal.
     Sync,
-    /// The rest of the time until a majority has it.
+    /// The remaining time until a quorum has the entry.
     Replicate,
-    /// From its commitment to its result.
+    /// From the commit to the write's result.
     Apply,
-    /// The ways to the leader and back.
+    /// The transit to the leader and back.
     Reply,
-    /// All from `Queue` to `Reply`, if the leader has not divided it.
+    /// Everything from `Queue` to `Reply`, if no breakdown from the leader is available.
     Leader,
 }
 
 impl Step {
-    /// All, in the order in which a request takes them.
+    /// All steps, in the order in which a request passes them.
     pub const ALL: [Step; 9] = {
         use Step::*;
         [Admission, Retry, Queue, Append, Sync, Replicate, Apply, Reply, Leader]
     };
 
-    /// Those that the node which has received the request measures.
+    /// The steps measured by the node that received the request.
     pub const AT_ENTRY: [Step; 2] = [Step::Admission, Step::Retry];
 
-    /// Those that the leader measures.
+    /// The steps measured by the leader.
     pub const AT_LEADER: [Step; 5] =
         [Step::Queue, Step::Append, Step::Sync, Step::Replicate, Step::Apply];
 
-    /// Its name in metrics and in JSON.
+    /// The step's name in metrics and in JSON.
     pub fn name(self) -> &'static str {
         ["admission", "retry", "queue", "append", "sync", "replicate", "apply", "reply", "leader"]
             [self as usize]
@@ -71,7 +71,7 @@ impl Index<Step> for Steps {
 }
 
 impl Steps {
-    /// The same with another time for `step`.
+    /// Returns the steps with the time of `step` replaced.
     #[must_use]
     pub fn with(mut self, step: Step, time: Duration) -> Steps {
         self.0[step as usize] = time;
@@ -83,8 +83,8 @@ impl Steps {
         self.0.iter().sum()
     }
 
-    /// Divides [`Step::Leader`] by what the leader has measured. Unchanged if that is longer: it belongs to
-    /// another attempt.
+    /// Breaks [`Step::Leader`] down into the steps that the leader measured. Returns `self`
+    /// unchanged if their total is longer, because they then belong to another attempt.
     #[must_use]
     pub fn divided(self, at_leader: &Steps) -> Steps {
         let Some(reply) = self[Step::Leader].checked_sub(at_leader.total()) else { return self };
@@ -93,24 +93,25 @@ impl Steps {
     }
 }
 
-/// The moments of a write at its leader.
+/// The timestamps of a write at its leader.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteTiming {
-    /// Which write it is.
+    /// The write's request id.
     pub name: WriteName,
-    /// It was passed to the leader's lane.
+    /// When the write was passed to the leader's lane.
     pub sent: Instant,
-    /// It was appended to the log.
+    /// When the write was appended to the log.
     pub proposed: Instant,
-    /// The leader knew that a majority has it.
+    /// When the leader knew that a quorum has the write.
     pub committed: Instant,
-    /// It had its result.
+    /// When the write had its result.
     pub applied: Instant,
 }
 
 impl WriteTiming {
-    /// Its steps. `round` is that in which the leader's journal has written it. The followers may be
-    /// quicker, or the round unknown: then the time counts as theirs.
+    /// The time that the write spent in each step. `round` is the journal round that wrote it on
+    /// the leader; its times are capped at the commit, since followers may be quicker. If the round
+    /// is unknown, the time counts as replication.
     pub(super) fn steps(&self, round: Option<RoundTimes>) -> Steps {
         let (proposed, committed) = (self.proposed, self.committed.max(self.proposed));
         let [written, synced] = round
@@ -127,19 +128,19 @@ impl WriteTiming {
 #[derive(Debug)]
 pub struct StepTimes {
     family: HistogramVec,
-    /// Of the steps before [`Step::Reply`], which no node can measure alone.
+    /// One histogram for each step before [`Step::Reply`], which no node can measure alone.
     steps: Vec<Histogram>,
     total: Histogram,
-    /// While there are any, all writes are timed.
+    /// Number of active observers. While there are any, all writes are timed.
     observers: AtomicU32,
 }
 
-/// The writes that were timed so far: their number and their seconds.
+/// The count and total seconds of the writes timed so far.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StepSums {
-    /// For each step that a node measures.
+    /// Count and total seconds for each step that a node measures.
     pub steps: Vec<(Step, u64, f64)>,
-    /// From the arrival to the reply.
+    /// Count and total seconds from arrival to reply.
     pub total: (u64, f64),
 }
 
@@ -183,7 +184,8 @@ impl StepTimes {
         }
     }
 
-    /// Times all writes until the result is dropped, so that a second is enough for a mean.
+    /// Times all writes until the returned guard is dropped, so that one second of samples is
+    /// enough for a mean.
     pub fn time_all(&self) -> impl Drop + Send + '_ {
         struct Observer<'t>(&'t AtomicU32);
         impl Drop for Observer<'_> {
@@ -195,7 +197,7 @@ impl StepTimes {
         Observer(&self.observers)
     }
 
-    /// The writes that were timed so far.
+    /// The counts and total times of the writes timed so far.
     pub fn sums(&self) -> StepSums {
         let sum = |it: &Histogram| (it.get_sample_count(), it.get_sample_sum());
         let steps = Step::ALL.into_iter().zip(self.steps.iter().map(sum));

@@ -2,16 +2,16 @@
 //!
 //! Invariants:
 //!
-//! * No message names a generation after a replica has departed from it.
-//! * The listed generations follow each other without a gap, up to the present one, and each is
-//!   listed with all its departures. Listing fewer generations is always safe: a lane that does not
-//!   find the one that it knows relies on nothing any more.
+//! * No message carries a generation after a replica has departed from it.
+//! * The listed generations are consecutive up to the current one, and each is listed with all its
+//!   departures. Listing fewer generations is always safe: a lane that does not find the generation
+//!   that it knows stops relying on the link for all groups.
 
 use super::message::{Departures, LaneGeneration};
 use flotilla_storage::GroupId;
 use std::collections::{BTreeSet, VecDeque};
 
-/// A generation that has ended is listed in this many messages, which replaces a confirmation.
+/// Number of messages that repeat an ended generation. The repetition replaces an acknowledgement.
 const REPEATS: u64 = 16;
 
 /// The most groups in one message.
@@ -21,9 +21,9 @@ const GROUPS_MAX: usize = 4096;
 #[derive(Debug)]
 pub(super) struct GenerationLog {
     present: LaneGeneration,
-    /// Since the last message.
+    /// The groups whose replicas have departed since the last message.
     departed: BTreeSet<GroupId>,
-    /// Each with the number of the first message that listed it.
+    /// Ended generations, each with the number of the first message that listed it.
     ended: VecDeque<(u64, Departures)>,
     messages: u64,
 }
@@ -43,15 +43,16 @@ impl GenerationLog {
         self.present == generation || self.ended.iter().any(|(_, it)| it.generation == generation)
     }
 
-    /// The next message does not count for the replica of `group`.
+    /// Records that the replica of `group` has departed: from the next message on, lane heartbeats
+    /// do not count for it.
     pub(super) fn depart(&mut self, group: GroupId) {
         if self.departed.len() <= GROUPS_MAX {
             self.departed.insert(group);
         }
     }
 
-    /// Prepares a message, and returns its list. If replicas have departed, `next` gives the
-    /// generation that begins.
+    /// Prepares a message and returns its list of departures. If replicas have departed since the
+    /// last message, `next` supplies the new generation.
     pub(super) fn announce(&mut self, next: impl FnOnce() -> LaneGeneration) -> Vec<Departures> {
         self.messages += 1;
         if !self.departed.is_empty() {

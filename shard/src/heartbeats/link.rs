@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //!
-//! * A cover that has ended keeps the last contact that counted for it.
+//! * A cover (a replica's reliance on a link) that has ended keeps the last contact that counted
+//!   for it.
 //! * A follower's cover cannot end without a departure, which the next reply lists.
 //! * Every replica whose cover the other side ends is woken, and so is every replica of a link that
 //!   stays silent.
@@ -28,24 +29,25 @@ pub struct Contact {
 /// What a link and a [`Cover`] share.
 #[derive(Debug, Default)]
 struct CoverState {
-    /// The last contact that counts, once later ones do not.
+    /// Set when the cover ends, to the last contact that counts for it.
     ended: Cell<Option<Contact>>,
     busy_until: Cell<Time>,
 }
 
-/// One lane of another node: of followers or of leaders.
+/// The heartbeat state for one lane of another node, whose replicas either follow or lead those of
+/// this lane.
 #[derive(Debug)]
 pub(super) struct Link {
     /// The other lane's generation.
     pub(super) remote: Cell<LaneGeneration>,
-    /// On the side of the followers: the generations of their replies.
+    /// The generations of this lane's replies. Only set on the followers' side.
     pub(super) own: Option<RefCell<GenerationLog>>,
     pub(super) contact: Cell<Contact>,
     pub(super) is_silent: Cell<bool>,
     /// The other lane lists its departures.
     lists: Cell<bool>,
     covered: RefCell<BTreeMap<GroupId, Rc<CoverState>>>,
-    /// Groups that have not yet been woken because of the silence.
+    /// Groups that are still to be woken because the link is silent.
     pub(super) unwoken: RefCell<Vec<GroupId>>,
 }
 
@@ -66,8 +68,9 @@ impl Link {
         }
     }
 
-    /// Goes on with the generation `remote` that `message` names, and adds the groups for which it
-    /// does not count to `woken`. False if it counts for none: the link is over.
+    /// Advances the link to the generation `remote` of `message`, and adds the groups whose covers
+    /// end to `woken`. Returns false if the message does not continue the known generation, which
+    /// ends the link.
     pub(super) fn succeed(
         &self,
         remote: LaneGeneration,
@@ -85,8 +88,8 @@ impl Link {
         goes_on
     }
 
-    /// Records the `contact` that `message` proves. Groups that have slept through a silence need
-    /// not learn of it.
+    /// Records the `contact` that `message` proves. If the link was silent, groups that were not
+    /// woken yet can stay asleep.
     pub(super) fn record(&self, contact: Contact, message: &LaneHeartbeat) {
         self.contact.set(contact);
         self.lists.set(message.departures.is_some());
@@ -95,9 +98,9 @@ impl Link {
         }
     }
 
-    /// Notes that the other lane is silent, and adds the busy groups to `woken`. The others wait in
-    /// an order that depends on `seed`: two followers of a group that woke together would split
-    /// their votes.
+    /// Marks the link as silent, and adds its busy groups to `woken`. Idle groups are woken later,
+    /// in an order that depends on `seed`: two followers of a group that woke together would split
+    /// the vote.
     pub(super) fn fall_silent(&self, now: Time, seed: u64, woken: &mut Vec<GroupId>) {
         if self.is_silent.replace(true) || planted(Mutation::SleepThroughSilence) {
             return;
@@ -110,12 +113,12 @@ impl Link {
         unwoken.sort_by_key(|group| (group.0 ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     }
 
-    /// True if some replica relies on it.
+    /// True if a replica relies on the link.
     pub(super) fn is_used(&self) -> bool {
         !self.covered.borrow().is_empty()
     }
 
-    /// Later contacts count for the replica of `group`.
+    /// Makes later contacts on this link count as heartbeats for the replica of `group`.
     pub(super) fn cover(self: &Rc<Link>, group: GroupId) -> Cover {
         self.uncover(group);
         let covered = Rc::new(CoverState::default());
@@ -123,7 +126,8 @@ impl Link {
         Cover { link: self.clone(), group, covered }
     }
 
-    /// Later contacts do not count for the replica of `group`. False if they did not before.
+    /// Ends the cover of `group`, so that later contacts do not count for its replica. False if it
+    /// had no cover.
     fn uncover(&self, group: GroupId) -> bool {
         let Some(covered) = self.covered.borrow_mut().remove(&group) else { return false };
         debug_assert!(covered.ended.get().is_none(), "an ended cover keeps its last contact");
@@ -155,7 +159,8 @@ impl Cover {
         self.covered.ended.get().is_some()
     }
 
-    /// True while the replica needs no timer to notice that the other one is gone: it will be woken.
+    /// True while the replica needs no timer of its own: the lane wakes it if the remote replica
+    /// disappears.
     pub fn holds(&self) -> bool {
         !self.has_ended() && !self.link.is_silent.get()
     }
@@ -172,13 +177,13 @@ impl Cover {
         LaneGenerations { leader: self.link.remote.get(), follower: follower.unwrap_or_default() }
     }
 
-    /// True if it has not ended, and the other lane has this generation.
+    /// True if the cover has not ended, and the other lane has this generation.
     pub fn is_of(&self, generation: LaneGeneration) -> bool {
         !self.has_ended() && self.link.remote.get() == generation
     }
 
-    /// Until then the replica is woken as soon as the link is silent: clients would notice a late
-    /// election.
+    /// Until `until` the replica is woken as soon as the link is silent, because clients would
+    /// notice a late election.
     pub fn set_busy_until(&self, until: Time) {
         self.covered.busy_until.set(until);
     }

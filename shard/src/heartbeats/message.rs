@@ -1,4 +1,4 @@
-//! What lanes send to each other, and its bytes.
+//! The heartbeat messages between lanes, and their encoding.
 
 use crate::codec;
 use crate::codec::Codec;
@@ -30,7 +30,8 @@ codec! {
     struct LaneGenerations { leader, follower }
 }
 
-/// The replicas that have ended a generation of their lane. All others go on in the next one.
+/// The replicas whose departure ended a generation of their lane. All other replicas continue in
+/// the next generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Departures {
     /// The generation that has ended.

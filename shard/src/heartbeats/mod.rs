@@ -59,22 +59,22 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Heartbeats to a node stop after this long without a generation offered to it, unless a leader
-/// relies on it or waits for it.
+/// Heartbeats to a node stop when no leader has offered it a generation for this long, unless a
+/// leader relies on the node or waits for its return.
 const OFFER_MAX: Duration = Duration::from_secs(3);
 
 /// Number of sent heartbeats whose send times are remembered.
 const HEARTBEATS_MAX: usize = 64;
 
-/// The most idle groups that are woken at one tick because a link is silent or a node is back. Their
-/// elections must leave time for the busy ones.
+/// Maximum number of idle groups that are woken per tick because a link is silent or a node is
+/// back. Their elections must leave time for the busy groups.
 const WOKEN_PER_TICK: usize = 16;
 
 /// Each replica on a node lengthens the pause between the heartbeats of all its idle leaders by
 /// this, so that together they cost the same however many they are.
 const PAUSE_PER_REPLICA: Duration = Duration::from_millis(100);
 
-/// The limits of that pause.
+/// The limits of the pause between an idle leader's own heartbeats.
 pub(crate) const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(1800);
 
@@ -134,9 +134,10 @@ struct LivenessState {
     offered: BTreeMap<NodeId, Time>,
     follower_lanes: Links,
     followed: Links,
-    /// The groups whose leaders do without a follower until its node is back.
+    /// By node: the groups whose leaders wait for that node to come back, and do without its
+    /// follower until then.
     awaiting: BTreeMap<NodeId, BTreeSet<GroupId>>,
-    /// Those whose node is back.
+    /// The groups whose awaited node is back, and which are still to be woken.
     returned: BTreeSet<GroupId>,
     /// The groups that need a tick at once.
     woken: Vec<GroupId>,
@@ -221,8 +222,8 @@ impl Liveness {
         watched.map(silent_at).fold(inner.next_at, Time::min)
     }
 
-    /// The groups whose replicas need a tick at `now`, each once. To be called at every tick of the
-    /// lane; one that `is_late` wakes a single idle group.
+    /// Returns the groups whose replicas need a tick at `now`, each once. Call it at every tick of
+    /// the lane. If the tick `is_late`, only one idle group is woken.
     pub fn take_woken(&self, now: Time, is_late: bool) -> Vec<GroupId> {
         let inner = &mut *self.inner.borrow_mut();
         let mut room = if is_late { 1 } else { WOKEN_PER_TICK };
@@ -282,7 +283,8 @@ impl Liveness {
     fn receive_reply(&self, now: Time, from: NodeId, reply: &LaneHeartbeat) {
         let inner = &mut *self.inner.borrow_mut();
         let LaneGenerations { leader, follower } = reply.generations;
-        // Other lanes of this node, and its earlier runs, use the same numbers.
+        // Heartbeat numbers are not unique: other lanes of this node, and earlier process runs, use
+        // the same ones.
         if !self.leading.borrow().includes(leader) {
             return;
         }
@@ -291,7 +293,7 @@ impl Liveness {
         let contact = Contact { sent_at: inner.sent[sent].1, received_at: now };
         let place = (from, reply.lane);
         let known = inner.follower_lanes.get(&place);
-        // A reply that was overtaken may name a generation that has ended.
+        // A reordered, older reply may carry a generation that has ended.
         if known.is_some_and(|link| contact.sent_at < link.contact.get().sent_at) {
             return;
         }
@@ -302,8 +304,8 @@ impl Liveness {
         inner.returned.extend(inner.awaiting.remove(&from).into_iter().flatten());
     }
 
-    /// The leader of `group` is about to put generations on its heartbeats. It keeps the result as
-    /// long as it leads the same members.
+    /// Registers the leader of `group`, before it puts generations on its heartbeats. The leader
+    /// keeps the returned `Offer` as long as it leads the same members.
     pub fn lead(&self, group: GroupId) -> Offer {
         Offer { leading: self.leading.clone(), group }
     }

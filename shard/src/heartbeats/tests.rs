@@ -12,11 +12,11 @@ struct Pair {
     leaders: Liveness,
     followers: Liveness,
     now: Time,
-    /// False: the followers' release is older.
+    /// Whether heartbeats list departures. False simulates followers of an older release.
     lists: bool,
 }
 
-/// What the two replicas of a group keep.
+/// The offer and covers held by the leader and the follower of one group.
 struct Joined {
     offer: Option<Offer>,
     leader: Cover,

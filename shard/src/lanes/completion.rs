@@ -14,7 +14,7 @@ use flotilla_storage::journal::{Completion, JournalError};
 use flotilla_storage::store::{CheckpointCompletion, StoreError};
 use std::sync::Arc;
 
-/// The reason not to lead while the store cannot be written.
+/// The reason given for not leading while the store cannot be written.
 const STORE_UNAVAILABLE: &str = "its store cannot be written";
 
 /// Receives the reports of the journal and the checkpoints for one lane.
@@ -25,7 +25,7 @@ pub struct LaneCompletion {
 }
 
 impl Lanes {
-    /// The receivers of such reports, in the order of lanes.
+    /// The receivers of journal and checkpoint reports, in the order of the lanes.
     pub fn completions(&self) -> Vec<Arc<LaneCompletion>> {
         let completion = |inbox: &Arc<Inbox>| {
             Arc::new(LaneCompletion {
@@ -75,7 +75,7 @@ impl CheckpointCompletion for LaneCompletion {
     }
 
     fn unavailable(&self, error: &StoreError) {
-        // With a full disk leaders go on serving reads and deletes, as everywhere else.
+        // A full disk is no reason to step down: leaders keep serving reads and deletes.
         let may_lead = error.is_disk_full();
         control::set_may_lead(&self.shared, &self.inboxes, may_lead, STORE_UNAVAILABLE);
     }

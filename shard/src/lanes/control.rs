@@ -19,10 +19,10 @@ use std::time::{Duration, Instant};
 /// How often a node that transfers its leaderships checks whether it is done.
 const HAND_OVER_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The reason to leave leading to other nodes while the disk is full.
+/// The reason given for preferring other nodes as leaders while the disk is full.
 const DISK_FULL: &str = "its disk is full";
 
-/// The reason not to lead while the node stops.
+/// The reason given for not leading while the node stops.
 const STOPPING: &str = "it is stopping";
 
 /// The leader of a shard, as known by its replica on this node.
@@ -30,9 +30,9 @@ const STOPPING: &str = "it is stopping";
 pub struct Leadership {
     /// The shard.
     pub group: GroupId,
-    /// The node that should lead it if it can; every node computes the same one.
+    /// The node that should lead the shard if it can; every node computes the same one.
     pub preferred: NodeId,
-    /// The node that leads it, if known.
+    /// The node that leads the shard, if known.
     pub leader: Option<NodeId>,
 }
 
@@ -59,8 +59,9 @@ pub(super) fn set_may_lead(
     });
 }
 
-/// The reasons for a state of the node, such as not to lead. One reason is enough. Changes of the state are
-/// reported in the order in which they happened, whichever threads caused them.
+/// The set of reasons for a state of the node, such as being ineligible to lead. The state holds
+/// while there is any reason. Its changes are reported in the order in which they happened,
+/// whichever threads caused them.
 #[derive(Default)]
 pub(crate) struct Reasons {
     reasons: Mutex<BTreeSet<String>>,
@@ -125,9 +126,9 @@ impl Lanes {
         self.inner.shared.is_disk_scarce.store(is_scarce, Relaxed);
     }
 
-    /// Sets the result of comparing wall clocks: this node's is `behind_ms` behind the two middle
-    /// ones, the earlier first. If all replicas were restarted, a new leader waits for this before
-    /// it accepts writes, for a limited time.
+    /// Sets the result of comparing the nodes' wall clocks: this node's is `behind_ms` behind the
+    /// two median clocks, the earlier first. After all replicas were restarted, a new leader waits
+    /// for this result, for a limited time, before it accepts writes.
     pub fn set_wall_clocks(&self, behind_ms: [i64; 2]) {
         self.inner.shared.set_wall_clocks(behind_ms);
     }
@@ -140,8 +141,8 @@ impl Lanes {
     }
 
     /// Adds or removes `reason` as a reason to prefer other nodes as leaders. While there is any,
-    /// the node transfers its leaderships to nodes without one, and keeps those that none of them
-    /// can take, so that no group stops if all nodes have one.
+    /// the node transfers its leaderships to nodes that are not reluctant. It keeps the leaderships
+    /// that no such node can take, so that no group stops if all nodes are reluctant.
     pub fn set_reluctant(&self, reluctant: bool, reason: &str) {
         let inner = &self.inner;
         inner.shared.reluctant.set(reason, reluctant, |is_reluctant| {
@@ -174,14 +175,14 @@ impl Lanes {
         self.inner.shared.is_disk_full.load(Relaxed)
     }
 
-    /// This node runs on an old copy of its data directory: its replicas have forgotten votes, and
-    /// entries that they acknowledged. They become suspect, durably.
+    /// Declares that this node runs on an old copy of its data directory, so its replicas have lost
+    /// votes and acknowledged entries. They are durably marked as suspect.
     pub fn mark_old_copy(&self, reason: &str) {
         self.inner.shared.mark_old_copy(reason);
     }
 
-    /// Raises every shard that is led here, and has a lower one, to `format`. To be repeated until
-    /// [`Lanes::formats`] shows that all shards have risen.
+    /// Upgrades to `format` every shard that is led here and has a lower format. Repeat the call
+    /// until [`Lanes::formats`] shows that all shards are upgraded.
     pub fn raise_format(&self, format: Format) {
         let statuses = self.inner.shared.statuses.load();
         let lower = statuses.iter().filter(|(_, entry)| entry.status.format() < format);
@@ -285,7 +286,7 @@ mod tests {
                     for _ in 0..1000 {
                         for holds in [true, false] {
                             reasons.set(reason, holds, |is_any| {
-                                // As long as another thread needs to interleave.
+                                // Give another thread the chance to interleave.
                                 std::thread::yield_now();
                                 reported.lock().push(is_any);
                             });

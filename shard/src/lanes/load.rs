@@ -20,13 +20,14 @@ pub(crate) struct ReplicaLoad {
 /// The resources that all groups of a lane hold.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LaneLoad {
-    /// The need for a checkpoint: see [`Replica::checkpoint_pressure_bytes`](crate::Replica::checkpoint_pressure_bytes).
+    /// The checkpoint pressure: see
+    /// [`Replica::checkpoint_pressure_bytes`](crate::Replica::checkpoint_pressure_bytes).
     pub(crate) pressure_bytes: u64,
-    /// Rows in memtables.
+    /// Bytes of rows in memtables.
     pub(crate) memtable_bytes: u64,
-    /// Logs in the journal.
+    /// Sizes of the logs in the journal.
     pub(crate) logs: LogSizes,
-    /// Log in memory.
+    /// Bytes of log entries cached in memory.
     pub(crate) log_cache_bytes: u64,
     /// Number of groups whose writes wait for the store.
     pub(crate) stalled: u64,
@@ -42,7 +43,7 @@ impl LaneLoad {
         self.stalled += u64::from(held.is_stalled);
     }
 
-    /// Takes back [`LaneLoad::include`].
+    /// Undoes [`LaneLoad::include`].
     pub(crate) fn exclude(&mut self, held: &ReplicaLoad) {
         self.pressure_bytes -= held.pressure_bytes;
         self.memtable_bytes -= held.memtable_bytes;
@@ -68,7 +69,7 @@ impl std::ops::Add for LaneLoad {
 
 /// Sizes below this share the first class.
 const FIRST_CLASS_BYTES: u64 = 64 << 10;
-/// The last class begins at 32 TiB.
+/// Number of size classes for logs. The last begins at 16 TiB.
 const CLASSES: usize = 30;
 
 /// Sizes of logs, by class.

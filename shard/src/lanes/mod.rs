@@ -83,15 +83,15 @@ pub struct Lanes {
 pub struct ShardCounters {
     /// The shard.
     pub group: GroupId,
-    /// The version of its range.
+    /// The version of the shard's range.
     pub version: u64,
-    /// About how many bytes its keys and values have.
+    /// Estimated size of the shard's keys and values.
     pub bytes: u64,
     /// Keys that were read since the replica was opened.
     pub read: u64,
-    /// Keys that were written since then.
+    /// Keys that were written since the replica was opened.
     pub written: u64,
-    /// It gives or takes keys, or its new size is not known yet.
+    /// The shard is in a handover, or its size after one is not known yet.
     pub is_handing_over: bool,
 }
 
@@ -110,7 +110,7 @@ pub struct LaneOptions {
     /// when a restart would have to apply too much again: see
     /// [`ReplicaOptions::replay_weight`](crate::ReplicaOptions::replay_weight).
     pub memtable_bytes_max: u64,
-    /// The same happens this long after the last time.
+    /// A memtable is also frozen this long after its last freeze.
     pub checkpoint_age_max: Duration,
     /// Bytes of log that all replicas together keep for followers that lag behind. Less while the
     /// journal's files exceed their limit.
@@ -205,8 +205,8 @@ impl Lanes {
         self.tell(request.group, Event::Request(request));
     }
 
-    /// Serves a get or a page on this thread, if the replica of `group` allows that now. Unless it `may_block`, only rows in
-    /// memory are found.
+    /// Serves a get or a scan page on the calling thread, if the replica of `group` allows that
+    /// now. Unless `may_block` is set, only rows in memory are found.
     pub fn read_directly(
         &self,
         group: GroupId,
@@ -234,46 +234,49 @@ impl Lanes {
         }
     }
 
-    /// Sets who decides about replicas that begin and end while the node runs.
+    /// Sets the receiver of the events that create and remove replicas while the node runs.
     pub(crate) fn set_lifecycle(&self, lifecycle_events: Arc<dyn LifecycleEvents>) {
         self.inner.shared.set_lifecycle(lifecycle_events);
     }
 
-    /// Starts a replica that has never lived, with `record` as its first one in the journal.
+    /// Starts a newly created replica, with `record` as its first record in the journal.
     pub(crate) fn start_replica(&self, record: Bytes, start: ReplicaStart) {
         let lane = self.lane_of(start.meta.descriptor.group);
         self.inner.inboxes[lane].put(LaneEvent::StartReplica(record, Box::new(start)));
     }
 
-    /// Ends the replica of `group`, and deletes its data.
+    /// Stops the replica of `group`, and deletes its data.
     pub(crate) fn remove_replica(&self, group: GroupId) {
         self.inner.inboxes[self.lane_of(group)].put(LaneEvent::RemoveReplica(group));
     }
 
-    /// Takes the transactions that leaders here have reported since the last call.
+    /// Takes the overdue transactions that leaders on this node have reported since the last call.
     pub fn take_overdue(&self) -> Vec<crate::replica::OverdueTransaction> {
         std::mem::take(&mut self.inner.shared.overdue.lock())
     }
 
-    /// Takes the shards whose leaders here have asked, since the last call, for their handovers to go on.
+    /// Takes the shards whose leaders on this node have asked, since the last call, to continue
+    /// their handovers.
     pub fn take_handovers(&self) -> Vec<Descriptor> {
         std::mem::take(&mut self.inner.shared.handovers.lock())
     }
 
-    /// Starts the first replica of a new group, unless one has ever lived here. May be called again.
+    /// Starts the first replica of a new group, unless this node has ever had a replica of it.
+    /// Idempotent.
     pub fn found(&self, descriptor: Descriptor) {
         self.inner.shared.lifecycle_events().inspect(|events| events.founded(descriptor));
     }
 
-    /// A number that grows whenever a replica here begins or ends, or has another leader, descriptor
-    /// or format. What was derived from these after reading the number holds while it stays the same.
+    /// A counter that grows whenever a replica on this node is created or removed, or its leader,
+    /// descriptor or format changes. State derived from these after reading the counter is valid
+    /// while the counter is unchanged.
     pub fn changes(&self) -> u64 {
         self.inner.shared.changes.load(Ordering::Acquire)
     }
 
     /// Waits until [`Lanes::changes`] differs from `seen`.
     pub async fn changed(&self, seen: u64) {
-        // Created first, so that no change is missed between the look and the wait.
+        // Created first, so that no change is missed between the check and the wait.
         let changed = self.inner.shared.changed.notified();
         if self.changes() == seen {
             changed.await;
@@ -293,21 +296,22 @@ impl Lanes {
         statuses.iter().map(|(group, entry)| (*group, entry.status.replica())).collect()
     }
 
-    /// The replicas on this node that neither vote nor acknowledge, because they may have forgotten something.
+    /// The replicas on this node that neither vote nor acknowledge, because they may have lost
+    /// durable state.
     pub fn suspects(&self) -> Vec<(GroupId, ReplicaId)> {
         let statuses = self.inner.shared.statuses.load();
         let suspects = statuses.iter().filter(|(_, entry)| entry.status.is_suspect());
         suspects.map(|(group, entry)| (*group, entry.status.replica())).collect()
     }
 
-    /// The shards that are led here, as other nodes should know them.
+    /// Reports for other nodes about the shards that are led here.
     pub fn reports(&self) -> Vec<ShardReport> {
         let statuses = self.inner.shared.statuses.load();
         let led = statuses.values().filter(|entry| entry.status.role() == Role::Leader);
         led.map(SharedStatus::report).collect()
     }
 
-    /// The same for one shard; `None` unless it is led here.
+    /// The report for one shard; `None` unless it is led here.
     pub fn report(&self, group: GroupId) -> Option<ShardReport> {
         let statuses = self.inner.shared.statuses.load();
         let led = statuses.get(&group).filter(|entry| entry.status.role() == Role::Leader);
@@ -322,7 +326,7 @@ impl Lanes {
             .for_each(|inbox| inbox.put(LaneEvent::LaneHeartbeats(from, heartbeats.to_vec())));
     }
 
-    /// Messages to `node` were lost, or its connection is gone.
+    /// Tells the replicas that messages to `node` were lost, or that its connection is gone.
     pub fn unreachable(&self, node: NodeId) {
         self.inner.inboxes.iter().for_each(|inbox| inbox.put(LaneEvent::Unreachable(node)));
     }
@@ -347,8 +351,8 @@ impl Lanes {
         self.inner.shared.statuses.load().get(&group)?.status.leader_node()
     }
 
-    /// The status of every shard with keys and a replica here, ordered by group. The meta group is
-    /// none: see [`Lanes::meta_status`].
+    /// The status of every shard with keys and a replica here, ordered by group. Excludes the meta
+    /// group: see [`Lanes::meta_status`].
     pub fn statuses(&self) -> Vec<ShardStatus> {
         let statuses = self.inner.shared.statuses.load();
         let shards = statuses.values().filter(|entry| entry.has_keys());
@@ -452,7 +456,7 @@ impl Lanes {
         lanes.into_iter().enumerate().filter(|(_, items)| !items.is_empty())
     }
 
-    /// What the node remembers for its operators.
+    /// The node's diagnostic data for operators.
     pub fn diagnosis(&self) -> &Arc<Diagnosis> {
         &self.inner.shared.diagnosis
     }

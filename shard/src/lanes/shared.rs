@@ -34,27 +34,29 @@ use std::sync::atomic::{
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// When logs reach this part of their budget they are compacted to a little less, so that this does
-/// not happen at each checkpoint, and the budget is never exceeded in between.
+/// When logs reach the limit, in thousandths of their budget, they are compacted to the lower
+/// target. The gap avoids compacting at every checkpoint, and the headroom keeps them within the
+/// budget in between.
 const LOG_LIMIT_PERMILLE: u64 = 900;
 const LOG_TARGET_PERMILLE: u64 = 800;
 
-/// While the journal's files are too large and hold too little that can be freed, logs are
-/// compacted to this part of the files' limit: then a third of the files is dead, and can be freed.
+/// While the journal's files are too large and hold too little reclaimable space, logs are
+/// compacted to this many thousandths of the files' limit. A third of the files is then dead, and
+/// can be freed.
 const LOG_OF_FILES_PERMILLE: u64 = 500;
 
-/// The caches of all logs together may hold this fraction of the node's budget, and a quarter of
-/// that when the budget is nearly used up.
+/// All log caches together may hold the node's memory budget divided by this, and a quarter of that
+/// when the budget is nearly used up.
 const LOG_CACHES_PART: u64 = 8;
 
 /// The limits for the cache of a single log.
 const LOG_CACHE_BYTES_MIN: u64 = 16 << 10;
 const LOG_CACHE_BYTES_MAX: u64 = 1 << 20;
 
-/// After a longer pause of the lane its shards get no more than for this time.
+/// The longest time for which one refill grants write allowance, however long the lane has paused.
 const REFILL_MAX: Duration = Duration::from_millis(100);
 
-/// What the rate of writes is derived from.
+/// The state from which the permitted write rate is derived.
 struct WriteRate {
     throttle: Throttle,
     refilled_at: Instant,
@@ -67,7 +69,7 @@ impl WriteRate {
     }
 }
 
-/// The accounts for what groups hold.
+/// The memory accounts and metrics to which the load of all groups is reported.
 struct Accounts {
     budget: Budget,
     memtables: Account,
@@ -80,7 +82,8 @@ struct Accounts {
 }
 
 impl Accounts {
-    /// Merged memtables that stay readable take memory, too, with a limit of their own.
+    /// Charges merged memtables that stay readable to the memtable account. They have a limit of
+    /// their own.
     fn count_merged(&self) {
         let Some(checkpoints) = &self.checkpoints else { return };
         let bytes = checkpoints.merged_bytes();
@@ -98,24 +101,24 @@ pub(crate) struct LanesShared {
     pub(super) changes: AtomicU64,
     /// Wakes the tasks in [`Lanes::changed`](super::Lanes::changed).
     pub(super) changed: tokio::sync::Notify,
-    /// Until this time lanes leave out no ticks.
+    /// Lanes skip no ticks until this time.
     requests_until: AtomicU64,
-    /// Until the router takes them.
+    /// Overdue transactions that leaders have reported, until the router takes them.
     pub(crate) overdue: Mutex<Vec<OverdueTransaction>>,
     pub(crate) handovers: Mutex<Vec<crate::descriptor::Descriptor>>,
     halted: AtomicBool,
     on_halt: Mutex<OnHalt>,
-    /// By lane: the need for a checkpoint, as last reported.
+    /// By lane: the checkpoint pressure, as last reported.
     pressure_bytes: Vec<AtomicU64>,
     freeze_round: AtomicU64,
-    /// By lane: the rest of the last report.
+    /// By lane: the load, as last reported.
     loads: Mutex<Vec<LaneLoad>>,
     accounts: OnceLock<Accounts>,
     stalls: Mutex<WriteStalls>,
     pub(super) is_disk_full: AtomicBool,
     pub(super) is_disk_scarce: AtomicBool,
     is_memory_full: AtomicBool,
-    /// What all replicas may write, and how that is found.
+    /// The write allowance that all replicas share; `write_rate` determines its refills.
     write_account: Arc<WriteAccount>,
     write_rate: Mutex<WriteRate>,
     log_share_bytes: AtomicU64,
@@ -124,13 +127,14 @@ pub(crate) struct LanesShared {
     is_cache_over: AtomicBool,
     /// This node runs on an old copy of its data and must not take part.
     is_old_copy: AtomicBool,
-    /// Milliseconds from this node's steady clock to the two middle ones of the nodes' wall clocks.
+    /// Offsets in milliseconds from this node's monotonic clock to the two median wall clocks of
+    /// the nodes.
     middle_ms: [AtomicI64; 2],
     /// Reasons why this node must not lead.
     pub(super) forbidden: Reasons,
     /// Reasons to prefer other nodes as leaders.
     pub(super) reluctant: Reasons,
-    /// Decides about replicas that begin and end while the node runs.
+    /// Receives the events that create and remove replicas while the node runs.
     lifecycle_events: OnceLock<Arc<dyn LifecycleEvents>>,
 }
 
@@ -184,12 +188,12 @@ impl LanesShared {
         }
     }
 
-    /// Sets who decides about replicas that begin and end. Only the first call counts.
+    /// Sets the receiver of the events that create and remove replicas. Only the first call counts.
     pub(crate) fn set_lifecycle(&self, lifecycle_events: Arc<dyn LifecycleEvents>) {
         let _ = self.lifecycle_events.set(lifecycle_events);
     }
 
-    /// Who decides about replicas that begin and end; `None` if they never do.
+    /// The receiver of the events that create and remove replicas; `None` if none was set.
     pub(crate) fn lifecycle_events(&self) -> Option<&Arc<dyn LifecycleEvents>> {
         self.lifecycle_events.get()
     }
@@ -265,7 +269,7 @@ impl LanesShared {
         self.changed.notify_waiters();
     }
 
-    /// The replica of `group` has ended.
+    /// Removes the published status of the replica of `group`, which has stopped.
     pub(crate) fn withdraw(&self, group: GroupId) {
         self.statuses.rcu(|statuses| {
             let mut statuses = BTreeMap::clone(statuses);
@@ -294,9 +298,9 @@ impl LanesShared {
         self.reluctant.is_any()
     }
 
-    /// Sets the offset of this node's wall clock: it is `behind_ms` behind the two middle ones of
-    /// the nodes. Those are extrapolated with the steady clock until the next call, so that changes
-    /// of this node's wall clock do not matter.
+    /// Sets the offset of this node's wall clock: it is `behind_ms` behind the two median wall
+    /// clocks of the nodes. The medians are extrapolated with the monotonic clock until the next
+    /// call, so that jumps of this node's wall clock do not matter.
     pub(super) fn set_wall_clocks(&self, behind_ms: [i64; 2]) {
         let offset_ms = clock::wall_ms().cast_signed() - steady_ms(clock::now());
         for (cell, behind_ms) in self.middle_ms.iter().zip(behind_ms) {
@@ -328,7 +332,7 @@ impl LanesShared {
         self.log_keep_bytes.load(Relaxed) < u64::MAX || self.is_cache_over.load(Relaxed)
     }
 
-    /// A lane has had requests, and more may follow until `until`.
+    /// Records that a lane has had requests, so that no lane skips ticks before `until`.
     pub(crate) fn expect_requests(&self, until: Time) {
         self.requests_until.fetch_max(until.0, Relaxed);
     }
@@ -341,12 +345,12 @@ impl LanesShared {
         self.freeze_round.load(Acquire)
     }
 
-    /// The account of all writes of the node.
+    /// The write allowance that all replicas of the node share.
     pub(crate) fn write_account(&self) -> Arc<WriteAccount> {
         self.write_account.clone()
     }
 
-    /// Adds to the account what may be written until the next tick.
+    /// Refills the node's write allowance for the time until the next tick.
     fn refill_account(&self, sum: &LaneLoad) {
         let checkpoints = self.accounts.get().and_then(|accounts| accounts.checkpoints.as_ref());
         let Some(checkpoints) = checkpoints else { return };
@@ -368,7 +372,8 @@ impl LanesShared {
         self.write_account.refill(bytes_per_second.map(|bytes| (bytes as f64 * elapsed) as u64));
     }
 
-    /// Takes the load of a lane's groups, without the need for a checkpoint of those that freeze now.
+    /// Records the load of a lane's groups. It excludes the checkpoint pressure of memtables that
+    /// are being frozen now.
     pub(crate) fn report(&self, lane: usize, load: LaneLoad) {
         self.report_pressure(lane, load.pressure_bytes);
         let mut loads = self.loads.lock();
@@ -388,7 +393,7 @@ impl LanesShared {
 
     /// Derives the conditions of the node from the load of all lanes.
     fn conclude(&self, sum: LaneLoad) {
-        // Rows that are overwritten again and again take no memory, but the log of them grows.
+        // Repeatedly overwritten rows take no more memory, but their log grows.
         let waiting_bytes = sum.memtable_bytes.max(sum.pressure_bytes);
         self.is_memory_full
             .store(waiting_bytes > full_bytes(self.options.memtable_bytes_max), Relaxed);

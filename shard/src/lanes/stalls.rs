@@ -1,6 +1,6 @@
-//! Times in which writes wait for the store: counted, and reported in the log.
+//! Write stalls, in which writes wait for the store: counts their duration, and logs a warning.
 //!
-//! Short waits are normal while much is written. A line in the log says so once they add up, at most once a
+//! Short stalls are normal under heavy writes. A warning is logged once they add up, at most once a
 //! minute.
 
 use crate::diagnosis::{EventKind, Events};
@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 const REASON: &str = "more is written than the disk or the processor can merge";
 
-/// The log gets a line when writes have waited for this long since the last one.
+/// A warning is logged once writes have stalled for this long in total since the last one.
 const REPORTED_MIN: Duration = Duration::from_secs(1);
 
-/// The least time between two such lines.
+/// The least time between two warnings about write stalls.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The waits of one node.
+/// The write stalls of one node.
 #[derive(Default)]
 pub(super) struct WriteStalls {
     /// Set while writes wait: the time up to which their wait is counted.
@@ -24,8 +24,8 @@ pub(super) struct WriteStalls {
 }
 
 impl WriteStalls {
-    /// The writes of `shards` shards wait at `now`. Returns the time that has to be counted: that since the
-    /// last call, if writes waited then.
+    /// Records that the writes of `shards` shards are stalled at `now`. Returns the stall time to
+    /// add to the metrics: the time since the last call if writes were stalled then, else zero.
     pub(super) fn observe(&mut self, now: Instant, shards: u64, events: &Events) -> Duration {
         let before = std::mem::replace(&mut self.counted_until, (shards > 0).then_some(now));
         let waited = before.map_or(Duration::ZERO, |before| now.saturating_duration_since(before));
@@ -39,7 +39,7 @@ impl WriteStalls {
         waited
     }
 
-    /// The time to report now, if it is worth a line.
+    /// The accumulated stall time, if a warning is due now.
     fn due_report(&mut self, now: Instant) -> Option<Duration> {
         let is_soon =
             self.reported_at.is_some_and(|at| now.saturating_duration_since(at) < REPORT_INTERVAL);

@@ -10,17 +10,17 @@ use crate::machine::ShardMeta;
 use bytes::{Bytes, BytesMut};
 use flotilla_raft::ReplicaId;
 
-/// The first byte of a birth by order. Births at the bootstrap of a cluster consist of the shard's
-/// record alone, which begins with its version.
+/// The first byte of the creation record of a replica with an explicit id. Records from a cluster's
+/// bootstrap consist of the shard's record alone, which begins with its version.
 const BY_ORDER: u8 = 128;
 
 /// Identifies a replica, and the state of its shard when it was created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreationRecord {
-    /// The replica, if a leader ordered its birth; `None` for replicas of the cluster's bootstrap,
-    /// whose id is in the descriptor.
+    /// The replica's id, if it was created after the cluster's bootstrap; `None` for bootstrap
+    /// replicas, whose id is in the descriptor.
     pub replica: Option<ReplicaId>,
-    /// The shard as it was then.
+    /// The shard's record when the replica was created.
     pub meta: ShardMeta,
 }
 

@@ -1,11 +1,12 @@
-//! The replicas that have ever lived in a data directory, and which may begin to.
+//! The replicas that have ever existed in a data directory, and which ones may be created there.
 //!
-//! A disk gives birth only to replicas with ids above all that have lived there in that group: an
-//! order may arrive long after its replica was removed, and a replica that began again under its old
-//! id would have forgotten its votes. The journal says which replicas live now; this list is kept
-//! beside it, so that a damaged journal cannot make a replica look unborn.
+//! A directory creates only replicas whose ids are above all that it has had in that group. An
+//! order to create one may arrive long after the replica was removed, and a replica that started
+//! again under its old id would have forgotten its votes. The journal says which replicas exist
+//! now; this list is kept beside it, so that a damaged journal cannot make a replica look as if it
+//! had never existed.
 //!
-//! Invariant: an id is in the list, durably, before the replica's birth is in the journal.
+//! Invariant: an id is durably in the list before the replica's creation record is in the journal.
 //!
 //! What is absent: the file (the engine's), and the data of replicas.
 
@@ -29,9 +30,9 @@ codec! { pub struct Inventory { replicas } }
 /// The latest replica of a group in this directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LatestReplica {
-    /// Its id.
+    /// The replica's id.
     pub replica: ReplicaId,
-    /// It was removed from its group, and its data are deleted or being deleted.
+    /// The replica was removed from its group, and its data are deleted or being deleted.
     pub is_dead: bool,
 }
 
@@ -40,13 +41,14 @@ codec! { struct LatestReplica { replica, is_dead } }
 /// What a directory knows about a replica that another node has addressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// It lives here.
+    /// The replica exists here.
     Present,
-    /// No replica with its id has lived here, and none of the group lives here now: it may be born.
+    /// The replica has never existed here, and the group has no replica here now: it may be
+    /// created.
     Unborn,
-    /// It lived here, or must have: its state is lost.
+    /// The replica existed here, or must have, and its state is lost.
     Lost,
-    /// An earlier replica of the group still lives here, and has to die first.
+    /// An earlier replica of the group still exists here, and must be removed first.
     Occupied,
 }
 
@@ -74,56 +76,59 @@ impl Inventory {
         self.replicas.iter().map(|(group, latest)| (*group, *latest))
     }
 
-    /// `replica` lives here from now on.
+    /// Records the creation of `replica`.
     ///
     /// # Panics
     ///
-    /// If it may not be born here.
+    /// If the replica may not be created here.
     pub fn begin(&mut self, group: GroupId, replica: ReplicaId) {
         assert_eq!(self.presence(group, replica), Presence::Unborn, "a second life of {replica}");
         self.replicas.insert(group, LatestReplica { replica, is_dead: false });
     }
 
-    /// `replica` of the cluster's bootstrap has lived here since before there was a list.
+    /// Records a replica that predates the inventory, such as one from the cluster's bootstrap. No
+    /// effect if the group is listed.
     pub fn found(&mut self, group: GroupId, replica: ReplicaId) {
         self.replicas.entry(group).or_insert(LatestReplica { replica, is_dead: false });
     }
 
-    /// The latest replica of `group` here was removed from its group.
+    /// Marks the latest replica of `group` as removed.
     pub fn end(&mut self, group: GroupId) {
         if let Some(latest) = self.replicas.get_mut(&group) {
             latest.is_dead = true;
         }
     }
 
-    /// True if the meta group's first replica on `node` lives here: only founders have the id of their node.
+    /// True if a founding replica of the meta group exists here. Only founders have the id of their
+    /// `node` as replica id.
     fn is_founder_alive(&self, node: NodeId) -> bool {
         self.get(META_GROUP).is_some_and(|it| it.replica.0 == node.0 && !it.is_dead)
     }
 
-    /// The list was damaged, and is restored from the journal. If that knows no replica of the meta group
-    /// here, one may have lived here all the same: `node` must not found the group again.
+    /// Keeps `node` from founding the meta group again, after a damaged inventory was rebuilt from
+    /// the journal. A replica of that group may have existed here even if the journal knows none.
     pub fn distrust(&mut self, node: NodeId) {
         let dead = LatestReplica { replica: ReplicaId(node.0), is_dead: true };
         self.replicas.entry(META_GROUP).or_insert(dead);
     }
 }
 
-/// The groups whose data are in a directory, by what is to become of them.
+/// The groups with data in a directory, divided into those to start and those to delete.
 #[derive(Debug, Default)]
 pub struct StoredGroups {
-    /// Replicas that live here, in the order of their groups.
+    /// The replicas that exist here, ordered by group.
     pub present: Vec<LocalReplica>,
     /// Groups whose data are to be deleted: their replicas were removed, or nothing is left of them.
     pub ended: Vec<GroupId>,
 }
 
-/// A replica that lives in a directory.
+/// A replica that exists in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalReplica {
-    /// Its id.
+    /// The replica's id.
     pub replica: ReplicaId,
-    /// Its shard, as first described, or as in the last checkpoint if that is lost.
+    /// The shard's descriptor from the creation record, or from the last checkpoint if that record
+    /// is lost.
     pub descriptor: Descriptor,
 }
 
@@ -132,8 +137,8 @@ impl Inventory {
     /// the cluster's bootstrap that `node` has hosted from the beginning; `stored` returns the
     /// descriptor of a group from its last checkpoint.
     ///
-    /// A replica that lives here, but of which the journal has lost everything, is present: it comes
-    /// back as suspect, and its group replaces it.
+    /// A listed replica of which the journal has lost everything still counts as present: it
+    /// restarts as suspect, and its group replaces it.
     pub fn compare(
         &mut self,
         node: NodeId,
@@ -148,7 +153,7 @@ impl Inventory {
                 Ok(CreationRecord { replica: Some(replica), meta }) => {
                     Some(LocalReplica { replica, descriptor: meta.descriptor })
                 }
-                // The record is lost, and the group is suspect.
+                // The creation record is lost, and the group is suspect.
                 Err(_) => stored(*group).and_then(|descriptor| {
                     Some(LocalReplica { replica: descriptor.replica_on(node)?, descriptor })
                 }),
@@ -159,7 +164,8 @@ impl Inventory {
                 described.insert(*group, present);
             }
         }
-        // Later: of a shard that has left this node and returned, the founder is dead.
+        // Bootstrap replicas come second: if a shard has left this node and returned, its bootstrap
+        // replica was removed.
         for descriptor in founded {
             if let Some(replica) = descriptor.replica_on(node) {
                 self.found(descriptor.group, replica);
@@ -169,8 +175,9 @@ impl Inventory {
         }
         let has_traces = |group| journal.groups.contains_key(&group) || stored(group).is_some();
         if self.is_founder_alive(node) && journal.corrupt.is_empty() && !has_traces(META_GROUP) {
-            // The node stopped before the birth was durable, so the replica has never voted. It may begin
-            // again: if too many founders were lost that way, the meta group could never elect a leader.
+            // The node stopped before the creation record was durable, so the replica has never
+            // voted. It may be created again: if too many founders were lost that way, the meta
+            // group could never elect a leader.
             self.replicas.remove(&META_GROUP);
         }
         let mut found = StoredGroups::default();
@@ -251,14 +258,15 @@ mod tests {
         assert_eq!(found.present[0].replica, ReplicaId(7));
         assert_eq!(inventory.presence(GroupId(5), ReplicaId(9)), Presence::Lost);
 
-        // A lost inventory is restored from the births.
+        // A lost inventory is rebuilt from the creation records.
         let mut inventory = Inventory::default();
         let found = inventory.compare(NODE, vec![], &journal(&[(4, Some(8))]), |_| None);
         assert_eq!(groups(&found).0, [4]);
         assert_eq!(inventory.presence(GroupId(4), ReplicaId(7)), Presence::Lost);
     }
 
-    /// The list is saved before the birth is in the journal, and the node may stop in between.
+    /// The inventory is saved before the creation record is in the journal, and the node may stop
+    /// in between.
     #[test]
     fn a_founder_begins_again_only_if_it_has_never_begun() {
         let meta_group = |inventory: &Inventory| inventory.get(META_GROUP);
@@ -307,7 +315,8 @@ mod tests {
         assert_eq!(Inventory::decode(&mut input), Ok(inventory));
     }
 
-    /// A shard of the bootstrap has left this node and returned, under an id of its own. Then the list is lost.
+    /// A bootstrap shard has left this node and returned under a new replica id. Then the inventory
+    /// is lost.
     #[test]
     fn the_journal_knows_a_returned_replica_whose_list_was_lost() {
         let returned = journal(&[(2, Some(7))]);
@@ -327,7 +336,8 @@ mod tests {
         }
     }
 
-    /// The birth is the record that names the replica. Its rows may be the last ones.
+    /// The creation record identifies the replica. Even without it the rows must be kept: they may
+    /// be the last copy.
     #[test]
     fn a_lost_list_and_a_lost_birth_end_no_replica_with_rows() {
         let mut damaged = journal(&[(5, Some(2))]);

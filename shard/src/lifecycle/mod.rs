@@ -46,7 +46,7 @@ pub enum LifecycleStep {
         /// The shard's record.
         meta: Box<ShardMeta>,
     },
-    /// Save the inventory, then end the replica of this group and delete its data.
+    /// Save the inventory, then stop the replica of this group and delete its data.
     End(GroupId),
 }
 
@@ -61,14 +61,14 @@ impl LifecycleStep {
     }
 }
 
-/// The end of a replica: what is still under way.
+/// The progress of a replica's removal.
 #[derive(Clone, Copy, Debug, Default)]
 struct PendingRemoval {
     journal_done: bool,
     store_done: bool,
 }
 
-/// Decides which replicas begin and end on a node.
+/// Decides which replicas are created and removed on a node.
 #[derive(Debug, Default)]
 pub struct Lifecycle {
     inventory: Inventory,
@@ -76,17 +76,17 @@ pub struct Lifecycle {
 }
 
 impl Lifecycle {
-    /// Begins with the replicas that lived here at the start of the node.
+    /// Begins with the inventory as of the node's start.
     pub fn new(inventory: Inventory) -> Lifecycle {
         Lifecycle { inventory, ending: BTreeMap::new() }
     }
 
-    /// The replicas that have ever lived here.
+    /// The replicas that have ever existed on this node.
     pub fn inventory(&self) -> &Inventory {
         &self.inventory
     }
 
-    /// `from` has addressed a replica that is not running here.
+    /// Handles a message from the node `from` to a replica that is not running here.
     pub fn addressed(
         &self,
         from: NodeId,
@@ -102,7 +102,8 @@ impl Lifecycle {
         Some(LifecycleStep::Send(from, ReplicaNote { group, replica, news }))
     }
 
-    /// `from` has sent a note about a group that has no replica here.
+    /// Handles a note about a group that has no replica here. An order to create a replica is
+    /// followed if the inventory allows it.
     pub fn noted(&mut self, note: ReplicaNote) -> Option<LifecycleStep> {
         let ReplicaNote { group, replica, news: ReplicaNews::Birth { meta } } = note else {
             return None;
@@ -115,8 +116,8 @@ impl Lifecycle {
         Some(LifecycleStep::Begin { replica, meta })
     }
 
-    /// `replica` belongs to the founders of a group that is created now. It begins once in the life of
-    /// this directory.
+    /// Creates `replica` as a founder of a new group, unless this directory has ever had a replica
+    /// of that group.
     pub fn founded(&mut self, replica: ReplicaId, meta: ShardMeta) -> Option<LifecycleStep> {
         let group = meta.descriptor.group;
         if self.inventory.get(group).is_some() {
@@ -126,7 +127,7 @@ impl Lifecycle {
         Some(LifecycleStep::Begin { replica, meta: Box::new(meta) })
     }
 
-    /// The group has removed `replica`, which runs here.
+    /// Starts removing `replica`, which runs here and which its group has removed.
     pub fn removed(&mut self, group: GroupId, replica: ReplicaId) -> Option<LifecycleStep> {
         if self.ending.contains_key(&group) {
             return None;
@@ -137,12 +138,12 @@ impl Lifecycle {
         Some(LifecycleStep::End(group))
     }
 
-    /// True while something of the group's last replica may be left.
+    /// True while the removal of the group's last replica is in progress.
     fn is_ending(&self, group: GroupId) -> bool {
         self.ending.contains_key(&group) && !planted(Mutation::BirthBeforeBurial)
     }
 
-    /// The journal has recorded the end of the group's replica.
+    /// The journal has recorded the removal of the group's replica.
     pub fn journal_done(&mut self, group: GroupId) {
         self.part_done(group, |ending| ending.journal_done = true);
     }

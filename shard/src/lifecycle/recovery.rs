@@ -42,14 +42,15 @@ pub enum RecoveryError {
     Store(#[from] StoreError),
 }
 
-/// How many entries of leaders may follow each other at the end of a log.
+/// The most entries that are searched, from the end of a log, for the newest command. Each new
+/// leader appends an entry that is no command.
 const LEADERS_MAX: usize = 1000;
 
 /// How many terms an old copy may have forgotten.
 const FORGOTTEN_TERMS: u64 = 1 << 32;
 
-/// The first term in which a replica campaigns that remembers `term` from an old copy. It is drawn at each start: a
-/// copy that is restored again must not lead in the term in which it led the first time.
+/// The first term in which a replica may campaign if it remembers `term` from an old copy. It is
+/// randomized at each start: a copy that is restored twice must not lead in the same term twice.
 fn campaign_from(term: Term, seed: u64) -> Term {
     Term(term.0.saturating_add(FORGOTTEN_TERMS + seed % FORGOTTEN_TERMS))
 }
@@ -57,7 +58,7 @@ fn campaign_from(term: Term, seed: u64) -> Term {
 /// Options of all replicas of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct StartOptions {
-    /// The node that hosts them.
+    /// The node that hosts the replicas.
     pub node: NodeId,
     /// See [`Options::election_timeout`].
     pub election_timeout: Duration,
@@ -72,8 +73,9 @@ pub struct StartOptions {
     pub limits: Limits,
     /// The directory may be an old copy, and an operator accepts that.
     pub accepts_old_copies: bool,
-    /// The other replicas are lost: each replica here is the only voter of its shard, whatever its log says. Only
-    /// for a copy of a data directory whose node never meets others again, since they may elect a leader too.
+    /// Forced recovery: makes each replica here the sole voter of its shard, whatever its log says.
+    /// Only for a copy of a data directory whose node never connects to the other nodes again,
+    /// since they may elect a leader too.
     pub goes_on_alone: bool,
     /// All other options.
     pub replica: ReplicaOptions,
@@ -82,7 +84,7 @@ pub struct StartOptions {
 impl StartOptions {
     /// Raft's options for `replica` of the shard, which remembers `term`.
     fn raft(&self, replica: ReplicaId, meta: &ShardMeta, seed: u64, term: Term) -> Options {
-        // An old copy may have forgotten that the replica ever lived.
+        // An old copy may have forgotten that the replica ever existed.
         let campaign_from = match self.accepts_old_copies {
             true => campaign_from(term, seed),
             false => Term(0),
@@ -106,7 +108,7 @@ impl StartOptions {
     }
 }
 
-/// The start state of a replica that has never lived: a learner without rows and log.
+/// The start state of a newly created replica: a learner without rows and log.
 pub fn new_learner(
     birth: CreationRecord,
     options: &StartOptions,
@@ -118,7 +120,8 @@ pub fn new_learner(
     let shard = store.create_shard(meta.descriptor.group, KeyRange::whole(), meta.encode());
     let mut raft = options.raft(replica, &meta, seed, Term(0));
     if !raft.voters.contains(&replica) {
-        // The leader that ordered its birth knows that it has never lived. A term of its own would depose that leader.
+        // The leader that ordered its creation knows that it is new. A higher term would depose
+        // that leader.
         raft.campaign_from = Term(0);
     }
     ReplicaStart {
@@ -163,11 +166,11 @@ pub fn bootstrap_groups(
     journal_now(journal, &writes)
 }
 
-/// Ends groups whose replicas do not live here any more, and deletes their data.
+/// Journals the removal of groups that no longer have a replica here, and deletes their data.
 ///
 /// # Errors
 ///
-/// [`RecoveryError`] if that could not be written.
+/// [`RecoveryError`] if the removal could not be written.
 pub fn end_groups(
     ended: &[GroupId],
     journal: &mut Journal,
@@ -183,11 +186,12 @@ pub fn end_groups(
     Ok(())
 }
 
-/// Marks groups whose replicas have forgotten what they acknowledged.
+/// Durably marks groups as suspect, because their replicas have lost entries that they
+/// acknowledged.
 ///
 /// # Errors
 ///
-/// [`RecoveryError::Journal`] if that could not be written.
+/// [`RecoveryError::Journal`] if the marks could not be written.
 pub fn mark_suspect(
     groups: impl Iterator<Item = GroupId>,
     journal: &mut Journal,
@@ -216,13 +220,14 @@ pub fn take_group(
     recovery: &mut Recovery,
 ) -> Result<RecoveredGroup, RecoveryError> {
     let group = present.descriptor.group;
-    // Replicas of the bootstrap have the records of the first release.
+    // Bootstrap replicas have creation records in the first release's encoding, without a replica
+    // id.
     let replica = (present.descriptor.epoch != Epoch::FIRST).then_some(present.replica);
     let meta =
         CreationRecord { replica, meta: ShardMeta::new(present.descriptor.clone()) }.encode();
     if let Some(mut recovered) = recovery.groups.remove(&group) {
         if recovered.birth.is_empty() {
-            // Lost; the group is suspect.
+            // The creation record is lost; the group is suspect.
             recovered.birth = meta;
         }
         return Ok(recovered);
@@ -236,14 +241,14 @@ pub fn take_group(
 /// The data of a shard that is left on disk.
 pub struct StoredReplica {
     bootstrap: Descriptor,
-    /// The replica that lives here.
+    /// The replica's id, if its creation record has one.
     replica: Option<ReplicaId>,
     group: RecoveredGroup,
     meta: ShardMeta,
     state: Option<ShardState>,
     /// The record in the store is damaged.
     is_damaged: bool,
-    /// The members are those of the last checkpoint, not of the birth.
+    /// The members come from the last checkpoint, not from the creation record.
     knows_members: bool,
     /// Why the rows are lost, if they are.
     rows_lost: Option<String>,
@@ -268,7 +273,8 @@ impl StoredReplica {
         damage: Option<&String>,
     ) -> Result<StoredReplica, RecoveryError> {
         let mut rows_lost = damage.map(|error| format!("its record in the store: {error}"));
-        // A birth that cannot be read was checked by the journal: the group is suspect then.
+        // The journal has already detected an unreadable creation record, and marked the group as
+        // suspect.
         let birth = CreationRecord::decode(group.birth.clone())
             .ok()
             .filter(|birth| birth.replica.is_some());
@@ -437,8 +443,8 @@ impl StoredReplica {
     }
 }
 
-/// True if the replica can go on alone: it has its rows, and votes. One that was removed or is still being added lacks
-/// writes, perhaps those of days.
+/// True if the replica can become the sole voter in a forced recovery: it has its rows, is a voter,
+/// and is not suspect. A replica that was removed or is still being added may lack days of writes.
 pub fn can_go_on(replica: &ReplicaStart) -> bool {
     let members = match replica.later_members.last() {
         Some(change) => change.members.clone(),
@@ -454,7 +460,7 @@ pub fn newest_write_ms(replica: &ReplicaStart, journal: &Journal) -> u64 {
     let (log, reader) = (&replica.restored, journal.reader());
     let group = replica.meta.descriptor.group;
     let after = log.base.index.max(replica.applied.index).0;
-    // Leaders begin with entries that are no commands.
+    // Skip the empty entries with which leaders begin their terms.
     let entries = (after + 1..=log.last_index.0).rev().take(LEADERS_MAX);
     let commands = entries.filter_map(|index| {
         let entry = reader.read(group, index, index, 1).ok()?.pop()?;
@@ -464,8 +470,8 @@ pub fn newest_write_ms(replica: &ReplicaStart, journal: &Journal) -> u64 {
     stamp_ms.unwrap_or(0).max(replica.meta.stamp_ms)
 }
 
-/// The changes of members in the log that the rows do not contain, in order. The hard state names the
-/// latest, and each names the one before it.
+/// The membership changes in the log that the rows do not contain yet, in order. The hard state
+/// points to the latest, and each points to the one before it.
 fn members_in_log(
     group: GroupId,
     restored: &Recovered,
@@ -577,7 +583,8 @@ mod tests {
         assert!(terms.iter().all(|term| term.0 > FORGOTTEN_TERMS));
     }
 
-    /// It would depose the leader that has just admitted it. A founder may have lived before the copy was taken.
+    /// A new learner must not skip terms, or it would depose the leader that has just added it.
+    /// Only a founder may have existed before without the copy knowing.
     #[test]
     fn only_founders_are_born_as_old_copies() {
         let options = StartOptions {
@@ -702,10 +709,10 @@ mod tests {
         let (begun, fit) = restored(&swapped, at(20, 3), false).expect("rows and log match");
         assert_eq!((fit, begun.base, begun.last_index), (LogMatch::Restarts, at(20, 3), Index(20)));
         begun.validate().expect("the state is valid");
-        // It did not take place.
+        // The swap did not take place.
         let (old, fit) = restored(&swapped, at(6, 1), false).expect("rows and log match");
         assert_eq!((fit, old.applied, old.last_index), (LogMatch::Fits, Index(6), Index(9)));
-        // The log continues from there.
+        // The log contains the snapshot's position, and continues from there.
         let inside = installing(&group, at(8, 1));
         let (held, fit) = restored(&inside, at(8, 1), false).expect("rows and log match");
         assert_eq!((fit, held.applied, held.last_index), (LogMatch::Fits, Index(8), Index(9)));

@@ -1,4 +1,4 @@
-//! The thread that starts and ends replicas, and stores the inventory.
+//! The thread that starts and removes replicas, and stores the inventory.
 //!
 //! What is absent: the decisions ([`Lifecycle`]).
 
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Queued messages. Those that other nodes repeat are dropped beyond it.
+/// Queue length beyond which messages are dropped, if their senders repeat them anyway.
 const QUEUE_MAX: usize = 4096;
 
 /// Pause after a failed write of the inventory.
@@ -31,15 +31,15 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Makes an inventory durable.
 pub type SaveInventory = Box<dyn FnMut(&Inventory) -> io::Result<()> + Send>;
 
-/// What the service needs.
+/// The dependencies and options of the lifecycle service.
 pub struct LifecycleOptions {
-    /// Options of the replicas that begin.
+    /// Options for newly created replicas.
     pub start: StartOptions,
-    /// The replicas that live here, or did.
+    /// The replicas that exist or have existed on this node.
     pub inventory: Inventory,
     /// Stores the inventory.
     pub save: SaveInventory,
-    /// For the rows of new replicas.
+    /// The store for the rows of new replicas.
     pub store: Store,
     /// Sends notes to other nodes.
     pub outbox: Arc<dyn Outbox>,
@@ -48,7 +48,7 @@ pub struct LifecycleOptions {
 /// The running thread.
 pub struct LifecycleService {
     queue: Sender<Message>,
-    /// Ends the retries of a failed write.
+    /// Dropped to end the retries of a failed inventory write.
     stop: Sender<()>,
     thread: JoinHandle<()>,
 }
@@ -58,8 +58,8 @@ pub struct LifecycleService {
 pub struct LifecycleHandle(Queue);
 
 impl LifecycleHandle {
-    /// Starts `replica`, one of the founders of the group in `meta`, unless a replica of the group has
-    /// ever lived here. May be called again.
+    /// Starts `replica`, one of the founders of the group in `meta`, unless this node has ever had
+    /// a replica of the group. Idempotent.
     pub fn found(&self, replica: ReplicaId, meta: ShardMeta) {
         self.0.offer(Message::Founded(replica, Box::new(meta)));
     }
@@ -103,12 +103,12 @@ impl LifecycleService {
         Ok(LifecycleService { queue, stop, thread })
     }
 
-    /// For other threads.
+    /// A handle to the service for other threads.
     pub fn handle(&self) -> LifecycleHandle {
         LifecycleHandle(Queue(self.queue.clone()))
     }
 
-    /// Stops the thread. Replicas that are ending are finished at the next start.
+    /// Stops the thread. Removals in progress are finished at the next start.
     pub fn stop(self) {
         drop(self.stop);
         // Fails only if the thread has ended.
@@ -147,8 +147,8 @@ impl Worker {
         }
     }
 
-    /// Makes the inventory durable. While the disk is full or fails, it tries again, and no replica
-    /// begins or ends here. False if the node stops meanwhile.
+    /// Makes the inventory durable. While the disk is full or fails, this retries, and no replica
+    /// is created or removed here. False if the node stops meanwhile.
     fn save(&mut self) -> bool {
         while let Err(error) = (self.options.save)(self.lifecycle.inventory()) {
             tracing::warn!(%error, "the list of replicas cannot be written: no replica begins or ends here");
@@ -160,7 +160,7 @@ impl Worker {
         true
     }
 
-    /// Starts or ends a replica, once the inventory is durable.
+    /// Starts or removes a replica, once the inventory is durable.
     fn carry_out(&mut self, step: LifecycleStep) {
         if step.needs_inventory() && !self.save() {
             return;
@@ -184,7 +184,7 @@ impl Worker {
     }
 }
 
-/// The other side of the queue.
+/// The sending side of the service's queue.
 #[derive(Clone)]
 struct Queue(Sender<Message>);
 
@@ -194,7 +194,8 @@ impl Queue {
         let _ = self.0.send(message);
     }
 
-    /// For messages that are repeated until they have an effect.
+    /// Sends a message unless the queue is full. Only for messages that are repeated until they
+    /// take effect.
     fn offer(&self, message: Message) {
         if self.0.len() < QUEUE_MAX {
             self.send(message);
@@ -222,7 +223,7 @@ impl LifecycleEvents for Queue {
     }
 
     fn journal_done(&self, group: GroupId) {
-        // Reported once.
+        // This is reported only once, so it must not be dropped.
         self.send(Message::JournalDone(group));
     }
 

@@ -32,23 +32,23 @@ const PAUSE_TICKS_MAX: u32 = 64;
 
 /// The result of trying to apply the next entry.
 pub enum ApplyStep {
-    /// It is applied. `outcome` is `None` for entries that are not a client's write.
+    /// A command was applied. `outcome` is `None` for entries that are not a client's write.
     Applied {
         /// The entry's place in the log.
         position: Position,
-        /// The place of the write in its entry: a bundle has several.
+        /// The write's index within its entry: a bundle has several writes.
         part: u32,
         /// The outcome of the write.
         outcome: Option<WriteOutcome>,
     },
-    /// It is applied, and the shard has other members.
+    /// A membership change was applied.
     Reconfigured {
-        /// The members until now.
+        /// The members before the change.
         before: Box<Members>,
     },
     /// The queue is parked until the rows of these keys have arrived.
     Read {
-        /// To be repeated with the rows.
+        /// Identifies the read; pass it back with the rows.
         serial: u64,
         /// The keys of the missing rows.
         keys: Vec<Bytes>,
@@ -61,7 +61,7 @@ pub enum ApplyStep {
 struct QueuedCommand {
     position: Position,
     part: u32,
-    /// No other write of the entry follows.
+    /// True for the last write of its entry.
     ends_entry: bool,
     /// `None` for an entry without a command.
     command: Option<Command>,
@@ -88,7 +88,7 @@ pub struct ApplyQueue {
     pause_ticks: u32,
     /// The pause after the next failure.
     next_pause_ticks: u32,
-    /// One of the requested rows is damaged: those of the next command are requested one by one,
+    /// A requested row is damaged. The rows of the next command are then requested one by one,
     /// since the damage may concern another key, or a later command.
     one_by_one: bool,
     /// The key of the row that was requested alone.
@@ -119,8 +119,8 @@ impl ApplyQueue {
         }
     }
 
-    /// Replaces the rows by others that contain everything through `applied`: the queue is emptied.
-    /// The serial continues, so that the reply to an older request is not accepted.
+    /// Empties the queue after the rows were replaced by a version that contains everything through
+    /// `applied`. The serial keeps counting, so that the reply to an older read is ignored.
     pub fn restart(&mut self, applied: Position) {
         let serial = self.serial;
         *self = ApplyQueue { serial, ..ApplyQueue::new(applied) };
@@ -143,7 +143,8 @@ impl ApplyQueue {
         &mut self.read_before
     }
 
-    /// Other replicas vote now, and have the rows that are damaged here: no command may go on without them.
+    /// Drops the placeholders for damaged rows, because other voters have these rows now: no
+    /// command may be applied without them.
     pub(crate) fn forget_lost(&mut self) {
         for rows in [&mut self.fetched, &mut self.read_before] {
             rows.retain(|_, row| !row.as_ref().is_some_and(is_lost));
@@ -233,8 +234,8 @@ impl ApplyQueue {
         self.parked = None;
         match rows {
             Ok(rows) => {
-                // If requested one by one, all rows of the command must be present in the end.
-                // Nothing was applied since the first arrived.
+                // Accumulate: rows that are requested one by one must all be present in the end.
+                // They are still current, since nothing was applied after the first arrived.
                 self.fetched.extend(rows);
                 self.next_pause_ticks = 1;
             }
@@ -248,8 +249,9 @@ impl ApplyQueue {
         }
     }
 
-    /// One of the rows for the request `serial` is damaged, and no other replica has it. Waiting would
-    /// block the shard forever, so the next command goes on without it: see `damaged_rows`.
+    /// Reports that a row of the read `serial` is damaged, and no other replica has it. Waiting
+    /// would block the shard forever, so the next command is applied without the row: see
+    /// `damaged_rows`.
     pub fn met_damage(&mut self, serial: u64) {
         if self.parked != Some(serial) {
             return;
@@ -310,8 +312,8 @@ impl ApplyQueue {
         ApplyStep::Applied { position, part: applied.part, outcome }
     }
 
-    /// Requests the rows of the next command and of those behind it. Rows that were fetched for
-    /// others before are dropped: they may be outdated.
+    /// Parks the queue, and requests the rows of the next command and of the commands behind it.
+    /// Rows fetched for earlier commands are dropped, because they may be outdated.
     fn park(&mut self, machine: &Machine, mut keys: Vec<Bytes>) -> ApplyStep {
         if !self.one_by_one {
             self.fetched.clear();

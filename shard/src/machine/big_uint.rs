@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-/// A natural number: 32-bit digits from the least, none of the highest ones zero.
+/// An unsigned integer as 32-bit digits, least significant first, without leading zeros.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct BigUint {
     digits: Vec<u32>,
@@ -77,7 +77,7 @@ impl BigUint {
         self.trim();
     }
 
-    /// Becomes `self - other`, which must not be larger.
+    /// Subtracts `other`, which must not be larger than `self`.
     fn subtract(&mut self, other: &BigUint) {
         let mut borrow = 0;
         for (at, digit) in self.digits.iter_mut().enumerate() {
@@ -90,7 +90,7 @@ impl BigUint {
         self.trim();
     }
 
-    /// The quotient, which must fit 128 bits, and whether something remains.
+    /// Returns the quotient, which must fit 128 bits, and whether there is a remainder.
     pub(super) fn divide_by(mut self, divisor: &BigUint) -> (u128, bool) {
         let steps = (self.bits() + 1).saturating_sub(divisor.bits());
         debug_assert!(steps <= 128, "the quotient fits");
@@ -108,7 +108,8 @@ impl BigUint {
         (quotient, !self.is_zero())
     }
 
-    /// The highest 128 bits, the number of lower bits, and whether one of those was set.
+    /// The four highest digits as a number, the count of bits below them, and whether any of those
+    /// bits is set.
     pub(super) fn highest(&self) -> (u128, u64, bool) {
         let skipped = self.digits.len().saturating_sub(4);
         let top = self.digits[skipped..].iter().rev().fold(0, |top, d| top << 32 | u128::from(*d));

@@ -1,7 +1,8 @@
-//! What the writes that treat all values alike do with the pages of a collection: move them with their head, copy them,
-//! and remove those that have none.
+//! Handling the pages of collections in type-agnostic writes: moving pages with their head, copying
+//! them, and removing orphaned pages.
 //!
-//! Deleting or overwriting a head needs nothing: the leader finds its pages later (`replica::sweep`).
+//! Deleting or overwriting a head needs no work here: the leader finds the orphaned pages later
+//! (`replica::sweep`).
 
 use super::Machine;
 use super::execution::{Execution, MissingRows, ResolvedExpiry};
@@ -13,12 +14,12 @@ use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, OWNER, PageId};
 use flotilla_storage::store::RowChange;
 
-/// The most bytes of pages, with their names, that one write copies. Part of the format.
+/// The most bytes of pages, including their keys, that one write copies. Part of the format.
 const COPIED_BYTES_MAX: u64 = 32 << 20;
 
-/// What became of the pages of a value that gets another key.
+/// The result of moving or copying a value's pages to another key.
 pub(super) enum PageTransfer {
-    /// They are there, if it has any. This is the value for that key.
+    /// The pages, if any, were transferred. Contains the value to store under the target key.
     Value(Bytes),
     TooLarge,
     /// A page is missing or damaged.
@@ -26,8 +27,8 @@ pub(super) enum PageTransfer {
 }
 
 impl Execution<'_> {
-    /// Gives the pages of `source`, the value of `from`, to `to`. Unless it `copies`, and as far as both keys lie in one
-    /// shard, that takes one write.
+    /// Moves or `copies` the pages of `source`, the value of `from`, to the key `to`. A move within
+    /// one shard writes only a single row.
     pub(super) fn transfer_pages(
         &mut self,
         from: &Bytes,
@@ -62,8 +63,8 @@ impl Execution<'_> {
         Ok(PageTransfer::Value(pages::with_number(&source.value, new)))
     }
 
-    /// All pages below `head`; `None` if one is missing or damaged. All that are not in memory are asked for at once, as
-    /// far as their parents are.
+    /// Reads all pages below `head`; `None` if one is missing or damaged. All pages that are not in
+    /// memory are requested at once, as far as their parents are known.
     fn read_pages(
         &self,
         key: &Bytes,
@@ -95,8 +96,9 @@ impl Execution<'_> {
 }
 
 impl Machine {
-    /// The keys whose pages may be needed although this shard has no head for them. A taker and a restore may get pages
-    /// before their head. A head that was given may expire here after it was read, while its pages are still being copied.
+    /// The key ranges whose pages must be kept although this shard has no head for them. A
+    /// handover's destination and a restore may get pages before their head. At the source, a head
+    /// may expire after it was read, while its pages are still being copied.
     pub fn keys_in_transit(&self) -> Vec<KeyRange> {
         let handed = match self.handover_role() {
             _ if planted(Mutation::SweepInHandover) => None,
@@ -108,8 +110,8 @@ impl Machine {
         handed.into_iter().chain(self.restoring().map(|it| it.range.clone())).collect()
     }
 
-    /// The shard rises to a format with collections. Keys that lie where pages belong are hidden from now on, until the
-    /// leader's next search renames them.
+    /// Called when the shard is upgraded to a format with collections. Existing keys in the key
+    /// range reserved for pages are hidden from now on, until the leader's next sweep renames them.
     pub(super) fn allow_pages(&mut self) {
         let version = self.shard.version();
         self.shard.set_pages_since(Some(version));
@@ -117,17 +119,18 @@ impl Machine {
         self.may_have_pages |= self.may_have_legacy_keys;
     }
 
-    /// True if keys may be hidden since that rise.
+    /// True if the upgrade to collections may have hidden keys that still need renaming.
     pub(crate) fn may_have_legacy_keys(&self) -> bool {
         self.may_have_legacy_keys
     }
 
-    /// A whole search has found none that can be renamed.
+    /// Records that a complete sweep has found no hidden key that can be renamed.
     pub(crate) fn clear_legacy_keys(&mut self) {
         self.may_have_legacy_keys = false;
     }
 
-    /// Removes pages that the leader has found dead. Their numbers are never used again, so nothing is checked.
+    /// Removes pages that the leader has found orphaned. Their collection ids are never reused, so
+    /// nothing is checked.
     pub(super) fn sweep(&mut self, keys: &[Bytes]) -> WriteOutcome {
         let stored = keys.iter().filter_map(|key| PageId::of(key));
         self.shard.apply(stored.map(|id| RowChange::Delete { key: id.stored() }).collect());

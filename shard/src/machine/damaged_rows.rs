@@ -1,16 +1,17 @@
-//! Damaged rows that no other replica has: what a committed command does that needs one.
+//! How a committed command is applied when it needs a damaged row that no other replica has.
 //!
-//! The command is in the log, and other replicas may have applied it, or this one before a restart. So it
-//! takes effect as far as that does not depend on the damaged row, for which an entry without contents stands
-//! in: as if the row were there, and as the client expected it.
+//! The command is in the log, and may already have been applied by other replicas, or by this one
+//! before a restart. So it takes effect as far as it does not depend on the damaged row. A
+//! placeholder stands in for the row: it counts as present, and as matching what the client
+//! expected.
 //!
 //! Invariants:
 //!
-//! * The command takes a version if it did where the row was sound. Else later transactions, which name
-//!   versions, would have no effect here.
-//! * No value is made of a damaged one. The row stays as it is, and readers get an error, until it is
-//!   overwritten or deleted.
-//! * The command counts as applied: a repetition of it has no effect.
+//! * The command consumes a version if it would with an intact row. Otherwise later transactions,
+//!   which refer to versions, would have no effect here.
+//! * No value is derived from a damaged one. The row stays as it is, and readers get an error,
+//!   until it is overwritten or deleted.
+//! * The command counts as applied: a retry has no effect.
 //!
 //! What is absent: commands that are refused before they are proposed, because they need a damaged row
 //! (`replica::writes`).
@@ -21,7 +22,7 @@ use crate::command::{Entry, Expiry, Guard, Write};
 use bytes::Bytes;
 use flotilla_storage::store::Row;
 
-/// No row has this version.
+/// The version of the placeholder for a damaged row. No real row has it.
 const LOST: u64 = u64::MAX;
 
 /// Stands in for a row that is damaged. Its value is a number, so that additions do not fail.
@@ -35,7 +36,7 @@ pub(crate) fn is_lost(row: &Row) -> bool {
 }
 
 impl Entry {
-    /// True if it stands in for a damaged row.
+    /// True if the entry is the placeholder for a damaged row.
     pub(super) fn is_lost(&self) -> bool {
         self.version == LOST
     }
@@ -50,7 +51,8 @@ impl Entry {
 }
 
 impl Execution<'_> {
-    /// Adds a put of a value that was made of `current`, or keeps its expiry.
+    /// Adds a put whose value or expiry is derived from `current`. If `current` is damaged, no
+    /// value is stored.
     pub(super) fn put_derived(
         &mut self,
         key: &Bytes,
@@ -65,7 +67,7 @@ impl Execution<'_> {
         }
         self.takes_version = true;
         if !self.present(key)?.is_some_and(|own| own.is_lost()) {
-            // Moved or copied here: no replica knows this value any more.
+            // The damaged value was moved or copied to this key, and no replica knows it any more.
             self.delete(key);
         }
         Ok(())

@@ -5,11 +5,11 @@
 //!
 //! Invariants:
 //!
-//! * A write that fails, or lacks a row, has gathered nothing.
+//! * A write that fails, or lacks a row, has gathered no changes.
 //! * The output of an atomic write is bounded, however small the write itself is: values may be
 //!   copied and appended to many times over.
-//! * A row whose expiry is not after the stamp is absent, wherever it is stored. It must not matter
-//!   whether it is still stored: replicas drop such rows at different times.
+//! * A row whose expiry is not after the command's timestamp is absent, wherever it is stored. It
+//!   must not matter whether it is still stored: replicas drop such rows at different times.
 //!
 //! What is absent: sessions, and keys outside the shard (the machine has checked both).
 
@@ -44,7 +44,7 @@ pub(super) enum ResolvedExpiry {
 }
 
 impl ResolvedExpiry {
-    /// That of a value which is written with `expiry` at `stamp_ms`, and replaces `current`.
+    /// Resolves `expiry` for a value that is written at `stamp_ms` and replaces `current`.
     pub(super) fn of(expiry: Expiry, current: Option<&Entry>, stamp_ms: u64) -> ResolvedExpiry {
         let at_ms = match expiry {
             Expiry::Never => return ResolvedExpiry::Never,
@@ -59,17 +59,17 @@ impl ResolvedExpiry {
     }
 }
 
-/// Where a write finds the rows before it.
+/// Where a write reads the existing rows.
 #[derive(Clone, Copy)]
 pub(super) enum RowSource<'a> {
-    /// In the shard; those below the memtables were fetched.
+    /// The shard, with the rows that were fetched from below its memtables.
     Shard(&'a Shard, &'a Fetched),
     /// In an overlay.
     Overlay(&'a Overlay),
 }
 
 impl RowSource<'_> {
-    /// What the row of `key` is kept under.
+    /// The key under which the row of `key` is stored.
     fn stored<'k>(&self, key: &'k [u8]) -> &'k [u8] {
         match self {
             RowSource::Shard(shard, _) => shard.stored_key(key),
@@ -83,12 +83,12 @@ pub(super) struct Execution<'a> {
     rows: RowSource<'a>,
     pub(super) stamp_ms: u64,
     pub(super) value_bytes_max: u64,
-    /// A step of an atomic write that exceeds a size fails all of them. From format 20 on.
+    /// If a step of an atomic write exceeds a size limit, the whole write fails. From format 20 on.
     pub(super) has_whole_steps: bool,
-    /// The version of its changes.
+    /// The version that the write's changes get.
     pub(super) version: u64,
     changes: Vec<RowChange>,
-    /// The write takes a version although it changes nothing.
+    /// The write consumes a version even if it changes nothing.
     pub(super) takes_version: bool,
     /// A row was needed that is damaged: see `damaged_rows`.
     has_met_lost: Cell<bool>,
@@ -98,7 +98,7 @@ pub(super) struct Execution<'a> {
     expiring_until_ms: u64,
     /// Bytes of values gathered so far, including superseded ones: the cost of running the write.
     put_bytes: u64,
-    /// The names of the pages that were read.
+    /// The keys of the pages that were read.
     pages_read: RefCell<Vec<Bytes>>,
 }
 
@@ -117,7 +117,7 @@ impl<'a> Execution<'a> {
         )
     }
 
-    /// A write as `version` over other rows.
+    /// Starts a write over any source of rows. Its changes get `version`.
     pub(super) fn over(
         rows: RowSource<'a>,
         version: u64,
@@ -292,7 +292,8 @@ impl<'a> Execution<'a> {
                 None => current.is_some(),
             };
             if !holds {
-                // A copy: the session table keeps it, and must not keep the entry of the log.
+                // Copy the key: the session table keeps the outcome, and a slice would pin the
+                // whole log entry.
                 return Ok(Some(WriteOutcome::Unmet { key: Bytes::copy_from_slice(key) }));
             }
         }
@@ -386,7 +387,7 @@ impl<'a> Execution<'a> {
                 Step::Get { key } => StepOutcome::Value(self.present(key)?),
             };
             answer_bytes += outcome.payload_bytes();
-            // Redis has no such limit, so the later steps count on this one.
+            // Redis has no such limit, so the later steps assume that this step succeeded.
             let fails_all = self.has_whole_steps
                 && matches!(
                     outcome,
@@ -401,7 +402,7 @@ impl<'a> Execution<'a> {
         Ok(self.outcome_of_steps(outcomes))
     }
 
-    /// Applies what programs have done, if no key that they read has changed since.
+    /// Applies the writes of a batch of calls, if no key that they read has changed since.
     fn called(&mut self, called: &Called) -> Result<WriteOutcome, MissingRows> {
         if !self.hold(&called.guards)? {
             return Ok(WriteOutcome::Batch { version: self.version_before(), written: false });
@@ -428,7 +429,8 @@ impl<'a> Execution<'a> {
                 |found: Option<Entry>| found.map_or(guard.version == 0, |it| it.passes(guard));
             match self.present(&guard.key).map(holds) {
                 Ok(true) => {}
-                // What follows is not needed, wherever the rows before it are stored.
+                // A guard has failed, so the later guards need no reads. The result must not depend
+                // on which rows are in memory.
                 Ok(false) if missing.is_empty() => return Ok(false),
                 Ok(false) => break,
                 Err(MissingRows(keys)) if keys.is_empty() => return Err(MissingRows(keys)),
@@ -438,7 +440,8 @@ impl<'a> Execution<'a> {
         if missing.is_empty() { Ok(true) } else { Err(MissingRows(missing)) }
     }
 
-    /// The values of `keys`. All that are missing are asked for at once: each request begins the write again.
+    /// The values of `keys`. All rows that are not in memory are requested at once, because each
+    /// fetch restarts the write.
     pub(super) fn all_present(&self, keys: &[Bytes]) -> Result<Vec<Option<Entry>>, MissingRows> {
         let (mut found, mut missing) = (Vec::with_capacity(keys.len()), None);
         for key in keys {
@@ -450,7 +453,7 @@ impl<'a> Execution<'a> {
         missing.map_or(Ok(found), |keys| Err(MissingRows(keys)))
     }
 
-    /// The value of `key` for a reader at the time of the stamp, after the changes gathered so far.
+    /// The value of `key` at the command's timestamp, including the changes gathered so far.
     pub(super) fn present(&self, key: &Bytes) -> Result<Option<Entry>, MissingRows> {
         if let Some(at) = self.latest.as_ref().and_then(|latest| latest.get(self.rows.stored(key)))
         {
@@ -490,16 +493,17 @@ impl<'a> Execution<'a> {
         ResolvedExpiry::of(expiry, current, self.stamp_ms)
     }
 
-    /// False for the rows that a transaction has locked.
+    /// False if the write runs over the rows that a transaction has locked, which may span shards.
     pub(super) fn is_in_one_shard(&self) -> bool {
         !matches!(self.rows, RowSource::Overlay(overlay) if overlay.is_over_locked())
     }
 
-    /// The number for a copy of the collection `source` at `key`.
+    /// Generates the page id for a copy of the collection `source` at `key`.
     pub(super) fn draw_number(&self, key: &[u8], source: u128) -> u128 {
         match self.rows {
             RowSource::Overlay(overlay) => overlay.draw(key),
-            // No other write has this version, and no earlier step of it has had so many bytes.
+            // Unique: no other write has this version, and `put_bytes` differs from that of all
+            // earlier steps.
             RowSource::Shard(..) => pages::draw(&[
                 &source.to_be_bytes(),
                 &self.version.to_be_bytes(),
@@ -512,7 +516,8 @@ impl<'a> Execution<'a> {
         self.pages_read.borrow_mut().push(name);
     }
 
-    /// Rows that were fetched are dropped when others are, and pages are found only through their parents.
+    /// Adds the pages already read to the missing keys. A new fetch drops the rows fetched before,
+    /// and a page is only found through its parents.
     pub(super) fn with_pages_read(&self, MissingRows(mut keys): MissingRows) -> MissingRows {
         keys.append(&mut self.pages_read.borrow_mut());
         MissingRows(keys)
@@ -553,10 +558,10 @@ impl<'a> Execution<'a> {
 
     fn gather(&mut self, key: &Bytes, change: RowChange) {
         if let Some(latest) = &mut self.latest {
-            // The name of a page changes with the key of its head.
+            // Use the stored key: a page's name changes with the key of its head.
             let key = key.slice_ref(self.rows.stored(key));
             if let Some(at) = latest.get(&key) {
-                // The result of the earlier step is never visible.
+                // Overwrite the earlier step's change, which is never visible.
                 self.changes[*at] = change;
                 return;
             }

@@ -12,7 +12,7 @@
 
 use super::big_uint::BigUint;
 
-/// Longer text is no number, as in Redis.
+/// Text of this length or more is rejected, as in Redis.
 const TEXT_BYTES_MAX: usize = 5 * 1024;
 
 /// A finite number is less than 2 to this power.
@@ -21,7 +21,7 @@ const EXPONENT_MAX: i64 = 16384;
 /// A number other than 0 is at least 2 to this power, or is rounded to it.
 const EXPONENT_MIN: i64 = -16446;
 
-/// Decimal exponents beyond this, either way, are out of any range.
+/// A decimal exponent beyond this, positive or negative, is certainly out of range.
 const DECIMAL_EXPONENT_MAX: i64 = 12_000;
 
 const DIGITS_AFTER_POINT: u32 = 17;
@@ -123,9 +123,10 @@ impl Float {
     }
 }
 
-/// The sum of two numbers, as (exponent, mantissa), the larger one first; the sum has its sign.
+/// Adds two numbers, given as (exponent, mantissa), the larger first. The sum has the sign of the
+/// larger.
 fn add_smaller(negative: bool, larger: (i64, u64), smaller: (i64, u64), same_sign: bool) -> Float {
-    // The larger one has 63 bits of room below it, and one above it for the carry.
+    // The larger number gets 63 guard bits below it, and one bit above it for the carry.
     let wide = u128::from(larger.1) << 63;
     let distance = larger.0.abs_diff(smaller.0);
     let (other, lost) = shift_right(u128::from(smaller.1) << 63, distance);
@@ -140,7 +141,7 @@ fn add_smaller(negative: bool, larger: (i64, u64), smaller: (i64, u64), same_sig
     Float { negative, magnitude: rounded(wide, larger.0 - 63, lost) }
 }
 
-/// Shifts to the right; true if a bit was lost that was set.
+/// Shifts to the right, and also returns whether a set bit was shifted out.
 fn shift_right(wide: u128, bits: u64) -> (u128, bool) {
     if bits >= 128 {
         return (0, wide != 0);
@@ -148,7 +149,8 @@ fn shift_right(wide: u128, bits: u64) -> (u128, bool) {
     (wide >> bits, wide & ((1 << bits) - 1) != 0)
 }
 
-/// `wide * 2 ^ exponent`, and a little more if bits below were lost, with 64 bits of mantissa.
+/// Rounds `wide * 2 ^ exponent` to a 64-bit mantissa. `lost` is the sticky bit: set bits below
+/// `wide` were dropped.
 fn rounded(wide: u128, exponent: i64, lost: bool) -> Magnitude {
     let bits = 128 - i64::from(wide.leading_zeros());
     let (mantissa, exponent) = if bits <= 64 {

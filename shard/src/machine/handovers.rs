@@ -2,12 +2,15 @@
 //!
 //! Invariants:
 //!
-//! * No key is in two ranges: it leaves the giver's before its row is read.
-//! * The rows of given keys stay as they are until the taker has them all.
-//! * Of two shards that have had a key, the later one has the higher version.
-//! * A giver that has refused a handover never begins it: its version is another one by then.
-//! * Given keys return to the giver only after the taker has withdrawn, and then it never takes them.
-//! * A key stays while it is locked, and while it is the anchor of a transaction that others may ask about.
+//! * No key is in two ranges: it leaves the source's range before its row is read.
+//! * The rows of given keys stay unchanged until the destination has them all.
+//! * Of two shards that have held a key, the later one has the higher range version.
+//! * A source that has refused a handover never begins it, because refusing changes its range
+//!   version.
+//! * Given keys return to the source only after the destination has withdrawn, and the destination
+//!   then never takes them.
+//! * A key does not move while it is locked, or while it is the anchor of a transaction that other
+//!   shards may ask about.
 //!
 //! What is absent: the order of the steps (the router's), and clocks (`replica::handovers`).
 
@@ -39,8 +42,9 @@ impl Machine {
         descriptor
     }
 
-    /// True if a request for `range` finds all its keys here. Until its range first changes, a shard clips those of
-    /// requests, as earlier formats do: no router can be wrong about it.
+    /// True if a request for `range` finds all its keys here. Until a shard's range first changes,
+    /// requested ranges are clipped instead, as in earlier formats: no router can have a stale
+    /// range then.
     pub(crate) fn has_range(&self, range: &KeyRange) -> bool {
         !self.has_changed_range() || self.descriptor.range.covers(range)
     }
@@ -117,7 +121,8 @@ impl Machine {
         (is_locked || is_anchor) && !planted(Mutation::GiveLockedKeys)
     }
 
-    /// The taker relies on it: a repetition must not begin the handover after all.
+    /// Refuses `handover` for good, by changing the range version. The destination relies on the
+    /// refusal, so a retry must not begin the handover after all.
     fn refuse(&mut self, handover: &Handover) -> HandoverOutcome {
         let version = self.descriptor.epoch.version;
         if version == handover.giver.epoch.version {
@@ -140,7 +145,8 @@ impl Machine {
         let (Some(range), Ok((sessions, history))) = (range, passed_with(piece)) else {
             return Refused;
         };
-        // A record of an earlier format has no room for it: then watchers have to read again.
+        // Shard records of earlier formats cannot store the history, so watchers then have to read
+        // again.
         if self.format >= FORMAT_19 {
             self.history.absorb(history, &piece.range);
         }
@@ -153,7 +159,8 @@ impl Machine {
         Done
     }
 
-    /// Stores pages ahead of their head. Once that is taken, clients may have changed them: a late piece is refused.
+    /// Stores pages that arrive ahead of their head. Once the head is taken, clients may have
+    /// changed the pages, so a late piece is refused.
     fn take_pages(
         &mut self,
         handover: &Handover,
@@ -172,7 +179,8 @@ impl Machine {
 
     fn store_piece(&mut self, handover: &Handover, piece: &HandedPiece, stamp_ms: u64) {
         let mut changes = self.restoring_changes(&piece.rows, stamp_ms);
-        // The collections may have been here before, and their old pages be about to be swept.
+        // Give the collections new page ids: they may have been here before, and their old pages
+        // may be about to be swept.
         let Descriptor { group, epoch, .. } = &handover.giver;
         let salt = u128::from(group.0) << 64 | u128::from(epoch.version);
         for change in &mut changes {
@@ -184,11 +192,12 @@ impl Machine {
         }
         let floor = if planted(Mutation::TakeWithoutVersions) { 0 } else { piece.rows_version };
         let version = self.shard.apply_above(floor, changes);
-        // Any of the rows may be a transaction's, which has not reached all its shards yet.
+        // Any of the rows may come from a transaction that has not reached all its shards yet.
         self.recent_writes.note_all(&mut self.transactions, version);
     }
 
-    /// Leaves of the handover what was taken so far. The shard stays its taker, so that any leader tells the giver.
+    /// Shrinks the handover to the keys taken so far. The shard remains the destination, so that
+    /// any of its leaders informs the source.
     fn stop_taking(&mut self, handover: &Handover) -> HandoverOutcome {
         let withdrawn = &mut self.handovers.withdrawn;
         withdrawn.retain(|(keys, _)| !handover.range.covers(keys));
@@ -197,8 +206,9 @@ impl Machine {
         self.change_role(HandoverRole::Taking(Box::new(Handover { range, ..handover.clone() })))
     }
 
-    /// True for a handover that is no later than one which has stopped. If the border has not moved, it would fit again,
-    /// and a late piece would bring keys that the giver serves.
+    /// True if `handover` is not newer than an overlapping one from which this shard has withdrawn.
+    /// If the boundary has not moved, it would fit again, and a late piece would bring keys that
+    /// the source serves.
     fn has_withdrawn(&self, handover: &Handover) -> bool {
         let is_no_later = |(keys, version): &(KeyRange, u64)| {
             keys.clip(&handover.range).is_some() && handover.giver.epoch.version <= *version
@@ -234,7 +244,8 @@ impl Machine {
         self.shard.apply(outside.map(RowChange::DeleteRange).collect());
     }
 
-    /// The version grows too: who has seen the shard busy must not count on it later.
+    /// Sets the shard's handover role. This also increments the range version, so that whoever saw
+    /// the shard in its earlier role cannot rely on that later.
     fn change_role(&mut self, role: HandoverRole) -> HandoverOutcome {
         self.change_range(self.descriptor.range.clone(), self.descriptor.epoch.version + 1);
         self.handovers.role = role;
@@ -249,7 +260,7 @@ impl Machine {
     }
 }
 
-/// What the giver has passed besides the rows.
+/// Decodes the session table and the change history that the source sent with a piece.
 fn passed_with(piece: &HandedPiece) -> Result<(SessionTable, History), DecodeError> {
     let input = &mut Reader::new(piece.sessions.clone());
     let sessions = SessionTable::decode(input)?;

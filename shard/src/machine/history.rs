@@ -1,12 +1,14 @@
 //! The latest changes of the keys that are watched. A shard without watchers keeps nothing.
 //!
-//! An entry in the log says which keys are watched, so all replicas keep their changes, and the next leader goes on where
-//! this one has ended. How many they keep is their own matter: no outcome of a command depends on it.
+//! A log entry says which keys are watched, so all replicas keep their changes, and a new leader
+//! can continue serving the watchers. How many changes a replica keeps is a local decision: no
+//! outcome of a command depends on it.
 //!
 //! Invariants:
 //!
-//! * Each span has all changes of its keys above its floor. Whatever drops a change raises floors, or ends spans.
-//! * Changes are in the order of their versions, and those of one version in the order of their keys, each key once.
+//! * Each span (a watched range) has all changes of its keys above its floor version. Dropping a
+//!   change raises floors or removes spans.
+//! * Changes are ordered by version, and within a version by key, each key once.
 //!
 //! What is absent: watchers, and waiting for changes (`replica::watchers`).
 
@@ -20,20 +22,21 @@ use flotilla_storage::store::RowChange;
 use flotilla_storage::{KeyRange, pages};
 use std::collections::VecDeque;
 
-/// Keys count as watched for so long after a watcher has last said so.
+/// Keys stay watched for this long after a watcher last renewed the watch.
 pub const WATCHED_FOR_MS: u64 = 3_600_000;
 
-/// So many bytes of the newest changes are in a checkpoint, a snapshot, or a piece of a handover.
+/// Maximum size of the newest changes that are included in a checkpoint, a snapshot, or a piece of
+/// a handover.
 const PASSED_BYTES_MAX: usize = 1 << 20;
 
-/// With more spans all keys of the shard count as watched. With four times as many, which only handovers bring, neighbours
-/// become one.
+/// From this many spans on, a new watch covers the whole shard. Beyond four times as many, which
+/// only handovers can cause, adjacent spans are merged.
 const SPANS_MAX: usize = 256;
 
-/// See the module's documentation.
+/// The watched ranges of a shard, and the latest changes of their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
-    /// In key order, without overlap.
+    /// The watched ranges, in key order, without overlap.
     spans: Vec<Span>,
     changes: VecDeque<KeyChange>,
     bytes: usize,
@@ -64,7 +67,7 @@ impl History {
         !self.places_of(key).is_empty()
     }
 
-    /// The memory of its changes.
+    /// The memory that the kept changes occupy.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -74,7 +77,8 @@ impl History {
         self.changes.back().map_or(0, |change| change.version)
     }
 
-    /// Keeps the changes of `range` after `version`, in a shard that has the keys of `shard`.
+    /// Starts or renews keeping the changes of `range` after `version`. `shard` is the shard's
+    /// whole range.
     pub(super) fn watch(
         &mut self,
         range: &KeyRange,
@@ -103,7 +107,7 @@ impl History {
         });
     }
 
-    /// The places of the spans that have keys of `range`.
+    /// The indexes of the spans that overlap `range`.
     fn places_in(&self, range: &KeyRange) -> std::ops::Range<usize> {
         let first = self.first_behind(&range.start);
         let begins_inside =
@@ -116,12 +120,13 @@ impl History {
         at..at + usize::from(self.spans.get(at).is_some_and(|span| span.range.start <= key))
     }
 
-    /// The place of the first span that ends behind `key`.
+    /// The index of the first span that ends after `key`.
     fn first_behind(&self, key: &[u8]) -> usize {
         self.spans.partition_point(|span| span.range.end.as_ref().is_some_and(|end| end <= key))
     }
 
-    /// Ends the spans that no watcher has asked for in time. Looks once in a minute of the shard's clock.
+    /// Removes the spans that no watcher has renewed in time. Checks once per minute of the shard's
+    /// clock.
     pub(super) fn advance(&mut self, from_ms: u64, to_ms: u64) {
         if !self.is_empty() && from_ms / 60_000 != to_ms / 60_000 {
             self.spans.retain(|span| span.until_ms > to_ms);
@@ -135,8 +140,8 @@ impl History {
         }
     }
 
-    /// Copies of those of `changes` that are watched: slices would keep whole entries of the log in memory. A row of version 0
-    /// gets that of its command.
+    /// Copies the `changes` of watched keys; slices would pin whole log entries in memory. Version
+    /// 0 in a row is a placeholder for the version of its command.
     pub(super) fn watched(&self, changes: &[RowChange]) -> Vec<Happened> {
         if self.is_empty() {
             return Vec::new();
@@ -165,7 +170,7 @@ impl History {
         watched.collect()
     }
 
-    /// Adds what the command with `version` has done.
+    /// Records the watched changes of the command with `version`.
     pub(super) fn record(&mut self, version: u64, watched: Vec<Happened>) {
         // Backwards, so that the last change of a key is the one that stays.
         let mut changes: Vec<_> =
@@ -200,7 +205,8 @@ impl History {
         self.spans[places].iter_mut().for_each(|span| span.floor = span.floor.max(dropped.version));
     }
 
-    /// What is passed on about `range`.
+    /// The spans and newest changes of `range`, limited in size, for a checkpoint, a snapshot or a
+    /// handover.
     pub(crate) fn newest_of(&self, range: &KeyRange) -> History {
         let mut part = History { spans: self.spans_in(range).collect(), ..History::default() };
         let mut changes = self.changes.iter().rev().filter_map(|change| change.clip(range));
@@ -230,7 +236,8 @@ impl History {
         self.free_if_empty();
     }
 
-    /// Takes what another shard has kept about `range`, whose keys come from there. Nothing may be kept about them here.
+    /// Merges in another shard's history of `range`, whose keys are moving here. This history must
+    /// contain nothing about them yet.
     pub(super) fn absorb(&mut self, mut other: History, range: &KeyRange) {
         other.keep(std::slice::from_ref(range));
         if other.is_empty() {
@@ -249,7 +256,8 @@ impl History {
         self.changes.make_contiguous().sort_by(order);
     }
 
-    /// The next changes that a watcher lacks, in a shard that has `version`: up to the one that reaches `bytes_max`.
+    /// The next changes that a watcher at `seen` lacks, up to the change that reaches `bytes_max`.
+    /// `version` is the shard's current version.
     pub(crate) fn next(&self, seen: &Seen, version: u64, bytes_max: usize) -> Changes {
         if !seen.parts().all(|(range, seen)| seen <= version && self.has_all(&range, seen)) {
             return Changes::Gone;
@@ -313,7 +321,7 @@ impl History {
     }
 }
 
-/// A copy that keeps no entry of the log in memory.
+/// A copy of `range` that does not pin a log entry in memory.
 fn owned(range: &KeyRange) -> KeyRange {
     let end = range.end.as_deref().map(Bytes::copy_from_slice);
     KeyRange::new(Bytes::copy_from_slice(&range.start), end)

@@ -92,7 +92,7 @@ impl Execution<'_> {
             PageTransfer::Value(value) => self.put_keeping(to, value, Some(source))?,
             PageTransfer::TooLarge => return Ok(Some(CommandFailure::TooLarge)),
             PageTransfer::Broken => {
-                // It did where the page was sound.
+                // Consume a version, as the write did on replicas where the page was intact.
                 self.takes_version = true;
                 return Ok(Some(CommandFailure::RowDamaged));
             }
@@ -140,8 +140,9 @@ impl Execution<'_> {
         Ok(WriteOutcome::Expired { version, changed, entry })
     }
 
-    /// Counts and removes the keys that are absent at the stamp, stored or not: replicas differ in
-    /// which expired rows they still store, the outcome and the version must not.
+    /// Counts and removes the keys that are absent at the command's timestamp, whether stored or
+    /// not. Replicas differ in which expired rows they still store, but the outcome and the version
+    /// must not differ.
     pub(super) fn reap(&mut self, keys: &[Bytes]) -> Result<WriteOutcome, MissingRows> {
         let mut gone = Vec::with_capacity(keys.len());
         for key in keys {

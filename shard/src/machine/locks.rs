@@ -1,7 +1,7 @@
 //! The locks of transactions in one shard, found by transaction and by key.
 //!
-//! A lock is exclusive, and keeps a key or a range of keys. A table does not check that locks are disjoint: its users
-//! ask for the [holder](Locks::holder) first.
+//! A lock is exclusive, and covers a key or a range of keys. The table does not check that locks
+//! are disjoint: callers ask for the [holder](Locks::holder) first.
 //!
 //! What is absent: when locks begin and end (`transactions`), and waiting for them (`replica::locks`).
 
@@ -13,16 +13,17 @@ use flotilla_storage::pages::{into_unaliased, unaliased};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 
-/// The size that a key, a range or a transaction counts for besides its bytes.
+/// The overhead that is counted for each key, range and transaction, on top of its bytes.
 const OVERHEAD_BYTES: usize = 16;
 
-/// See the module's documentation.
+/// The lock table of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Locks {
     held: BTreeMap<TransactionId, TransactionLocks>,
-    /// Without aliases, which do not sort as their keys do.
+    /// The holder of each locked key. Aliases are resolved first, since they do not sort as their
+    /// keys do.
     keys: BTreeMap<Bytes, TransactionId>,
-    /// Of the transactions that have any; there are few.
+    /// The locked ranges, by transaction. Few transactions have any.
     ranges: BTreeMap<TransactionId, Vec<KeyRange>>,
     bytes: usize,
 }
@@ -92,7 +93,7 @@ impl Locks {
         self.bytes
     }
 
-    /// A transaction that `counts`, and locks some of `claim`.
+    /// A transaction that holds a lock overlapping `claim`, among those for which `counts` is true.
     pub(crate) fn holder(
         &self,
         claim: Claim<'_>,
@@ -107,7 +108,7 @@ impl Locks {
         of_key.or_else(|| ranges.find(|(id, it)| counts(**id) && overlaps(it)).map(|(id, _)| *id))
     }
 
-    /// The keys from the first lock in `range` to the last; `None` if there is none.
+    /// The smallest range that covers all locks in `range`; `None` if there are none.
     pub(crate) fn span(&self, range: &KeyRange) -> Option<KeyRange> {
         let outer = self.keys_in(range).next().into_iter().chain(self.keys_in(range).next_back());
         let ranges = self.ranges.values().flatten().filter_map(|it| it.clip(range));
@@ -121,7 +122,7 @@ impl Locks {
         &'a self,
         range: &'a KeyRange,
     ) -> impl DoubleEndedIterator<Item = (&'a Bytes, &'a TransactionId)> {
-        // A map panics at a range that ends before it starts.
+        // `BTreeMap::range` panics if the range ends before it starts.
         (!range.is_empty())
             .then(|| self.keys.range::<[u8], _>(range.bounds()))
             .into_iter()
@@ -161,7 +162,7 @@ impl Locks {
         self.bytes += bytes;
     }
 
-    /// Ends all locks of a transaction; `None` if it had none.
+    /// Releases all locks of a transaction; `None` if it had none.
     pub(crate) fn remove(&mut self, id: TransactionId) -> Option<Transaction> {
         let held = self.held.remove(&id)?;
         for key in held.keys.iter().map(|key| unaliased(key)) {
@@ -193,7 +194,7 @@ impl Locks {
     }
 }
 
-/// For tables in memory that need not keep the keys.
+/// Hashes a key, for in-memory tables that need not keep the keys.
 pub(crate) fn hash(key: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(key);

@@ -23,20 +23,21 @@ pub struct ShardMeta {
     pub descriptor: Descriptor,
     /// The shard's format.
     pub format: Format,
-    /// The stamp of the last applied command.
+    /// The timestamp of the last applied command.
     pub stamp_ms: u64,
     /// Earlier leaders may have served reads by their own clocks up to this time.
     pub ceiling_ms: u64,
-    /// The offset of the shard's clock from the nodes' wall clocks; kept since the shard has risen.
+    /// The offset of the shard's clock from the nodes' wall clocks. Not stored in the oldest
+    /// format.
     pub ahead_ms: i64,
     /// No row expires after this; 0: none expires.
     pub expiring_until_ms: u64,
-    /// The members, and the index of the entry that they are from; `None` if they have never
-    /// changed. Kept since the shard has risen.
+    /// The members, and the index of the entry that set them; `None` if they have never changed.
+    /// Not stored in the oldest format.
     pub members: Option<(Index, Members)>,
     /// Backups that were restored. Kept from format 10 on.
     pub restores: Restores,
-    /// The writes of sessions.
+    /// The session table, which deduplicates retried writes.
     pub sessions: SessionTable,
     /// Locks, and rows that are owed to other shards. Kept from format 15 on.
     pub transactions: Transactions,
@@ -46,7 +47,7 @@ pub struct ShardMeta {
     pub history: History,
 }
 
-/// The version with the shard's format, of shards that have risen.
+/// The version of records that contain the shard's format, used by all formats but the oldest.
 const META_VERSION: u8 = 3;
 const META_VERSION_WITHOUT_FORMAT: u8 = 2;
 
@@ -55,21 +56,23 @@ const RECORD_WITH_TRANSACTIONS: Format = 15;
 const RECORD_WITH_HANDOVERS: Format = 16;
 const RECORD_WITH_HISTORY: Format = 17;
 
-/// What a shard keeps about handovers.
+/// A shard's persistent handover state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Handovers {
-    /// Its present part.
+    /// The shard's current role in a handover.
     pub role: HandoverRole,
-    /// The range and its version with which the log begins; `None` if they are the present ones.
+    /// The range and its version at the beginning of the log; `None` if they have never changed.
     pub(super) first: Option<(KeyRange, u64)>,
-    /// The keys of handovers from which it has withdrawn as the taker, with the giver's version. From format 20 on.
+    /// The ranges of handovers from which the shard has withdrawn as the destination, each with the
+    /// source's range version. From format 20 on.
     pub(super) withdrawn: Vec<(KeyRange, u64)>,
 }
 
 impl Handovers {
     fn encode(&self, out: &mut Writer<'_>) {
         self.role.encode(out);
-        // A shard that has withdrawn has a first range, which stays the last item.
+        // Both share one list. A shard that has withdrawn always has `first`, so the last item is
+        // unambiguous.
         let ranges: Vec<_> = self.withdrawn.iter().chain(&self.first).collect();
         out.list(&ranges, |range, out| out.put(*range));
     }
@@ -160,7 +163,7 @@ impl ShardMeta {
         }
     }
 
-    /// The same with the oldest format in place of the shard's own: a planted bug.
+    /// The encoded record with the oldest format in place of the shard's own: a planted bug.
     pub(crate) fn without_format(bytes: &Bytes) -> Bytes {
         match ShardMeta::decode(bytes.clone()) {
             Ok(meta) => ShardMeta { format: FORMAT_OLDEST, ..meta }.encode(),

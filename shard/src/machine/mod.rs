@@ -25,7 +25,7 @@
 //!
 //! * A command is applied whole or not at all, and readers never see half of it.
 //! * A key outside the shard's range is never written, even if the router sent it.
-//! * Stamps never decrease.
+//! * Timestamps never decrease.
 //!
 //! What is absent: Raft, and replies to clients (`replica` matches outcomes to requests).
 
@@ -93,11 +93,11 @@ pub enum Applied {
     Outcome(WriteOutcome),
     /// Only the time advanced.
     Time,
-    /// The shard has this format from now on.
+    /// The shard was upgraded, and has this format from now on.
     Raised(Format),
     /// The shard has other members from now on.
     Reconfigured {
-        /// The members until now.
+        /// The members before the change.
         before: Box<Members>,
     },
     /// Nothing was changed: the current rows of these keys must be read first.
@@ -123,11 +123,13 @@ pub struct Machine {
     handovers: Handovers,
     history: History,
     changed_keys: ChangedKeys,
-    /// False if certainly no page of a collection is stored. Not known after a start.
+    /// False only if it is certain that no page of a collection is stored. That is unknown after a
+    /// restart.
     may_have_pages: bool,
-    /// The shard has risen to collections since the start, and no search has shown yet that all keys are renamed.
+    /// The shard was upgraded to collections in this process run, and no sweep has shown yet that
+    /// all keys in the range reserved for pages are renamed.
     may_have_legacy_keys: bool,
-    /// Above the version that the shard had before the last write of a page.
+    /// The shard's version just before the last write of a page, plus one.
     pages_written_at: u64,
 }
 
@@ -158,7 +160,7 @@ impl Machine {
         }
     }
 
-    /// The same for a release that reads formats up to `newest`.
+    /// Makes the state machine act as a release that reads formats up to `newest`.
     ///
     /// # Panics
     ///
@@ -199,7 +201,7 @@ impl Machine {
         &mut self.shard
     }
 
-    /// The stamp of the last applied command.
+    /// The timestamp of the last applied command.
     pub fn stamp_ms(&self) -> u64 {
         self.stamp_ms
     }
@@ -228,7 +230,8 @@ impl Machine {
         self.members.as_ref()
     }
 
-    /// The session table and the history of `range`, for a shard that takes these keys.
+    /// Encodes the session table and the change history of `range`, for the destination of a
+    /// handover.
     pub(crate) fn sessions_to_bytes(&self, range: &KeyRange) -> Bytes {
         let (mut buffer, history) = (BytesMut::new(), self.history.newest_of(range));
         let out = &mut Writer::new(&mut buffer);
@@ -244,7 +247,7 @@ impl Machine {
         &self.history
     }
 
-    /// Drops the oldest of them beyond `bytes_max`.
+    /// Drops the oldest changes of watched keys beyond `bytes_max`.
     pub(crate) fn trim_history(&mut self, bytes_max: usize) {
         self.history.trim(bytes_max);
     }
@@ -254,20 +257,20 @@ impl Machine {
         &mut self.changed_keys
     }
 
-    /// Looks up a write by its name, as of the last applied command.
+    /// Looks up a write in the session table by its request id, as of the last applied command.
     pub(crate) fn look_up(&self, origin: &Origin) -> SessionLookup<'_> {
         self.sessions.look_up(origin)
     }
 
-    /// The earliest time for a stamp or a read: an earlier leader may have served reads up to
-    /// there. Milliseconds since the Unix epoch.
+    /// The earliest time that a command's timestamp or a read may use: an earlier leader may have
+    /// served reads up to then. Milliseconds since the Unix epoch.
     pub fn clock_floor_ms(&self) -> u64 {
         self.stamp_ms.max(self.ceiling_ms)
     }
 
-    /// Rows that expire at this time or earlier have expired, according to the log. That is the
-    /// last stamp, or the time up to which a leader before 0.2 may have served reads by its own
-    /// clock, as far as `clock_ms` has reached it.
+    /// Rows that expire at this time or earlier have expired, according to the log. It is the last
+    /// command's timestamp, or the time up to which a leader before 0.2 may have served reads by
+    /// its own clock, as far as `clock_ms` has reached that.
     pub fn revealed_ms(&self, clock_ms: u64) -> u64 {
         self.stamp_ms.max(clock_ms.min(self.ceiling_ms))
     }
@@ -293,7 +296,7 @@ impl Machine {
         self.may_have_pages
     }
 
-    /// A search has found no page at `version`.
+    /// Records that a sweep found no page at `version`.
     pub(crate) fn had_no_pages_at(&mut self, version: u64) {
         self.may_have_pages &= self.pages_written_at > version;
     }
@@ -372,14 +375,14 @@ impl Machine {
             return Ok(WriteOutcome::Failed(failure));
         }
         let outcome = self.carry_out(write, stamp_ms, command.value_bytes_max, fetched)?;
-        // Steps of a restore may come again, and must not make a session known.
+        // Restore steps are idempotent, and must not add a session to the table.
         if !matches!(write, Write::Restore { .. }) {
             self.sessions.record(&command.origin, stamp_ms, &outcome);
         }
         Ok(outcome)
     }
 
-    /// The outcome of a write whose name is not new.
+    /// The outcome for a write that is, or may be, a duplicate; `None` if the write is new.
     fn repetition(&mut self, origin: &Origin, stamp_ms: u64) -> Option<WriteOutcome> {
         match self.sessions.look_up(origin) {
             SessionLookup::Never => None,
@@ -392,8 +395,8 @@ impl Machine {
         }
     }
 
-    /// Why a write cannot take effect here and now. That is never recorded: the same write may still do so later, or
-    /// in the shard that holds its key now.
+    /// Why a write cannot take effect in this shard now. Such a failure is never recorded in the
+    /// session table: a retry may succeed later, or in the shard that now holds the key.
     fn obstacle(&self, write: &Write) -> Option<CommandFailure> {
         let mut outside = match write {
             Write::DeleteRange { range }
@@ -413,7 +416,7 @@ impl Machine {
         }
     }
 
-    /// Does a write that is new, and about rows of this shard.
+    /// Executes a write that is no duplicate, and whose keys lie in this shard.
     fn carry_out(
         &mut self,
         write: &Write,
@@ -440,7 +443,8 @@ impl Machine {
                 self.expect_format(FORMAT_10);
                 let is_new = |(origin, _): &_| self.look_up(origin) == SessionLookup::Never;
                 if !called.replies.iter().all(is_new) {
-                    // The leader notices it when it runs them again.
+                    // A call is a duplicate, so reject the batch. The leader detects which one when
+                    // it runs the calls again.
                     let version = self.shard.version();
                     return Ok(WriteOutcome::Batch { version, written: false });
                 }
@@ -459,7 +463,8 @@ impl Machine {
         );
         self.expiring_until_ms = self.expiring_until_ms.max(expiring_until_ms);
         if let Some(changes) = changes {
-            // Watchers know when rows expire. Many are never reaped, so none is reported.
+            // Reaping is not reported to watchers: they know when rows expire, and many expired
+            // rows are never reaped.
             let is_reap = matches!(write, Write::Reap { .. });
             if is_reap {
                 self.changed_keys.note(&changes);
@@ -495,16 +500,17 @@ impl Machine {
         version
     }
 
-    /// These keys are about to be written.
+    /// Records whether any of `keys`, which are about to be written, is a page of a collection.
     fn note_pages<'a>(&mut self, mut keys: impl Iterator<Item = &'a Bytes>) {
         if self.format >= FORMAT_19 && keys.any(|key| pages::is_name(key)) {
             (self.may_have_pages, self.pages_written_at) = (true, self.shard.version() + 1);
         }
     }
 
-    /// Keeps the replies to programs, for repetitions.
+    /// Stores the replies of calls in the session table, to deduplicate retries.
     fn record_calls(&mut self, called: &Called, stamp_ms: u64) {
-        // Ascending, and looked up again: a reply may free the space of earlier ones of its session.
+        // In ascending order, and with a fresh lookup for each: recording a reply may evict earlier
+        // ones of its session.
         let mut replies: Vec<_> = called.replies.iter().collect();
         replies
             .sort_by_key(|(origin, _)| (origin.session, origin.session_born_ms, origin.sequence));
@@ -517,7 +523,8 @@ impl Machine {
     }
 
     fn delete_range(&mut self, range: &KeyRange) -> WriteOutcome {
-        // Rows that were given, or pages that have come ahead of their heads.
+        // The store may hold rows outside the range: rows given to another shard, or pages that
+        // arrived ahead of their heads.
         let keeps_other_rows = match self.handovers.role {
             HandoverRole::Giving(_) => true,
             HandoverRole::Taking(_) => self.format >= FORMAT_19,

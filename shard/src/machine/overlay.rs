@@ -31,18 +31,20 @@ use std::sync::Arc;
 /// The most keys that are read from the store at once.
 const KEYS_MAX: usize = 1024;
 
-/// A transaction that has so many pages of a collection, and needs another one, reads much of it. Then it asks for so many
-/// times as many as it has: each request takes a round, and the program begins again.
+/// Read-ahead for transactions. One that has locked `MANY_PAGES` pages of a collection and needs
+/// another requests `GROWTH` times as many as it has, because each request takes a round trip and
+/// restarts the call.
 const MANY_PAGES: usize = 6;
 const GROWTH: usize = 8;
 
 /// Rows that were written; `None`: deleted.
 type RowWrites = BTreeMap<Bytes, Option<Row>>;
 
-/// Pages that were written, with their latest names; `None`: deleted. Renaming a collection changes no id.
+/// Written pages by id, each with its latest name; `None`: deleted. Renaming a collection does not
+/// change the ids.
 type PageWrites = BTreeMap<PageId, (Bytes, Option<Bytes>)>;
 
-/// Why a program cannot go on here.
+/// Why a call cannot continue on this overlay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OverlayError {
     /// Another shard has this key.
@@ -51,11 +53,11 @@ pub enum OverlayError {
     Locked(TransactionId),
     /// The rows cannot be read.
     Unread(String),
-    /// A backup is being restored there.
+    /// The call needs a key in a range into which a backup is being restored.
     Restoring,
-    /// The program writes more than an entry may have.
+    /// The call writes more than fits into a log entry.
     TooLarge,
-    /// Its time is over. Only programs say so themselves.
+    /// The call has exceeded its time limit. Only the interpreter raises this, never the overlay.
     TooLong,
 }
 
@@ -64,7 +66,7 @@ pub enum OverlayError {
 pub struct OverlayClock {
     /// The shard's clock, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// How much of the next millisecond has passed too, in nanoseconds.
+    /// The elapsed fraction of the current millisecond, in nanoseconds.
     pub begun_nanos: u64,
     /// Rows that expire at this time or earlier have expired, according to the log.
     pub revealed_ms: u64,
@@ -78,23 +80,24 @@ impl OverlayClock {
     }
 }
 
-/// What a transaction has locked and read, with the times that clients see.
+/// The rows that a transaction has locked and read, with expiry times converted to the clients'
+/// clocks.
 #[derive(Clone, Debug, Default)]
 pub struct LockedRows {
-    /// `None`: the key is absent.
+    /// The locked rows by key; `None` if the key is absent.
     pub rows: BTreeMap<Bytes, Option<Entry>>,
-    /// Ranges with all their keys.
+    /// The locked ranges, each with all its keys.
     pub ranges: Vec<(KeyRange, BTreeSet<Bytes>)>,
     /// The version of what the transaction writes.
     pub version: u64,
-    /// The clock of its anchor, in milliseconds since the Unix epoch.
+    /// The clock of the transaction's anchor shard, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// The longest value.
+    /// Maximum size of a value.
     pub value_bytes_max: u64,
 }
 
-/// What an overlay has read beyond its [`LockedRows`]. It took these keys for absent, to find more of them: its result
-/// does not count.
+/// What an overlay has read beyond its [`LockedRows`]. It treated these keys as absent, to discover
+/// more keys to lock, so its result must be discarded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnlockedReads {
     /// Single keys.
@@ -103,15 +106,16 @@ pub struct UnlockedReads {
     pub ranges: Vec<KeyRange>,
 }
 
-/// The rows before an overlay.
+/// The rows below an overlay.
 enum BaseRows {
-    /// Those of a shard, and the locks that it had.
+    /// A shard's pinned rows, and its locks at that version.
     Pinned(Arc<PinnedRows>, Arc<Locks>),
     Locked(Arc<LockedRows>, RefCell<UnlockedReads>),
 }
 
 impl LockedRows {
-    /// For its transaction a locked row stays, even if it expires.
+    /// Converts a locked entry to a row. For its transaction the row stays present, even if it
+    /// expires meanwhile.
     fn row(&self, entry: &Entry) -> Row {
         let expires_at_ms = entry.expires_at_ms.map(|at_ms| at_ms.max(self.now_ms + 1));
         Row {
@@ -176,46 +180,47 @@ pub(crate) struct OverlayContext {
     pub(crate) clock: OverlayClock,
     pub(crate) value_bytes_max: u64,
     pub(crate) entry_bytes_max: usize,
-    /// Unique among the overlays of the shard. The numbers of new collections are derived from it.
+    /// Unique among the overlays of the shard. The page ids of new collections are derived from it.
     pub(crate) serial: u64,
 }
 
 /// Uncommitted writes on top of a fixed version of the rows.
 pub struct Overlay {
     rows: BaseRows,
-    /// The expiry times that came from a time to live.
+    /// The absolute expiry times that were computed from a relative time to live.
     relative: BTreeSet<u64>,
     range: KeyRange,
-    /// A backup is being restored there.
+    /// The range into which a backup is being restored, if any.
     closed: Option<KeyRange>,
     version: u64,
     clock: OverlayClock,
     value_bytes_max: u64,
     entry_bytes_max: usize,
-    /// By earlier programs.
+    /// The rows written by earlier calls.
     kept: RowWrites,
-    /// Bytes of these, and of their pages.
+    /// Bytes of the rows and pages written by earlier calls.
     kept_bytes: usize,
-    /// By the present one.
+    /// The rows written by the current call.
     own: RowWrites,
     own_bytes: usize,
     kept_pages: PageWrites,
     own_pages: PageWrites,
     /// Something was written that needs room on the disk.
     stores: bool,
-    /// Tells it from the other overlays of its shard, for the numbers of new collections; and how many were drawn.
+    /// Distinguishes this overlay from the shard's others when generating page ids; `draws` counts
+    /// the numbers generated.
     serial: u64,
     draws: Cell<u64>,
-    /// The shard's format has collections.
+    /// The shard's format.
     format: Format,
     /// The versions of rows that were read, 0 for absent ones.
     read: RefCell<BTreeMap<Bytes, u64>>,
     read_bytes: Cell<usize>,
-    /// A row was read whose time to live has passed, and the log does not say so yet.
+    /// A row was read that has expired by the shard's clock, but not yet according to the log.
     meets_unlogged: Cell<bool>,
     reads_ranges: Cell<bool>,
     error: RefCell<Option<String>>,
-    /// A row fails its checksum.
+    /// The error, if a row has failed its checksum.
     damage: RefCell<Option<String>>,
 }
 
@@ -295,7 +300,7 @@ impl Overlay {
     ///
     /// # Errors
     ///
-    /// [`OverlayError`]; nothing was done then.
+    /// [`OverlayError`] if the step cannot be run on this overlay.
     pub fn execute(&mut self, step: Step) -> Result<StepOutcome, OverlayError> {
         match step {
             Step::Get { key } => {
@@ -408,8 +413,8 @@ impl Overlay {
         self.kept_bytes + self.own_bytes + self.read_bytes.get()
     }
 
-    /// The keys that both the present program and an earlier one have written. Not those of a collection that stays
-    /// one: watchers learn only that it has changed, not how.
+    /// The keys that both the current call and an earlier one have written. Excludes keys that hold
+    /// a collection both times: watchers learn only that a collection has changed, not how.
     pub(crate) fn rewritten(&self) -> impl Iterator<Item = &Bytes> {
         let is_head = |row: &Option<Row>| row.as_ref().is_some_and(|row| row.flags != 0);
         self.own.iter().filter_map(move |(key, row)| {
@@ -417,19 +422,19 @@ impl Overlay {
         })
     }
 
-    /// What the present program has written is kept for the next ones, and for the log.
+    /// Keeps the current call's writes, for the following calls and for the log.
     pub fn keep(&mut self) {
         let rows = self.own.keys().filter_map(|key| self.kept.get_key_value(key));
         let rows = rows.map(|(key, row)| key.len() + row.as_ref().map_or(0, |row| row.value.len()));
         let pages = self.own_pages.keys().filter_map(|id| self.kept_pages.get(id)).map(page_bytes);
         let replaced: usize = rows.chain(pages).sum();
         self.kept_bytes = self.kept_bytes + std::mem::take(&mut self.own_bytes) - replaced;
-        // Appending would rebuild the maps for each program.
+        // Not `append`, which would rebuild the maps for each call.
         self.kept.extend(std::mem::take(&mut self.own));
         self.kept_pages.extend(std::mem::take(&mut self.own_pages));
     }
 
-    /// Drops what the present program has written.
+    /// Discards the current call's writes.
     pub fn forget(&mut self) {
         self.own_bytes = 0;
         self.own.clear();
@@ -457,8 +462,8 @@ impl Overlay {
         }
     }
 
-    /// What a transaction has written and kept, in key order, and what it has read without a lock. Times to live stay
-    /// such: the clocks of its shards may differ.
+    /// Returns a transaction's kept writes in key order, and what it has read without a lock. Times
+    /// to live stay relative, because the clocks of its shards may differ.
     pub fn into_rows(mut self) -> (Vec<NewRow>, UnlockedReads) {
         self.name_pages();
         let now_ms = self.now_ms();
@@ -484,17 +489,19 @@ impl Overlay {
         self.stores
     }
 
-    /// The replies are logged even if nothing is written: a repetition might write, and must find them.
+    /// Forces the replies to be logged even if nothing is written: a retry might write, so it must
+    /// find them.
     pub fn insist_on_log(&self) {
         self.meets_unlogged.set(true);
     }
 
-    /// True if the log must say first what has expired.
+    /// True if the result is only valid with a new log entry, for example because a row has expired
+    /// that the log does not show as expired yet.
     pub fn meets_unlogged(&self) -> bool {
         self.meets_unlogged.get()
     }
 
-    /// True if keys were searched for: no guard notices a new one.
+    /// True if a key range was scanned. Version guards cannot detect a key that is inserted there.
     pub(crate) fn reads_ranges(&self) -> bool {
         self.reads_ranges.get()
     }
@@ -550,7 +557,8 @@ impl Overlay {
         }
     }
 
-    /// The row of `key` before the next write.
+    /// The current row of `key`, including uncommitted writes. Reading a stored row adds a guard
+    /// for it.
     pub(super) fn find(&self, key: &Bytes) -> Result<Option<Row>, MissingRows> {
         if pages::is_name(key) {
             return self.find_page(key);
@@ -579,7 +587,7 @@ impl Overlay {
         })
     }
 
-    /// The damage that a program has met, if any.
+    /// The checksum error that a call has met, if any.
     pub(crate) fn damage(&self) -> Option<String> {
         self.damage.borrow().clone()
     }
@@ -628,15 +636,15 @@ impl Overlay {
         Ok(found.map(|row| row.value))
     }
 
-    /// A number for a new collection at `key`.
+    /// Generates the page id for a new collection at `key`.
     pub fn draw(&self, key: &[u8]) -> u128 {
         let draws = self.draws.replace(self.draws.get() + 1);
         let numbers = [self.serial, self.version, self.clock.now_ms, self.clock.begun_nanos, draws];
         pages::draw(&[key, numbers.map(u64::to_be_bytes).as_flattened()])
     }
 
-    /// A number from which a program makes random choices. A transaction gets the same ones in each of its runs: else it
-    /// would lack other pages each time, until it had locked all.
+    /// A seed for a call's random choices. A transaction gets the same seeds in each of its runs:
+    /// otherwise it would need different pages each time, until it had locked them all.
     pub fn seed(&self, key: &[u8]) -> u64 {
         let draws = self.draws.replace(self.draws.get() + 1);
         // The version of a transaction rises with each round of locks.
@@ -645,7 +653,7 @@ impl Overlay {
         pages::draw(&[key, numbers.map(u64::to_be_bytes).as_flattened()]) as u64
     }
 
-    /// Writes a collection. Unless it `stores`, that is possible while the disk is full.
+    /// Writes a collection. If `stores` is false, the write is allowed even while the disk is full.
     ///
     /// # Errors
     ///
@@ -681,14 +689,15 @@ impl Overlay {
         Row { version: self.version + 1, flags: 0, expires_at_ms: None, value }
     }
 
-    /// Moves the pages that are kept among the other rows.
+    /// Moves the kept pages into the map of kept rows, under their latest names.
     fn name_pages(&mut self) {
         for (name, page) in std::mem::take(&mut self.kept_pages).into_values() {
             self.kept.insert(name, page.map(|value| self.page_row(value)));
         }
     }
 
-    /// A transaction lacks the page `name`: has it ask for others of that collection too, if it seems to need many.
+    /// Read-ahead for a transaction that lacks the page `name`: also requests other pages of that
+    /// collection, if it seems to need many.
     fn ask_for_more(&self, name: &Bytes) {
         let (BaseRows::Locked(locked, unlocked), Some(id)) = (&self.rows, PageId::of(name)) else {
             return;
@@ -710,7 +719,7 @@ impl Overlay {
             }
         }
         if known >= MANY_PAGES {
-            // In the order of the tree, those nearest to the one that is needed.
+            // Choose the pages nearest to the needed one, in tree order.
             let count = lacking.len().min(known * GROWTH);
             let at = lacking.iter().position(|it| it == name).unwrap_or(0);
             let start = at.saturating_sub(count / 2).min(lacking.len() - count);

@@ -2,11 +2,12 @@
 //!
 //! Invariants:
 //!
-//! * Meanwhile that part serves nothing else: writes fail when they are applied, reads when they are
-//!   served. Expired rows may be removed.
-//! * Only rows that the restore has added are ever deleted by it: it adds none before all shards have
-//!   answered that they have no others.
-//! * Collections get new numbers: the old ones may be in use here, or their dead pages about to be removed.
+//! * During a restore its range serves nothing else: writes fail when they are applied, reads when
+//!   they are served. Expired rows may be removed.
+//! * A restore only ever deletes rows that it has added: it adds none before all shards have
+//!   confirmed that the range is empty.
+//! * Collections get new page ids: the old ones may be in use here, or their orphaned pages about
+//!   to be removed.
 //!
 //! What is absent: the steps over all shards (the router's `restore`).
 
@@ -32,14 +33,15 @@ impl Machine {
         &self.restores
     }
 
-    /// True if the write has to fail, because a backup is being restored there.
+    /// True if the write must fail, because it touches a range into which a backup is being
+    /// restored.
     pub(crate) fn is_closed_for(&self, write: &Write) -> bool {
         let Some(restoring) = &self.restores.current else { return false };
         !matches!(write, Write::Restore { .. })
             && write.find_claim(|claim| claim.touches(&restoring.range).then_some(())).is_some()
     }
 
-    /// Applies a step. Each may come again, after it had its effect.
+    /// Applies a step of a restore. Every step is idempotent.
     pub(super) fn restore(
         &mut self,
         restore: u64,
@@ -82,19 +84,19 @@ impl Machine {
         WriteOutcome::Restored
     }
 
-    /// Applies a step of a restore that is not under way here.
+    /// Applies a step of a restore that is not in progress here.
     fn other_restore(&mut self, restore: u64, step: &RestoreStep) -> WriteOutcome {
         let Restores { latest, current, .. } = &mut self.restores;
         let closes = |range: &KeyRange| {
             current.as_ref().is_some_and(|it| it.complete.is_some() || it.range != *range)
         };
         match step {
-            // Late, or cancelled already.
+            // A delayed step, or a restore that was already cancelled.
             RestoreStep::Begin { .. } if restore <= *latest => OVER,
             RestoreStep::Begin { range, .. } if closes(range) => CLOSED,
             RestoreStep::Begin { backup, range } => {
                 *latest = restore;
-                // Its rows are no changes: watchers have to read again.
+                // Restored rows are not reported as changes, so watchers have to read again.
                 self.history.keep(&KeyRange::gaps_between(std::iter::once(range)));
                 let (backup, range) = (*backup, range.clone());
                 let (rows, last, complete) = (0, None, None);
@@ -104,7 +106,7 @@ impl Machine {
                 WriteOutcome::Restored
             }
             RestoreStep::Open { .. } | RestoreStep::Cancel => {
-                // Its beginning may still be on its way.
+                // The restore's `Begin` may still be in flight, and must then be refused.
                 *latest = restore.max(*latest);
                 if current.is_none() { WriteOutcome::Restored } else { OVER }
             }
@@ -112,8 +114,8 @@ impl Machine {
         }
     }
 
-    /// After a lost majority, versions are skipped by the restore of a row that no client has. That must also work if
-    /// another restore keeps it from beginning.
+    /// A forced recovery skips versions by restoring an internal row that no client uses. That must
+    /// also work if another restore keeps this one from beginning.
     fn skip_versions(&mut self, step: &RestoreStep) {
         if let RestoreStep::Rows(rows) = step
             && let [(key, row)] = &rows[..]
@@ -150,7 +152,8 @@ impl Machine {
             .collect()
     }
 
-    /// Nothing was added before the range was found to be empty.
+    /// Ends the current restore and deletes its rows. Clearing the range is safe: rows are only
+    /// added after it was found to be empty.
     fn delete_restored(&mut self) {
         if let Some(Restoring { range, last: Some(_), .. }) = self.restores.current.take() {
             self.delete_range(&range);
@@ -158,14 +161,15 @@ impl Machine {
     }
 }
 
-/// A row of a backup as `restore` stores it. A collection's key may have got a prefix, which its first page must name too.
+/// Gives a backup's row the page id under which `restore` stores it. A collection's key may have
+/// got a prefix, which its owner page must contain too.
 fn renumbered(restore: u64, mut key: Bytes, mut row: Row) -> (Bytes, Row) {
     let is_page = pages::is_name(&key);
     if !is_page && row.flags == 0 {
         return (key, row);
     }
     let owner = key.slice_ref(pages::key_of(&key));
-    // With the key, since collections of different shards may have had the same number.
+    // Include the key, since collections of different shards may have had the same id.
     pages::renumber(&mut key, &mut row, pages::draw(&[&restore.to_be_bytes(), &owner]));
     if is_page && PageId::of(&key).is_some_and(|it| it.page == OWNER) {
         row.value = owner;
@@ -177,7 +181,7 @@ fn renumbered(restore: u64, mut key: Bytes, mut row: Row) -> (Bytes, Row) {
 mod tests {
     use super::*;
 
-    /// Else the sweep would take its pages for dead.
+    /// Otherwise the sweep would treat the collection's pages as orphaned.
     #[test]
     fn a_collection_below_a_prefix_owns_its_pages_under_a_number_of_this_restore() {
         let row = |flags, value: Bytes| Row { version: 1, flags, expires_at_ms: None, value };

@@ -11,8 +11,8 @@
 //!   The limits below are therefore part of the format.
 //! * A lookup changes nothing: a command that waits for rows is looked up again.
 //!
-//! What is absent: clocks (time is the commands' stamps), and routing refusals, which are never
-//! recorded.
+//! What is absent: clocks (time comes from the commands' timestamps), and routing refusals, which
+//! are never recorded.
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{CommandFailure, Origin, WriteOutcome};
@@ -29,10 +29,10 @@ pub const SESSIONS_MAX: usize = 4096;
 /// atomic write, plus the values in them.
 pub const ANSWERS_BYTES_MAX: u64 = 4 << 20;
 
-/// The size that a reply, or a step of one, counts for besides its values.
+/// The overhead that is counted for a reply, or for a step of one, on top of its values.
 pub const ANSWER_BYTES: u64 = 64;
 
-/// Idle sessions are evicted when a stamp enters another interval of this length.
+/// Idle sessions are evicted whenever the commands' timestamps enter a new interval of this length.
 const SWEEP_MS: u64 = 60_000;
 
 /// The session's id and its start time, so that an id may be reused.
@@ -47,10 +47,10 @@ pub struct SessionTable {
     bytes: u64,
 }
 
-/// One session: of a router, in one run of its node, or one that a client has named.
+/// One session: that of a router in one process run, or one whose id a client has chosen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Session {
-    /// The stamp of its last command.
+    /// The timestamp of the session's last command.
     used_ms: u64,
     /// The caller has the replies to all writes below this, or they are no longer kept.
     lowest: u64,
@@ -98,12 +98,14 @@ impl SessionTable {
         SessionTable { watermark_ms: until_ms, ..SessionTable::default() }
     }
 
-    /// Forgets all sessions, and refuses those that started until `ms`: they may have written elsewhere.
+    /// Forgets all sessions, and refuses sessions that started up to `ms`: they may have written
+    /// elsewhere.
     pub(super) fn refuse_until(&mut self, ms: u64) {
         *self = SessionTable::refusing(self.latest_ms().max(ms));
     }
 
-    /// No session that the table has ever known started later, in milliseconds since the Unix epoch.
+    /// An upper bound on the start times of all sessions that the table has ever known, in
+    /// milliseconds since the Unix epoch.
     pub fn latest_ms(&self) -> u64 {
         let known = self.sessions.keys().map(|(_, born_ms)| *born_ms).max();
         known.map_or(self.watermark_ms, |born_ms| born_ms.max(self.watermark_ms))
@@ -134,7 +136,7 @@ impl SessionTable {
         }
     }
 
-    /// Records that the session of a repeated write is in use.
+    /// Refreshes the session of a retried write, and drops the replies that it has acknowledged.
     pub fn touch(&mut self, origin: &Origin, stamp_ms: u64) {
         if let Some(session) = self.sessions.get_mut(&key(origin)) {
             session.used_ms = stamp_ms;
@@ -150,7 +152,7 @@ impl SessionTable {
         let key = key(origin);
         let is_new = !self.sessions.contains_key(&key);
         if is_new && self.sessions.len() >= SESSIONS_MAX {
-            // Several at once, to spread the cost of the search.
+            // Evict several at once, to amortize the search.
             self.evict_least_recent(key, |table| table.len() > SESSIONS_MAX / 8 * 7);
         }
         debug_assert!(!is_new || self.sessions.len() < SESSIONS_MAX, "a new session has room");
@@ -163,8 +165,9 @@ impl SessionTable {
         }
     }
 
-    /// Adds the table of a shard whose keys come here. A session that one of the two lacks and may have evicted is
-    /// evicted: a part of its replies would make its other writes look new.
+    /// Merges in the table of a shard whose keys are moving here. A session that either table lacks
+    /// and may have evicted is evicted: with only some of its replies, its other writes would look
+    /// new.
     pub(super) fn absorb(&mut self, mut other: SessionTable, stamp_ms: u64) {
         let is_whole = |key: &SessionKey, beside: &SessionTable| {
             key.1 > beside.watermark_ms || beside.sessions.contains_key(key)
@@ -173,7 +176,7 @@ impl SessionTable {
         other.sessions.retain(|key, _| is_whole(key, self));
         self.watermark_ms = self.watermark_ms.max(other.watermark_ms);
         for (key, Session { lowest, answers, .. }) in other.sessions {
-            // The other shard has another clock.
+            // Use this shard's timestamp, since the other shard has its own clock.
             let own = self.sessions.entry(key).or_default();
             own.used_ms = stamp_ms;
             own.acknowledge(lowest);
@@ -184,7 +187,7 @@ impl SessionTable {
             }
         }
         self.bytes = self.sessions.values().map(|session| session.bytes).sum();
-        // No session has the id 0.
+        // No session has the id 0, so none is spared.
         let is_full = |table: &Self| table.len() > SESSIONS_MAX || table.bytes > ANSWERS_BYTES_MAX;
         self.evict_least_recent((0, 0), is_full);
     }
@@ -271,7 +274,7 @@ impl SessionTable {
 
 impl Session {
     fn find(&self, sequence: u64) -> Result<usize, usize> {
-        // Nearly always the next one.
+        // Fast path: the sequence is nearly always higher than all recorded ones.
         match self.answers.back() {
             Some((last, _)) if *last >= sequence => {
                 self.answers.binary_search_by_key(&sequence, |(sequence, _)| *sequence)

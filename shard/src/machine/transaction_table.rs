@@ -11,20 +11,21 @@ use flotilla_storage::KeyRange;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// With so many bytes of locks and owed rows a shard takes no more of either. Below, it takes any amount, so that large
-/// writes get their turn. Part of the format.
+/// Once locks and owed rows reach this size, a shard accepts no more of either. Below it, any
+/// amount is accepted, so that large writes do not starve. Part of the format.
 const TABLES_BYTES_MAX: usize = 4 << 20;
 
-/// The size that an owed row counts for besides its key and value.
+/// The overhead that is counted for an owed row, on top of its key and value.
 const ROW_OVERHEAD_BYTES: usize = 24;
 
-/// Readers of a key look again if two others that share its slot were written meanwhile.
+/// Number of hash slots in `RecentWrites`. A reader of a key retries needlessly only if two other
+/// keys of its slot were written meanwhile.
 const SLOTS: usize = 512;
 
 /// What a shard keeps about transactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transactions {
-    /// Shared with the programs that run meanwhile.
+    /// The lock table, shared copy-on-write with running calls.
     locks: Arc<Locks>,
     owed: BTreeMap<TransactionId, OwedRows>,
     owed_bytes: usize,
@@ -36,24 +37,24 @@ pub struct Transactions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct OwedRows {
     transaction: Transaction,
-    /// Their times to live count from then.
+    /// The commit's timestamp, from which the rows' times to live count.
     stamp_ms: u64,
     decision: Decision,
 }
 
 codec! { struct OwedRows { transaction, stamp_ms, decision } }
 
-/// By the hash of keys: the shard's version when a transaction last wrote one of them, or a later one. No part of the
-/// replicated state: a replica that starts assumes that the last transaction wrote all keys.
+/// By key hash: an upper bound on the shard's version when a transaction last wrote the key. Not
+/// replicated: a replica that starts assumes that the last transaction wrote all keys.
 #[derive(Default)]
 pub(super) struct RecentWrites(Option<Box<[Slot]>>);
 
 #[derive(Clone, Copy)]
 struct Slot {
-    /// Of the key that was written last.
+    /// The hash of the key that was written last in this slot.
     hash: u64,
     version: u64,
-    /// For all other keys.
+    /// The version bound for all other keys of this slot.
     earlier: u64,
 }
 
@@ -75,7 +76,7 @@ impl Transactions {
         self.locks.is_empty() && self.owed.is_empty()
     }
 
-    /// Those that have locks here, or whose rows this shard owes to others.
+    /// The transactions that hold locks here, or whose rows this shard owes to other shards.
     pub fn unfinished(&self) -> impl Iterator<Item = &Transaction> {
         self.locks.transactions().chain(self.owed.values().map(|owed| &owed.transaction))
     }
@@ -94,7 +95,7 @@ impl Transactions {
         Arc::make_mut(&mut self.locks).insert(lock);
     }
 
-    /// `None` if the transaction had no locks.
+    /// Releases a transaction's locks; `None` if it had none.
     pub(super) fn unlock(&mut self, id: TransactionId) -> Option<Transaction> {
         self.locks.has(id).then(|| Arc::make_mut(&mut self.locks).remove(id)).flatten()
     }
@@ -105,7 +106,8 @@ impl Transactions {
         self.owed.insert(owed.transaction.id(), owed);
     }
 
-    /// What other shards still get from a transaction, with the times that are left to live at `stamp_ms`.
+    /// The rows that other shards still have to receive from a transaction, with the times to live
+    /// that remain at `stamp_ms`.
     pub(super) fn owed(&self, id: TransactionId, stamp_ms: u64) -> Option<Decision> {
         let owed = self.owed.get(&id)?;
         let mut decision = owed.decision.clone();
@@ -127,7 +129,8 @@ impl Transactions {
         outside.map(|(id, _)| *id).collect()
     }
 
-    /// Drops all that concerns keys outside of `range`: no router would end it here.
+    /// Drops the locks and owed rows for keys outside `range`: no router would release them in this
+    /// shard.
     pub(super) fn keep_within(&mut self, range: &KeyRange) {
         self.locks = Arc::new(self.locks.within(range));
         self.owed_outside(range).into_iter().for_each(|id| self.forget(id));
@@ -151,7 +154,7 @@ impl Transactions {
 }
 
 impl RecentWrites {
-    /// No transaction has written one of `keys` since the shard had this version.
+    /// An upper bound on the shard's version when a transaction last wrote one of `keys`.
     pub(super) fn written_at(&self, transactions: &Transactions, keys: &[Bytes]) -> u64 {
         let Some(slots) = &self.0 else { return transactions.written_at };
         let written_at = |hash: u64| {
@@ -161,12 +164,12 @@ impl RecentWrites {
         keys.iter().map(|key| written_at(hash(key))).max().unwrap_or(0)
     }
 
-    /// Transactions may have written any key until the shard got this `version`.
+    /// Records that transactions may have written any key up to this `version` of the shard.
     pub(super) fn note_all(&mut self, transactions: &mut Transactions, version: u64) {
         (self.0, transactions.written_at) = (None, version);
     }
 
-    /// A transaction has written `rows`, and the shard has this `version` now.
+    /// Records that a transaction has written `rows`, which brought the shard to `version`.
     pub(super) fn note(&mut self, transactions: &mut Transactions, rows: &[NewRow], version: u64) {
         let before = std::mem::replace(&mut transactions.written_at, version);
         let unknown = Slot { hash: 0, version: before, earlier: before };

@@ -3,11 +3,12 @@
 //! Invariants:
 //!
 //! * No other write changes a locked key.
-//! * A transaction writes rows only with the step that ends its locks, and never has locks again afterwards. So
-//!   repeated and late steps change nothing.
-//! * A transaction commits only with the lock of its anchor key, and never gets that lock again once it has lost it. Before
-//!   format 20 the leader sees to it (`replica::locks`).
-//! * Once the anchor has decided, nothing refuses the rows: they need neither room nor the rows before them.
+//! * A transaction writes rows only with the step that releases its locks, and never gets locks
+//!   again afterwards. So retried and late steps change nothing.
+//! * A transaction commits only while it holds the lock of its anchor key, and never gets that lock
+//!   again once it has lost it. Before format 20 the leader enforces this (`replica::locks`).
+//! * Once the anchor has committed, nothing can refuse the rows: they need neither a space check
+//!   nor the previous rows.
 //! * The anchor keeps the rows of the other shards until all have them.
 //!
 //! What is absent: the order of the steps (the router's), and time (`replica::locks`).
@@ -36,7 +37,7 @@ impl Machine {
         &self.transactions
     }
 
-    /// No transaction has written one of `keys` since the shard had this version.
+    /// An upper bound on the shard's version when a transaction last wrote one of `keys`.
     pub(crate) fn written_at(&self, keys: &[Bytes]) -> u64 {
         self.recent_writes.written_at(&self.transactions, keys)
     }
@@ -71,7 +72,7 @@ impl Machine {
                     Execution::new(&self.shard, fetched, stamp_ms, command.value_bytes_max);
                 let (outcome, has_met_lost) = (execution.write(write)?, execution.has_met_lost());
                 debug_assert!(!self.is_locked_for(write), "locks are exclusive");
-                // Also if it fails: on other replicas the rows may be sound.
+                // Lock even if the read failed: on other replicas the rows may be intact.
                 self.transactions.lock(lock);
                 self.note_name(&lock.transaction.name, stamp_ms);
                 if has_met_lost {
@@ -107,7 +108,8 @@ impl Machine {
         })
     }
 
-    /// Only the shard that has the anchor decides. That may have left while the step waited.
+    /// True if the step belongs to this shard. Only the shard that holds the anchor key may commit
+    /// or resolve, and that key may have moved away while the step waited.
     fn is_for_this_shard(&self, write: &Write, step: &TransactionStep) -> bool {
         let decides =
             matches!(step, TransactionStep::Commit { .. } | TransactionStep::Resolve { .. });
@@ -124,10 +126,12 @@ impl Machine {
         rows.iter().all(|row| self.descriptor.range.contains(&row.key))
     }
 
-    /// The other `rows` were released in another shard and have moved here since: clients may have written them again.
+    /// The `rows` that the transaction still has locked. The rest were released in another shard
+    /// and have moved here since, so clients may have overwritten them.
     fn still_locked<'a>(&self, id: TransactionId, rows: &'a [NewRow]) -> Cow<'a, [NewRow]> {
         let locks = self.transactions.locks();
-        // Pages go with their head: after a lost majority their own locks, which came later, may be missing.
+        // Check a page by the lock of its head: the page's own lock was taken later, and may be
+        // missing after a forced recovery.
         let is_locked = |NewRow { key, .. }: &&NewRow| {
             locks.holder(Claim::Key(&key.slice_ref(pages::key_of(key))), |it| it == id).is_some()
         };
@@ -137,15 +141,16 @@ impl Machine {
         }
     }
 
-    /// True if the sender of a step has taken this shard for several: then the step lacks rows for some of its locks.
+    /// True if the transaction has locks here outside the step's range. The sender then took this
+    /// shard for several, and the step lacks the rows for those locks.
     fn has_locks_beside(&self, write: &Write, name: &Origin) -> bool {
         let Write::Transaction { range, .. } = write else { return false };
         self.has_changed_range()
             && !self.transactions.locks().lie_in(TransactionId::of(name), range)
     }
 
-    /// True if the transaction has locks here, but not that of its anchor. If the anchor has come here, it was aborted where
-    /// the anchor was.
+    /// True if the transaction has locks here, but not that of its anchor key. If the anchor key
+    /// has moved to this shard, the transaction was aborted in the key's former shard.
     fn lacks_anchor(&self, id: TransactionId) -> bool {
         let locks = self.transactions.locks();
         self.format >= FORMAT_20
@@ -176,8 +181,8 @@ impl Machine {
         }
     }
 
-    /// From now on the transaction takes locks only while it has some. If the table refuses the name, it does so for
-    /// ever.
+    /// Records the transaction's request id, so that from now on it can take further locks only
+    /// while it holds some. An id that the session table refuses stays refused for ever.
     fn note_name(&mut self, name: &Origin, stamp_ms: u64) {
         if self.sessions.look_up(name) == SessionLookup::Never {
             self.sessions.record(name, stamp_ms, &DONE);
@@ -199,7 +204,7 @@ impl Machine {
             return outcome;
         }
         let has_room = owed.rows.is_empty() || !self.transactions.owes_too_much();
-        // The router has divided the rows by other borders.
+        // The coordinator has divided the rows by outdated shard boundaries.
         let is_mistaken = self.has_changed_range()
             && (!self.has_keys_of(rows)
                 || owed.rows.iter().any(|row| self.descriptor.range.contains(&row.key)));

@@ -44,7 +44,7 @@ mod tests {
             assert!(time >= last);
             last = time;
         }
-        // At the start the other clock was read later, at the end this one was.
+        // The tested clock's interval encloses that of `Instant`: it was read first and last.
         assert!(now().since(start).as_millis() >= 20);
     }
 }

@@ -1,8 +1,8 @@
 //! Waits of many seconds, which the tests of whole nodes shorten.
 //!
-//! If the variable `SHORTEN_FLOTILLA_WAITS` is set, a build with debug assertions divides all of them by the same
-//! number, so that their order stays. Release builds ignore the variable. It is not a setting: a node with short waits
-//! gives up on others that are only slow.
+//! If the variable `SHORTEN_FLOTILLA_WAITS` is set, a build with debug assertions divides all these
+//! waits by the same number, which keeps their order. Release builds ignore the variable. It is not
+//! a setting: a node with short waits gives up on nodes that are only slow.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -18,7 +18,7 @@ static DIVISOR: LazyLock<u32> = LazyLock::new(|| {
 pub struct LongWait(Duration);
 
 impl LongWait {
-    /// A wait of so many seconds outside of tests.
+    /// A wait that lasts `seconds` outside of tests.
     pub const fn from_secs(seconds: u64) -> LongWait {
         LongWait(Duration::from_secs(seconds))
     }

@@ -3,20 +3,20 @@
 use rustix::param::{clock_ticks_per_second, page_size};
 use std::fs;
 
-/// What this process uses.
+/// The resource usage of this process.
 #[derive(Debug, PartialEq)]
 pub struct Usage {
     /// CPU time, in the program and in the kernel.
     pub cpu_seconds: f64,
-    /// The part of it that was spent in the kernel.
+    /// The part of the CPU time that was spent in the kernel.
     pub system_seconds: f64,
     /// Number of threads.
     pub threads: u64,
     /// Start of the process.
     pub started_seconds_after_boot: u64,
-    /// Size of its address space.
+    /// Size of the process's address space.
     pub virtual_bytes: u64,
-    /// Its memory.
+    /// Resident set size of the process.
     pub resident_bytes: u64,
 }
 

@@ -33,16 +33,17 @@ use std::time::Duration;
 /// How long writes may be held back. All shards of a large cluster answer within a fraction of it.
 const HOLD_MAX: Duration = Duration::from_millis(500);
 
-/// How long new locks may be refused: longer than those of a dead router stay.
+/// How long a drain may refuse new locks. Longer than the locks of a dead router last.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 
-/// Rows for which no request came in this time are let go: the backup has ended without saying so.
+/// Pinned rows are released after this long without a request: the backup has ended without
+/// releasing them.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// Backups at the same time.
+/// Maximum number of backup points that are pinned at the same time.
 const PINS_MAX: usize = 16;
 
-/// How often the room for kept rows is checked.
+/// How often a replica checks whether there is still space for its pinned rows.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The backup points of one replica, by the numbers that their routers have chosen.
@@ -65,9 +66,9 @@ struct LockDrain {
 /// Writes are held back until all shards have pinned the backup point.
 struct WriteHold {
     point: u64,
-    /// The leadership in which it began.
+    /// The term in which the hold began.
     term: Term,
-    /// Everything that was proposed before it.
+    /// The last index that was proposed before the hold began.
     index: Index,
     until: Time,
 }
@@ -86,12 +87,13 @@ impl BackupPoints {
         !self.pins.is_empty()
     }
 
-    /// Stops refusing new locks: the leadership has changed.
+    /// Stops refusing new locks. Called when the leadership changes.
     pub(super) fn end_drain(&mut self) {
         self.drain = None;
     }
 
-    /// When the replica needs a tick for this; never if nothing is kept.
+    /// When the backup points need the next tick; `None` if no writes are held and no rows are
+    /// pinned.
     pub(super) fn next_tick(&self) -> Option<Time> {
         let held = self.hold.as_ref().map(|hold| hold.until);
         let kept = (!self.pins.is_empty()).then(|| self.checked_at + CHECK_INTERVAL);
@@ -112,7 +114,7 @@ impl Replica {
         })
     }
 
-    /// A transaction whose locks keep `point` from pinning.
+    /// A transaction whose locks keep `point` from being pinned.
     fn unfinished(&self, point: u64) -> Option<TransactionId> {
         let drain = self.backup_points.drain.as_ref().filter(|drain| drain.point == point);
         let lost = drain.map_or(&[][..], |drain| &drain.lost);
@@ -122,8 +124,8 @@ impl Replica {
         found.map(Transaction::id).filter(|_| !planted(Mutation::PinBesideLock))
     }
 
-    /// Answers once no lock is left. Only the arrival of the step begins to refuse locks: one that has waited may
-    /// belong to a backup that has been given up since.
+    /// Answers a `Drain` once no lock is left. This does not start refusing locks, only the step's
+    /// arrival does: a step that has waited may belong to a backup that was abandoned since.
     fn drain(&mut self, point: u64, read: ReadRequest, effects: &mut Effects) {
         if !self.leads() {
             return refuse(read.reply, read.permit, self.not_leader(self.raft.leader()), effects);
@@ -145,7 +147,8 @@ impl Replica {
         };
         let point = *point;
         match step {
-            // At once, so that a `Release` behind it ends it. `Pin` finds locks that a new leader has not applied yet.
+            // Start the drain at once, so that a `Release` queued behind it ends it. `Pin` detects
+            // locks that a new leader has not applied yet.
             CutStep::Drain { lost } if self.leads() && !self.backup_points.is_draining(now) => {
                 let (until, lost) = (now.time + DRAIN_MAX, lost.clone());
                 self.backup_points.drain = Some(LockDrain { point, until, lost });
@@ -207,7 +210,8 @@ impl Replica {
         if let CutStep::Drain { .. } = step {
             return self.drain(point, read, effects);
         }
-        // Keys that have come since the router looked would be in two shards of the backup point.
+        // Keys that have moved here since the router read its map would be in two shards of the
+        // backup point.
         let is_whole = self.machine.restoring().is_none()
             && self.unfinished(point).is_none()
             && range.covers(&self.descriptor().range);
@@ -226,7 +230,7 @@ impl Replica {
             (CutStep::Pin, None) if is_held && is_applied && is_whole => {
                 CutAnswer::Pinned(self.pin(now, point))
             }
-            // Late: the rows may be read already.
+            // A late `Pin` must not pin again: the backup may already be reading the rows.
             (CutStep::Pin, _) => CutAnswer::Over,
             (CutStep::Confirm, Some(_)) if is_held => {
                 self.end_hold();
@@ -240,7 +244,7 @@ impl Replica {
             }
             (CutStep::Keep, Some(_)) => CutAnswer::Done,
             _ => {
-                // It is over, or the attempt is void.
+                // The backup has ended, or this attempt has failed.
                 self.backup_points.pins.remove(&point);
                 if is_held {
                     self.end_hold();
@@ -268,7 +272,8 @@ impl Replica {
             version: shard.version(),
             keys_estimate: shard.keys_estimate(),
         };
-        // All shards have the rows that this one still owes.
+        // Leave out transactions: all shards already have the rows that this one still records as
+        // owed.
         let (transactions, handovers) = (Transactions::default(), Handovers::default());
         let record = ShardMeta { transactions, handovers, ..self.machine.meta() }.encode();
         let pin = PinnedPoint { rows, record, pinned: pinned.clone(), asked_at: now.time };
@@ -276,7 +281,7 @@ impl Replica {
         pinned
     }
 
-    /// Has the rows read on another thread, since they may be on disk.
+    /// Sends the read of a chunk to the read pool, since the rows may be on disk.
     fn read_chunk(
         &mut self,
         now: &Now,
@@ -290,7 +295,7 @@ impl Replica {
             range: self.machine.descriptor().range.clone(),
             clock: self.read_clock(now, false),
             request: read,
-            // Any chunk may be.
+            // Any chunk may be large.
             is_large: true,
             pinned: Some(rows),
             piece: None,
@@ -302,7 +307,8 @@ impl Replica {
         self.needs_turn = true;
     }
 
-    /// Lets rows go that are no longer read, or for which there is no room.
+    /// Ends an expired hold, and releases pinned rows that are no longer read or for which there is
+    /// no space.
     pub(super) fn check_backup_points(&mut self, now: &Now) {
         let backup_points = &mut self.backup_points;
         if backup_points.hold.as_ref().is_some_and(|hold| hold.until <= now.time) {

@@ -44,32 +44,36 @@ use std::time::Duration;
 /// The most calls of one batch.
 const BATCH_CALLS_MAX: usize = 1024;
 
-/// The most calls that take long at the same time.
+/// Maximum number of long calls that run at the same time.
 const LONG_MAX: usize = 8;
 
-/// After this many attempts in vain other writes wait.
+/// After this many conflicts in a row, other writes are held back so that the calls can succeed.
 const CONFLICTS_MAX: u32 = 2;
 
-/// How long they wait at most: for short calls, and for long ones.
+/// The longest time that other writes are held back: for short calls, and for long ones.
 const HOLD_MAX: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(500)];
 
-/// Calls that this much is left for are not begun.
+/// Do not start a call whose deadline is nearer than this.
 const BEGIN_MARGIN: Duration = Duration::from_millis(50);
 
-/// After this time a batch of several calls is given up, and each is run by itself.
+/// Timeout for a batch of several calls. After it the batch is abandoned, and each call is run by
+/// itself.
 const BATCH_MAX: Duration = Duration::from_secs(1);
 
-/// A call that takes longer is given up: something in it cannot be interrupted.
+/// Timeout for a long call. One that exceeds it is stuck in something that cannot be interrupted,
+/// and is abandoned.
 const RUN_MAX: Duration = Duration::from_secs(10);
 
-/// Calls that this much is left for are refused if the shard cannot log what they do.
+/// While the shard's format does not support calls, a waiting call is refused once its deadline is
+/// nearer than this.
 const RISE_MARGIN: Duration = Duration::from_secs(2);
 
-/// The serials of a replica's batches begin with its id. A script may outlast its replica, and its result then
-/// reaches the next one on the node.
+/// Width of the counter in a batch's serial; the bits above hold the replica's id. A script may
+/// outlast its replica, and its result then reaches the group's next replica on the node.
 const SERIAL_BITS: u32 = 40;
 
-/// Longer replies are not kept. Scripts that lock or claim something have short ones.
+/// Maximum size of an unlogged reply that is kept for retries. Scripts that lock or claim something
+/// have short replies.
 const REPLY_BYTES_MAX: u64 = 1 << 10;
 
 fn call_of(request: &Request) -> &Call {
@@ -87,7 +91,8 @@ struct UnloggedReplies {
 }
 
 impl UnloggedReplies {
-    /// The call of `origin` was answered with `outcome`.
+    /// Records that the call of `origin` was answered with `outcome`, unless the reply is too
+    /// large.
     fn record(&mut self, now: Time, term: Term, origin: &Origin, outcome: &WriteOutcome) {
         if self.term != term {
             *self = UnloggedReplies { term, replies: SessionTable::default() };
@@ -111,17 +116,18 @@ impl UnloggedReplies {
 #[derive(Default)]
 pub(super) struct Calls {
     pub(super) waiting: VecDeque<Request>,
-    /// Those that take long, until some others have ended.
+    /// Long calls that wait until fewer long calls are running.
     long: VecDeque<Request>,
     running: BTreeMap<u64, RunningBatch>,
-    /// By the position of their entries. After a change of leader later ones may have lower indices.
+    /// Proposed batches, by the position of their entries. After a change of leader, later batches
+    /// may have lower indexes.
     proposed: BTreeMap<(Index, Term), ProposedBatch>,
     /// The number of batches so far.
     pub(super) batches: u64,
     unlogged: UnloggedReplies,
-    /// Attempts in vain since the last success, of short and of long calls.
+    /// Conflicts since the last success, of short and of long calls.
     conflicts: [u32; 2],
-    /// Other writes wait until then; true: for a long call.
+    /// Other writes are held back until this time. The flag is true if that is for a long call.
     held_until: Option<(Time, bool)>,
 }
 
@@ -130,19 +136,20 @@ struct RunningBatch {
     requests: Vec<Request>,
     begun: Time,
     is_long: bool,
-    /// The leadership, and the end of its log, when they were started.
+    /// The term, and the last log index, when the batch was started.
     term: Term,
     last: Index,
-    /// Everything in the log was applied then.
+    /// The whole log was applied when the batch was started.
     is_exact: bool,
-    /// There was a lease then.
+    /// The leader held a lease when the batch was started.
     is_current: bool,
-    /// Some were refused meanwhile: the others have to be run again.
+    /// Some calls of the batch were refused while it ran, so the rest must run again.
     is_void: bool,
-    /// Of the rows.
+    /// The generation of the rows on which the batch runs.
     generation: u64,
-    /// The version of the range and the last restore. Rows that come back keep their versions, but collections get
-    /// other numbers: no guard notices that.
+    /// The range's version and the last restore's number when the batch was started. Rows that
+    /// return by a handover or a restore keep their versions, but collections get new page ids,
+    /// which no guard detects.
     arrivals: (u64, u64),
 }
 
@@ -176,7 +183,7 @@ impl Calls {
         all
     }
 
-    /// Drops the earlier attempts at a call that begins now.
+    /// Refuses the earlier attempts of a call that starts now.
     fn replace_earlier(&mut self, request: &Request, effects: &mut Effects) {
         for earlier in take_earlier(&request.origin, &mut self.long, &mut self.running) {
             let refusal = Refusal::Timeout { maybe_committed: true };
@@ -188,7 +195,8 @@ impl Calls {
         self.running.values().filter(|batch| batch.is_long).count()
     }
 
-    /// A snapshot has replaced everything through `index`: whether it contains their effects is unknown.
+    /// Fails the calls proposed through `index`, which a snapshot has replaced: whether it contains
+    /// their effects is unknown.
     pub(super) fn abandon_through(&mut self, index: Index, effects: &mut Effects) {
         while self.proposed.keys().next().is_some_and(|(first, _)| *first <= index) {
             let answers = self.proposed.pop_first().map(|(_, first)| first.answers);
@@ -213,18 +221,18 @@ impl Calls {
 }
 
 impl Replica {
-    /// True while other writes wait for calls that were in vain.
+    /// True while other writes are held back for calls that keep conflicting.
     pub(super) fn holds_for_calls(&self, now: &Now) -> bool {
         self.calls.held_until.is_some_and(|(until, _)| now.time < until && self.leads())
     }
 
-    /// Takes a call that has just arrived.
+    /// Queues a call that has just arrived.
     pub(super) fn call(&mut self, request: Request) {
         self.calls.waiting.push_back(request);
         self.needs_turn = true;
     }
 
-    /// Has waiting calls run, unless the last ones are not applied yet.
+    /// Starts waiting calls, unless the previous batch is not applied yet.
     pub(super) fn start_calls(&mut self, now: &Now, effects: &mut Effects) {
         if !self.calls.has_waiting() {
             return;
@@ -246,7 +254,7 @@ impl Replica {
         let is_exact = self.apply_queue.applied().index == self.raft.last().index;
         let held = self.calls.held_until.filter(|_| self.holds_for_calls(now));
         if held.is_some() && !is_exact {
-            // The writes that are under way see to it that this comes true.
+            // Wait until in-flight writes are applied. New ones are held back, so the wait ends.
             return;
         }
         while self.calls.long_calls() < LONG_MAX
@@ -260,7 +268,8 @@ impl Replica {
         if self.calls.is_busy(self.raft.term()) || is_for_long {
             return;
         }
-        // Alone if some may be refused: others only read or delete.
+        // With a full disk, run calls singly: those that store data are refused, and must not take
+        // along calls that only read or delete.
         let count_max = if now.conditions.is_disk_full { 1 } else { BATCH_CALLS_MAX };
         let (mut names, mut requests, mut repeated) = (BTreeSet::new(), Vec::new(), Vec::new());
         while requests.len() < count_max
@@ -276,7 +285,8 @@ impl Replica {
                 requests.push(request);
             }
         }
-        // They get the reply of the first attempt.
+        // Retries of a call in this batch go back to the queue, and later get the first attempt's
+        // reply.
         self.needs_turn |= !repeated.is_empty() && requests.is_empty();
         repeated.into_iter().rev().for_each(|request| self.calls.waiting.push_front(request));
         if !requests.is_empty() {
@@ -284,15 +294,16 @@ impl Replica {
         }
     }
 
-    /// True while nothing may be proposed: for a backup, until memtables are merged, or until it is known which keys
-    /// have left.
+    /// True while no calls may be proposed: during a backup's hold, until memtables are merged, or
+    /// while a handover step that gives keys away is not applied.
     fn holds_calls(&self, now: &Now) -> bool {
         self.holds_writes_for_backup(now)
             || self.is_giving_keys()
             || self.holds_calls_for_store(now)
     }
 
-    /// The request, unless it can be answered already.
+    /// Returns the request if the call has to run. Otherwise refuses it, or answers it as a
+    /// duplicate.
     fn new_call(&self, now: &Now, request: Request, effects: &mut Effects) -> Option<Request> {
         let refusal = if request.deadline <= now.instant + BEGIN_MARGIN {
             Refusal::Timeout { maybe_committed: false }
@@ -399,7 +410,8 @@ impl Replica {
         ran: Option<CallBatchResult>,
         effects: &mut Effects,
     ) {
-        // Missing: its requests were refused when the leadership ended, or after `RUN_MAX`.
+        // If the batch is missing, its requests were refused when the leadership ended, or after
+        // `RUN_MAX`.
         let Some(mut batch) = self.calls.running.remove(&serial) else { return };
         let Some(mut ran) = ran else {
             let refusal = Refusal::Storage(NO_INTERPRETER.to_owned());
@@ -409,13 +421,15 @@ impl Replica {
             return;
         };
         if batch.is_void || batch.term != self.raft.term() || batch.arrivals != self.arrivals() {
-            // Led before and again, or rows have come: the log has grown in between.
+            // The result is stale: calls were withdrawn, the term has changed, or rows have moved
+            // in. Run the calls again.
             self.needs_turn = true;
             batch.requests.into_iter().rev().for_each(|it| self.calls.waiting.push_front(it));
             return;
         }
         if let Some(error) = ran.damage.as_ref().filter(|_| self.has_other_voters()) {
-            // Other replicas can run them. If the rows were replaced meanwhile, this one runs them again.
+            // Other replicas can run the calls. If the rows were replaced meanwhile, this replica
+            // runs them again.
             batch.requests.into_iter().rev().for_each(|it| self.calls.waiting.push_front(it));
             self.rows_damaged(now, batch.generation, error, effects);
             return;
@@ -430,7 +444,8 @@ impl Replica {
         self.needs_turn = true;
     }
 
-    /// Answers those that have no effect, and keeps those that were not run. Returns the others with their replies.
+    /// Answers the calls that have no effect, and requeues those that were not run. Returns the
+    /// rest with their replies.
     fn ended_calls(
         &mut self,
         now: &Now,
@@ -496,7 +511,7 @@ impl Replica {
         answer_call(request, outcome, effects);
     }
 
-    /// Answers calls that only read, and proposes what others have written.
+    /// Answers the calls of a batch that wrote nothing, or else proposes the batch's writes.
     fn conclude_calls(
         &mut self,
         now: &Now,
@@ -509,7 +524,8 @@ impl Replica {
             ran;
         let was_alone = batch.is_exact && self.raft.last().index == batch.last;
         let stores = stores && called.rows.iter().any(|(_, row)| *row != CalledRow::Deleted);
-        // Its repetitions go to another shard, which would not know what this one has done.
+        // If a call's keys have moved, its retries go to another shard, which would not know what
+        // it did here.
         let has_moved = |(it, _): &(Request, Bytes)| self.out_of_range(&it.operation).is_some();
         if called.rows.is_empty() && batch.is_current && !meets_unlogged {
             for (request, reply) in answers {
@@ -546,7 +562,7 @@ impl Replica {
         answers: Vec<(Request, Bytes)>,
         effects: &mut Effects,
     ) {
-        // Times are those of the shard's clock already.
+        // The times are already in the shard's clock.
         match self.propose_unshifted(now, &write) {
             Ok(Position { index, term }) => {
                 self.share.take(answers.len(), write.payload_bytes());
@@ -563,7 +579,7 @@ impl Replica {
         }
     }
 
-    /// What the calls have read has changed: they are run again.
+    /// Requeues calls after a conflict: a key that they read has changed.
     fn retry_calls(
         &mut self,
         now: &Now,
@@ -575,7 +591,7 @@ impl Replica {
         let (hold_max, conflicts) =
             (HOLD_MAX[usize::from(is_long)], &mut self.calls.conflicts[usize::from(is_long)]);
         *conflicts += 1;
-        // Other writes do not wait for a call that would take too long all the same.
+        // Do not hold other writes back for a call that would outlast the hold anyway.
         if *conflicts >= CONFLICTS_MAX && (!is_long || now.time <= begun + hold_max / 2) {
             self.calls.held_until = Some((now.time + hold_max, is_long));
         }
@@ -583,7 +599,7 @@ impl Replica {
         answers.into_iter().rev().for_each(|(request, _)| queue.push_front(request));
     }
 
-    /// The entry at `position` was applied.
+    /// Completes or retries the proposed calls up to `position`, whose entry was just applied.
     pub(super) fn calls_applied(
         &mut self,
         now: &Now,
@@ -599,7 +615,7 @@ impl Replica {
             self.needs_turn = true;
             match outcome {
                 _ if own != (position.index, position.term) => {
-                    // Another leader's entry has taken its place: it never takes effect.
+                    // Another leader's entry has replaced the batch, which never takes effect.
                     let refusal = Refusal::NotLeader { leader: self.status.leader_node() };
                     for (request, _) in answers {
                         refuse(request.reply, request.permit, refusal.clone(), effects);
@@ -631,8 +647,9 @@ impl Replica {
         }
     }
 
-    /// The shards of a new cluster rise to the newest format in its first seconds, for which calls wait. During an
-    /// upgrade it may take days.
+    /// Refuses calls near their deadline while the shard's format does not support them. A new
+    /// cluster upgrades its shards within seconds, which calls wait for; a rolling upgrade may take
+    /// days.
     fn refuse_before_rise(&mut self, now: &Now, effects: &mut Effects) {
         let is_over = |request: &mut Request| request.deadline <= now.instant + RISE_MARGIN;
         let mut waiting = Vec::from(std::mem::take(&mut self.calls.waiting));
@@ -698,8 +715,8 @@ pub(super) fn answer_call(request: Request, outcome: WriteOutcome, effects: &mut
     answer(reply, Ok(Answer::Written(outcome)), effects);
 }
 
-/// Takes earlier attempts of the call `origin` out of `long`, and of those in `running`, which then have no
-/// effect. Attempts that do not take long are never under way when another one begins.
+/// Removes earlier attempts of the call `origin` from `long` and from `running`; their batches then
+/// have no effect. A short attempt is never in flight when another one starts.
 fn take_earlier(
     origin: &Origin,
     long: &mut VecDeque<Request>,

@@ -41,10 +41,10 @@ use flotilla_storage::journal::{Change, ReadError, Write as JournalWrite};
 use flotilla_storage::store::Shard;
 use std::collections::BTreeSet;
 
-/// A follower keeps this fraction of its share in case it leads next.
+/// A follower keeps its share of log divided by this, in case it leads next.
 const FOLLOWER_SHARE: u64 = 4;
 
-/// A compaction is worth its journal record, however few entries these bytes are.
+/// Compacting this many bytes is worth a journal record, however few entries they are.
 const COMPACTED_BYTES_MIN: u64 = 4 << 20;
 
 /// A received snapshot that was accepted.
@@ -62,7 +62,8 @@ pub(super) struct SnapshotTransfers {
     sending: BTreeSet<ReplicaId>,
     /// The log after this position must stay while an export that ends here is being sent.
     pinned: Option<Position>,
-    /// The same, from the request until the export's position is known: it ends here or later.
+    /// Like `pinned`, from the request for an export until its position is known, which is this one
+    /// or later.
     ordered_at: Option<Position>,
     incoming: Option<AcceptedSnapshot>,
 }
@@ -163,7 +164,8 @@ impl Replica {
                     effects.snapshots.push(SnapshotOrder::Discard { from, transfer });
                 }
             }
-            // It was for a replica that has ended here meanwhile, and its rows are deleted.
+            // The snapshot was for an earlier replica that has been removed meanwhile, and its rows
+            // are deleted.
             SnapshotEvent::Installed { position, .. }
                 if self.raft.installing() != Some(position) => {}
             SnapshotEvent::Installed { position, meta, shard, .. } => {
@@ -194,7 +196,7 @@ impl Replica {
         }
     }
 
-    /// The intent is durable: the snapshot may replace the rows.
+    /// Installs the accepted snapshot, now that the intent to do so is durable.
     pub(super) fn install_snapshot(
         &mut self,
         now: &Now,
@@ -278,9 +280,10 @@ impl Replica {
         self.mark_rows_lost(now, reason, effects);
     }
 
-    /// Log entries from `from` on could not be read. A retry cannot repair damaged entries, so
-    /// replicas that need them get rows instead: this one from another replica if the entries are
-    /// not applied here, else followers from this one, once its checkpoint covers the entry.
+    /// Handles a failed read of log entries from `from` on. A retry cannot repair damaged entries,
+    /// so the replicas that need them get a snapshot instead. If the entries are not applied here,
+    /// this replica needs one. Otherwise its followers get one, once its checkpoint covers the
+    /// entry.
     pub(super) fn log_unread(
         &mut self,
         now: &Now,
@@ -335,7 +338,7 @@ impl Replica {
         let meta = self.machine.meta().encode();
         let stamp_ms = self.machine.stamp_ms();
         let applied_at = (applied.index.0, applied.term.0);
-        // No earlier release opens this store any more.
+        // Once the shard has this format, no earlier release opens the store any more.
         if self.machine.format() >= FORMAT_19 {
             self.machine.shard().use_levels();
         }
@@ -348,8 +351,8 @@ impl Replica {
         self.frozen = Some((applied.index, frozen));
     }
 
-    /// Freezes the memtable for a snapshot, unless the checkpoint of an earlier one is on its way: that
-    /// one serves the next attempt.
+    /// Freezes the memtable for a snapshot, unless an earlier one is being merged: that checkpoint
+    /// serves the next attempt.
     fn freeze_for_snapshot(&mut self) {
         if !self.is_merging() {
             self.freeze();

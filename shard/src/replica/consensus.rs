@@ -35,7 +35,7 @@ use flotilla_raft::{
 use flotilla_storage::journal::{Change, LogEntry, Write as JournalWrite};
 use std::time::Instant;
 
-/// Sees each write that a replica applies, and cannot change it.
+/// An observer of each write that a replica applies. It cannot change the write.
 pub trait Inspector {
     /// `write` is applied next. Called again if the write has had to wait for its rows.
     fn before(&mut self, machine: &Machine, write: &Write);
@@ -197,7 +197,8 @@ impl Replica {
             Message::Append { .. } | Message::Heartbeat { .. } => {
                 self.quiescence.note_leader_message(now.time)
             }
-            // Its node may be back, and it must not wait for its turn to be woken.
+            // The sender's node may be back, and it must not wait for the rate-limited wake-up of
+            // this leader.
             Message::RequestVote { .. } => self.note_absent(now.time),
             Message::TimeoutNow { term } => self.events.transfer_requested(term),
             _ => {}
@@ -212,8 +213,9 @@ impl Replica {
         self.needs_turn |= self.raft.has_ready();
     }
 
-    /// True if the log is as long as it may be and cannot be compacted, because its entries wait for memory.
-    /// To the leader the message is lost, and it sends the entries again.
+    /// True if `message` must be dropped: it brings entries, and the log is at its limit and cannot
+    /// be compacted, because applying waits for memory. The leader treats the message as lost, and
+    /// sends the entries again.
     fn lacks_room_for(&self, now: &Now, message: &Message) -> bool {
         let brings_entries =
             matches!(message, Message::Append { entries, .. } if !entries.is_empty());
@@ -339,8 +341,8 @@ impl Replica {
         }
     }
 
-    /// Transfers the leadership to the replica on `to` if this replica leads and that one can take
-    /// over at once.
+    /// Transfers the leadership to the replica on `to`, if this replica leads and the target can
+    /// take over at once.
     pub(super) fn transfer_if_ready(&mut self, now: &Now, to: NodeId) {
         if let Some(to) = self.member_on(to).filter(|to| *to != self.id) {
             self.raft.step(now.time, raft::Event::TransferIfReady { to });

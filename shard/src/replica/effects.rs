@@ -45,9 +45,9 @@ pub struct Now {
 }
 
 impl Now {
-    /// The two middle ones of the nodes' wall clocks, the earlier first, in milliseconds since the
-    /// Unix epoch; `None` until the clocks have been compared. They differ when few clocks are
-    /// compared and one is wrong.
+    /// The two median wall clocks of the nodes, the earlier first, in milliseconds since the Unix
+    /// epoch; `None` until the clocks have been compared. They differ when few clocks are compared
+    /// and one is wrong.
     pub fn middle_ms(&self) -> Option<[u64; 2]> {
         let behind_ms = self.conditions.wall_behind_ms?;
         Some(behind_ms.map(|behind_ms| self.wall_ms.saturating_add_signed(behind_ms)))
@@ -60,7 +60,7 @@ impl Now {
     }
 }
 
-/// Two wall clocks that differ by no more than this are both taken for right.
+/// Two wall clocks that differ by no more than this are both considered correct.
 pub const MEDIAN_ERROR_MS: u64 = 1_000;
 
 /// The state of a node that all its replicas share.
@@ -79,7 +79,7 @@ pub struct Conditions {
     pub log_keep_bytes: u64,
     /// The most bytes of log that a replica holds in memory.
     pub log_cache_bytes_max: u64,
-    /// How far this node's wall clock is behind the two middle ones of all nodes' wall clocks, the
+    /// How far this node's wall clock is behind the two median wall clocks of all nodes, the
     /// earlier first; `None` until the clocks have been compared.
     pub wall_behind_ms: Option<[i64; 2]>,
 }
@@ -99,8 +99,8 @@ impl Default for Conditions {
     }
 }
 
-/// An input of a replica. Other threads send it as it is: a lane adds nothing but the group. Large
-/// contents are boxed, because lanes keep many events.
+/// An input of a replica. Other threads send it unchanged: a lane adds nothing but the group. Large
+/// contents are boxed, because lanes buffer many events.
 pub enum Event {
     /// Time has passed.
     Tick,
@@ -114,7 +114,8 @@ pub enum Event {
     Note(NodeId, ReplicaNote),
     /// The nodes where the group's replicas should be: a leader changes the members accordingly.
     Place(Placement),
-    /// The group has given all its keys away, and the meta group has recorded that: its replicas end.
+    /// The group has given all its keys away, and the meta group has recorded that, so its replicas
+    /// are removed.
     GroupEnded,
     /// A [`LogRead`] has failed.
     LogUnread {
@@ -159,12 +160,13 @@ pub enum Event {
     CallsRan {
         /// The serial of the batch.
         serial: u64,
-        /// What it would do.
+        /// The batch's result; `None` if this node runs no calls.
         ran: Option<Box<CallBatchResult>>,
     },
     /// Search for expired rows.
     Reap,
-    /// The result of a [`PageScan`]. If it has failed: the generation of the rows, if they are damaged.
+    /// The result of a [`PageScan`]. An error carries the generation of the rows if they are
+    /// damaged.
     Swept(Result<Box<DeadPages>, Option<u64>>),
     /// The result of an [`ExpiredScan`].
     Expired {
@@ -186,29 +188,32 @@ pub enum Event {
     },
     /// Transfer the leadership to the replica on this node; `None`: to the most up-to-date one.
     Transfer(Option<NodeId>),
-    /// Transfer the leadership to the replica on this node if that one can take over at once.
+    /// Transfer the leadership to the replica on this node, if it can take over at once.
     TransferIfReady(NodeId),
     /// Whether replicas of this node may lead.
     MayLead(bool),
     /// Whether other nodes are preferred as leaders.
     Reluctant(bool),
-    /// Every member of the cluster reads this format: a leader raises its shard to it.
+    /// Every node of the cluster reads this format, so a leader upgrades its shard to it.
     RaiseFormat(Format),
-    /// Describe yourself, as a replica on this node: others may be lost for good.
+    /// Forced recovery: report the state of this replica, which is on the given node. Other
+    /// replicas may be lost for good.
     Describe(NodeId, Describe),
-    /// The other voters are lost for good.
+    /// Forced recovery: become the sole voter, because the other voters are lost for good.
     GoOnAlone(Box<ForcedReconfiguration>),
-    /// Keep the rows of these keys as they are, whether the shard serves them or not: a recovery is about to delete them.
+    /// Pin the rows of these ranges, whether the shard serves them or not, because a forced
+    /// recovery is about to delete them.
     PinRows(Vec<KeyRange>, Box<dyn FnOnce(PinnedCopy) + Send>),
 }
 
-/// Takes what a replica has. Dropped if there is no such replica.
+/// The callback that receives a replica's state for a forced recovery. Dropped if there is no such
+/// replica.
 pub type Describe = Box<dyn FnOnce(Survivor) + Send>;
 
 /// Why rows could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RowsUnread {
-    /// They fail their checksums: a retry cannot help.
+    /// The rows fail their checksums: a retry cannot help.
     #[error("damaged: {0}")]
     Damaged(String),
     /// The store cannot be read now.
@@ -239,7 +244,7 @@ pub enum SnapshotOrder {
         from: NodeId,
         /// The offered transfer.
         transfer: TransferId,
-        /// Whether the replica accepts it.
+        /// Whether the replica accepts the snapshot.
         wanted: bool,
     },
     /// Replace the rows with the received ones: the intent is durable.
@@ -277,7 +282,7 @@ pub struct LogRead {
 pub struct RowRead {
     /// The group.
     pub group: GroupId,
-    /// To be repeated in [`Event::RowsRead`].
+    /// Identifies the read; echoed in [`Event::RowsRead`].
     pub serial: u64,
     /// The rows to read from.
     pub view: View,
@@ -307,22 +312,23 @@ pub struct PageScan {
     pub locks: std::sync::Arc<crate::machine::Locks>,
     /// The keys that were in transit at that version: their pages stay.
     pub in_transit: Vec<KeyRange>,
-    /// The shard's range then.
+    /// The shard's range at that version.
     pub range: KeyRange,
-    /// Its format.
+    /// The shard's format.
     pub format: Format,
-    /// The lowest number of a collection to look at.
+    /// The lowest collection id to check.
     pub first: u128,
 }
 
 /// What a [`PageScan`] has found.
 #[derive(Debug)]
 pub struct DeadPages {
-    /// Their stored keys.
+    /// The stored keys of the orphaned pages.
     pub pages: Vec<Bytes>,
-    /// Keys of earlier releases that lie among the pages, and can be renamed.
+    /// Keys written by earlier releases that lie in the range reserved for pages, and can be
+    /// renamed.
     pub keys: Vec<Bytes>,
-    /// There were pages, dead or not.
+    /// The scan has found pages, orphaned or not.
     pub has_met_pages: bool,
     /// Where the next search begins; `None` at the end.
     pub next: Option<u128>,
@@ -348,9 +354,11 @@ pub struct Effects {
     pub page_scans: Vec<PageScan>,
     /// Calls to run; answered by [`Event::CallsRan`].
     pub calls: Vec<CallBatch>,
-    /// Transactions for the router of this node to resolve. May be lost: they are repeated.
+    /// Transactions for this node's router to resolve. They may be lost, since they are reported
+    /// again.
     pub overdue: Vec<OverdueTransaction>,
-    /// Shards whose handovers the router of this node takes further. May be lost: they are repeated.
+    /// Shards whose handovers this node's router should continue. They may be lost, since they are
+    /// reported again.
     pub handovers: Vec<Descriptor>,
     /// Frozen memtables, for the checkpoint.
     pub frozen: Vec<Frozen>,
@@ -374,10 +382,10 @@ pub struct Effects {
     pub reads_by_round: u64,
 }
 
-/// What a replica has done or noticed, in words.
+/// A human-readable event that a replica reports to operators.
 #[derive(Clone, Debug)]
 pub struct OperatorEvent {
-    /// What it is about.
+    /// The event's category.
     pub kind: EventKind,
     /// The replica's group.
     pub group: GroupId,

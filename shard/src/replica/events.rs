@@ -10,7 +10,8 @@ use crate::members::Members;
 use flotilla_raft::{ReplicaId, Role, RoleChange, Term};
 use flotilla_storage::GroupId;
 
-/// Words a replica's events, and remembers enough to give their reasons and not to repeat them.
+/// Formats a replica's events for operators, and keeps the state needed to give their reasons and
+/// avoid repeats.
 #[derive(Debug)]
 pub(super) struct ReportedEvents {
     group: GroupId,
@@ -24,7 +25,7 @@ pub(super) struct ReportedEvents {
 }
 
 impl ReportedEvents {
-    /// For the replica `id` of `group`.
+    /// The event state of the replica `id` of `group`.
     pub(super) fn new(group: GroupId, id: ReplicaId) -> ReportedEvents {
         ReportedEvents { group, id, leader: ReplicaId(0), transfer_term: None, has_damage: false }
     }

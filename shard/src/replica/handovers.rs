@@ -1,10 +1,11 @@
-//! A replica's part in handovers: it reads pieces, moves their expiry times to its own clock, and keeps the handover going.
+//! A replica's part in handovers: it reads pieces, converts their expiry times to its own clock,
+//! and keeps the handover going.
 //!
 //! Invariants:
 //!
-//! * A row that is handed over does not expire earlier for that.
-//! * The leader of a taker, or of a shard without keys, reminds the router of its node again and again. Nothing else has to
-//!   survive for a handover to end.
+//! * A handover never makes a row expire earlier.
+//! * The leader of a destination shard, or of a shard without keys, periodically reminds its node's
+//!   router to continue. No other state has to survive for a handover to finish.
 //!
 //! What is absent: the effects of the steps (`machine::handovers`), and their order (the router's `handover`).
 
@@ -21,26 +22,29 @@ use flotilla_raft::{Index, Time};
 use flotilla_storage::{KeyRange, pages};
 use std::time::Duration;
 
-/// How often a leader reminds the router.
+/// How often a leader reminds the router to continue a handover.
 const REMINDER_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A new shard that expects no keys after this time ends: the caller that has founded it is gone.
+/// A new shard that is not expecting a handover after this time is retired: the caller that created
+/// it is gone.
 const UNUSED_MAX: Duration = Duration::from_secs(10);
 
-/// How long keys that could not be given get no new locks.
+/// How long new locks are refused on keys that a handover is trying to move.
 const LEAVING_MAX: Duration = Duration::from_millis(250);
 
-/// Expiry times stay as clients have set them if the offsets of both shards from the wall clocks differ by no more than
-/// their precision…
+/// A piece's expiry times are left as clients set them if the two shards' offsets from the wall
+/// clocks differ by no more than this, their precision, and `TRANSIT_MAX_MS` is met.
 const SAME_CLOCK_MS: u64 = 2;
 
-/// …and the piece seems to have been on its way for no longer than this.
+/// The longest apparent transit time of a piece for which its expiry times are left unchanged: see
+/// `SAME_CLOCK_MS`.
 const TRANSIT_MAX_MS: i64 = 1_000;
 
 /// What a replica keeps in memory about a handover, besides the state that is in its log.
 #[derive(Default)]
 pub(super) struct HandoverProgress {
-    /// Keys that are about to be given: until this time they get no new locks.
+    /// Keys that are about to move to another shard, and the time until which they get no new
+    /// locks.
     leaving: Option<(KeyRange, Time)>,
     /// The last entry of this leadership that gives keys.
     pub(super) given_at: Index,
@@ -51,7 +55,8 @@ pub(super) struct HandoverProgress {
 }
 
 impl HandoverProgress {
-    /// True if `lock` needs keys that wait for their locks to end. Else busy keys would never leave.
+    /// True if `lock` needs keys that a handover is waiting to move. Such locks are refused, or
+    /// busy keys would never move.
     pub(super) fn locks_leaving_keys(&self, now: &Now, lock: &Lock) -> bool {
         let leaving = self.leaving.as_ref().filter(|(_, until)| now.time < *until);
         leaving.is_some_and(|(keys, _)| {
@@ -73,10 +78,11 @@ impl Replica {
         *self.handover_role() != HandoverRole::Idle || self.checkpointed < self.handover.deleted_at
     }
 
-    /// Prepares a step for the log, where it will have `stamp_ms`.
+    /// Prepares a handover step for the log, where it will have the timestamp `stamp_ms`.
     pub(super) fn prepare_handover(&mut self, now: &Now, stamp_ms: u64, step: &mut HandoverStep) {
         match step {
-            // Keys may return that others have written meanwhile.
+            // Keys may move back that another shard has written meanwhile, so forget what is known
+            // about absent keys.
             HandoverStep::Expect(_) => self.absent_keys = AbsentKeys::default(),
             HandoverStep::Give(_, keys) if self.leads() => {
                 self.handover.leaving = Some((keys.clone(), now.time + LEAVING_MAX));
@@ -93,12 +99,12 @@ impl Replica {
         }
     }
 
-    /// True while this leader has given keys that are still in its range as applied.
+    /// True while this leader has proposed a step that gives keys away, and it is not applied yet.
     pub(super) fn is_giving_keys(&self) -> bool {
         self.handover.given_at > self.apply_queue.applied().index
     }
 
-    /// The entry at `index` was applied.
+    /// Updates the handover's progress after the entry at `index` was applied.
     pub(super) fn handover_applied(&mut self, index: Index, outcome: Option<&WriteOutcome>) {
         if !matches!(outcome, Some(WriteOutcome::Handover(HandoverOutcome::Done))) {
             return;
@@ -123,7 +129,8 @@ impl Replica {
         }
     }
 
-    /// Reminds the router if it is time, and has the deletion of given rows reach the store.
+    /// Reminds the router of the handover if that is due, and freezes the memtable so that the
+    /// deletion of given rows reaches the store.
     pub(super) fn poll_handover(&mut self, now: &Now, effects: &mut Effects) {
         if self.frozen_through < self.handover.deleted_at {
             self.freeze();
@@ -139,7 +146,7 @@ impl Replica {
         }
     }
 
-    /// Serves a read that is confirmed.
+    /// Serves a handover's read, once the leadership is confirmed.
     pub(super) fn serve_handover(&mut self, now: &Now, read: ReadRequest, effects: &mut Effects) {
         let Operation::Handover(query) = &read.operation else {
             unreachable!("only reads of a handover come here")
@@ -223,8 +230,9 @@ impl Replica {
     }
 }
 
-/// What is added to the expiry times of `piece`, in a shard whose clock shows `clock_ms`. The time on its way cannot be
-/// told from a difference of the clocks, so it counts as one: the rows live longer by as much.
+/// The offset to add to the expiry times of `piece`, in a shard whose clock shows `clock_ms`.
+/// Transit time cannot be told from clock skew, so it counts as skew, and the rows live longer by
+/// as much.
 fn shift_ms(piece: &HandedPiece, clock_ms: u64, ahead_ms: i64) -> i64 {
     let later_ms = clock_ms.cast_signed().wrapping_sub(piece.clock_ms.cast_signed());
     let is_same_clock = ahead_ms.abs_diff(piece.ahead_ms) <= SAME_CLOCK_MS

@@ -1,5 +1,5 @@
-//! Jobs: the effects that read rows or the log, or run programs of clients. They may take long, so that other
-//! threads carry them out, and each reports to its replica with an event.
+//! Jobs: the effects that read rows or the log, or run calls. They may take long, so other threads
+//! carry them out, and each reports to its replica with an event.
 //!
 //! A lane and the simulator carry them out in the same way: `perform` returns the event.
 //!
@@ -94,7 +94,7 @@ impl CallBatch {
 }
 
 impl ColdRead {
-    /// Sends the reply, unless the replica has to see to the read: then it gets the returned event.
+    /// Sends the reply, or returns an event for the replica if that has to handle the read.
     pub fn end(self, outcome: ColdReadOutcome, effects: &mut Effects) -> Option<Event> {
         let ColdRead { view, request, pinned, .. } = self;
         let ColdReadOutcome::Answered(result) = outcome else {
@@ -105,8 +105,8 @@ impl ColdRead {
             permit.note_unserved();
         }
         match result {
-            // Another replica may serve the read. Rows that are kept for a backup may not be the present ones any
-            // more.
+            // Report the damage, so that another replica can serve the read. Not for rows pinned by
+            // a backup, which may no longer be the current ones.
             Err(Refusal::Corrupt(error)) if pinned.is_none() => {
                 Some(Event::ReadDamaged { generation: view.generation(), reply, error })
             }

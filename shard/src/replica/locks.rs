@@ -11,11 +11,12 @@
 //!
 //! Invariants:
 //!
-//! * A request that waits goes before all later locks on its keys.
-//! * A lock waits only for transactions that have locks in this shard. These wait only in shards with greater keys, so
-//!   there is no deadlock.
-//! * A step that releases locks bypasses everything that holds other writes back: those writes may be waiting for it.
-//! * Only the waiting of reads is needed for safety: the state machine itself refuses writes to locked keys.
+//! * A waiting request goes before all later locks on its keys.
+//! * A lock request waits only for transactions that hold locks in this shard. These wait only in
+//!   shards with greater keys, so there is no deadlock.
+//! * A step that releases locks bypasses everything that holds other writes back: those writes may
+//!   be waiting for it.
+//! * Safety only needs reads to wait: the state machine itself refuses writes to locked keys.
 //!
 //! What is absent: the effects of the steps (`machine::transactions`), and resolving overdue transactions (the router).
 
@@ -38,42 +39,45 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-/// How often a leader looks at the age of unfinished transactions.
+/// How often a leader checks the age of unfinished transactions.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often it reports one that stays.
+/// How often a leader reports an overdue transaction again.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The most requests that wait for an overdue transaction. Its anchor may be gone for long, and they would use up the
-/// admission of other keys.
+/// The most requests that may wait for an overdue transaction. Its anchor may be unavailable for
+/// long, and the waiting requests would use up the admission budget of other keys.
 const STUCK_WAITERS_MAX: usize = 64;
 
-/// A call that meets locks for so long needs keys that it has not declared, and that are never free together.
+/// The longest time that a call waits for locks. A call that waits longer needs undeclared keys
+/// that are never free together.
 const CALL_WAITS_MAX: Duration = Duration::from_millis(250);
 
-/// Stands for the calls that go first, among the transactions that requests wait for. No session has this id.
+/// A pseudo transaction, which lock requests wait for while calls have priority. No session has
+/// this id.
 const CALLS: TransactionId = TransactionId { session: 0, sequence: 0 };
 
 /// The locks in a leader's log that are not applied yet, and the requests that wait for locks. Reset when the
 /// leadership changes.
 #[derive(Default)]
 pub(super) struct LeaderLocks {
-    /// Steps that end locks, until the end of the turn.
+    /// Steps that release locks, queued until the end of the turn.
     pub(super) ends: VecDeque<Request>,
     /// The steps in the log that are not applied yet.
     steps: VecDeque<(Index, TransactionId)>,
-    /// Their transactions.
+    /// The transactions with steps in the log that are not applied yet.
     in_log: BTreeMap<TransactionId, UnappliedSteps>,
-    /// The locks that they take.
+    /// The locks that the unapplied steps take.
     pub(super) proposed: Locks,
-    /// By the transaction that they wait for, in the order of their arrival.
+    /// Blocked requests, by the transaction that they wait for, in order of arrival.
     waiting: BTreeMap<TransactionId, Vec<BlockedRequest>>,
-    /// When each unfinished transaction is reported, or was first.
+    /// For each unfinished transaction: when it was first seen, and when it is reported next.
     overdue_at: BTreeMap<TransactionId, OverdueTimer>,
     checked_at: Time,
-    /// The transaction that had locks for the longest time then, and since when.
+    /// The transaction with the oldest locks at the last check, and when it was first seen.
     oldest: Option<(Time, TransactionId)>,
-    /// Calls have waited for a lock that ends: no new one is taken until a batch with a higher number has run.
+    /// Set when calls have waited for a lock that is being released. No new lock is granted until a
+    /// batch with a higher number than this has run.
     calls_first: Option<u64>,
 }
 
@@ -81,7 +85,7 @@ pub(super) struct LeaderLocks {
 #[derive(Clone, Copy, Default)]
 struct UnappliedSteps {
     last: Index,
-    /// One of them ends its locks.
+    /// One of the steps releases the transaction's locks.
     pub(super) ends: bool,
 }
 
@@ -93,7 +97,7 @@ struct OverdueTimer {
     was_reported: bool,
 }
 
-/// A request that has met a lock.
+/// A request that is blocked by a lock.
 pub(super) enum BlockedRequest {
     Write(Request),
     Read(ReadRequest),
@@ -136,8 +140,9 @@ impl LeaderLocks {
         self.overdue_at.get(&id).is_some_and(|due| due.was_reported)
     }
 
-    /// The transaction that an earlier request waits for, if that also needs keys of `lock`. Requests for a single key
-    /// need no such help: they are the first when its lock ends.
+    /// The transaction that blocks an earlier request which also needs keys of `lock`; `lock` must
+    /// queue behind that request. Single-key requests need no such protection from starvation: they
+    /// go first when their key is released.
     fn earlier_waiter(&self, request: &Request, lock: &Lock) -> Option<TransactionId> {
         let wanted = LazyCell::new(|| {
             let mut wanted = Locks::default();
@@ -168,7 +173,7 @@ impl LeaderLocks {
         }
     }
 
-    /// Refuses all that waits, and forgets what this leadership knew.
+    /// Refuses all waiting requests, and resets the state of this leadership.
     pub(super) fn reset(&mut self, refusal: &Refusal, effects: &mut Effects) {
         let LeaderLocks { ends, waiting, .. } = std::mem::take(self);
         for waiter in
@@ -179,7 +184,7 @@ impl LeaderLocks {
     }
 }
 
-/// A transaction that has outlived its lifetime in a shard: its router may be gone.
+/// A transaction that has exceeded its lifetime in a shard: its coordinator may be gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OverdueTransaction {
     /// The keys of the shard.
@@ -206,7 +211,8 @@ impl Replica {
         write.find_claim(|claim| applied.holder(claim, counts).or(proposed.holder(claim, counts)))
     }
 
-    /// Returns a write that may be proposed now. Others wait, or are answered.
+    /// Returns the write if no lock blocks it. Otherwise it is queued behind the lock, or answered
+    /// with a conflict.
     pub(super) fn pass_locks(
         &mut self,
         now: &Now,
@@ -219,7 +225,8 @@ impl Replica {
             let is_first = !self.machine.transactions().locks().has(lock.transaction.id());
             blocker =
                 blocker.or_else(|| is_first.then(|| self.locks.earlier_waiter(&request, lock))?);
-            // None waits for an overdue transaction: it would keep its other keys for long.
+            // No lock request waits for an overdue transaction: it would hold its other keys for
+            // too long.
             let gives_up = blocker.is_some_and(|id| !lock.waits || self.locks.is_overdue(id));
             if gives_up
                 || is_first && self.backup_points.is_draining(now)
@@ -237,7 +244,8 @@ impl Replica {
         None
     }
 
-    /// A call has met a lock of `holder`. It waits here like other writes, so that calls on a busy key stay in batches.
+    /// Handles a call that is blocked by a lock of `holder`. It waits here like other writes, so
+    /// that calls on a busy key stay batched.
     pub(super) fn call_met_lock(
         &mut self,
         now: &Now,
@@ -246,7 +254,7 @@ impl Replica {
         effects: &mut Effects,
     ) {
         if now.instant >= request.entered + CALL_WAITS_MAX {
-            // Its router runs it as a transaction, under the same name.
+            // The router then runs the call as a transaction, under the same request id.
             answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
         } else if self.machine.transactions().locks().has(holder) {
             self.locks.wait_for_lock(holder, BlockedRequest::Write(request), effects);
@@ -255,7 +263,8 @@ impl Replica {
         }
     }
 
-    /// The batch with this number has run, and what it has written is proposed.
+    /// Resumes the lock requests that waited for calls, once the batch with this number has run and
+    /// its writes are proposed.
     pub(super) fn calls_had_turn(&mut self, batch: u64) {
         if self.locks.calls_first.take_if(|before| *before < batch).is_some() {
             let locks = self.locks.waiting.remove(&CALLS).unwrap_or_default();
@@ -263,7 +272,8 @@ impl Replica {
         }
     }
 
-    /// Returns a read that may be served now. Others wait, or go to the leader.
+    /// Returns the read if no lock blocks it. Otherwise it waits for the lock, or is redirected to
+    /// the leader.
     pub(super) fn read_past_locks(
         &mut self,
         mut read: ReadRequest,
@@ -286,7 +296,8 @@ impl Replica {
                 locks.span(range).map_or(LockPolicy::Wait, |it| LockPolicy::EndBefore(it.into()));
             return Some(read);
         }
-        // It would give way to later locks if it looked again.
+        // From now on wait for the whole range: trying a part again would let later locks overtake
+        // the read.
         read.at_locks = LockPolicy::WaitForAll;
         match self.leads() {
             true => self.locks.wait_for_lock(blocker, BlockedRequest::Read(read), effects),
@@ -295,7 +306,7 @@ impl Replica {
         None
     }
 
-    /// Proposes the steps that end locks. True if there were any.
+    /// Proposes the steps that release locks. True if there were any.
     pub(super) fn propose_ends(&mut self, now: &Now, effects: &mut Effects) -> bool {
         let mut proposed = false;
         while self.is_settled()
@@ -330,7 +341,8 @@ impl Replica {
         }
         *ends = true;
         if let Some(waiters) = self.locks.waiting.get_mut(&id) {
-            // Calls run on the rows that are applied.
+            // Resume plain writes only. Calls run on applied rows, so they wait until the release
+            // is applied.
             let is_proposed =
                 |it: &mut BlockedRequest| matches!(it, BlockedRequest::Write(_)) && !it.is_call();
             let writes = waiters.extract_if(.., is_proposed).collect();
@@ -341,7 +353,8 @@ impl Replica {
         }
     }
 
-    /// The entry at `index` was applied. Reads that waited for it are served before the next one locks their keys.
+    /// Resumes the requests that waited for the entry at `index`, which was just applied. Their
+    /// reads are served before the next entry can lock the keys.
     pub(super) fn step_applied(&mut self, now: &Now, index: Index, effects: &mut Effects) {
         while let Some(&(at, id)) = self.locks.steps.front().filter(|(at, _)| *at <= index) {
             self.locks.steps.pop_front();
@@ -360,7 +373,7 @@ impl Replica {
         }
     }
 
-    /// Puts the writes before all queued ones, and returns the reads.
+    /// Requeues blocked writes and calls ahead of all queued ones, and returns the blocked reads.
     fn resume(&mut self, waiters: Vec<BlockedRequest>) -> Vec<ReadRequest> {
         let mut reads = Vec::new();
         for waiter in waiters.into_iter().rev() {
@@ -434,7 +447,8 @@ impl Replica {
         self.machine.transactions().locks().has(id).then_some(seen_at)
     }
 
-    /// Resumes requests whose lock has ended by an entry of an earlier leader, and locks behind calls that do not run.
+    /// Resumes requests whose lock was released by an earlier leader's entry, and lock requests
+    /// that wait behind calls which do not run.
     fn resume_forgotten(&mut self) {
         self.locks.calls_first = None;
         let (locks, in_log) = (self.machine.transactions().locks(), &self.locks.in_log);
@@ -450,25 +464,28 @@ impl Replica {
         }
     }
 
-    /// True if `lock` would give a transaction its anchor again, and the state machine would grant that.
+    /// True if `lock` would give a transaction the lock on its anchor key again, and the state
+    /// machine would not refuse that.
     fn locks_anchor_again(&self, lock: &Lock) -> bool {
         self.name_without_anchor(lock.transaction.id()).is_some()
             && lock.has_anchor()
             && !planted(Mutation::LockAnchorAgain)
     }
 
-    /// Prepares a step that ends locks for the log.
+    /// Prepares a step that releases locks for the log.
     fn prepare_end(&mut self, now: &Now, write: &mut Write) -> Result<(), ProposeError> {
         let Write::Transaction { range, step } = write else { return Ok(()) };
         let (own, locks) = (&self.descriptor().range, self.machine.transactions().locks());
         match &**step {
-            // The commit still follows: as a repetition it has to return the first reply.
+            // Abort the transaction first. The commit is still proposed, because if it is a retry
+            // it must return the first reply.
             TransactionStep::Commit { id, .. } if !planted(Mutation::CommitWithoutAnchor) => {
                 if let Some(name) = self.name_without_anchor(*id) {
                     self.propose_step(now, range.clone(), TransactionStep::Resolve { name })?;
                 }
             }
-            // A release is refused if its range misses a lock, and no router names keys outside of the shard.
+            // Widen the range: a release is refused if its range misses a lock, and no router names
+            // keys outside the shard.
             TransactionStep::Release { name, .. }
                 if range.covers(own) && !locks.lie_in(TransactionId::of(name), own) =>
             {
@@ -479,8 +496,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Drops the rows that are owed for an anchor outside of the range. Routers ask the anchor's present shard, and never
-    /// have this one forget them.
+    /// Drops the owed rows of transactions whose anchor key is outside the range. Routers ask the
+    /// anchor's current shard, so they would never clean up this one.
     fn forget_strays(&mut self, now: &Now) {
         let own = &self.descriptor().range;
         let strays = self.machine.transactions().owed_outside(own);
@@ -491,8 +508,8 @@ impl Replica {
         }
     }
 
-    /// The name of a transaction that has locks here, or is about to, but not that of its anchor. `None` also if the
-    /// state machine checks that itself.
+    /// The request id of a transaction that has or is about to get locks here, but not that of its
+    /// anchor key. Always `None` if the state machine checks this itself.
     fn name_without_anchor(&self, id: TransactionId) -> Option<Origin> {
         if self.machine.format() >= FORMAT_20 || !self.machine.has_changed_range() {
             return None;

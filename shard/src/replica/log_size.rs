@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-/// A step ends when it holds this many bytes.
+/// A step of the log's size index is closed when it holds this many bytes.
 const STEP_BYTES: u64 = 256 << 10;
 
 /// Bytes that an entry takes in the journal besides its payload.
@@ -15,7 +15,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 32;
 
 #[derive(Debug, Clone, Copy)]
 struct SizeStep {
-    /// The index before the step's first one.
+    /// The index just before the step's first entry.
     after: u64,
     /// The step's last index.
     through: u64,

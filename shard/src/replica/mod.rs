@@ -108,7 +108,7 @@ use writes::RowChecks;
 /// The reason to replace rows whose damage the store has reported.
 const DAMAGE_FOUND: &str = "the store found damaged rows";
 
-/// One replica; see the module's documentation.
+/// One replica of a Raft group, with its state machine and its waiting requests. It does no IO.
 pub struct Replica {
     group: GroupId,
     id: ReplicaId,
@@ -121,13 +121,15 @@ pub struct Replica {
     /// Reads that need no confirmation from other replicas; served in this turn.
     unconfirmed: Vec<UnconfirmedRead>,
     freshness: Freshness,
-    /// Writes that wait for the end of the turn, until there is memory for rows, until a new leader
-    /// has applied all earlier entries, or for a backup or programs of clients.
+    /// Writes that wait to be proposed: until the end of the turn, until there is memory for rows,
+    /// until a new leader has applied all earlier entries, or while a backup or calls hold them
+    /// back.
     queued_writes: VecDeque<Request>,
     row_checks: RowChecks,
-    /// What the shard may write while memtables are above their limit.
+    /// The shard's write allowance while memtables are above their limit.
     share: WriteShare,
-    /// Committed entries wait for memory: this replica follows, or has not caught up yet.
+    /// Applying is paused until there is memory. Only on a follower, or a leader that has not
+    /// caught up yet.
     holds_apply: bool,
     /// The frozen memtable that waits for the journal, and the index up to which it is applied.
     frozen: Option<(Index, Frozen)>,
@@ -158,14 +160,15 @@ pub struct Replica {
     watchers: Watchers,
     waiters: Waiters,
     inspector: Option<Box<dyn Inspector>>,
-    /// Other threads may read the rows until then.
+    /// Other threads may read the rows directly until this time.
     granted_until: Option<Time>,
     /// The node may lead, as last reported: a sole voter leads in any case.
     may_lead: bool,
     suspect: bool,
     /// The rows are damaged or lost.
     rows_lost: bool,
-    /// Damage was found while no other replica voted. One that was removed may have the only sound copy.
+    /// Damage was found while no other replica voted. A removed replica may have the only intact
+    /// copy.
     has_damage: bool,
     /// An event needs a turn.
     needs_turn: bool,
@@ -243,7 +246,7 @@ impl Replica {
         self.group
     }
 
-    /// Its id.
+    /// The replica's id.
     pub(crate) fn id(&self) -> ReplicaId {
         self.id
     }
@@ -281,7 +284,7 @@ impl Replica {
         self.machine.shard().version()
     }
 
-    /// True for one replica of the group: see [`Descriptor::preferred`].
+    /// True if this is the group's preferred leader: see [`Descriptor::preferred`].
     pub fn is_preferred(&self) -> bool {
         self.machine.descriptor().preferred().replica == self.id
     }
@@ -313,7 +316,7 @@ impl Replica {
             .max((self.apply_queue.replay_bytes() as f64 * self.options.replay_weight) as u64)
     }
 
-    /// Attaches the account of all writes of the node. Without one the replica writes as fast as it can.
+    /// Attaches the node's write allowance. Without one the replica's writes are not throttled.
     pub fn attach_account(&mut self, account: Arc<WriteAccount>) {
         self.share = WriteShare::of(account);
     }
@@ -417,7 +420,7 @@ impl Replica {
             }
             Event::Reluctant(reluctant) => {
                 self.end_quiescence();
-                // If the disk is full, it still writes votes in time.
+                // A full disk is not slow: it still writes votes in time.
                 let is_slow = reluctant && !now.conditions.is_disk_full;
                 self.raft.step(now.time, raft::Event::SlowDisk(is_slow));
                 self.raft.step(now.time, raft::Event::Reluctant(reluctant));
@@ -455,7 +458,7 @@ impl Replica {
             rows if RowChecks::is_own(serial) => {
                 self.rows_checked(now, serial, generation, rows, effects)
             }
-            // For a replica that has ended here, or from before a snapshot was installed.
+            // Stale: the read was for a removed replica, or from before a snapshot was installed.
             _ if generation < self.machine.shard().generation() => {}
             Err(RowsUnread::Damaged(error)) if self.has_other_voters() => {
                 self.rows_damaged(now, generation, &error, effects);
@@ -469,7 +472,7 @@ impl Replica {
         }
     }
 
-    /// Hands on an event that concerns Raft alone.
+    /// Passes an event to Raft that concerns nothing else.
     fn step_raft(&mut self, now: &Now, event: raft::Event) {
         let is_candidate = self.raft.role() == raft::Role::Candidate;
         if is_candidate && matches!(event, raft::Event::Campaign) {
@@ -507,7 +510,7 @@ impl Replica {
                 break;
             }
         }
-        // What they waited for may be applied now.
+        // The entries that waiting calls depended on may be applied now.
         self.start_calls(now, effects);
         self.poll_handover(now, effects);
         self.submit_frozen(effects);
@@ -654,7 +657,7 @@ impl Replica {
 
     /// The events that the replica needs at once.
     pub fn awaits(&self) -> raft::Awaits {
-        // A frozen memtable waits for the journal.
+        // A frozen memtable needs the journal's report at once.
         if self.needs_turn || self.frozen.is_some() || self.suspect || self.is_replacing_rows() {
             return raft::Awaits::Everything;
         }

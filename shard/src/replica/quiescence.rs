@@ -24,19 +24,19 @@ use std::time::Duration;
 /// heartbeats from its leader: those of lanes carry no commit index.
 const BOUNDED_READS_EXPECTED: Duration = Duration::from_secs(10);
 
-/// A follower relies on lane heartbeats for this many pauses after the last heartbeat of the leader
-/// itself, which makes two at most. If the leader's node has more replicas, and so longer pauses,
-/// the follower departs, and that wakes the leader.
+/// A follower relies on lane heartbeats for this many pauses after the leader's last own heartbeat;
+/// the leader waits two pauses at most. If the leader's node has more replicas, and so longer
+/// pauses, the follower departs, which wakes the leader.
 const PAUSES_TRUSTED: u32 = 5;
 
-/// The pause of a leader whose rows may expire. Its heartbeats carry the shard's clock, which is
-/// corrected for no more than twice this time between two readings.
+/// The longest pause between the heartbeats of a leader whose rows may expire. They carry the
+/// shard's clock, and a clock correction covers at most twice this time.
 const EXPIRING_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// A group is busy for this long after a sign of use: longer than the pauses of a leader that is awake.
 const BUSY_FOR: Duration = Duration::from_secs(3);
 
-/// Messages of the leader are such a sign once they have gone on for this long.
+/// A series of messages from the leader counts as a sign of use once it has lasted this long.
 const BUSY_AFTER: Duration = Duration::from_millis(1500);
 
 /// The leader whose contact with this follower goes through its lane.
@@ -45,14 +45,14 @@ struct CoveredLeader {
     term: Term,
     cover: Cover,
     received_at: Time,
-    /// The lane is trusted until then, unless the leader sends a heartbeat of its own.
+    /// Lane heartbeats are trusted until this time, unless the leader sends a heartbeat of its own.
     trusted_until: Time,
 }
 
 /// A leader that has put its lane's generation on its heartbeats.
 struct LeaderOffer {
     term: Term,
-    /// The index of the configuration whose members it leads.
+    /// The index of the configuration for which the offer was made.
     members: Index,
     _offer: Offer,
 }
@@ -62,7 +62,7 @@ struct LeaderOffer {
 pub(super) struct Quiescence {
     liveness: Option<Rc<Liveness>>,
     offered: Option<LeaderOffer>,
-    /// The lanes of its followers.
+    /// A leader's covers: the followers whose replies come through lane heartbeats.
     followers: Vec<(ReplicaId, Cover)>,
     /// The generation on the heartbeats of this term's leader.
     leader_generation: Option<(ReplicaId, Term, LaneGeneration)>,
@@ -70,16 +70,16 @@ pub(super) struct Quiescence {
     bounded_reads_until: Time,
     /// When the last request arrived.
     requested_at: Time,
-    /// The first and the last of the latest series of messages from leaders.
+    /// The times of the first and the last message in the latest series from leaders.
     messages_at: (Time, Time),
     busy_until: Time,
-    /// This leader was sleeping after its last event.
+    /// This leader was quiescent after its last event.
     sleeps: bool,
 }
 
 impl Quiescence {
-    /// The group is in use: if its leader is lost now, the election must not wait for those of idle
-    /// groups.
+    /// Marks the group as busy: if its leader is lost now, its election must not wait behind those
+    /// of idle groups.
     fn note_busy(&mut self, now: Time) {
         self.busy_until = now + BUSY_FOR;
         if let Some(leader) = &self.leader {
@@ -87,8 +87,8 @@ impl Quiescence {
         }
     }
 
-    /// The leader has sent an append or a heartbeat. A few of them are no sign of use: each election
-    /// ends with some, and a sleeping leader sends one now and then.
+    /// Records an append or a heartbeat from the leader. A few of them are no sign of use: each
+    /// election ends with some, and a quiescent leader sends one now and then.
     pub(super) fn note_leader_message(&mut self, now: Time) {
         let (first, last) = self.messages_at;
         let first = if now.since(last) < BUSY_FOR { first } else { now };
@@ -105,7 +105,7 @@ impl Replica {
         self.quiescence.liveness = Some(liveness);
     }
 
-    /// Takes in the heartbeats and replies that the lane has received.
+    /// Passes the heartbeats and replies that the lane has received on to Raft.
     pub(super) fn apply_lane_heartbeats(&mut self, now: Time) {
         if let Some(leader) = &mut self.quiescence.leader {
             let received_at = leader.cover.contact().received_at;
@@ -119,8 +119,8 @@ impl Replica {
         }
         let raft = &mut self.raft;
         self.quiescence.followers.retain(|(id, cover)| {
-            // Also if the cover has ended: a leader that was quiescent for long would assume that
-            // it is cut off, and step down.
+            // Record the contact even if the cover has ended. Otherwise a leader that was quiescent
+            // for long would assume that it is partitioned, and step down.
             let contact = cover.contact();
             raft.record_follower_contact(*id, contact.sent_at, contact.received_at);
             if !cover.holds() {
@@ -185,7 +185,7 @@ impl Replica {
         }
     }
 
-    /// Tells Raft how long this leader may sleep.
+    /// Tells Raft how long this leader may pause between heartbeats.
     pub(super) fn set_pause(&mut self, now: Time) {
         let Some(liveness) = self.quiescence.liveness.as_ref().filter(|_| self.leads()) else {
             return;
@@ -211,19 +211,21 @@ impl Replica {
         }
     }
 
-    /// A leader that falls asleep takes a turn: its published status must last until it wakes.
+    /// Requests a turn when a leader becomes quiescent, because its published status must stay
+    /// valid until it wakes.
     pub(super) fn note_sleep(&mut self) {
         let slept = std::mem::replace(&mut self.quiescence.sleeps, self.raft.is_asleep());
         self.needs_turn |= self.quiescence.sleeps && !slept;
     }
 
-    /// True if a broken connection concerns this replica: it leads, and is not asleep.
+    /// True if this replica must be told of broken connections: it leads, and is not quiescent.
     pub fn is_sending(&self) -> bool {
         self.leads() && !self.raft.is_asleep()
     }
 
-    /// A request has arrived. Followers see nothing of reads under a lease, so a leader that has
-    /// more than an occasional one stays awake: its heartbeats show them that the group is busy.
+    /// Records that a request has arrived. Followers see nothing of lease reads, so a leader with
+    /// more than an occasional request stays awake: its heartbeats show them that the group is
+    /// busy.
     pub(super) fn note_request(&mut self, now: Time) {
         let before = std::mem::replace(&mut self.quiescence.requested_at, now);
         if !self.leads() || now.since(before) < PAUSE_MIN {
@@ -369,7 +371,7 @@ pub(super) struct ReceivedGenerations {
 }
 
 impl ReceivedGenerations {
-    /// `None` for messages that carry none.
+    /// The generations of a heartbeat or its reply; `None` for other messages.
     pub(super) fn of(
         message: &Message,
         generations: LaneGenerations,

@@ -8,8 +8,8 @@ use flotilla_raft::{self as raft, Position};
 use flotilla_storage::store::Shard;
 use std::time::Duration;
 
-/// Bytes of an entry in addition to its value: the key, the command's header, and room for batches of small
-/// writes.
+/// Bytes that a log entry may have beyond its value: the key, the command's header, and room for
+/// batches of small writes.
 pub const ENTRY_OVERHEAD_BYTES: u64 = 1 << 20;
 
 /// The longest entry of a log, unless the longest value needs more: an atomic batch or a transaction of 32 MiB.
@@ -23,17 +23,18 @@ pub struct ReplicaOptions {
     pub value_bytes_max: u64,
     /// The longest entry of a log of the newest format.
     pub entry_bytes_max: u64,
-    /// The longest entry with a single value in a log of an earlier format. Nodes of earlier releases stop on one
-    /// that is longer than their journal's files, which are as long as those here if the settings are the same.
+    /// The longest entry with a single value in a log of an earlier format. Nodes of earlier
+    /// releases halt on an entry that is longer than their journal's files, which have the same
+    /// size as here if the settings are the same.
     pub old_entry_bytes_max: u64,
     /// The log is compacted when this many entries have become unneeded: each compaction costs a
     /// journal record.
     pub compact_entries_min: u64,
     /// How long a caller should wait when a replica is too busy to propose.
     pub retry_after: Duration,
-    /// How much of a full memtable a byte of log counts for that a restart would apply again. A merge
-    /// writes each changed row once, however often it changed, so rows that are overwritten all the
-    /// time are cheaper to merge rarely.
+    /// The weight of one byte of log to replay after a restart, in bytes of memtable, when deciding
+    /// on a checkpoint. A merge writes each changed row once, however often it changed, so rows
+    /// that are constantly overwritten are cheaper to merge rarely.
     pub replay_weight: f64,
     /// The pause after a search for dead pages that has found none.
     pub sweep_interval: Duration,

@@ -1,8 +1,8 @@
 //! Garbage collection of pages: the leader searches for the pages of collections that were deleted or overwritten, or have
 //! expired, and proposes their removal.
 //!
-//! The first page of each collection names the key of its head. If that key has no head with the collection's number, all
-//! pages of the collection are dead.
+//! The first page of each collection, its owner page, holds the key of its head. If that key has no
+//! head with the collection's id, all pages of the collection are dead.
 //!
 //! The same search finds *legacy keys*, which releases without collections have stored in the part of the key space that
 //! is now reserved for pages. Scans, handovers and range deletes skip that part, so the leader renames such keys by
@@ -10,10 +10,12 @@
 //!
 //! Invariants:
 //!
-//! * A page that is dead at one version stays dead, since numbers are never reused. So a removal cannot come too late.
-//! * Pages count as live while their key is locked: the transaction may write back a head that has expired meanwhile.
-//! * So do the pages of [keys in transit](crate::machine::Machine::keys_in_transit). All others are collected during
-//!   handovers and restores too, which may be waiting for that space.
+//! * A page that is dead at one version stays dead, since collection ids are never reused. So a
+//!   removal cannot come too late.
+//! * Pages count as live while their key is locked: the transaction may write back a head that has
+//!   expired meanwhile.
+//! * So do the pages of [keys in transit](crate::machine::Machine::keys_in_transit). All other
+//!   pages are collected during handovers and restores too, which may be waiting for that space.
 //!
 //! What is absent: when a replica may search (`lanes`).
 
@@ -28,14 +30,14 @@ use flotilla_storage::pages::{self, OWNER, PageId};
 use flotilla_storage::store::{PageOptions, StoreError, View};
 use std::time::Duration;
 
-/// The most collections that one search looks at, and the most pages that it finds.
+/// The most collections that one scan checks, and the most dead pages that it returns.
 const COLLECTIONS_MAX: usize = 1024;
 const PAGES_MAX: usize = 8192;
 
 /// The pause after a round that has found dead pages.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The most keys that one search finds. Each takes an entry of the log.
+/// The most legacy keys that one scan returns. Renaming each takes a log entry.
 const LEGACY_KEYS_MAX: usize = 1024;
 
 /// The aliases of `key` and of its [new name](pages::renamed).
@@ -44,8 +46,8 @@ fn names(key: Bytes) -> Option<(Bytes, Bytes)> {
     Some((pages::alias(key), to))
 }
 
-/// True if a shard with this range and format can rename `key`. The search passes over all others, or they would hide the
-/// pages behind them.
+/// True if a shard with this range and format can rename the legacy `key`. The scan skips all other
+/// legacy keys, or they would hide the pages behind them.
 fn can_rename(
     key: &Bytes,
     range: &KeyRange,
@@ -61,9 +63,10 @@ fn can_rename(
 #[derive(Default)]
 pub(super) struct PageSweep {
     is_searching: bool,
-    /// The round that is under way.
+    /// The round in progress.
     round: Option<SweepRound>,
-    /// The shard's version and time when the last round began: nothing dies while both stay the same.
+    /// The shard's version and timestamp when the last round began. No page can die while both are
+    /// unchanged.
     searched: Option<(u64, u64)>,
     /// The log index of the last proposed removal.
     removed_at: Index,
@@ -74,18 +77,19 @@ pub(super) struct PageSweep {
 /// One pass through all collections that have pages.
 #[derive(Clone, Copy, Default)]
 struct SweepRound {
-    /// The number of the next one.
+    /// The id of the next collection to check.
     next: u128,
-    /// The shard's version and time when it began.
+    /// The shard's version and timestamp when the round began.
     begun: (u64, u64),
     has_met_pages: bool,
     has_met_dead: bool,
-    /// It has met keys of an earlier release that can be renamed.
+    /// The round has found legacy keys that can be renamed.
     has_met_keys: bool,
 }
 
 impl PageSweep {
-    /// Resets the state of a leadership that has changed. A search that is under way finds no round, and is dropped.
+    /// Resets the sweep when the leadership changes. The result of a scan in flight finds no round,
+    /// and is dropped.
     pub(super) fn restart(&mut self) {
         *self = PageSweep { is_searching: self.is_searching, ..PageSweep::default() };
     }
@@ -156,7 +160,7 @@ impl Replica {
         round.has_met_pages |= has_met_pages;
         round.has_met_dead |= !pages.is_empty();
         self.rename_legacy_keys(now, keys, &mut round);
-        // If the proposal fails, a later search finds them again.
+        // If the proposal fails, a later scan finds the pages again.
         if !pages.is_empty()
             && let Ok(position) =
                 self.propose_write(now, &Origin::default(), &mut Write::Sweep { pages })
@@ -180,7 +184,7 @@ impl Replica {
         }
     }
 
-    /// Proposes to give `keys` their new names. A later round finds those again whose write fails.
+    /// Proposes renaming the legacy `keys`. A later round finds any key again whose rename fails.
     fn rename_legacy_keys(&mut self, now: &Now, keys: Vec<Bytes>, round: &mut SweepRound) {
         if keys.is_empty() {
             return;
@@ -200,14 +204,15 @@ impl Replica {
         }
     }
 
-    /// True if `keys` must not leave yet: a handover would pass over those among them that are still to be renamed.
+    /// True if `keys` must not be handed over yet: they may include legacy keys that are not
+    /// renamed, which a handover would skip.
     pub(super) fn has_legacy_keys_in(&self, keys: &KeyRange) -> bool {
         self.machine.may_have_legacy_keys() && keys.clip(&pages::range()).is_some()
     }
 }
 
 impl PageScan {
-    /// Searches. May read from the disk.
+    /// Runs the scan for dead pages. May read from the disk.
     pub fn perform(self) -> Event {
         let found = find_dead(&self).inspect_err(|error| {
             tracing::warn!(group = self.group.0, %error, "cannot search for pages of deleted collections");
@@ -231,7 +236,7 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
     for _ in 0..COLLECTIONS_MAX {
         let Some(collection) = found.next.take() else { break };
         let is_wanted = |key: &Bytes| {
-            // A later format may rename it.
+            // Keep sweeping even if this key cannot be renamed now: a later format may allow it.
             found.has_met_pages = true;
             can_rename(key, range, *format, view)
         };
@@ -239,7 +244,7 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
             view.next_collection(collection, (&mut found.keys, LEGACY_KEYS_MAX), is_wanted)?;
         let Some((id, owner)) = next else { break };
         (found.has_met_pages, found.next) = (true, id.collection.checked_add(1));
-        // Without its first page nothing can be proved.
+        // Without its owner page, a collection cannot be proved dead.
         if id.page != OWNER
             || in_transit.iter().any(|keys| keys.contains(&owner.value))
             || locks.holder(Claim::Key(&owner.value), |_| true).is_some()

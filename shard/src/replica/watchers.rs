@@ -1,9 +1,12 @@
-//! Watchers ask the leader for the changes that they lack, and wait there while there are none.
+//! Long polls for changes: watchers ask the leader for the changes that they lack, and wait there
+//! while there are none.
 //!
 //! Invariants:
 //!
-//! * A watcher gets only changes that are applied, and only of keys that the shard has at that moment.
-//! * A replica that no longer leads sends its watchers on. One that has not noticed that yet only delays them.
+//! * A watcher gets only changes that are applied, and only of keys that the shard has at that
+//!   moment.
+//! * A replica that no longer leads redirects its watchers. A deposed leader that has not noticed
+//!   yet only delays them.
 //!
 //! What is absent: which changes are kept (`machine::history`), and watchers of several shards (the router's `watch`).
 
@@ -30,9 +33,10 @@ const WAITING_MAX: usize = 65_536;
 #[derive(Default)]
 pub(super) struct Watchers {
     waiting: Vec<Watcher>,
-    /// When the first of them gets its answer in any case.
+    /// The earliest time at which a waiting watcher must be answered.
     due: Option<Time>,
-    /// The version of the newest change and that of the shard's range, when they last looked.
+    /// The version of the newest change and that of the shard's range, when the watchers were last
+    /// checked.
     last_seen: (u64, u64),
     /// The last entry of this replica that begins or renews a watch.
     pub(super) proposed: Position,
@@ -58,7 +62,7 @@ impl HistoryShare {
         HistoryShare { history_usage, bytes: None }
     }
 
-    /// `None`: the replica is not watched.
+    /// Sets the bytes of changes that the replica keeps; `None` if it is not watched.
     pub(super) fn set(&mut self, bytes: Option<usize>) {
         let (HistoryUsage { replicas, bytes: all }, old) = (&*self.history_usage, self.bytes);
         replicas.set(replicas.get() + usize::from(bytes.is_some()) - usize::from(old.is_some()));
@@ -66,7 +70,8 @@ impl HistoryShare {
         self.bytes = bytes;
     }
 
-    /// What the others leave of `bytes`, but at least an equal part: they trim only when they are written.
+    /// This replica's part of the lane's limit `bytes`: what the other replicas leave, but at least
+    /// an equal share, because they trim only when they are written.
     fn part_of(&self, bytes: usize) -> usize {
         let of_others = self.history_usage.bytes.get() - self.bytes.unwrap_or(0);
         bytes.saturating_sub(of_others).max(bytes / self.history_usage.replicas.get().max(1))
@@ -79,7 +84,8 @@ impl Drop for HistoryShare {
     }
 }
 
-/// A request for changes. It holds no memory of the budget: it may wait for long, and would count as work that does not end.
+/// A waiting request for changes. It holds no admission permit: it may wait for long, and would
+/// count as work that never finishes.
 struct Watcher {
     seen: Box<Seen>,
     bytes_max: usize,
@@ -103,12 +109,13 @@ impl Watchers {
 }
 
 impl Replica {
-    /// Has the replica share the memory for changes with all others that got the same `history_usage`.
+    /// Makes the replica share the memory for changes with all replicas that have the same
+    /// `history_usage`.
     pub(crate) fn attach_history_usage(&mut self, history_usage: &Rc<HistoryUsage>) {
         self.watchers.share = HistoryShare::of(history_usage.clone());
     }
 
-    /// Serves a read that is confirmed, or lets it wait.
+    /// Serves a confirmed request for changes, or lets it wait for some.
     pub(super) fn serve_changes(&mut self, now: &Now, read: ReadRequest, effects: &mut Effects) {
         let Operation::Changes { seen, bytes_max, wait_ms } = read.operation else {
             unreachable!("only watchers come here")
@@ -139,7 +146,7 @@ impl Replica {
         let version = self.version();
         let mut changes = self.machine.history().next(&watcher.seen, version, watcher.bytes_max);
         if changes != Changes::Gone && changes.list().is_empty() && now.time < watcher.until {
-            // The next look begins here.
+            // Advance the watcher's position, so that the next check starts here.
             let range = watcher.seen.range().clone();
             watcher.seen.raise(&range, version);
             self.watchers.due = Some(watcher.until.min(self.watchers.next_tick()));
@@ -150,15 +157,16 @@ impl Replica {
         answer(watcher.reply, Ok(Answer::Changes(changes)), effects);
     }
 
-    /// True if `key` may be watched when an entry that is proposed now is applied. For a leader that has applied those of
-    /// earlier terms.
+    /// True if `key` may be watched by the time that an entry proposed now is applied. Only valid
+    /// on a leader that has applied the entries of earlier terms.
     pub(super) fn may_be_watched(&self, key: &[u8]) -> bool {
         let proposed = self.watchers.proposed;
         (proposed.term == self.raft.term() && proposed.index > self.apply_queue.applied().index)
             || self.machine.history().is_watched(key)
     }
 
-    /// Answers the watchers for which there is news, or whose time is over. Then drops the changes that exceed the limit.
+    /// Answers the watchers that have new changes or have timed out. Then drops the changes that
+    /// exceed the memory limit.
     pub(super) fn poll_watchers(&mut self, now: &Now, effects: &mut Effects) {
         if self.machine.history().is_empty() && self.watchers.waiting.is_empty() {
             return self.watchers.share.set(None);

@@ -28,7 +28,7 @@ pub enum Answer {
     Marked {
         /// In the order of the keys.
         values: Vec<Option<Entry>>,
-        /// Whether they fit those of other shards.
+        /// Tells whether the values are consistent with those read from other shards.
         marks: Marks,
     },
     /// Of [`Operation::Page`](super::Operation::Page).
@@ -49,7 +49,7 @@ pub enum Answer {
     Restoring {
         /// The shard's format.
         format: Format,
-        /// The restores that it has seen.
+        /// The restores that the shard has seen.
         restores: Box<Restores>,
     },
     /// Of [`Operation::Handover`](super::Operation::Handover).
@@ -77,17 +77,18 @@ codec! {
     }
 }
 
-/// What shows a reader of several shards that it has not seen half of a transaction.
+/// The data by which a multi-shard read verifies that it has not seen half of a transaction.
 ///
-/// If the shard had the version `written_at` before the read began, all transactions in these values had committed by
-/// then. So other shards had their rows or their locks, for which reads wait.
+/// If the shard had the version `written_at` before the read began, all transactions in these
+/// values had committed by then. So the other shards had either their rows, or their locks, for
+/// which reads wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Marks {
     /// The shard.
     pub group: GroupId,
-    /// Its version at the read.
+    /// The shard's version at the read.
     pub version: u64,
-    /// No transaction has written one of the keys since it had this version.
+    /// No transaction has written one of the keys since the shard had this version.
     pub written_at: u64,
 }
 
@@ -178,10 +179,11 @@ pub enum Refusal {
     /// may serve.
     #[error("the rows of this replica are damaged: another replica may serve")]
     Damaged,
-    /// A backup is being restored there. Nothing was proposed.
+    /// A backup is being restored into the requested keys. Nothing was proposed.
     #[error("{}", crate::command::RESTORING_MESSAGE)]
     Restoring,
-    /// Many requests wait for a transaction that does not end. Nothing was proposed.
+    /// Too many requests already wait for an overdue transaction that locks the key. Nothing was
+    /// proposed.
     #[error("a transaction keeps the key locked")]
     Locked,
 }

@@ -1,23 +1,24 @@
-//! The requests of a backup, which keep the rows of all shards as of one moment.
+//! The requests of a backup, which pin the rows of all shards at one consistent backup point.
 //!
 //! Writes to different shards have no common order, but a client that has its reply from one shard
 //! may write to another: a backup with the second write and without the first would show a state
-//! that never was. So all leaders hold new writes back at the same time, for some milliseconds:
+//! that never existed. So all leaders hold new writes back at the same time, for some milliseconds:
 //!
 //! 1. [`CutStep::Pin`] to every shard: the leader proposes nothing more, waits until everything
-//!    proposed before is applied, and keeps the rows.
-//! 2. When all have answered, [`CutStep::Confirm`]: the leader confirms by its lease or a round
-//!    that it still leads, and has held writes back throughout. Then they go on.
+//!    proposed before is applied, and pins the rows.
+//! 2. When all have answered, [`CutStep::Confirm`]: the leader confirms by its lease or a ReadIndex
+//!    round that it still leads, and has held writes back throughout. Then writes resume.
 //!
-//! If all confirm, then at the time of the last answer to the first step every shard was as kept,
-//! and no other leader had committed anything. Else the attempt is void. Afterwards the rows are
-//! read in chunks from the same replicas, whether or not they still lead, and kept while they are
-//! asked for.
+//! If all shards confirm, then at the time of the last answer to the first step every shard had
+//! exactly its pinned rows, and no other leader had committed anything. Otherwise the attempt has
+//! failed. Afterwards the rows are read in chunks from the same replicas, whether or not they still
+//! lead, and stay pinned while requests for them arrive.
 //!
-//! A shard with locks may have half of a transaction, so it does not pin. [`CutStep::Drain`] comes first, and sees to it
-//! that there are none.
+//! A shard with locks may have half of a transaction, so it does not pin. [`CutStep::Drain`] comes
+//! first, and waits until there are no locks.
 //!
-//! What is absent: who asks all shards (the router), and holding writes back (`replica::cuts`).
+//! What is absent: sending the steps to all shards (the router), and holding writes back
+//! (`replica::backup`).
 
 use crate::codec;
 use crate::descriptor::NodeId;
@@ -25,33 +26,35 @@ use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use flotilla_storage::store::PinnedChunk;
 
-/// One step.
+/// One step of a backup in one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CutStep {
-    /// Refuse new locks, and answer when the present ones have ended. From format 15 on.
+    /// Refuse new locks, and answer when the existing ones are released. From format 15 on.
     Drain {
-        /// The shards that have no majority. Transactions with their anchors there cannot end, and do not count.
+        /// The ranges of shards without a quorum. Transactions anchored there cannot end, so their
+        /// locks are ignored.
         lost: Vec<KeyRange>,
     },
-    /// Hold new writes back, and keep the rows once those under way have ended.
+    /// Hold new writes back, and pin the rows once the writes in flight are applied.
     Pin,
-    /// Were writes held back here ever since, under one leadership? They go on afterwards.
+    /// Confirm that writes were held back ever since `Pin`, under one leadership. Writes then
+    /// resume.
     Confirm,
-    /// The record of the shard, as checkpoints store it.
+    /// Read the shard's record at the backup point, as checkpoints store it.
     Record,
-    /// The rows behind a key, or from the first one: see
+    /// Read the rows after a key, or from the first one: see
     /// [`PinnedRows::chunk`](flotilla_storage::store::PinnedRows::chunk).
     Chunk {
-        /// The last key of the chunk before.
+        /// The last key of the previous chunk.
         after: Option<Bytes>,
         /// Rows with a lower version are only counted.
         since: u64,
-        /// Rows that follow the first one fit into this.
+        /// The chunk's size limit. The first row is returned even if it is larger.
         bytes_max: u32,
     },
-    /// The rows will be needed later.
+    /// Keep the rows pinned: they will be needed later.
     Keep,
-    /// The rows are no longer needed.
+    /// Unpin the rows: they are no longer needed.
     Release,
 }
 
@@ -70,7 +73,7 @@ codec! {
 /// The answer to a [`CutStep`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CutAnswer {
-    /// The rows are kept.
+    /// The rows are pinned.
     Pinned(PinnedShard),
     /// To [`CutStep::Drain`], [`CutStep::Confirm`], [`CutStep::Keep`] and [`CutStep::Release`].
     Done,
@@ -78,7 +81,7 @@ pub enum CutAnswer {
     Record(Bytes),
     /// To [`CutStep::Chunk`].
     Chunk(PinnedChunk),
-    /// Writes went on too early, or the rows are not kept any more: the cut is void.
+    /// Writes resumed too early, or the rows are no longer pinned: the backup point is invalid.
     Over,
 }
 
@@ -92,10 +95,10 @@ codec! {
     }
 }
 
-/// A shard whose rows are kept.
+/// A shard whose rows are pinned for a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PinnedShard {
-    /// The node that keeps them.
+    /// The node that holds the pinned rows.
     pub node: NodeId,
     /// The shard's version counter.
     pub version: u64,

@@ -7,30 +7,30 @@ use crate::members::ShardReport;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
-/// One read.
+/// A read that drives a handover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandoverQuery {
     /// The shard's range, members and part in handovers.
     State,
     /// The key that divides the shard's bytes in halves. Reads all rows.
     Middle,
-    /// The first rows of these keys, which the shard has given.
+    /// The next piece of a range that the shard has given away.
     Piece {
-        /// Says which rows are the first.
+        /// The handover, whose direction decides which rows come first.
         handover: Box<Handover>,
         /// The keys.
         range: KeyRange,
-        /// Rows that follow the first one fit into this.
+        /// The piece's size limit. The first row is returned even if it is larger.
         bytes_max: u32,
     },
-    /// Pages of a collection that the shard has given; answered like [`HandoverQuery::Piece`], without rows at their end.
-    /// From format 19 on.
+    /// Pages of a collection that the shard has given away. Answered like [`HandoverQuery::Piece`];
+    /// an answer without rows marks the end. From format 19 on.
     Pages {
         /// The handover.
         handover: Box<Handover>,
         /// The name of the first page that is wanted.
         first: Bytes,
-        /// Pages that follow the first one fit into this.
+        /// The answer's size limit. The first page is returned even if it is larger.
         bytes_max: u32,
     },
 }
@@ -51,7 +51,8 @@ pub enum HandoverAnswer {
     State(Box<HandoverState>),
     /// To [`HandoverQuery::Middle`]; `None` for fewer than two rows.
     Middle(Option<Bytes>),
-    /// To [`HandoverQuery::Piece`]; `None` if the shard does not keep these rows for a taker.
+    /// To [`HandoverQuery::Piece`]; `None` if the shard does not keep these rows for a destination
+    /// shard.
     Piece(Option<Box<HandedPiece>>),
 }
 
@@ -63,22 +64,22 @@ codec! {
     }
 }
 
-/// A shard, according to its leader.
+/// A shard's state for handovers, according to its leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandoverState {
-    /// Its range and members.
+    /// The shard's range and members.
     pub report: ShardReport,
-    /// Its part in handovers.
+    /// The shard's role in a handover.
     pub role: HandoverRole,
-    /// About how many keys it has.
+    /// Estimated number of keys in the shard.
     pub keys_estimate: u64,
-    /// Its counter of versions.
+    /// The shard's version counter.
     pub rows_version: u64,
     /// The leader has room for more rows, on its disk and in memory.
     pub has_room: bool,
-    /// The leader keeps rows for a backup.
+    /// The leader has rows pinned for a backup.
     pub is_pinned: bool,
-    /// A backup is being restored there.
+    /// A backup is being restored into the shard.
     pub is_restoring: bool,
 }
 

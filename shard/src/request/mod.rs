@@ -44,15 +44,15 @@ pub enum Reply {
     Peer {
         /// The node that sent the request.
         node: NodeId,
-        /// Its id for the request.
+        /// The sending node's id for the request.
         id: u64,
     },
     /// To the caller, unless the deadline passed first.
     Shared(SharedReply),
 }
 
-/// A reply with two possible senders, of which the first one wins: a reader of the disk, or its
-/// lane at the deadline.
+/// A reply with two possible senders, of which the first wins: the read pool, or the lane when the
+/// deadline passes.
 #[derive(Clone, Debug)]
 pub struct SharedReply(Arc<Mutex<Option<Reply>>>);
 
@@ -148,9 +148,10 @@ pub struct Request {
     pub deadline: Instant,
     /// When the request entered this node, to measure latencies.
     pub entered: Instant,
-    /// When this attempt was passed to the lane: later than `entered` after a wait for room, or a retry.
+    /// When this attempt was passed to the lane: later than `entered` after a wait for admission,
+    /// or a retry.
     pub sent: Instant,
-    /// Its admission permit, held until the reply.
+    /// The request's admission permit, held until the reply.
     pub permit: Permit,
     /// The destination of the reply.
     pub reply: Reply,

@@ -1,5 +1,5 @@
-//! The operations on a shard. All that others need to know of one to pass it on stands here: its bytes, what it
-//! concerns, and its kind in metrics.
+//! The operations on a shard, with everything needed to forward one: its encoding, its target keys,
+//! and its kind in metrics.
 //!
 //! What is absent: carrying them out (`replica`).
 
@@ -32,16 +32,16 @@ pub enum Operation {
     GetWithin {
         /// The keys.
         keys: Vec<Bytes>,
-        /// The limit.
+        /// The most bytes of all values together.
         bytes_max: u64,
-        /// Leave the values empty: then they count nothing.
+        /// Leave the values empty, so that they do not count against the limit.
         keys_only: bool,
     },
     /// As [`Operation::GetWithin`], as a part of a read of several shards: the answer has [`Marks`](super::Marks).
     GetMarked {
         /// The keys.
         keys: Vec<Bytes>,
-        /// The limit.
+        /// The most bytes of all values together.
         bytes_max: u64,
         /// Leave the values empty.
         keys_only: bool,
@@ -58,8 +58,8 @@ pub enum Operation {
         keys_only: bool,
     },
     /// The versions of keys for the guards of a transaction, read at one applied index: entries
-    /// with the version for a [`Guard`](crate::Guard), and without values. An absent key has one,
-    /// too, if it is known since when it is absent.
+    /// with the version for a [`Guard`](crate::Guard), and without values. An absent key gets a
+    /// pseudo-version too, if it is known since when it has been absent.
     Watch {
         /// The keys.
         keys: Vec<Bytes>,
@@ -84,32 +84,32 @@ pub enum Operation {
     },
     /// A step of a backup: see [`CutStep`].
     Cut {
-        /// The number of the cut, drawn at random.
+        /// The id of the backup point, chosen at random.
         cut: u64,
         /// The shard's whole range.
         range: KeyRange,
         /// The step.
         step: CutStep,
     },
-    /// Is any key there? Served also while a backup is being restored.
+    /// Whether the range contains any key. Served even while a backup is being restored.
     HasKeys {
         /// Clipped to the shard.
         range: KeyRange,
     },
     /// The backup that is being restored into the shard, and the shard's format.
     Restoring {
-        /// Determines the shard.
+        /// The keys by which the request is routed to a shard.
         range: KeyRange,
     },
     /// A read for a split or a merge. From format 16 on.
     Handover(HandoverQuery),
     /// The next changes of keys that are [watched](Write::Watch). From format 17 on.
     Changes {
-        /// The keys, and what the watcher has.
+        /// The watched keys, and the watcher's position in their changes.
         seen: Box<Seen>,
-        /// Stop after the change with which they reach this many bytes.
+        /// Stop after the change with which the answer reaches this many bytes.
         bytes_max: u32,
-        /// How long to wait while there are none.
+        /// How long to wait while there are no changes.
         wait_ms: u32,
     },
     /// A client waits until its keys may have something for it. From format 19 on.
@@ -136,7 +136,7 @@ codec! {
     }
 }
 
-/// What an operation concerns.
+/// The keys that an operation addresses.
 #[derive(Clone, Copy, Debug)]
 pub enum Target<'a> {
     /// These keys.
@@ -181,7 +181,7 @@ pub enum OperationKind {
 }
 
 impl OperationKind {
-    /// Their names in metrics, in this order.
+    /// The names of the kinds in metrics, in the order of the variants.
     pub const NAMES: [&'static str; 27] = [
         "get",
         "get_many",
@@ -227,7 +227,7 @@ impl Operation {
             (
                 Operation::GetMany { keys }
                 | Operation::GetWithin { keys, .. }
-                // From a leader of an earlier release.
+                // A leader of an earlier release answers `GetMarked` with plain values.
                 | Operation::GetMarked { keys, .. }
                 | Operation::Watch { keys },
                 Answer::Values(values),
@@ -246,7 +246,7 @@ impl Operation {
         }
     }
 
-    /// Its kind in metrics.
+    /// The operation's kind in metrics.
     pub fn kind(&self) -> OperationKind {
         use OperationKind as Kind;
         match self {
@@ -287,7 +287,7 @@ impl Operation {
         }
     }
 
-    /// What the operation concerns: all that finding its shard needs.
+    /// The keys that the operation addresses, which is all that routing needs.
     pub fn target(&self) -> Target<'_> {
         match self {
             Operation::Write(
@@ -314,7 +314,8 @@ impl Operation {
         }
     }
 
-    /// The first result of `find` for what the operation claims.
+    /// Calls `find` for each key and range that must be unlocked for the operation, and returns the
+    /// first `Some`.
     pub(crate) fn find_claim<T>(&self, mut find: impl FnMut(Claim<'_>) -> Option<T>) -> Option<T> {
         match (self, self.target()) {
             (Operation::Write(write), _) | (_, Target::Write(write)) => write.find_claim(find),
@@ -326,7 +327,8 @@ impl Operation {
         }
     }
 
-    /// True for requests that are never refused for lack of memory: those that hold it may be waiting for them.
+    /// True for requests that bypass admission control, because the requests that hold the memory
+    /// may be waiting for them.
     pub fn passes_admission(&self) -> bool {
         match self {
             Operation::Handover(_) | Operation::Write(Write::Handover(_)) => true,
@@ -338,7 +340,8 @@ impl Operation {
     /// True if the operation reads keys of `range`.
     pub fn reads_in(&self, range: &KeyRange) -> bool {
         match (self, self.target()) {
-            // These tell how far a restore is.
+            // `HasKeys` and `Restoring` report the progress of a restore, so it must not block
+            // them.
             (Operation::HasKeys { .. } | Operation::Restoring { .. } | Operation::Write(_), _) => {
                 false
             }

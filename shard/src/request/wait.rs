@@ -1,9 +1,11 @@
-//! Waiting at a shard's leader until keys may have something to take: the request, its answer, and their bytes.
+//! Blocking on keys at a shard's leader until they may have something to take: the request, its
+//! answer, and their encoding.
 //!
-//! A waiter has a place in one queue of each of its keys. A *turn* is a hint to try a key with an ordinary write or
-//! read; it gives nothing away. So every request may be repeated, and a lost one costs only time.
+//! A waiter has a place in one queue of each of its keys. A *turn* is a hint to try a key with an
+//! ordinary write or read; it hands out no data. So every request is idempotent, and a lost one
+//! costs only time.
 //!
-//! What is absent: who gets a turn (`replica::state::waiters`).
+//! What is absent: who gets a turn (`replica::waiters`).
 
 use crate::codec;
 use bytes::Bytes;
@@ -11,16 +13,18 @@ use bytes::Bytes;
 /// A request of a waiter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wait {
-    /// Drawn at random. All its requests have the same `keys`, `queue` and `takes`, but the last needs only one key.
+    /// The waiter's random id. All its requests have the same `keys`, `queue` and `takes`, but the
+    /// last needs only one key.
     pub waiter: u64,
     /// Keys of one shard, the preferred one first.
     pub keys: Vec<Bytes>,
-    /// Names a queue of each key. If one of its waiters finds nothing, none of them would.
+    /// The name of the queue to join on each key. If one waiter of a queue finds nothing, none of
+    /// them would.
     pub queue: Bytes,
-    /// The most elements that it takes from a collection. 0: the number of elements says nothing, and the removal of
-    /// a key concerns it too.
+    /// The most elements that the waiter takes from a collection. 0: the number of elements is
+    /// irrelevant, and deleting a key wakes the waiter too.
     pub takes: u32,
-    /// What it does.
+    /// The waiter's action.
     pub step: WaitStep,
 }
 
@@ -29,18 +33,19 @@ codec! { struct Wait { waiter, keys, queue, takes, step } }
 /// What a waiter does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitStep {
-    /// Takes its places only if one of the queues has other waiters.
+    /// Joins the queues only if one of them has other waiters.
     Arrive,
-    /// Takes its places, or keeps them.
+    /// Joins the queues, or stays in them.
     Stay {
-        /// From an earlier answer, also of another leader; 0 without one.
+        /// The ticket from an earlier answer, even of another leader; 0 if there is none.
         ticket: u64,
-        /// The number of the last turn in which it found nothing; 0 without one.
+        /// The number of the last turn in which the waiter found nothing; 0 if there is none.
         tried: u64,
-        /// Without a turn, the answer comes only when most of the request's time has passed.
+        /// Long poll: without a turn, the answer comes only when most of the request's time has
+        /// passed.
         waits: bool,
     },
-    /// Gives up its places and turns.
+    /// Leaves the queues, and gives up all turns.
     Leave,
 }
 
@@ -52,12 +57,12 @@ codec! {
     }
 }
 
-/// Where a waiter stands.
+/// A waiter's position in the queues, and its turn if it has one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// Lower tickets are served first. 0: it has no place.
+    /// Lower tickets are served first. 0: the waiter is not queued.
     pub ticket: u64,
-    /// The first of its turns.
+    /// The first of the waiter's turns.
     pub turn: Option<Turn>,
 }
 
@@ -68,7 +73,7 @@ codec! { struct Standing { ticket, turn } }
 pub struct Turn {
     /// The key's position in [`Wait::keys`].
     pub key: u32,
-    /// Above all numbers that the waiter has sent.
+    /// The turn's number, above all numbers that the waiter has sent.
     pub number: u64,
 }
 

@@ -54,7 +54,7 @@ pub enum SnapshotEvent {
         transfer: TransferId,
         /// The offering node.
         from: NodeId,
-        /// The replica that is to install it.
+        /// The replica that is to install the snapshot.
         to: ReplicaId,
         /// The offering leader's term.
         term: Term,

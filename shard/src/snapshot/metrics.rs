@@ -6,7 +6,7 @@ use prometheus::{
     exponential_buckets,
 };
 
-/// The snapshot metrics of one node. Clones share the cells.
+/// The snapshot metrics of one node. Clones share the values.
 #[derive(Clone)]
 pub struct SnapshotMetrics {
     pub(crate) sent: IntCounter,
@@ -31,7 +31,7 @@ impl Default for SnapshotMetrics {
 }
 
 impl SnapshotMetrics {
-    /// Cells that count from zero.
+    /// Creates all metrics, starting from zero.
     ///
     /// # Panics
     ///
@@ -91,7 +91,7 @@ impl SnapshotMetrics {
         metrics
     }
 
-    /// Adds all cells to `registry`.
+    /// Adds all metrics to `registry`.
     ///
     /// # Errors
     ///

@@ -12,8 +12,8 @@
 //!
 //! Invariants:
 //!
-//! * A transfer is one pinned read: its id determines (group, position) and the run of the sender.
-//!   It may continue after a lost connection, but never after the end of either process.
+//! * A transfer is one pinned read: its id determines (group, position) and the sender's process
+//!   run. It may continue after a lost connection, but never after the end of either process.
 //! * No rows are sent before the receiver, its replica and its disk have accepted.
 //! * The number of chunks in flight is bounded by the transfer's window.
 //! * A transfer that ends without being installed leaves no rows behind.
@@ -44,7 +44,8 @@ pub type FreeDisk = Arc<dyn Fn() -> u64 + Send + Sync>;
 /// Limits of one node's snapshot service.
 #[derive(Clone)]
 pub struct SnapshotOptions {
-    /// The run of this node's data directory: transfers of an earlier one are void.
+    /// The number of this process run on the node's data directory. Transfers of earlier runs are
+    /// invalid.
     pub boot: u64,
     /// The most snapshots that this node sends at a time.
     pub outgoing_max: usize,

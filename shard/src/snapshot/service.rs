@@ -305,7 +305,8 @@ impl Worker {
         let (index, term) = export.applied();
         let pinned = PinnedExport {
             position: Position { index: Index(index), term: Term(term) },
-            // The rows of keys that were given belong to it, and others may come.
+            // Offer the whole key space: the export includes rows of keys that were given away, and
+            // other keys may move in later.
             range: KeyRange::whole(),
             rows: export.rows_estimate(),
             version: export.version(),
@@ -334,7 +335,8 @@ fn unreadable(group: GroupId, generation: u64, error: &StoreError) -> ExportErro
     }
 }
 
-/// The error message of a failed step of an import, if it failed.
+/// Logs a failed step of an import, and returns the reason to abort with; `None` if the step
+/// succeeded.
 fn problem(key: IncomingId, doing: &str, result: Result<(), StoreError>) -> Option<AbortReason> {
     let error = result.err()?;
     let (from, transfer) = key;

@@ -1,8 +1,8 @@
 //! Direct reads: a leader under a lease lets other threads of its process read its rows, for a short time.
 //!
-//! Such a read is linearizable if the clock was read after it had begun and before the end of the grant, and the grant
-//! still stood after the rows were read. So the replica revokes it before anything else may learn of a state that the rows do
-//! not show: see `replica::reads`.
+//! A direct read is linearizable if the clock was read after the read had begun and before the
+//! grant's end, and the grant was still valid after the rows were read. So the replica revokes the
+//! grant before anything else may learn of a state that the rows do not show: see `replica::reads`.
 //!
 //! Invariant: a direct read decides nothing. If a row may have expired, or cannot be read, the replica is asked.
 
@@ -24,7 +24,7 @@ pub(crate) struct ReadGrant {
     pub(crate) revealed_ms: u64,
     /// The shard's clock does not reach this time while the grant lasts.
     pub(crate) unreached_ms: u64,
-    /// The offset of that clock from those of clients.
+    /// The offset of the shard's clock from the clients' clocks.
     pub(crate) shift_ms: i64,
     pub(crate) is_revoked: AtomicBool,
 }
@@ -33,7 +33,8 @@ pub(crate) struct ReadGrant {
 #[derive(Default)]
 pub(crate) struct GrantSlot {
     grant: ArcSwapOption<ReadGrant>,
-    /// A thread has found none. Replicas whose readers all come through the lane grant nothing.
+    /// A thread has looked for a grant and found none. Replicas whose reads all come through the
+    /// lane grant nothing.
     is_wanted: AtomicBool,
 }
 
@@ -94,7 +95,7 @@ impl ReadGrant {
         }
     }
 
-    /// `None` if the row may have expired.
+    /// Converts a row for clients; `None` if it may have expired.
     fn entry(&self, row: Row) -> Option<Entry> {
         let mut entry = (!row.is_expired(self.unreached_ms)).then(|| Entry::from(row))?;
         entry.convert_times(None, self.shift_ms);

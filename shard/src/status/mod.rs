@@ -47,9 +47,9 @@ impl Role {
 pub struct ShardStatus {
     /// The group.
     pub group: GroupId,
-    /// Its keys.
+    /// The shard's keys.
     pub range: KeyRange,
-    /// The epoch of its descriptor.
+    /// The epoch of the shard's descriptor.
     pub epoch: Epoch,
     /// This replica's role.
     pub role: Role,
@@ -57,13 +57,13 @@ pub struct ShardStatus {
     pub leader: Option<NodeId>,
     /// This replica's term.
     pub term: u64,
-    /// The last entry in its log.
+    /// The last entry in this replica's log.
     pub last_index: u64,
-    /// The last entry that it knows to be committed.
+    /// The last entry that this replica knows to be committed.
     pub commit_index: u64,
-    /// The last entry in its rows.
+    /// The last entry that this replica has applied.
     pub applied_index: u64,
-    /// The last entry that its own journal holds.
+    /// The last entry that is durable in this replica's journal.
     pub persisted_index: u64,
     /// About how many keys the shard holds.
     pub keys_estimate: u64,
@@ -102,7 +102,7 @@ pub struct PublishedStatus {
     /// The replica's id.
     replica: u64,
     role: AtomicU8,
-    /// 0: unknown.
+    /// The leader's node id; 0 if unknown.
     leader: AtomicU64,
     term: AtomicU64,
     last_index: AtomicU64,
@@ -126,7 +126,7 @@ pub struct PublishedStatus {
     lag_entries: AtomicU64,
     /// One bit for each replica that lags behind, by its position in the descriptor.
     behind: AtomicU64,
-    /// 0: a leader is known.
+    /// Since when no leader is known; 0 while one is known.
     leaderless_since: AtomicU64,
     had_leader: AtomicBool,
     /// When the leader first saw the oldest lock; 0: there is none, or the replica does not lead.
@@ -134,7 +134,7 @@ pub struct PublishedStatus {
 }
 
 impl PublishedStatus {
-    /// Of a replica that has not had a turn yet.
+    /// The status of a replica that has not had a turn yet.
     pub(crate) fn of(replica: ReplicaId) -> PublishedStatus {
         PublishedStatus { replica: replica.0, ..PublishedStatus::default() }
     }
@@ -172,7 +172,8 @@ impl PublishedStatus {
         self.has_pending.load(Relaxed)
     }
 
-    /// True while writes wait here until the store has merged earlier ones: memory is full of them.
+    /// True while writes are stalled until the store has merged earlier ones, which fill the
+    /// memory.
     pub fn is_stalled(&self) -> bool {
         self.stalled.load(Relaxed)
     }
@@ -187,7 +188,7 @@ impl PublishedStatus {
         self.restoring.load(Relaxed)
     }
 
-    /// True while the shard gives or takes keys, and afterwards until its store knows its new size.
+    /// True while the shard is in a handover, and afterwards until its store knows its new size.
     pub fn is_handing_over(&self) -> bool {
         self.handing_over.load(Relaxed)
     }
@@ -331,16 +332,17 @@ impl PublishedStatus {
 pub struct SharedStatus {
     /// The shard.
     pub descriptor: Arc<Descriptor>,
-    /// Its members.
+    /// The shard's members.
     pub members: Arc<Members>,
     /// The atomics.
     pub status: Arc<PublishedStatus>,
-    /// The node of [`Descriptor::preferred`], which a walk over all shards finds here without a cache miss.
+    /// The node of [`Descriptor::preferred`], cached here so that a walk over all shards has no
+    /// cache miss for it.
     pub(crate) preferred: NodeId,
 }
 
 impl SharedStatus {
-    /// Of a replica whose shard is as described by `report`.
+    /// The shared status of a replica whose shard is described by `report`.
     pub(crate) fn new(report: ShardReport, status: Arc<PublishedStatus>) -> SharedStatus {
         let ShardReport { descriptor, members } = report;
         let preferred = descriptor.preferred().node;
@@ -365,7 +367,8 @@ impl SharedStatus {
         self.descriptor.group != META_GROUP
     }
 
-    /// Also false for a shard that waits for its first keys or for its end: clients do not depend on it.
+    /// True for a shard with keys. False for the meta group, and for a shard that waits for its
+    /// first keys or its removal: clients do not depend on these.
     pub(crate) fn has_keys(&self) -> bool {
         self.is_shard() && !self.descriptor.range.is_empty()
     }

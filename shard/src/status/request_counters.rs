@@ -1,6 +1,6 @@
-//! How much clients ask of a replica: counters, and a sample of the keys on request.
+//! A replica's request load: counters, and a sample of the keys on demand.
 //!
-//! One thread counts, the replica's lane. No key is copied unless a sample is wanted.
+//! Only the replica's lane writes the counters. No key is copied unless a sample is wanted.
 //!
 //! What is absent: rates, which the reader of the counters computes.
 
@@ -9,12 +9,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
-/// The keys that requests to one replica have named.
+/// Counts and samples the keys of the requests to one replica.
 #[derive(Debug, Default)]
 pub(crate) struct RequestCounters {
     read: AtomicU64,
     written: AtomicU64,
-    /// So many keys are still to be sampled.
+    /// Number of keys that are still to be sampled.
     wanted: AtomicU32,
     sample: Mutex<Vec<Bytes>>,
 }

@@ -1,24 +1,27 @@
-//! The account of all writes of a node, and each shard's part of it.
+//! The write allowance of a node, a token bucket of bytes, and each shard's share of it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 
-/// What a shard can save up, if its part of a tick is less: a few small writes never wait.
+/// The allowance that a shard can save up even if its share of a tick is smaller, so that a few
+/// small writes never wait.
 const SAVED_MAX: i64 = 16 << 10;
 
-/// Debts beyond what so many ticks add are forgiven: the memory that they took slows writes anyway.
+/// Debt beyond this many ticks' refills is forgiven: the memory that those writes took slows later
+/// writes anyway.
 const DEBT_TICKS_MAX: i64 = 16;
 
-/// Memory of a row beyond its key and value, about.
+/// Approximate memory of a row, without its key and value.
 const ROW_OVERHEAD_BYTES: u64 = 200;
 
-/// The account of a node, which all its replicas share. At first nothing is throttled.
+/// A node's write allowance, which all its replicas share. At first nothing is throttled.
 #[derive(Debug, Default)]
 pub struct WriteAccount {
     is_limited: AtomicBool,
-    /// What is left of the latest tick, or its debt.
+    /// The bytes left of the latest tick's allowance; negative for a debt.
     balance: AtomicI64,
-    /// The equal part of each shard that writes, in the latest tick, and in all so far.
+    /// The equal share of each writing shard in the latest tick; `parts_total` sums it over all
+    /// ticks.
     part: AtomicI64,
     parts_total: AtomicI64,
     /// Shards that have written since the latest tick, or wanted to.
@@ -26,14 +29,14 @@ pub struct WriteAccount {
 }
 
 impl WriteAccount {
-    /// Begins a tick in which this may be written; `None`: any number of bytes.
+    /// Begins a tick in which `bytes` may be written; `None`: no limit.
     pub fn refill(&self, bytes: Option<u64>) {
         let writers = self.writers.swap(0, Relaxed).max(1);
         self.is_limited.store(bytes.is_some(), Relaxed);
         let bytes = bytes.map_or(0, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX / 64));
         let bytes = bytes.min(i64::MAX / 64);
         self.part.store(bytes / writers, Relaxed);
-        // At least one, which shows that a new tick has begun.
+        // Add at least one, so that shards notice that a new tick has begun.
         self.parts_total.fetch_add((bytes / writers).max(1), Relaxed);
         let balance = self.balance.load(Relaxed) + bytes;
         self.balance.store(balance.clamp(-DEBT_TICKS_MAX * bytes, bytes), Relaxed);
@@ -45,12 +48,13 @@ impl WriteAccount {
 pub(crate) struct WriteShare {
     account: Arc<WriteAccount>,
     parts_seen: i64,
-    /// What is left of its parts: for all writes, and for deletions and scripts alone.
+    /// What is left of the shard's two allowances: one for all writes, and one for deletes and
+    /// calls only.
     left: [i64; 2],
 }
 
 impl WriteShare {
-    /// A shard of the node with this `account`.
+    /// The share of a shard in the node's `account`.
     pub(crate) fn of(account: Arc<WriteAccount>) -> WriteShare {
         WriteShare { account, ..WriteShare::default() }
     }
@@ -66,19 +70,19 @@ impl WriteShare {
         }
     }
 
-    /// True if the shard may write anything now.
+    /// True if the shard may do any kind of write now.
     pub(crate) fn allows_writes(&self) -> bool {
         !self.account.is_limited.load(Relaxed)
             || self.account.balance.load(Relaxed) > 0
             || self.left[0] > 0
     }
 
-    /// True if it may at least delete, and run scripts.
+    /// True if the shard may at least delete and run calls.
     pub(crate) fn allows_releases(&self) -> bool {
         self.allows_writes() || self.left[1] > 0
     }
 
-    /// The shard writes this many rows of so many bytes.
+    /// Charges a write of `rows` rows with `bytes` bytes in total.
     pub(crate) fn take(&mut self, rows: usize, bytes: u64) {
         if self.account.is_limited.load(Relaxed) {
             let part = usize::from(!self.allows_writes());

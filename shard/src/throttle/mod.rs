@@ -1,16 +1,18 @@
 //! Throttling writes, so that memtables never fill up and writes never stop.
 //!
-//! Rows are written faster to memory than to the store. Once memtables hold more than their limit, writes get
-//! an account. Each tick adds what may be written until the next one, by the rate at which checkpoints have
-//! written memtables lately: many times that rate at the limit, hardly anything at 2¾ times the limit, and as
-//! much as the checkpoints write in between ([`Throttle`]). What a running commit has written counts as
-//! freed, because its memory is freed at once when it ends. So that this does not come too late, writes may use
-//! no more than the memory that is left, spread over the time that the commit still needs.
+//! Rows are written faster to memory than to the store. Once memtables hold more than their limit,
+//! writes draw on an account, a token bucket of bytes. Each tick refills it according to the rate
+//! at which checkpoints have lately written memtables: many times that rate at the limit, about
+//! that rate halfway, and hardly anything at 2¾ times the limit ([`Throttle`]). What a running
+//! store commit has written already counts as freed, because its memory is freed at once when it
+//! ends. So that memory does not run out before that, writes may use no more than the remaining
+//! memory, spread over the time that the commit still needs.
 //!
-//! A write passes while there is anything in the account, and may overdraw it: the largest value passes, too.
-//! Each shard that writes has an equal part of every tick for itself, and only what is left of these parts
-//! belongs to who comes first ([`WriteAccount`]). So a busy shard slows itself, and the others notice nothing.
-//! Deletions and scripts, which end locks, have a second part that other writes cannot use up.
+//! A write passes while the account is positive, and may overdraw it, so that even the largest
+//! value passes. Each shard that writes is guaranteed an equal share of every tick, and only what
+//! is left of these shares goes first come, first served ([`WriteAccount`]). So a busy shard slows
+//! only itself. Deletes and calls, which may release clients' locks, have a second share that other
+//! writes cannot use up.
 //!
 //! Invariants:
 //!

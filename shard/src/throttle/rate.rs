@@ -1,32 +1,35 @@
-//! How much may be written per second: a value without a clock.
+//! Computes the permitted write rate. It has no clock: the caller passes the elapsed time.
 
 use std::time::Duration;
 
-/// The rate at first, and the least that is assumed: bytes per second. A store that writes nothing at all is
-/// noticed by the memory that is left.
+/// The lowest store throughput that is assumed, in bytes per second. If the store writes nothing at
+/// all, the shrinking free memory stops writes instead.
 const RATE_MIN: f64 = (8 << 20) as f64;
 
-/// What is assumed before the first measurement, which soon outweighs it.
+/// The store throughput per second that is assumed before the first measurement, which soon
+/// outweighs it.
 const FIRST_SECOND_BYTES: f64 = (64 << 20) as f64;
 
-/// Measurements count half after this time of work.
+/// The half-life of throughput measurements, counted in the time that checkpoints are busy.
 const HALF_LIFE_SECONDS: f64 = 5.0;
 
-/// The last memory is spread over this time, whatever the store does: shards that write little go on.
+/// The remaining memory is spread over this time as a minimum write rate, whatever the store does,
+/// so that shards that write little can continue.
 const RESERVE_SECONDS: u64 = 10;
 
-/// What memtables hold.
+/// The fill level of a node's memtables.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MemtableFill {
-    /// Up to this writes are not throttled.
+    /// Writes are not throttled up to this size.
     pub(crate) limit_bytes: u64,
-    /// All memtables, as long as they take memory.
+    /// Bytes of all memtables that still take memory.
     pub(crate) held_bytes: u64,
-    /// The need for a checkpoint, which can be more: rows that are overwritten take no memory, but the log grows.
+    /// The checkpoint pressure, which can exceed `held_bytes`: overwritten rows take no more
+    /// memory, but the log grows.
     pub(crate) pressure_bytes: u64,
-    /// The part of the running commit that is written.
+    /// Bytes that the running store commit has written.
     pub(crate) commit_written_bytes: u64,
-    /// The rest of the running commit; 0 if there is none.
+    /// Bytes that the running store commit still has to write; 0 if there is none.
     pub(crate) commit_left_bytes: u64,
 }
 
@@ -44,7 +47,8 @@ impl Throttle {
         Throttle { written_total: 0, written: FIRST_SECOND_BYTES, busy_seconds: 1.0 }
     }
 
-    /// The checkpoints have written `total` bytes so far, and were busy for the `elapsed` time or not.
+    /// Records that checkpoints have written `total` bytes so far, and whether they were busy
+    /// during the `elapsed` time.
     pub(crate) fn measure(&mut self, elapsed: Duration, is_busy: bool, total: u64) {
         let written = total.saturating_sub(std::mem::replace(&mut self.written_total, total));
         if is_busy || written > 0 {
@@ -59,13 +63,13 @@ impl Throttle {
         (self.written / self.busy_seconds.max(1e-3)).max(RATE_MIN)
     }
 
-    /// Bytes per second that may be written now; `None`: any number.
+    /// Bytes per second that may be written now; `None`: no limit.
     pub(crate) fn writes(&self, fill: &MemtableFill) -> Option<u64> {
         let MemtableFill { limit_bytes, held_bytes, commit_left_bytes, .. } = *fill;
         let most_bytes = most_bytes(limit_bytes);
         let unwritten = held_bytes.saturating_sub(fill.commit_written_bytes);
         let unwritten = unwritten.max(fill.pressure_bytes);
-        // 1 where there is as much room as is used beyond the limit.
+        // This factor is 1 where the remaining room equals the excess over the limit.
         let by_level =
             ratio(most_bytes.saturating_sub(unwritten), unwritten.saturating_sub(limit_bytes));
         let by_commit = ratio(most_bytes.saturating_sub(held_bytes), commit_left_bytes);
@@ -76,12 +80,12 @@ impl Throttle {
     }
 }
 
-/// Where writes stop.
+/// The memtable size at which writes stop.
 pub(crate) fn full_bytes(limit_bytes: u64) -> u64 {
     limit_bytes.saturating_mul(3)
 }
 
-/// Where writes get nothing but the reserve.
+/// The memtable size from which writes get only the reserve rate.
 fn most_bytes(limit_bytes: u64) -> u64 {
     limit_bytes.saturating_mul(11) / 4
 }

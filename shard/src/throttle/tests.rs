@@ -11,7 +11,7 @@ const TICK: Duration = Duration::from_millis(20);
 const MIB: u64 = 1 << 20;
 const LIMIT: u64 = 256 * MIB;
 
-/// A commit frees its memory when it ends, and merging the rows takes this part of its time.
+/// The fraction of a commit's time that merging rows takes. Its memory is freed only when it ends.
 const ROWS_PART: f64 = 0.8;
 
 /// A shard whose clients offer the same number of writes at each tick.
@@ -136,7 +136,7 @@ impl Node {
         self.account.refill(rate.map(|rate| (rate as f64 * TICK.as_secs_f64()) as u64));
     }
 
-    /// The shards that offer little: others are expected to wait.
+    /// The shards that offer few writes. Only the busy shards are expected to wait.
     fn quiet(&self) -> impl Iterator<Item = &Shard> {
         self.shards.iter().filter(|shard| shard.offered <= 2)
     }

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-/// Names a Raft group, and the shard that it holds, for the whole life of a cluster.
+/// Identifies a Raft group, and the shard that it holds, for the lifetime of a cluster.
 ///
-/// `GroupId(0)` is kept for the meta shard. Ids are never reused.
+/// `GroupId(0)` is reserved for the meta shard. Ids are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u64);
 

@@ -1,24 +1,31 @@
-//! Pages: the rows of a large collection besides its *head*, the row of its key.
+//! Pages: the rows that hold a large collection, in addition to its *head*, the row under the
+//! collection's key.
 //!
 //! ```text
 //! name of a page:   key   MARKER   number of the collection   number of the page
 //! stored under:           MARKER   number of the collection   number of the page
 //! ```
 //!
-//! Above the store a page has a *name*, which counts as its key for ranges, routes and locks. The store keeps it without
-//! the key, in a part of the key space that scans, counts and range deletions leave out. So removing or renaming a
-//! collection touches only its head.
+//! Above the store a page is addressed by its *name*, which counts as the collection's key for
+//! ranges, routing and locks. The store keeps the page without that key, in a part of the key space
+//! that scans, counts and range deletions skip. So removing or renaming a collection touches only
+//! its head.
 //!
-//! Releases without collections accepted every key. One that looks like a name is stored and scanned as it is, and has an
-//! [`alias`] wherever names may occur too. One that begins with the marker is [`renamed`] once its shard may have pages.
+//! Releases without collections accepted every key. A key that looks like a page name is stored and
+//! scanned unchanged, and is escaped by an [`alias`] wherever page names may occur too. A key that
+//! begins with the marker is [`renamed`] once its shard may have pages.
 //!
 //! Invariants:
 //!
-//! * No two collections in the rows of a shard ever have the same number, whether their heads exist or not.
-//! * Page [`OWNER`] has the key of the head. It is written first and removed last: by it dead pages are found.
-//! * A shard that [cannot have pages](crate::store::Shard::set_pages_since) takes no key for a name, and hides none.
+//! * No two collections in the rows of a shard ever have the same number, whether their heads exist
+//!   or not.
+//! * Page [`OWNER`] contains the key of the head. It is written first and removed last, because
+//!   garbage collection finds dead pages through it.
+//! * A shard that [cannot have pages](crate::store::Shard::set_pages_since) treats no key as a page
+//!   name, and hides no key.
 //!
-//! What is absent: what heads and pages contain, and the removal of dead pages (both the shard's).
+//! What is absent: the content of heads and pages, and the removal of dead pages. Both belong to
+//! the shard crate.
 
 use crate::page_names::MARKER;
 use crate::range::KeyRange;
@@ -30,22 +37,22 @@ pub use crate::page_names::{
     SUFFIX_BYTES, alias, has_marker, is_alias, is_name, key_of, name, position, stored, unaliased,
 };
 
-/// The first key behind all stored pages.
+/// The first key after all stored pages.
 const BEHIND_MARKER: &[u8] = b"\xff\xffredit";
 
-/// Takes the place of the marker in a key that is [`renamed`].
+/// The prefix that replaces the marker in a key that is [`renamed`].
 const RENAMED: &[u8] = b"\xff\xffredit\0";
 
-/// The page that has the key of its collection's head.
+/// Number of the page that contains the key of its collection's head.
 pub const OWNER: u64 = 0;
 
-/// Pages are numbered one after the other, so no collection gets this far.
+/// Upper bound of page numbers. Pages are numbered consecutively, so no collection reaches it.
 pub(crate) const PAGES_MAX: u64 = 1 << 56;
 
-/// In the first byte of a head: the number of its collection follows.
+/// Flag in the first byte of a collection's head: the collection has pages, and its number follows.
 pub const HAS_PAGES: u8 = 0x80;
 
-/// One page among all of a shard.
+/// Identifies a collection page within a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PageId {
     /// The number of the collection.
@@ -55,14 +62,14 @@ pub struct PageId {
 }
 
 impl PageId {
-    /// The page that `key` names, or is the stored key of.
+    /// Parses the page id from a page's name or stored key; `None` if `key` does not end like one.
     pub fn of(key: &[u8]) -> Option<PageId> {
         let numbers = key.last_chunk::<SUFFIX_BYTES>()?.strip_prefix(MARKER)?;
         let collection = u128::from_be_bytes(*numbers.first_chunk()?);
         Some(PageId { collection, page: u64::from_be_bytes(*numbers.last_chunk()?) })
     }
 
-    /// Its key in the store.
+    /// The page's key in the store.
     pub fn stored(self) -> Bytes {
         name(&[], self.collection, self.page)
     }
@@ -73,7 +80,8 @@ pub fn is_reserved(key: &[u8]) -> bool {
     is_alias(key) || key.starts_with(MARKER)
 }
 
-/// The new key for one of an earlier release that lies among the stored pages; `None` for all others.
+/// Returns the new key for a client key of an earlier release that lies in the range of stored
+/// pages; `None` for all other keys.
 pub fn renamed(key: &[u8]) -> Option<Bytes> {
     Some([RENAMED, key.strip_prefix(MARKER)?].concat().into())
 }
@@ -88,7 +96,8 @@ pub fn into_unaliased(key: Bytes) -> Bytes {
     if is_alias(&key) { key.slice(..key.len() - SUFFIX_BYTES) } else { key }
 }
 
-/// The order of rows in transfer: by their keys, and each head before its pages.
+/// Compares keys in the order in which rows are transferred: by client key, with each collection's
+/// head before its pages.
 pub fn order(one: &[u8], other: &[u8]) -> Ordering {
     position(one).cmp(position(other)).then_with(|| one.cmp(other))
 }
@@ -98,18 +107,19 @@ pub fn number_in(row: &Row) -> Option<u128> {
     number_in_head(&row.value).filter(|_| row.flags != 0)
 }
 
-/// The same for the value of a head.
+/// The number of the collection if `value`, the value of a head row, says that it has pages.
 pub fn number_in_head(value: &[u8]) -> Option<u128> {
     let (first, rest) = value.split_first()?;
     rest.first_chunk().copied().map(u128::from_be_bytes).filter(|_| first & HAS_PAGES != 0)
 }
 
-/// The value of a head that has pages, with another number.
+/// Returns the value `head` with its collection number replaced by `collection`. The head must have
+/// pages.
 pub fn with_number(head: &[u8], collection: u128) -> Bytes {
     [&head[..1], &collection.to_be_bytes(), &head[17..]].concat().into()
 }
 
-/// A number that depends on all `parts`, and is the same in every release.
+/// Hashes `parts` to a 128-bit number. The result is the same in every release.
 pub fn draw(parts: &[&[u8]]) -> u128 {
     const ODD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
     let mix = |state: u128, word: u128| {
@@ -123,8 +133,9 @@ pub fn draw(parts: &[&[u8]]) -> u128 {
     })
 }
 
-/// Gives a head or a page that arrives from elsewhere another number: its old one may be in use here, or its dead pages
-/// may be about to be removed. All rows of a collection must get the same `salt`, and no earlier arrival.
+/// Gives a new collection number to a head or page that is handed over or restored into this shard:
+/// its old number may be in use here, or dead pages with that number may be about to be removed.
+/// All rows of a collection must get the same `salt`, and no earlier transfer may have used it.
 pub fn renumber(key: &mut Bytes, row: &mut Row, salt: u128) {
     let new = |number: u128| draw(&[&number.to_be_bytes(), &salt.to_be_bytes()]);
     if let Some(PageId { collection, page }) = PageId::of(key).filter(|_| is_name(key)) {
@@ -134,22 +145,26 @@ pub fn renumber(key: &mut Bytes, row: &mut Row, salt: u128) {
     }
 }
 
-/// The stored keys of the pages from `first` on: of its collection, or of all with `goes_on`.
+/// The range of stored page keys from `first` on: to the end of its collection or, with `goes_on`,
+/// to the end of all pages.
 pub(crate) fn from(first: PageId, goes_on: bool) -> KeyRange {
     let next = first.collection.checked_add(1).filter(|_| !goes_on);
     let end = next.map_or(Bytes::from_static(BEHIND_MARKER), |next| name(&[], next, OWNER));
     KeyRange::new(first.stored(), Some(end))
 }
 
-/// The stored keys behind all pages of the collections below `collection`.
+/// The part of the stored pages' range that follows all pages of the collections numbered below
+/// `collection`.
 pub(crate) fn behind_those_below(collection: u128) -> KeyRange {
-    // A key that lacks these zeros lies before the first page.
+    // Strip trailing zero bytes, to include shorter keys that sort just before the collection's
+    // first page.
     let zeros = collection.trailing_zeros() as usize / 8;
     let start = [MARKER, &collection.to_be_bytes()[..16 - zeros]].concat();
     KeyRange { start: start.into(), ..range() }
 }
 
-/// The parts of `range` below and above the stored pages; `None` if it has none of them.
+/// Splits `range` into its parts below and above the stored pages; `None` if it does not overlap
+/// them.
 pub(crate) fn around(range: &KeyRange) -> Option<[Option<KeyRange>; 2]> {
     let ends_below = range.end.as_ref().is_some_and(|end| end[..] <= MARKER[..]);
     if ends_below || range.start[..] >= *BEHIND_MARKER {
@@ -175,7 +190,7 @@ mod tests {
         assert!(order(b"k", &page).is_lt() && order(&page, b"k\0").is_lt());
     }
 
-    /// Logs and backups have these bytes.
+    /// The expected bytes are fixed: existing logs and backups contain them.
     #[test]
     fn a_key_that_looks_like_a_name_keeps_its_place_under_its_alias() {
         let key = name(b"k", 7, 9);

@@ -1,8 +1,8 @@
 //! Half-open ranges of keys: what a shard owns, what a scan walks, what a delete covers.
 //!
 //! Keys are bytes, ordered as bytes. A range is `[start, end)`; an absent `end` means "to the end
-//! of the key space". The empty start is the beginning of the key space. Ranges know nothing of
-//! shards, versions or disks.
+//! of the key space". The empty start is the beginning of the key space. Ranges are independent of
+//! shards, versions and disks.
 
 use std::ops::Bound;
 
@@ -13,7 +13,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 /// A range whose end is not above its start is empty: it contains no key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KeyRange {
-    /// The first key of the range. Empty: from the first key there can be.
+    /// The first key of the range. Empty: from the beginning of the key space.
     pub start: Bytes,
     /// The first key after the range. `None`: to the end of the key space.
     pub end: Option<Bytes>,
@@ -30,12 +30,12 @@ impl KeyRange {
         KeyRange { start: Bytes::new(), end: None }
     }
 
-    /// No key.
+    /// The empty range.
     pub fn empty() -> KeyRange {
         KeyRange { start: Bytes::new(), end: Some(Bytes::new()) }
     }
 
-    /// The range of `key` alone.
+    /// The range that contains only `key`.
     pub fn only(key: &Bytes) -> KeyRange {
         KeyRange { start: key.clone(), end: Some(KeyRange::successor(key)) }
     }
@@ -43,7 +43,8 @@ impl KeyRange {
     /// All keys that begin with `prefix`. An empty prefix is the whole key space.
     pub fn prefix(prefix: impl Into<Bytes>) -> KeyRange {
         let start = prefix.into();
-        // The first key after the prefix: its last byte that can grow, grown, and nothing behind.
+        // The first key after the prefix: increment its last byte below 0xff, and drop the bytes
+        // after it.
         let end = start.iter().rposition(|byte| *byte != u8::MAX).map(|last| {
             let mut end = BytesMut::from(&start[..=last]);
             end[last] += 1;
@@ -52,7 +53,7 @@ impl KeyRange {
         KeyRange { start, end }
     }
 
-    /// The smallest key above `key`: `key` with a zero byte behind it.
+    /// The smallest key above `key`: `key` with a zero byte appended.
     pub fn successor(key: &[u8]) -> Bytes {
         let mut next = BytesMut::with_capacity(key.len() + 1);
         next.put_slice(key);
@@ -60,12 +61,14 @@ impl KeyRange {
         next.freeze()
     }
 
-    /// True if `key` lies in the range. The name of a [page](crate::pages) counts as its key, and so does an alias.
+    /// True if `key` lies in the range. The name of a collection [page](crate::pages) counts as the
+    /// collection's key, and an alias as the key that it stands for.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.encloses(crate::page_names::position(key))
     }
 
-    /// True if these very bytes lie in the range. For stored keys and the bounds of ranges, which are never names.
+    /// True if `key` lies in the range by plain byte comparison. For stored keys and range bounds,
+    /// which are never page names.
     pub fn encloses(&self, key: &[u8]) -> bool {
         key >= &self.start[..] && self.end.as_ref().is_none_or(|end| key < &end[..])
     }
@@ -104,7 +107,7 @@ impl KeyRange {
         (!clipped.is_empty()).then_some(clipped)
     }
 
-    /// The keys that are not in `other`; `None` if some are left on both sides of it.
+    /// This range minus `other`; `None` if that would leave keys on both sides of `other`.
     pub fn without(&self, other: &KeyRange) -> Option<KeyRange> {
         let Some(common) = self.clip(other) else { return Some(self.clone()) };
         match (common.start == self.start, common.end == self.end) {
@@ -115,7 +118,8 @@ impl KeyRange {
         }
     }
 
-    /// The keys of both ranges; `None` unless one begins where the other ends, or is empty.
+    /// The union of both ranges; `None` unless one range begins where the other ends, or one is
+    /// empty.
     pub fn adjoin(&self, other: &KeyRange) -> Option<KeyRange> {
         let follow = |low: &KeyRange, high: &KeyRange| {
             let joined = || KeyRange { start: low.start.clone(), end: high.end.clone() };
@@ -128,7 +132,7 @@ impl KeyRange {
         }
     }
 
-    /// The keys that none of `ranges` has, in key order.
+    /// The ranges of keys that none of `ranges` contains, in key order.
     pub fn gaps_between<'a>(ranges: impl Iterator<Item = &'a KeyRange>) -> Vec<KeyRange> {
         let (mut gaps, mut start) = (Vec::new(), Some(Bytes::new()));
         for range in KeyRange::joined(&ranges.cloned().collect::<Vec<_>>()) {
@@ -140,7 +144,7 @@ impl KeyRange {
         gaps
     }
 
-    /// The keys of all `ranges`, as few ranges without overlap, in key order.
+    /// The union of `ranges`, as the fewest possible disjoint ranges, in key order.
     pub fn joined(ranges: &[KeyRange]) -> Vec<KeyRange> {
         let mut ranges: Vec<_> = ranges.iter().filter(|range| !range.is_empty()).cloned().collect();
         ranges.sort_by(|a, b| a.start.cmp(&b.start));

@@ -3,6 +3,7 @@
 mod journal;
 mod store;
 
-/// The allocator of the server. The system's returns the memory of each simulated disk to the kernel, and gets it again.
+/// Use the server's allocator. The system allocator returns the memory of each simulated disk to
+/// the kernel, only to request it again.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

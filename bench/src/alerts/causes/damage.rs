@@ -1,4 +1,4 @@
-//! Bytes that change in the files of stopped nodes.
+//! Alert scenes that corrupt bytes in the files of stopped nodes.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -24,12 +24,12 @@ pub(super) static DAMAGE: Scene = Scene {
     steps: |setup| Box::pin(damage(setup)),
 };
 
-/// Values that are found in the files, because nothing in them can be compressed.
+/// Incompressible values, so that a byte search finds them in the files.
 const IN_JOURNAL: &[u8] = b"only-a-JOURNAL-has_this";
 const IN_STORE: &[u8] = b"a-STORE-file_holds/this";
 
 async fn damage(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
-    // Only a clean stop writes a checkpoint then.
+    // With this `checkpoint_age`, only a clean shutdown writes a checkpoint.
     let mut testbed = Testbed::start(setup, 3, "storage.checkpoint_age = '1h'").await?;
     journal(&mut testbed).await?;
     rows(&mut testbed).await?;
@@ -37,13 +37,15 @@ async fn damage(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
 }
 
 async fn journal(testbed: &mut Testbed) -> anyhow::Result<()> {
-    // Damage at the very end of a journal looks like a write that a crash has torn.
+    // Write more values after the one to corrupt: damage at the very end of a journal looks like a
+    // torn write.
     for value in [IN_JOURNAL, b"later", b"last"] {
         write_everywhere(testbed, value).await?;
     }
     let alerts = [("FlotillaJournalCorruption", "node-3"), ("FlotillaShardsSuspect", "node-3")];
     testbed.expect("a byte of a journal is inverted", &alerts).await?;
-    // Without the others no leader replaces the suspect replica before it is scraped.
+    // Keep the other nodes down, so that no leader repairs the suspect replica before Prometheus
+    // scrapes it.
     testbed.cluster.kill_all();
     invert(&testbed.cluster.data_directory(3).join("journal"), IN_JOURNAL)?;
     testbed.cluster.restart(3)?;
@@ -58,7 +60,7 @@ async fn rows(testbed: &mut Testbed) -> anyhow::Result<()> {
     write_everywhere(testbed, IN_STORE).await?;
     let alerts = [("FlotillaCorruption", ""), ("FlotillaRowsLost", "")];
     testbed.expect("a byte of a row is inverted", &alerts).await?;
-    // Only a leader reads its rows, and one of these two will lead.
+    // Only a leader reads its rows. With node 3 down, one of the two corrupted nodes must lead.
     testbed.cluster.kill(3);
     for id in [1, 2] {
         testbed.cluster.stop(id).await?;

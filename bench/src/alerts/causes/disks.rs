@@ -1,4 +1,4 @@
-//! Disks that are full or slow, and a store that cannot write its file.
+//! Alert scenes with full or slow disks, and with a store that cannot write its file.
 
 use std::io::Write;
 use std::time::Duration;
@@ -44,10 +44,10 @@ pub(super) static SLOW: Scene = Scene {
     steps: |setup| Box::pin(slow(setup)),
 };
 
-/// More than a file of the journal has.
+/// File size limit for a node. It is larger than a journal segment, so only the store hits it.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// Fills memtables of a mebibyte within moments.
+/// Traffic that quickly fills memtables of 1 MiB.
 const LARGE: Traffic =
     Traffic { clients: 4, value_bytes: 64 << 10, keys: 100, pause: Duration::from_millis(20) };
 
@@ -73,10 +73,10 @@ async fn backlog(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
     let alerts = [("FlotillaReplicasLagging", "node-3")];
     testbed.expect("a node applies nothing", &alerts).await?;
     stop_applying(&testbed).await?;
-    // Writes that arrive together share an entry, so more clients would not help.
+    // Concurrent writes share one log entry, so more clients would not add entries faster.
     let hasty = Traffic { pause: Duration::ZERO, ..Traffic::LIGHT };
     let _clients = hasty.send(&testbed.cluster.resp_addresses()[..2]);
-    // Step by step, so that a slow disk gets as much time as it needs.
+    // Wait in steps, each with its own timeout, so that a slow disk gets the time it needs.
     for thousands in 1..=10 {
         testbed.until(&format!("flotilla_shards_lag_max_entries > {thousands}000")).await?;
     }
@@ -84,11 +84,11 @@ async fn backlog(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
     Ok(testbed.fired)
 }
 
-/// Lets the checkpoints of node 3 fail, and writes until its memory is full.
+/// Makes the checkpoints of node 3 fail, and writes until its memtables are full.
 async fn stop_applying(testbed: &Testbed) -> anyhow::Result<()> {
     limit(testbed, 3, Resource::Fsize, FILE_BYTES_MAX)?;
     let _clients = LARGE.send(&[testbed.cluster.resp_address(1)]);
-    // Nodes apply nothing above three times the limit of memtables.
+    // A node stops applying entries when its memtables reach three times their limit.
     let memtables = "flotilla_store_memtable_bytes{instance=\"node-3\"}";
     let (failed, behind) = ("flotilla_store_checkpoint_failures_total", "flotilla_shards_behind");
     testbed.until(&format!("{memtables} >= 3 * 2^20 and {failed} > 0 and {behind} > 0")).await
@@ -106,7 +106,7 @@ async fn full(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
     while !testbed.have_fired().await? {
         file.write_all(&vec![1; 2 << 20])?;
     }
-    // A single node would refuse the writes. A follower goes on storing them.
+    // A single node would refuse the writes, but a follower keeps appending them.
     let _clients = LARGE.send(&[testbed.cluster.resp_address(1)]);
     let alerts = [("FlotillaDiskFilling", "node-3"), ("FlotillaJournalFull", "node-3")];
     testbed.expect("no byte is free", &alerts).await?;

@@ -1,7 +1,7 @@
-//! The cause of each alert, made on purpose.
+//! Scenes that deliberately trigger each alert.
 //!
-//! Invariant: each alert of the rules is in [`SCENES`] or in [`NOT_MADE`]. Those that a plain run does not see
-//! fire in the rules' own tests.
+//! Invariant: every alert rule is in [`SCENES`] or in [`NOT_MADE`]. An alert that a default run
+//! does not trigger must fire in the unit tests of the rules.
 
 mod damage;
 mod disks;
@@ -11,7 +11,8 @@ mod settings;
 use super::rules::Rules;
 use super::testbed::Scene;
 
-/// Those with little load first, because they run beside the scene in which no alert may fire.
+/// All scenes that trigger alerts. Scenes with little load come first, because they run
+/// concurrently with the scene in which no alert may fire.
 pub(super) static SCENES: [&Scene; 13] = [
     &settings::LIMITS,
     &settings::STARTS,
@@ -28,7 +29,7 @@ pub(super) static SCENES: [&Scene; 13] = [
     &nodes::CLOCK,
 ];
 
-/// Alerts whose causes are not made, and why.
+/// Alerts that no scene triggers, each with the reason.
 pub(super) const NOT_MADE: [(&str, &str); 4] = [
     ("FlotillaBackupMissing", "its cause is only that days pass"),
     (
@@ -39,7 +40,8 @@ pub(super) const NOT_MADE: [(&str, &str); 4] = [
     ("FlotillaVersionsDiffer", "its cause needs the binary of a release with another number"),
 ];
 
-/// The alerts that nothing shows to fire, and the names here that are no alerts.
+/// Reports alerts that neither a scene nor a rule test shows to fire, and alert names listed here
+/// that have no rule.
 pub(super) fn uncovered(rules: &Rules) -> Vec<String> {
     let made = SCENES.iter().flat_map(|scene| scene.alerts.iter().map(|it| (*it, scene.needs)));
     let known: Vec<_> = made.chain(NOT_MADE.map(|(alert, why)| (alert, Some(why)))).collect();

@@ -1,4 +1,5 @@
-//! Nodes that are dead, cut off, in too few zones, of another cluster, or have a wrong clock.
+//! Alert scenes with nodes that are down, partitioned, in too few zones, from another cluster, or
+//! have a wrong clock.
 
 use anyhow::{Context, ensure};
 use flotilla::server::admin::nodes::NodeOrderView;
@@ -73,7 +74,7 @@ async fn outage(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
 
     testbed.expect("no node can replace it", &[("FlotillaMovesStuck", CLUSTER)]).await?;
     let replace = || NodeOrderView::Replace { node: 3, accept_data_loss: false };
-    // Refused until the node has been silent for long enough.
+    // The replacement is refused until the node has been unreachable for long enough.
     let deadline = Deadline::new();
     while let Err(refusal) = testbed.cluster.order_members(1, replace()).await {
         deadline.pause(&format!("{refusal:#}")).await?;
@@ -109,7 +110,7 @@ async fn network(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
     let mut testbed = Testbed::start_at(setup, &args, placement, "").await?;
     let servers = testbed.cluster.resp_addresses();
 
-    // Enough clients for a write to be under way at any moment.
+    // Enough clients that a write is in flight at any moment.
     let clients = Traffic { clients: 8, ..Traffic::LIGHT }.send(&servers);
     testbed.until("sum(flotilla_resp_connections) == 24").await?;
     testbed.expect("all links are cut under load", &[("FlotillaWritesInDoubt", "")]).await?;
@@ -127,7 +128,7 @@ async fn network(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
     Ok(testbed.fired)
 }
 
-/// Lets nothing pass on the chosen links, and everything on the others.
+/// Blocks all traffic on the chosen links, and restores all other links.
 fn cut_links(testbed: &Testbed, is_chosen: impl Fn((u64, u64)) -> bool) -> anyhow::Result<()> {
     let proxies = testbed.cluster.proxies().context("the cluster has no proxies")?;
     for link in proxies.links() {

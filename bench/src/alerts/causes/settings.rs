@@ -1,4 +1,4 @@
-//! Limits, settings and omissions of an operator, each on a single node.
+//! Alert scenes for resource limits, settings and operator omissions, each on a single node.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -29,7 +29,7 @@ pub(super) static LIMITS: Scene = Scene {
     steps: |setup| Box::pin(limits(setup)),
 };
 
-/// Four starts must fit into 45 seconds.
+/// The scene of repeated restarts. At its speed-up factor, four starts must fit into 45 seconds.
 pub(super) static STARTS: Scene = Scene {
     name: "starts",
     factor: 20,
@@ -38,7 +38,7 @@ pub(super) static STARTS: Scene = Scene {
     steps: |setup| Box::pin(starts(setup)),
 };
 
-/// A day takes six seconds.
+/// The scene for alerts that take days. At its speed-up factor, a day takes six seconds.
 pub(super) static DAYS: Scene = Scene {
     name: "days",
     factor: 14_400,
@@ -75,7 +75,7 @@ async fn limits(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
     Ok(testbed.fired)
 }
 
-/// Lowers a limit of the running node `id`.
+/// Lowers a resource limit (rlimit) of the running node `id`.
 pub(super) fn limit(testbed: &Testbed, id: u64, resource: Resource, to: u64) -> anyhow::Result<()> {
     let process = testbed.cluster.process(id).and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
     let process = process.with_context(|| format!("node {id} does not run"))?;
@@ -96,14 +96,14 @@ async fn starts(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
 
     testbed.expect("a certificate for an hour", &[("FlotillaCertificateEnds", "node-1")]).await?;
     write_certificate(testbed.directory(), Duration::from_secs(3600))?;
-    // Prometheus goes on in plain text.
+    // `insecure` lets Prometheus keep scraping without TLS.
     let settings = format!("certs = '{}'\ninsecure = true", testbed.directory().display());
     testbed.restart_with(1, &settings).await?;
     testbed.await_alerts().await?;
     Ok(testbed.fired)
 }
 
-/// Writes an authority, and a node's certificate that ends after `validity`.
+/// Writes a CA certificate, and a node certificate that expires after `validity`.
 fn write_certificate(folder: &Path, validity: Duration) -> anyhow::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     let mut authority = CertificateParams::default();

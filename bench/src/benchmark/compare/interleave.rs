@@ -14,17 +14,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Two builds of this program that are measured alternately.
 pub struct AlternatingBuilds {
-    /// The programs, before and after.
+    /// The old and the new executable.
     pub builds: [PathBuf; 2],
-    /// Number of runs of each.
+    /// Number of runs of each build.
     pub rounds: u32,
-    /// Arguments of their `run`.
+    /// Arguments for the `run` subcommand of both builds.
     pub arguments: Vec<String>,
 }
 
 impl AlternatingBuilds {
-    /// Runs both and returns their documents, each with all its rounds; also writes them below
-    /// `out`.
+    /// Runs both builds and returns their result documents, each with all its rounds. Also writes
+    /// the documents below `out`.
     ///
     /// # Errors
     ///
@@ -111,7 +111,7 @@ impl Drop for RunningBuild {
             return;
         }
         if let Some(process) = Pid::from_raw(self.child.id().cast_signed()) {
-            // It may have ended in the meantime.
+            // The process may have exited already.
             let _ = kill_process(process, Signal::TERM);
         }
         let _ = self.child.wait();

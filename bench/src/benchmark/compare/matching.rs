@@ -17,7 +17,7 @@ pub struct MeasurementPairs<'a> {
 #[derive(Debug, thiserror::Error)]
 #[error("{}\n--force compares them nevertheless", .reasons.join("\n"))]
 pub struct NotComparable {
-    /// The differences, in sentences.
+    /// One sentence for each difference.
     pub reasons: Vec<String>,
 }
 
@@ -36,7 +36,8 @@ pub fn matched<'a>(
     let mut reasons = Vec::new();
     let mut rest = after;
     for one in before {
-        // Prefer the one with the same settings: sweeps have several measurements of the same name.
+        // Prefer the measurement with the same settings: sweeps have several measurements of the
+        // same name.
         let name = &one.first().name;
         let alike = rest.iter().position(|other| {
             other.first().name == *name && other.first().settings == one.first().settings
@@ -113,7 +114,7 @@ fn machines(before: &Machine, after: &Machine) -> Vec<String> {
     differ("cores", &before.cores.to_string(), &after.cores.to_string());
     differ("file system", &before.file_system, &after.file_system);
     differ("kernel", &before.kernel, &after.kernel);
-    // The kernel reserves a small, varying amount.
+    // Tolerate 5% difference: the kernel reserves a small, varying amount of memory.
     let (less, more) =
         (before.memory_bytes.min(after.memory_bytes), before.memory_bytes.max(after.memory_bytes));
     if more - less > more / 20 {

@@ -1,4 +1,4 @@
-//! The compared figures: their direction, tolerance and usual noise.
+//! The metrics that `compare` checks: their direction, tolerance and usual noise.
 
 use crate::report::result::{Measurement, RunResult};
 use crate::report::{duration, number};
@@ -7,12 +7,12 @@ use crate::report::{duration, number};
 /// and other load. Smaller differences are never reported, whatever the number of rounds.
 const DRIFT: f64 = 0.08;
 
-/// Extracts a figure from a result.
+/// Extracts a metric from a result.
 type Figure = Box<dyn Fn(&RunResult) -> Option<f64>>;
 
-/// A figure of a measurement.
+/// A metric of a measurement that `compare` checks.
 pub struct ComparedFigure {
-    /// The name: `throughput`, `put p99`.
+    /// The metric's name, such as `throughput` or `put p99`.
     pub name: String,
     figure: Figure,
     /// True for throughput, false for latencies and costs.
@@ -23,16 +23,16 @@ pub struct ComparedFigure {
     /// Factor on the allowed regression. Latencies vary more than throughput, and tails more than
     /// medians.
     pub tolerance: f64,
-    /// True for the main figures: if one of them is too noisy, the comparison is inconclusive.
+    /// True for the main metrics: if one of them is too noisy, the comparison is inconclusive.
     pub is_headline: bool,
     /// Formats a value with its unit.
     pub text: fn(f64) -> String,
-    /// The figure for each second, if known.
+    /// Extracts the metric's value for each second of a run, if available.
     each_second: Option<fn(&RunResult) -> Vec<f64>>,
 }
 
 impl ComparedFigure {
-    /// The figures for a measurement with these kinds of operations.
+    /// The metrics to compare for a measurement with these kinds of operations.
     pub fn all(kinds: &[String]) -> Vec<ComparedFigure> {
         let mut measures = vec![ComparedFigure {
             more_is_better: true,
@@ -87,7 +87,7 @@ impl ComparedFigure {
         }
     }
 
-    /// The figure in each round that has it.
+    /// The metric's value in each round that has one.
     pub fn values(&self, measurement: &Measurement<'_>) -> Vec<f64> {
         measurement.values(&self.figure)
     }
@@ -100,7 +100,8 @@ impl ComparedFigure {
         }
     }
 
-    /// Differences of logarithms below this are noise, independent of the rounds.
+    /// The noise floor: a difference of logarithms below it counts as noise, however little the
+    /// rounds vary.
     pub fn margin(
         &self,
         before: &Measurement<'_>,

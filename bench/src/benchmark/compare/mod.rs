@@ -114,7 +114,7 @@ fn fail(error: &dyn std::fmt::Display) -> ExitCode {
     ExitCode::from(NOT_COMPARABLE)
 }
 
-/// `10%` or `10` as 0.1.
+/// Parses `10%` or `10` as 0.1.
 fn percent(text: &str) -> Result<f64, String> {
     let number = text.strip_suffix('%').unwrap_or(text).trim().parse::<f64>();
     match number {

@@ -5,9 +5,9 @@
 //! differences between a round of one side and a round of the other (Hodges-Lehmann), with the
 //! interval of the rank sum test, exact for few rounds.
 //!
-//! Alternating rounds are compared in pairs, because neighbours met the same conditions: the
-//! difference is the median of the averages of all pairs of their differences (Hodges-Lehmann for
-//! one sample), with the interval of the signed rank test.
+//! Alternating rounds are compared in pairs, because adjacent rounds ran under the same conditions.
+//! The estimate is the median of the pairwise averages of the paired differences (one-sample
+//! Hodges-Lehmann), with the interval of the signed rank test.
 //!
 //! All values are logarithms, so that doubling and halving are symmetric.
 
@@ -17,7 +17,7 @@ const MISS: f64 = 0.025;
 /// The normal approximation of the rank sum is used for more pairs than this.
 const EXACT_PAIRS_MAX: usize = 400;
 
-/// The normal approximation of the signed rank sum is used for more turns than this.
+/// The normal approximation of the signed rank sum is used for more paired rounds than this.
 const EXACT_TURNS_MAX: usize = 30;
 
 /// A difference of logarithms with its confidence interval.
@@ -32,8 +32,8 @@ pub struct Difference {
 }
 
 impl Difference {
-    /// The difference of the logarithms of `after` and `before`; `None` if one is empty or has a
-    /// value that is not positive.
+    /// Estimates the difference of the logarithms of `after` and `before`. `None` if either is
+    /// empty or has a value that is not positive.
     pub fn between(before: &[f64], after: &[f64]) -> Option<Difference> {
         let usable = |values: &[f64]| values.iter().all(|value| value.is_finite() && *value > 0.0);
         if before.is_empty() || after.is_empty() || !usable(before) || !usable(after) {
@@ -50,8 +50,8 @@ impl Difference {
         })
     }
 
-    /// The same for alternating rounds: the n-th of one side ran next to the n-th of the other.
-    /// `None` also if their numbers differ.
+    /// Like `between`, for alternating rounds: the n-th round of one side ran next to the n-th of
+    /// the other. Also `None` if the numbers of rounds differ.
     pub fn between_turns(before: &[f64], after: &[f64]) -> Option<Difference> {
         Difference::between(before, after)?;
         if before.len() != after.len() {
@@ -70,7 +70,7 @@ impl Difference {
         })
     }
 
-    /// The same, with an interval of at least `margin` on both sides.
+    /// Widens the interval to at least `margin` on both sides of the estimate.
     pub fn at_least(self, margin: f64) -> Difference {
         Difference {
             estimate: self.estimate,
@@ -127,9 +127,11 @@ fn critical_rank_sum(ways: &[f64]) -> usize {
     unreachable!("the probabilities add up to 1")
 }
 
-/// The number of orders of `before` and `after` rounds for each number of inverted pairs.
+/// The distribution of the rank sum: for each number of inverted pairs, how many orderings of
+/// `before` and `after` rounds have it.
 fn rank_sums(before: usize, after: usize) -> Vec<f64> {
-    // ways[b][u]: with the rounds of `before` so far and b of `after`.
+    // ways[b][u]: number of orderings with u inverted pairs, of the `before` rounds so far and b
+    // `after` rounds.
     let mut ways = vec![vec![0.0; before * after + 1]; after + 1];
     for row in &mut ways {
         row[0] = 1.0;
@@ -138,7 +140,8 @@ fn rank_sums(before: usize, after: usize) -> Vec<f64> {
         let mut next = vec![vec![0.0; before * after + 1]; after + 1];
         for b in 0..=after {
             for u in 0..=count * b {
-                // The largest is one of `before`, above b of `after`, or one of `after`.
+                // The largest value is either from `before`, and so above all b values of `after`,
+                // or from `after`.
                 let above = if u >= b { ways[b][u - b] } else { 0.0 };
                 let below = if b > 0 { next[b - 1][u] } else { 0.0 };
                 next[b][u] = above + below;
@@ -189,7 +192,7 @@ mod tests {
 
     #[test]
     fn signed_ranks_match_published_tables() {
-        // Critical values of the two-sided test at 5 %: below 6 turns there are none.
+        // Critical values of the two-sided test at 5 %: none exist below 6 paired rounds.
         for (turns, critical) in [(6, 0), (7, 2), (8, 3), (9, 5), (10, 8), (15, 25), (20, 52)] {
             assert_eq!(skipped_of_turns(turns), critical + 1, "{turns}");
         }

@@ -8,7 +8,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::*;
 use crate::report::result::{Machine, RunResult, sample};
 
-/// Number of pairs for each rate.
+/// Number of generated document pairs from which each error rate is estimated.
 const PAIRS: u64 = 200;
 
 fn document(results: Vec<RunResult>) -> Document {
@@ -20,8 +20,8 @@ fn verdict_of(before: Vec<RunResult>, after: Vec<RunResult>) -> Verdict {
     judge(&matched(&before, &after, false).unwrap(), 0.1)
 }
 
-/// The share of pairs for which a regression is reported after `change`. Between the two the
-/// machine drifts by up to 4 %.
+/// The share of document pairs for which a regression is reported after `change`. Within a pair,
+/// the machine's speed drifts by up to 4 %.
 fn reported_share(rounds: u32, change: impl Fn(&mut RunResult)) -> f64 {
     let mut random = StdRng::seed_from_u64(u64::from(rounds));
     let worse = (0..PAIRS).filter(|pair| {
@@ -34,7 +34,7 @@ fn reported_share(rounds: u32, change: impl Fn(&mut RunResult)) -> f64 {
     worse.count() as f64 / PAIRS as f64
 }
 
-/// Reduces all figures at the clients to 80 % speed.
+/// Slows the client-side throughput and latencies to 80 % speed.
 fn slow_clients(result: &mut RunResult) {
     result.per_second_total *= 0.8;
     for operation in result.operations.values_mut() {
@@ -53,7 +53,8 @@ fn two_runs_of_the_same_build_are_rarely_reported() {
     }
 }
 
-/// Neither lowers throughput or latency by itself.
+/// Failed operations and missing keys are regressions, even if no throughput or latency comparison
+/// shows them.
 #[test]
 fn a_store_without_successes_or_with_missing_keys_is_worse() {
     let before = || sample::rounds(5, 1.0, 1);
@@ -195,7 +196,7 @@ fn a_noisy_comparison_is_inconclusive() {
     assert!(verdict.is_well() && verdict.is_unclear(), "{text}");
     assert!(text.contains("CANNOT TELL ycsb-a: throughput is known to ± "), "{text}");
     assert!(!text.contains("nothing is worse"), "{text}");
-    // A regression counts, however noisy other figures are.
+    // A regression counts, however noisy other metrics are.
     let mut worse = wild(2);
     worse.iter_mut().for_each(|result| *result.cost.server_cpu_us_per_op.as_mut().unwrap() *= 1.4);
     let verdict = verdict_of(wild(1), worse);

@@ -1,6 +1,6 @@
-//! The result of a comparison: a row for each figure, and whether there is a regression.
+//! The result of a comparison: a row for each metric, and whether there is a regression.
 //!
-//! A figure is worse if it regressed by more than the limit **and** by more than the noise.
+//! A metric is worse if it regressed by more than the limit **and** by more than the noise.
 //! Improvements are reported but never compensate for regressions. If noise could hide a regression
 //! of twice the limit, the comparison is reported as inconclusive instead of passed.
 
@@ -12,13 +12,15 @@ use super::statistics::Difference;
 use crate::report::result::{Measurement, RunResult, median};
 use crate::report::{Grid, count, grid_text};
 
-/// Maximum increase of the share of failed operations, because failures are fast.
+/// Maximum increase in the share of failed operations. Checked separately, because failures are
+/// fast and would not show as a slowdown.
 const FAILED_SHARE_RISE_MAX: f64 = 0.001;
 
-/// Multiple of the limit that must be detectable; otherwise the comparison is inconclusive.
+/// A regression of this multiple of the limit must be detectable despite noise; otherwise the
+/// comparison is inconclusive.
 const UNCLEAR: f64 = 2.0;
 
-/// The classification of one figure.
+/// The classification of one metric's change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// No difference beyond noise.
@@ -33,12 +35,12 @@ pub enum Change {
     Worse,
 }
 
-/// One compared figure.
+/// One compared metric.
 #[derive(Clone, Debug)]
 pub struct Row {
     /// The name of the measurement.
     pub name: String,
-    /// The name of the figure.
+    /// The name of the metric.
     pub measure: String,
     /// Medians of both sides, with units.
     pub values: (String, String),
@@ -53,9 +55,9 @@ pub struct Row {
 /// The result of a comparison.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
-    /// The figures.
+    /// One row for each compared metric.
     pub rows: Vec<Row>,
-    /// Other regressions.
+    /// Regressions that are not in a row, such as more failed operations.
     pub failures: Vec<String>,
     /// Remarks.
     pub notes: Vec<String>,
@@ -105,7 +107,7 @@ fn row(
     after: &[f64],
 ) -> Row {
     let worse_by = measure.worse_by(difference.estimate);
-    // Both ends of the interval; which one is the bad one depends on the figure.
+    // Both ends of the interval; which end is worse depends on the metric's direction.
     let ends = [measure.worse_by(difference.low), measure.worse_by(difference.high)];
     let best = ends[0].min(ends[1]);
     let worst = ends[0].max(ends[1]);

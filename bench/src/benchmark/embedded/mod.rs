@@ -1,4 +1,4 @@
-//! `embedded`: the engine inside of a program, beside redb and fjall.
+//! `embedded`: benchmarks the engine as an embedded library, compared with redb and fjall.
 //!
 //! `rows` and `updates` measure the `stores`; `watch` follows a cluster of processes whose leaders are killed.
 
@@ -21,7 +21,7 @@ pub struct EmbeddedArgs {
     /// Number of rows, or of changes to watch.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
     rows: u64,
-    /// Seconds for each figure of `updates`.
+    /// Duration of each measurement of `updates`, in seconds.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
     /// Measure only this store for `rows`, in this process.
@@ -38,7 +38,8 @@ enum Scenario {
     Rows,
     /// Updates of one key from 1 to 256 tasks.
     Updates,
-    /// Two watchers of counters in three processes, whose leaders are killed: each change once, in order.
+    /// Check that two watchers get each change once and in order, while leaders in a three-node
+    /// cluster are killed.
     Watch,
 }
 

@@ -16,7 +16,7 @@ const BATCH_ROWS: u64 = 1_000;
 const SCANNED_ROWS: u64 = 100_000;
 const GETS: u64 = 50_000;
 
-/// Reads are measured so often, and the median counts.
+/// Number of times each read measurement is repeated; the median is reported.
 const ROUNDS: usize = 5;
 
 const HEADER: &str = "\
@@ -68,7 +68,7 @@ fn median_seconds(mut work: impl FnMut() -> anyhow::Result<()>) -> anyhow::Resul
 fn measure(args: &EmbeddedArgs, kind: Kind) -> anyhow::Result<()> {
     let (directory, rows) =
         (scratch_directory("flotilla-embedded-", args.dir.as_deref())?, args.rows);
-    // Random, so that no store gains by compressing them.
+    // Random values, so that no store gains from compression.
     let values: Vec<u8> = std::iter::repeat_with(rand::random).take(1 << 20).collect();
     let value = |number: u64| {
         &values[(number * 7919) as usize % (values.len() - VALUE_BYTES)..][..VALUE_BYTES]
@@ -78,7 +78,7 @@ fn measure(args: &EmbeddedArgs, kind: Kind) -> anyhow::Result<()> {
         store.write((first..rows.min(first + BATCH_ROWS)).map(|it| (key(it), value(it))))
     };
     let ((), load) = timed(|| (0..rows).step_by(BATCH_ROWS as usize).try_for_each(batch))?;
-    // For what the stores do in the background.
+    // Give the stores time to finish their background work.
     std::thread::sleep(Duration::from_micros(rows * 5));
     let get = |store: &Store, number: u64| {
         let is_right = store.get(&key(number), |found| found == value(number))?;

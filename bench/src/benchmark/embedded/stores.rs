@@ -1,4 +1,5 @@
-//! Flotilla, redb and fjall as a program without async uses them, with their defaults. Every write is synced.
+//! A common blocking interface to Flotilla, redb and fjall, with their default settings. Every
+//! write is synced.
 
 use std::hint::black_box;
 use std::path::Path;
@@ -28,17 +29,18 @@ pub enum Kind {
 pub enum Store {
     Flotilla(BlockingEngine),
     Redb(redb::Database),
-    /// Updates take turns, as in fjall's database with a single writer.
+    /// The mutex serializes updates, as fjall's single-writer database does.
     Fjall(fjall::Database, fjall::Keyspace, Mutex<()>),
 }
 
-/// The decimal number after `value`.
+/// Parses `value` as a decimal number and adds one. An absent value counts as 0.
 pub fn increment(value: Option<&[u8]>) -> String {
     let number = value.and_then(|text| std::str::from_utf8(text).ok()?.parse::<u64>().ok());
     (number.unwrap_or(0) + 1).to_string()
 }
 
-/// Reads `rows` of `all`, from either end. Returns their number.
+/// Reads up to `rows` rows from the start of `all`, or from its end if `reverse`. Returns the
+/// number read.
 fn read<T, E>(
     all: impl DoubleEndedIterator<Item = Result<T, E>>,
     rows: usize,
@@ -75,7 +77,7 @@ impl Store {
         Ok(())
     }
 
-    /// One commit.
+    /// Writes `rows` in one synced commit.
     pub fn write<'a>(
         &self,
         rows: impl Iterator<Item = ([u8; 16], &'a [u8])>,
@@ -104,7 +106,7 @@ impl Store {
         Ok(())
     }
 
-    /// What `look` makes of the latest value.
+    /// Applies `look` to the latest value of `key`.
     pub fn get<T>(&self, key: &[u8], look: impl Fn(&[u8]) -> T) -> anyhow::Result<Option<T>> {
         Ok(match self {
             Store::Flotilla(db) => db.get(key)?.map(|value| look(&value)),
@@ -115,7 +117,8 @@ impl Store {
         })
     }
 
-    /// Reads keys and values of the first `rows`, or of the last. Returns their number.
+    /// Reads the keys and values of the first `rows` rows, or of the last if `reverse`. Returns the
+    /// number read.
     pub fn scan(&self, rows: usize, reverse: bool) -> anyhow::Result<usize> {
         Ok(match self {
             Store::Flotilla(db) => read(db.scan(..), rows, reverse)?,

@@ -1,4 +1,4 @@
-//! Many tasks add one to the same key, again and again. redb and fjall get a thread for each.
+//! Many tasks repeatedly increment the same key. With redb and fjall, each task is a thread.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

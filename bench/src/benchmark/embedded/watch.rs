@@ -1,4 +1,5 @@
-//! Two watchers follow counters in three processes, whose leaders are killed one after another.
+//! Two watchers follow counters in a three-node cluster while its leaders are killed one after
+//! another.
 //!
 //! Each change adds one to a counter, so a watcher that gets every change once and in order sees each
 //! counter go up by one, until it has the stored value.
@@ -13,7 +14,8 @@ use futures_util::future::try_join_all;
 use super::EmbeddedArgs;
 use crate::cluster::{Cluster, ClusterArgs};
 
-/// Counters, each with a task of its own. A counter's key is its number, which spreads them over the shards.
+/// Number of counters, each incremented by its own task. A counter's key is its number, which
+/// spreads the counters over the shards.
 const COUNTERS: usize = 256;
 const KILLS: u64 = 10;
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -73,8 +75,8 @@ async fn kill_leaders(cluster: &mut Cluster, all: u64, added: &AtomicU64) -> any
     Ok(())
 }
 
-/// Returns the last value of each counter after `all` changes. One that `resumes` begins a new watch at its
-/// position now and then, as a program does after a restart.
+/// Follows `all` changes and returns the last value of each counter. With `resumes`, periodically
+/// starts a new watch from the current position, as an application does after a restart.
 async fn follow(db: Engine, mut watch: Watch, all: u64, resumes: bool) -> anyhow::Result<Vec<u64>> {
     let (mut last, mut seen) = (vec![0; COUNTERS], 0);
     while seen < all {

@@ -16,7 +16,7 @@ use anyhow::{Context, bail};
 
 use crate::cluster::log_end;
 
-/// Timeout until a program replies.
+/// Timeout for a started server to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause between two attempts to connect.
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Directories that are searched in addition to the `PATH`: Debian installs servers there.
 const SYSTEM_DIRECTORIES: [&str; 2] = ["/usr/sbin", "/usr/local/sbin"];
 
-/// The file of `program`, if it is installed.
+/// The path of `program`, if it is installed.
 pub(crate) fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = std::env::split_paths(&path);
@@ -41,8 +41,8 @@ pub(crate) struct Daemon {
 }
 
 impl Daemon {
-    /// Starts `program` with `arguments` in `directory`, which is created. The log next to it is
-    /// called `name`.
+    /// Starts `program` with `arguments` in `directory`, which is created. Its output goes to the
+    /// file `{name}.log` next to that directory.
     pub(crate) fn spawn(
         program: &Path,
         arguments: &[String],
@@ -72,7 +72,7 @@ impl Daemon {
         self.child.id()
     }
 
-    /// An error with the end of its log, if it has ended.
+    /// Fails with the end of the log if the process has exited.
     pub(super) fn assert_alive(&mut self) -> anyhow::Result<()> {
         match self.child.try_wait()? {
             None => Ok(()),
@@ -87,8 +87,8 @@ impl Daemon {
 
 impl Drop for Daemon {
     fn drop(&mut self) {
-        // An error means that it has already ended. Its directory is temporary, so a clean stop is
-        // not necessary.
+        // An error means that the process has exited already. Its directory is temporary, so it
+        // needs no clean shutdown.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::measure::cpu::total_cpu_time;
 
-/// Duration of each observation.
+/// Length of each sample of CPU usage.
 const OBSERVATION: Duration = Duration::from_millis(300);
 
 /// Stores are idle if all of them together use less than this share of one core. Idle clusters with
@@ -15,7 +15,8 @@ const SHARE_MAX: f64 = 0.2;
 /// Maximum waiting time.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Waits until `processes` and this one are idle. Returns a note after [`TIMEOUT`].
+/// Waits until `processes` and this process are idle. Returns a note if they are still busy after
+/// [`TIMEOUT`].
 pub(super) async fn wait(mut processes: Vec<u32>) -> anyhow::Result<Option<String>> {
     tokio::task::spawn_blocking(rustix::fs::sync).await?;
     processes.push(std::process::id());

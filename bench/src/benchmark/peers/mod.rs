@@ -52,12 +52,12 @@ use verified::VerifyingTarget;
 /// Arguments of `peers`.
 #[derive(Clone, Debug, Args)]
 pub struct PeersArgs {
-    /// The stores, in this order. Those that are not installed are skipped.
+    /// The stores to compare, in this order. Stores that are not installed are skipped.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "STORE,...",
         default_values_t = [Kind::Etcd, Kind::Flotilla, Kind::FlotillaOneShard, Kind::Nats, Kind::Redis,
             Kind::Redb, Kind::Fjall])]
     pub only: Vec<Kind>,
-    /// The workloads, as in `run`; none that inserts keys.
+    /// The workloads, as in `run`. Workloads that insert keys are not allowed.
     #[arg(long, value_delimiter = ',', value_name = "NAME,...",
         default_values_t = ["put", "get", "a", "b"].map(str::to_owned))]
     pub workloads: Vec<String>,
@@ -80,10 +80,11 @@ pub struct PeersArgs {
     /// Bytes of a value.
     #[arg(long, default_value_t = 256)]
     pub value_size: usize,
-    /// Requests in flight, of all connections together.
+    /// Requests in flight over all connections.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub in_flight: u32,
-    /// Connections for multiplexed requests; one-by-one has a connection for each.
+    /// Number of connections in multiplexed mode. One-by-one mode uses a connection per request in
+    /// flight.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_024))]
     pub connections: u32,
     /// Seed of keys and operations.
@@ -95,8 +96,8 @@ pub struct PeersArgs {
     /// Write result.json and report.html into this directory.
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
-    /// Flotilla's nodes; etcd and NATS have the same number. `--dir` contains the data of all
-    /// stores.
+    /// Options for Flotilla's cluster; etcd and NATS get the same number of nodes. `--dir` contains
+    /// the data of all stores.
     #[command(flatten)]
     pub cluster: ClusterArgs,
 }
@@ -171,14 +172,15 @@ struct Comparison<'a> {
     machine: Machine,
     revision: String,
     peers: Vec<Peer>,
-    /// Number of drives so far: values of different drives differ.
+    /// Number of load runs so far. Each run gets its own number, so that it writes different
+    /// values.
     drives: u16,
 }
 
 impl<'a> Comparison<'a> {
     async fn new(args: &'a PeersArgs, home: &'a Path) -> anyhow::Result<Comparison<'a>> {
         let probed = home.to_owned();
-        // Before the stores start, because the disk must be idle for this.
+        // Probe the machine before the stores start, because the disk must be idle for it.
         let machine = tokio::task::spawn_blocking(move || describe_machine(Some(&probed)));
         let machine = machine.await.context("the probe of the machine failed")??;
         Ok(Comparison { args, home, machine, revision: revision(), peers: Vec::new(), drives: 0 })
@@ -190,7 +192,7 @@ impl<'a> Comparison<'a> {
             let start = StartOptions { cluster: &self.args.cluster, home: self.home };
             let peer = Peer::start(**kind, &start).await?;
             let (target, nodes) = (Arc::clone(&peer.target), peer.nodes());
-            // Added first, so that its files are kept if the check fails.
+            // Register the store before the check, so that its files are kept if the check fails.
             self.peers.push(peer);
             let name = kind.name();
             let checked = verified::check(&*target, nodes, self.args.value_size).await;
@@ -262,7 +264,7 @@ impl<'a> Comparison<'a> {
         measurement: &Measurement,
         round: u32,
     ) -> anyhow::Result<RunResult> {
-        // An ended server is the cause of later errors, so check this first.
+        // Check first for a server that has exited, because it would be the cause of later errors.
         self.peers.iter_mut().try_for_each(Peer::assert_alive)?;
         let all = self.peers.iter().flat_map(|peer| peer.target.processes());
         let idle_note = idle::wait(all.collect()).await?;
@@ -283,7 +285,7 @@ impl<'a> Comparison<'a> {
         let measured = measure(&target, &measurement.workload, &options, &context).await;
         peer.assert_alive()?;
         let (mut result, _) = measured.with_context(|| format!("cannot measure {name}"))?;
-        // Two of the stores may be the same program.
+        // Use the store's own name: two stores may be the same program.
         result.target.name = peer.kind.name().to_owned();
         result.notes.extend(idle_note);
         Ok(result)

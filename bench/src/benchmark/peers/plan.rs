@@ -9,9 +9,9 @@ use crate::load::workload::{Distribution, Workload};
 /// How requests in flight are distributed over connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ConnectionMode {
-    /// Few connections with many requests in flight on each, as servers use a store.
+    /// Few connections with many requests in flight on each, like an async application server.
     Multiplexed,
-    /// Many connections with one request in flight on each, as threads use a store.
+    /// Many connections with one request in flight on each, like blocking threads.
     OneByOne,
 }
 
@@ -24,7 +24,7 @@ impl ConnectionMode {
         }
     }
 
-    /// Connections, and requests in flight on each.
+    /// Returns the number of connections, and of requests in flight on each.
     pub(super) fn spread(self, in_flight: usize, connections: usize) -> (usize, usize) {
         match self {
             ConnectionMode::Multiplexed => (connections, in_flight.div_ceil(connections)),
@@ -41,7 +41,7 @@ pub(super) struct Measurement {
 }
 
 impl Measurement {
-    /// The name: `put multiplexed`.
+    /// The measurement's name, such as `put multiplexed`.
     pub(super) fn name(&self) -> String {
         format!("{} {}", self.workload.title(), self.mode.name())
     }

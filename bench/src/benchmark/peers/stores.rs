@@ -18,21 +18,21 @@ use crate::load::target::nats::Nats;
 use crate::load::target::redb::Redb;
 use crate::load::target::resp::{Dialect, RespTarget};
 
-/// etcd refuses writes when its file reaches a quota, 2 GiB by default, and keeps all versions of a
-/// key until a compaction, which is not requested here.
+/// A raised quota for etcd. It refuses writes when its file reaches the quota, 2 GiB by default,
+/// and keeps all versions of a key until a compaction, which the benchmark never requests.
 const ETCD_QUOTA_BYTES: u64 = 8 << 30;
 
 /// A store that can be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
-    /// This engine: one process a node, over the Redis protocol.
+    /// Flotilla: one process per node, over the Redis protocol.
     Flotilla,
-    /// This engine with a single shard: one log for everything, as etcd and NATS have.
+    /// Flotilla with a single shard: one log for everything, as etcd and NATS have.
     #[value(name = "flotilla-1")]
     FlotillaOneShard,
-    /// etcd: one process a node, over gRPC.
+    /// etcd: one process per node, over gRPC.
     Etcd,
-    /// A key-value bucket of NATS JetStream: one process a node. Not synced per write.
+    /// A key-value bucket of NATS JetStream: one process per node. Not synced per write.
     Nats,
     /// One Redis with `appendfsync always`: no replication.
     Redis,
@@ -66,7 +66,7 @@ impl Kind {
         }
     }
 
-    /// The reason why it cannot be started on this machine, with a remedy.
+    /// Why the store cannot be started on this machine, with a remedy; `None` if it can.
     pub(super) fn missing(self) -> Option<String> {
         let (program, package) = self.program()?;
         match daemon::find(program) {
@@ -87,7 +87,7 @@ pub(super) struct Peer {
 
 /// Options for starting a store.
 pub(super) struct StartOptions<'a> {
-    /// Flotilla's nodes; the other clusters have the same number.
+    /// Options for Flotilla's cluster; the other clusters get the same number of nodes.
     pub(super) cluster: &'a ClusterArgs,
     /// An existing directory; each store creates its own below it.
     pub(super) home: &'a Path,
@@ -117,7 +117,7 @@ impl Peer {
         self.cluster.as_ref().map(|cluster| cluster.layout().shards())
     }
 
-    /// An error with the end of its log, if a server has ended.
+    /// Fails with the end of the log if one of the store's servers has exited.
     pub(super) fn assert_alive(&mut self) -> anyhow::Result<()> {
         self.daemons.iter_mut().try_for_each(Daemon::assert_alive)
     }

@@ -3,7 +3,7 @@
 use crate::report::result::{Document, Measurement, OperationResult, RunResult};
 use crate::report::{Grid, background, bytes, grid_text, optional};
 
-/// The store to which throughput is related.
+/// The baseline store for throughput ratios.
 const BASELINE: &str = "etcd";
 
 /// A table of at most `width` columns for each load, then guarantees, notes and the machine.
@@ -32,7 +32,7 @@ fn legend(document: &Document) -> String {
     )
 }
 
-/// Numbers of shards of the stores as a line; empty if unknown.
+/// A line with the number of shards of each store; empty if none is known.
 fn shards(document: &Document) -> String {
     let mut stores = Vec::new();
     for RunResult { target, settings, .. } in &document.results {
@@ -112,7 +112,7 @@ fn latencies(store: &Measurement<'_>, quantile: fn(&OperationResult) -> f64) -> 
     figures.collect::<Vec<_>>().join(" / ")
 }
 
-/// The first part of a guarantee; the details are in the last table.
+/// The first clause of a store's guarantee; the last table has the full text.
 fn gist(promise: &str) -> &str {
     promise.split([',', ';', ':']).next().unwrap_or(promise)
 }

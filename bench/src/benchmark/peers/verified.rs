@@ -13,7 +13,7 @@ use crate::load::target::{
     BoxFuture, Completion, Description, Operation, OperationKind, Outcome, Session, Target,
 };
 
-/// Timeout of an operation of the check before a run.
+/// Timeout of each operation in the self-check before a run.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A target whose gets must return values of one size.
@@ -58,7 +58,8 @@ impl Target for VerifyingTarget {
 struct VerifyingSession {
     inner: Box<dyn Session>,
     value_bytes: usize,
-    /// True for tags of reads in flight. The driver's tags are small.
+    /// Indexed by tag: true if the operation in flight is a read. The driver's tags are small
+    /// numbers.
     reads: Vec<bool>,
 }
 
@@ -109,7 +110,8 @@ pub(super) async fn check(
         sessions.push(target.connect(client).await?);
     }
     for node in 0..nodes {
-        // As long as the keys of the load, and different from all of them, which begin with a hash.
+        // This key has the length of the workload's keys, but differs from all of them, since they
+        // begin with a hash.
         let key = Bytes::from(format!("self-check-{node:05}"));
         let value = Bytes::from(vec![b'a' + (node % 26) as u8; value_bytes]);
         let get = Operation::Get { key: key.clone() };

@@ -53,7 +53,7 @@ pub struct LoadArgs {
     /// Do not write all keys first: they exist already.
     #[arg(long)]
     pub no_fill: bool,
-    /// Block the clients for a share of each second.
+    /// Block the clients for a share of each second, to simulate a regression.
     #[arg(long, hide = true, value_name = "PERCENT", value_parser = share, default_value = "0%")]
     pub plant_slowdown: f64,
 }
@@ -131,7 +131,7 @@ pub(super) fn at_least_one(text: &str) -> Result<usize, String> {
     }
 }
 
-/// `20%` as 0.2.
+/// Parses `20%` as 0.2.
 fn share(text: &str) -> Result<f64, String> {
     let percent = text.strip_suffix('%').unwrap_or(text).parse::<f64>();
     match percent {

@@ -3,8 +3,8 @@
 //! First a closed loop measures the maximum throughput. Then an open loop runs at increasing shares
 //! of it, until the target does not keep up:
 //!
-//! * fewer than [`KEPT_UP_SHARE`] of the due operations completed in time, or one did not start in
-//!   time, or
+//! * fewer than [`KEPT_UP_SHARE`] of the due operations completed in time, or an operation did not
+//!   start in time, or
 //! * the 99th percentile is [`P99_GROWTH_MAX`] times that of the first, lowest rate.
 //!
 //! One more rate is measured halfway between the last one that the target kept up with and the
@@ -38,7 +38,7 @@ const PROBE_MAX: Duration = Duration::from_secs(10);
 /// A measurement with its latencies.
 type RateResult = (RunResult, DriveResult);
 
-/// Measures at increasing rates. A figure in each result says whether the target kept up.
+/// Measures at increasing rates. Each result records whether the target kept up.
 pub(super) async fn sweep(
     target: &Arc<dyn Target>,
     workload: &Workload,
@@ -74,7 +74,7 @@ pub(super) async fn sweep(
         let (rate, phase) = ((good + bad) / 2.0, options.phase + 1 + measured.len() as u16);
         let step = RateStep { target, workload, options, context, first_p99_ms };
         let (one, keeps_up) = step.measure(rate, phase).await?;
-        // In order of rates: before the one that was too high.
+        // Keep the results sorted by rate: insert before the rate that was too high.
         measured.insert(measured.len() - 1, one);
         kept_up = if keeps_up { Some(rate) } else { kept_up };
     }

@@ -1,4 +1,4 @@
-//! One measurement: a drive with its costs.
+//! One measurement: runs the load and measures its resource costs.
 
 use std::time::{Duration, Instant};
 
@@ -118,7 +118,7 @@ fn result(
     }
 }
 
-/// `options` and `workload` in the form of a result.
+/// Converts `options` and `workload` to the settings that a result records.
 pub fn settings(workload: &Workload, options: &DriveOptions, shards: Option<u32>) -> RunSettings {
     let mix: Vec<String> = workload
         .mix

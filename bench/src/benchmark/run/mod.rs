@@ -30,13 +30,13 @@ use crate::measure::{Device, describe_machine, revision};
 use crate::report;
 use crate::report::result::{Document, Kind, RunResult};
 
-/// Clients that fill in the keys: enough for any target, and not too many.
+/// Number of clients that preload the keys: enough to keep any target busy without overloading it.
 const FILL_CLIENTS: usize = 32;
 
-/// Maximum number of attempts to fill in the keys.
+/// Maximum number of attempts to preload the keys.
 const FILL_ATTEMPTS: u16 = 3;
 
-/// Requests in flight of each of these clients.
+/// Requests in flight per client while the keys are preloaded.
 const FILL_PIPELINE: usize = 8;
 
 /// Default number of keys in a history.
@@ -58,16 +58,15 @@ pub struct RunArgs {
     /// The first key of each shard but the first: K1,K2,... with \xNN escapes.
     #[arg(long, value_name = "KEYS", requires = "cluster")]
     pub split_at: Option<String>,
-    /// Process ids of the target's servers, to measure their costs. Known for a cluster started
-    /// here.
+    /// Process ids of the target's servers, to measure their costs. Not needed with --cluster.
     #[arg(long, value_delimiter = ',', value_name = "PID,...", requires = "target")]
     pub server_pid: Vec<u32>,
     /// Number of clients, each with its own connection.
     #[arg(long, default_value_t = 64, value_parser = args::at_least_one)]
     pub clients: usize,
-    /// 0: a closed loop. A number: an open loop with this many operations per second, and latencies
-    /// from when they were due. auto: increasing rates, to find the highest that the target keeps
-    /// up with.
+    /// The request rate. 0: a closed loop. A number: an open loop with this many operations per
+    /// second, with latencies measured from when each was due. auto: increasing rates, to find the
+    /// highest that the target keeps up with.
     #[arg(long, default_value = "0", value_name = "0|N|auto")]
     pub rate: Rate,
     /// Number of rounds.
@@ -76,8 +75,9 @@ pub struct RunArgs {
     /// Write result.json, report.html and histograms into this directory.
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
-    /// Write number, median, 99th percentile and maximum of the latencies of each tenth of a second into this file.
-    /// If its name ends in .svg, it gets a picture of them, and the numbers go into a .csv beside it.
+    /// Write a latency timeline to this file: count, median, 99th percentile and maximum for each
+    /// tenth of a second. If the name ends in .svg, the file is a chart, and the numbers go into a
+    /// .csv beside it.
     #[arg(long, value_name = "FILE")]
     pub timeline: Option<PathBuf>,
     /// Record the history of some keys in this file, for `check`.
@@ -199,7 +199,7 @@ async fn measure_target(
     Ok((Document::new(kind, results, Vec::new()), all))
 }
 
-/// Options for filling in the keys.
+/// Options for preloading the keys.
 pub fn fill_options(batch: usize) -> DriveOptions {
     DriveOptions {
         clients: FILL_CLIENTS,
@@ -222,7 +222,8 @@ pub async fn fill(
 ) -> anyhow::Result<()> {
     let workload = workload.writes_only();
     for attempt in 1.. {
-        // A separate phase, because values of all attempts may be read later.
+        // Each attempt has its own phase, so that its values are distinct: values of any attempt
+        // may be read later.
         let options = DriveOptions { phase: attempt - 1, ..options.clone() };
         let filled = drive(target, &workload, &options).await.context("cannot fill in the keys")?;
         if filled.is_clean() {

@@ -1,4 +1,4 @@
-//! Opens the target of a measurement: a running one, or one that is started for it.
+//! Opens the target of a measurement: connects to a running store, or starts one.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::load::target::{OpenOptions, Target, TargetSpec};
 /// Default number of shards of a cluster.
 pub const SHARDS: u32 = 8;
 
-/// A target with the cluster behind it, if that was started here.
+/// A target, and its cluster if the benchmark started one.
 pub struct TargetSetup {
     /// The target.
     pub target: Arc<dyn Target>,

@@ -5,8 +5,8 @@
 //!
 //! Invariants:
 //!
-//! * Only complete frames are dropped; greetings and traffic without frames never are.
-//! * Held data is not lost: it arrives late, or finds its connection closed.
+//! * Only complete frames are dropped, never greetings (handshake messages) or unframed traffic.
+//! * Data on a held link is not lost: it arrives late, or its connection is closed first.
 
 use std::io;
 use std::sync::Mutex;
@@ -21,17 +21,17 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The first bytes of each greeting.
+/// The first bytes of each greeting, the handshake message of the peer protocol.
 const MAGIC: &[u8] = b"FLOTPEER";
 /// Bytes of a greeting before its payload; the payload's length is at offset 12.
 const GREETING_BYTES: usize = 20;
 /// The longest payload of a greeting.
 const PAYLOAD_BYTES_MAX: usize = 8 << 20;
-/// The place of the dialer's id in a greeting.
+/// The byte range of the dialer's node id in a greeting.
 const DIALER: std::ops::Range<usize> = GREETING_BYTES + 17..GREETING_BYTES + 25;
 /// The kind of greeting after which frames follow.
 pub(super) const HELLO: u8 = 1;
-/// A frame's length and checksum; the length covers the bytes after them.
+/// Size of a frame's length and checksum fields. The length counts the bytes after these fields.
 const FRAME_PREFIX_BYTES: usize = 8;
 /// Longer frames are forwarded in chunks of this size.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -64,7 +64,7 @@ impl LinkQuality {
 /// One direction between two nodes.
 pub(super) struct Direction {
     quality: watch::Sender<LinkQuality>,
-    /// Number of following frames to drop.
+    /// Number of upcoming frames to drop.
     to_drop: AtomicU64,
     dropped: AtomicU64,
     random: Mutex<SmallRng>,
@@ -103,7 +103,7 @@ impl Direction {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    /// Waits while the link is held.
+    /// Waits until the link is no longer held (blocked).
     pub(super) async fn pass(&self) {
         let mut quality = self.quality.subscribe();
         // The sender lives as long as `self`.
@@ -118,13 +118,14 @@ impl Direction {
         to: OwnedWriteHalf,
     ) -> io::Result<()> {
         let (chunks, queue) = mpsc::channel(CHUNKS_MAX);
-        // Both to the end: data that was read before the dialer closed still arrives.
+        // Run reader and writer to completion, so that data read before the dialer closed still
+        // arrives.
         let (read, written) =
             tokio::join!(self.read_frames(greeting, from, chunks), self.write(queue, to));
         read.and(written)
     }
 
-    /// Forwards data without frames.
+    /// Forwards a byte stream without parsing frames.
     pub(super) async fn forward_bytes(
         &self,
         from: OwnedReadHalf,
@@ -146,7 +147,7 @@ impl Direction {
             let mut prefix = vec![0; FRAME_PREFIX_BYTES];
             from.read_exact(&mut prefix).await?;
             if prefix == MAGIC {
-                // The dialer answers a question of the acceptor, before frames follow.
+                // Another handshake message: the dialer answers the acceptor before frames follow.
                 prefix.resize(GREETING_BYTES, 0);
                 from.read_exact(&mut prefix[FRAME_PREFIX_BYTES..]).await?;
                 let length = number_at(&prefix, 12) as usize;
@@ -175,7 +176,7 @@ impl Direction {
         }
     }
 
-    /// Reads `length` bytes; discards them without `chunks`.
+    /// Reads `length` bytes and queues them in `chunks`, or discards them if that is `None`.
     async fn read_exactly(
         &self,
         length: usize,

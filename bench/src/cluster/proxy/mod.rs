@@ -1,9 +1,9 @@
 //! Proxies between the nodes of a cluster that close connections, drop frames, and delay or limit
 //! the traffic according to a [`LinkQuality`].
 //!
-//! Every node has a proxy, and the cluster knows only the proxy's address: it is the one that the node
-//! announces. A proxy recognizes the dialer by its greeting. Cutting a link closes its connections, and the
-//! nodes dial again. A dropped frame is lost without either end noticing: the connection stays open, and the
+//! Every node has a proxy and announces the proxy's address, so the cluster knows no other. A proxy
+//! recognizes the dialer by its greeting. Cutting a link closes its connections, and the nodes dial
+//! again. A dropped frame is lost without either end noticing: the connection stays open, and the
 //! frame's content never arrives.
 //!
 //! A link quality applies to one direction between two nodes, independent of which node dialed the
@@ -12,7 +12,8 @@
 //! The proxies know only the greetings and the lengths of frames in the peer protocol
 //! (`docs/internals/formats/peer-protocol.md`).
 //!
-//! What is absent: nodes that join. They announce the address on which they listen.
+//! What is absent: support for nodes that join. They announce their real listening address, which
+//! bypasses the proxies.
 
 mod direction;
 
@@ -48,7 +49,7 @@ pub const BEHIND: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 /// One direction between two nodes: the ids of sender and receiver.
 pub type Link = (u64, u64);
 
-/// All links of a cluster. Dropping it closes them.
+/// The proxies of all links of a cluster. Dropping this value closes them.
 pub struct Proxies {
     links: Arc<BTreeMap<Link, ProxyLink>>,
     _tasks: JoinSet<()>,
@@ -70,7 +71,8 @@ struct LinkState {
 }
 
 impl Proxies {
-    /// Creates a proxy for each node, with the ports on which they listen [`BEHIND`] it.
+    /// Creates a proxy for each node. `nodes` maps each node id to the port on which the node
+    /// listens at [`BEHIND`].
     ///
     /// # Errors
     ///
@@ -160,7 +162,7 @@ async fn forward(
     let (greeting, from) = read_greeting(&mut dialer).await?;
     match from.and_then(|from| links.get(&(from, node))) {
         Some(link) => link.forward_connection(dialer, port, greeting).await,
-        // Nodes that found the cluster have no faults yet.
+        // No faults are injected into other connections, such as those of cluster bootstrap.
         None => {
             let mut acceptor = TcpStream::connect((BEHIND, port)).await?;
             acceptor.write_all(&greeting).await?;
@@ -209,7 +211,7 @@ mod tests {
     use std::net::SocketAddr;
     use tokio::io::AsyncReadExt;
 
-    /// A hello of node 1.
+    /// A `HELLO` greeting from node 1.
     fn greeting() -> Vec<u8> {
         let payload = [&[0; 17][..], &1_u64.to_le_bytes(), b"more"].concat();
         let mut bytes = b"FLOTPEER".to_vec();
@@ -235,7 +237,8 @@ mod tests {
         assert_eq!(early.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
     }
 
-    /// Proxies of two nodes, the address of the second one's, and its listener.
+    /// Returns proxies for two nodes, the address of node 2's proxy, and the listener behind that
+    /// proxy.
     async fn link() -> (Proxies, SocketAddr, TcpListener) {
         loop {
             let listener = TcpListener::bind((BEHIND, 0)).await.unwrap();

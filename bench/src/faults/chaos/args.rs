@@ -1,4 +1,4 @@
-//! The arguments of `chaos`, and what all its parts agree on.
+//! The arguments of `chaos`, and shared constants.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -40,7 +40,7 @@ pub struct ChaosArgs {
     /// Number of clients, each with one request in flight.
     #[arg(long, default_value_t = 40)]
     pub clients: u64,
-    /// Requests per second, of all clients together.
+    /// Requests per second over all clients.
     #[arg(long, default_value_t = 2000)]
     pub rate: u64,
     /// The network between the nodes.
@@ -49,7 +49,7 @@ pub struct ChaosArgs {
     /// Restrict the schedule to these faults.
     #[arg(long, value_enum, value_delimiter = ',')]
     pub faults: Vec<Kind>,
-    /// Split and merge shards at random meanwhile.
+    /// Also split and merge shards at random.
     #[arg(long)]
     pub handovers: bool,
     /// Print the schedule and exit.
@@ -61,7 +61,7 @@ pub struct ChaosArgs {
 }
 
 impl ChaosArgs {
-    /// What the schedule is drawn from.
+    /// Validates the arguments and returns the inputs of the fault schedule.
     pub fn plan(&self) -> anyhow::Result<Plan> {
         if !(self.minutes > 0.0 && self.minutes.is_finite()) {
             bail!("--minutes must be more than 0");

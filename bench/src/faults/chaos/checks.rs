@@ -21,8 +21,8 @@ use crate::judge::history::Recorder;
 use super::clients::{ClientReport, CounterIncrements};
 use super::nemesis::InjectedFault;
 
-/// Operations may still succeed for this long after the majority was lost: a lease has not expired,
-/// replies are in flight.
+/// Operations may still succeed for this long after the majority was lost, because a lease is still
+/// valid or replies are in flight.
 pub const MAJORITY_LOST_GRACE: Duration = Duration::from_secs(1);
 
 /// The final value of each key by node.

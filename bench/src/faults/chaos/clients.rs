@@ -25,8 +25,9 @@ use crate::load::resp::Reply;
 
 use super::keys::{Family, Keys};
 
-/// Reply timeouts, for every third client each: short, so that not all clients wait for the same
-/// unresponsive node and gaps are visible; medium; and longer than the servers' own timeouts.
+/// Reply timeouts, each used by a third of the clients. The short one keeps some clients from
+/// waiting for an unresponsive node, so that gaps are visible. The long one exceeds the servers'
+/// own timeouts.
 const REPLY_TIMEOUTS: [Duration; 3] =
     [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(7)];
 /// Timeout of connecting.
@@ -56,7 +57,7 @@ pub struct ClientReport {
 /// The increments of one counter by one client.
 #[derive(Clone, Debug, Default)]
 pub struct CounterIncrements {
-    /// The sums in acknowledgements.
+    /// The counter values that acknowledged increments returned.
     pub sums: Vec<i64>,
     /// Number of increments of unknown outcome.
     pub unknown: u64,
@@ -115,8 +116,8 @@ impl Client {
     /// Client `id` of `load`; its operations depend on `seed`.
     pub fn new(id: u64, seed: u64, load: &Arc<LoadSettings>) -> Client {
         let mut random = SmallRng::seed_from_u64(seed ^ id.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        // From the system's randomness: sessions must be unique, also among runs on the same
-        // cluster.
+        // Use the system's randomness, not the seed: session ids must be unique, even across runs
+        // on the same cluster.
         let session = CounterSession::new(&mut rand::make_rng());
         Client {
             id,
@@ -303,7 +304,7 @@ impl Client {
                 self.write_ended("once incr", shard, sent, token, result, done).await;
             }
             None => {
-                // Independent of this reply, an earlier copy may have taken effect.
+                // Whatever this reply says, an earlier attempt may have taken effect.
                 self.report.retries += 1;
                 self.retried = Some(retried);
                 if !connection.is_broken() {

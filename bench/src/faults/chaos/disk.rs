@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::load::scratch::scratch_directory;
 
-/// Its size: enough for a node's journal and store under this load.
+/// Size of the small file system: enough for a node's journal and store under the chaos load.
 const BYTES: u64 = 1 << 30;
 
 /// A file system on a loop device, mounted below a temporary directory. Unmounted when dropped;
@@ -22,7 +22,7 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Creates and mounts it below `parent`, or in the system's temporary directory.
+    /// Creates and mounts the file system below `parent`, or in the system's temporary directory.
     ///
     /// # Errors
     ///
@@ -50,7 +50,7 @@ impl SmallDisk {
         self.mount_point().join("filler")
     }
 
-    /// The path for a node's data directory on it.
+    /// The path for a node's data directory on this file system.
     pub fn data_directory(&self) -> PathBuf {
         self.mount_point().join("data")
     }
@@ -92,7 +92,7 @@ impl SmallDisk {
         }
     }
 
-    /// Leaves it mounted for inspection; returns the mount point.
+    /// Leaves the file system mounted for inspection; returns the mount point.
     pub fn keep(mut self) -> PathBuf {
         self.is_mounted = false;
         let mount_point = self.mount_point();

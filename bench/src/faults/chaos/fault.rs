@@ -20,7 +20,7 @@ pub enum Kind {
     /// Stop a node (SIGTERM), and start it again at the end.
     Restart,
     /// Kill a node, and start it with an empty data directory, which it must refuse. Then restore
-    /// its own.
+    /// its original directory.
     Wipe,
     /// Separate some nodes from the others in both directions.
     Partition,
@@ -34,15 +34,15 @@ pub enum Kind {
     Narrow,
     /// Close the connections between a node and the others repeatedly.
     Cut,
-    /// Let syncs of a node fail with EIO.
+    /// Make a node's fsyncs fail with EIO.
     SyncError,
-    /// Delay syncs of a node.
+    /// Delay a node's fsyncs.
     SyncDelay,
     /// Fill the disk of a node.
     FullDisk,
-    /// Let a new node join and drain another one, which leaves at the end.
+    /// Add a node and drain an old one. The old node is removed at the end.
     Exchange,
-    /// Let a new node join and drain another one, which stays at the end: the new one leaves.
+    /// Add a node and drain an old one, then cancel the drain. The new node is removed at the end.
     Undrain,
     /// Kill a node and delete its data for good. At the end a new node joins and replaces it.
     Replace,
@@ -78,7 +78,7 @@ impl Kind {
         Kind::Scatter,
     ];
 
-    /// True if no majority is available, so that no operation may succeed.
+    /// True if the fault leaves no majority available, so that no operation may succeed.
     pub fn takes_majority(self) -> bool {
         matches!(self, Kind::KillMajority | Kind::StopMajority | Kind::Scatter)
     }
@@ -88,12 +88,12 @@ impl Kind {
         matches!(self, Kind::Exchange | Kind::Undrain | Kind::Replace)
     }
 
-    /// True if its victims do not respond, or badly.
+    /// True if the fault makes its victims unresponsive or degraded.
     pub fn hurts(self) -> bool {
         !matches!(self, Kind::Exchange | Kind::Undrain)
     }
 
-    /// True if it affects the network, not a node.
+    /// True if the fault affects the network, not a node.
     pub fn is_of_network(self) -> bool {
         use Kind::{Cut, Delay, Loss, Narrow, OneWay, Partition, Scatter};
         matches!(self, Partition | OneWay | Loss | Delay | Narrow | Cut | Scatter)
@@ -200,7 +200,7 @@ impl Fault {
     }
 }
 
-/// The combination of two link qualities.
+/// Combines two link qualities, taking the worse value of each field.
 pub fn combine(one: LinkQuality, other: LinkQuality) -> LinkQuality {
     LinkQuality {
         held: one.held || other.held,

@@ -8,13 +8,13 @@ use crate::load::keys::shard_prefix;
 /// Families of keys by their operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
-    /// Written, read, removed.
+    /// Keys that are written, read and deleted.
     Register,
-    /// Acquired if free, read, removed.
+    /// Keys that are acquired if free, read and deleted.
     Lock,
-    /// Incremented without retries.
+    /// Counters that are incremented without retries.
     Tally,
-    /// Incremented, with retries until acknowledged.
+    /// Counters whose increments are retried until acknowledged.
     Ledger,
 }
 
@@ -22,7 +22,7 @@ impl Family {
     const ALL: [Family; 4] = [Family::Register, Family::Lock, Family::Tally, Family::Ledger];
 }
 
-/// Of four requests this many use the first keys of a family, to cause contention.
+/// How many out of four requests use a family's hot keys, to cause contention.
 const HOT_OF_FOUR: u32 = 3;
 
 /// All keys of a load.
@@ -41,7 +41,8 @@ impl Keys {
     /// Number of keys in a family, and number of hot ones.
     fn count(self, family: Family) -> (u64, u64) {
         let shards = u64::from(self.shards);
-        // At least twice the clients: with fewer, histories would take too long to check.
+        // Use at least twice as many keys as clients: with fewer, histories would take too long to
+        // check.
         match family {
             Family::Register => (self.clients * 16, self.clients * 2),
             Family::Lock => (self.clients * 2, self.clients * 2),

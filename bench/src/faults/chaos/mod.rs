@@ -12,7 +12,7 @@
 //! * no node ended by itself except after disk errors, none panicked, and none started with an
 //!   empty directory.
 //!
-//! If this machine lacks the means for a fault, it is reported and skipped.
+//! A fault that this machine cannot inject is reported and skipped.
 //!
 //! What is absent: access to the nodes' internals. Rare interleavings are left to the simulation
 //! ([`crate::sim`]).
@@ -146,7 +146,7 @@ fn start_clients(
 struct PlayResult {
     nemesis_report: NemesisReport,
     client_reports: Vec<ClientReport>,
-    /// Time until all nodes were ready again, if they are.
+    /// Time until all nodes were ready again; `None` if they did not recover.
     recovered_after: Option<Duration>,
 }
 

@@ -6,9 +6,9 @@
 //!   node 2 ──────── link 2 ──┘
 //! ```
 //!
-//! Every end has its own address in 10.S.N.0/30. All traffic between nodes, and from clients to
-//! nodes, passes the router, which drops packets by source and destination. TCP itself therefore
-//! has to cope, with retransmission, timer back-off and half-open connections.
+//! Every link end has its own address in 10.S.N.0/30 (subnet S, node N). All traffic between nodes,
+//! and from clients to nodes, passes the router, which drops packets by source and destination.
+//! This exercises real TCP behaviour: retransmission, timer back-off and half-open connections.
 //!
 //! Invariants:
 //!
@@ -28,11 +28,11 @@ use anyhow::{Context, bail};
 use crate::cluster::proxy::LinkQuality;
 use crate::cluster::{Addresses, NodePlace, Placement};
 
-/// Ports of the nodes, which are alone in their namespaces.
+/// Fixed ports suffice, because each node has its own namespace.
 const PEER_PORT: u16 = 7101;
 const RESP_PORT: u16 = 7001;
 const ADMIN_PORT: u16 = 7201;
-/// The third byte of an address is the number of its node.
+/// Maximum number of nodes, because a node's number is the third byte of its address.
 const NODES_MAX: u64 = 250;
 /// Candidates for the second byte of the addresses.
 const SUBNETS: std::ops::Range<u8> = 101..250;
@@ -44,7 +44,7 @@ pub struct Namespaces {
     subnet: u8,
     /// The number of nodes at the start.
     founders: u64,
-    /// The number of all nodes, also of those that join later.
+    /// The total number of nodes, including nodes that join later.
     nodes: u64,
     made: Vec<String>,
     /// Bandwidth limits by node, in bytes per second.
@@ -56,7 +56,7 @@ impl Namespaces {
     ///
     /// # Errors
     ///
-    /// The reason why it is not possible on this machine.
+    /// If this machine cannot create the namespaces; the error says why.
     pub fn make(founders: u64, joining: u64) -> anyhow::Result<Namespaces> {
         let nodes = founders + joining;
         if nodes > NODES_MAX {
@@ -74,7 +74,7 @@ impl Namespaces {
             rates: Mutex::default(),
         };
         made.build()?;
-        // Detects now if the system cannot drop packets at random.
+        // Fail early if the system cannot drop packets at random.
         let (lossy, narrow) = (500, Some(1 << 20));
         let bad =
             LinkQuality { lost_per_mille: lossy, bytes_per_second: narrow, ..LinkQuality::PERFECT };
@@ -188,7 +188,7 @@ impl Namespaces {
     fn set_rates(&self, quality: &BTreeMap<(u64, u64), LinkQuality>) -> anyhow::Result<()> {
         let mut rates = self.rates.lock().expect("no holder panics");
         for node in 1..=self.nodes {
-            // The limited node is the one with limits on all its links.
+            // A node is rate-limited only if all links to it have a limit.
             let mut links = quality.iter().filter(|((_, to), _)| *to == node);
             let all_narrow = links.clone().all(|(_, quality)| quality.bytes_per_second.is_some());
             let rate =
@@ -265,8 +265,8 @@ fn run_with(arguments: &[&str], input: &str) -> anyhow::Result<()> {
         .stderr(Stdio::piped())
         .spawn()
         .context("cannot run ip")?;
-    // Taken, so that it is closed after writing. If the program does not read it, its error message
-    // has the reason.
+    // Take stdin, so that it is closed after writing. Ignore a write error: the program's own error
+    // message has the reason.
     if let Some(mut stdin) = child.stdin.take() {
         let _ = stdin.write_all(input.as_bytes());
     }

@@ -17,7 +17,7 @@ pub enum Network {
 }
 
 impl Network {
-    /// Its name in reports.
+    /// The network's name in reports.
     pub fn name(&self) -> &'static str {
         match self {
             Network::Proxies => "proxies",
@@ -36,7 +36,8 @@ impl Network {
         }
     }
 
-    /// Places for nodes that join. There are none behind proxies: such a node announces its own address.
+    /// Addresses and start commands for nodes that join. Empty with proxies, because a joining node
+    /// announces its real address.
     pub fn spare(&self) -> VecDeque<NodePlace> {
         match self {
             Network::Proxies => VecDeque::new(),

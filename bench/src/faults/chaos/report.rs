@@ -1,4 +1,4 @@
-//! The report at the end.
+//! The final report of a chaos run.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -32,7 +32,7 @@ struct Row {
     reasons: BTreeMap<String, u64>,
 }
 
-/// The report at the end.
+/// The final report of a chaos run.
 pub struct Report {
     kinds: BTreeMap<Kind, Row>,
     outcomes: BTreeMap<&'static str, [u64; 3]>,
@@ -148,9 +148,9 @@ fn with_majority(nemesis_report: &NemesisReport, reports: &[ClientReport]) -> Ga
     gap
 }
 
-/// The longest shard gap of each fault, longest first. For a fault that takes the majority away
-/// only the time after it counts; for every fault only the time before the next one and before the
-/// end of the load.
+/// For each fault, the longest time without an acknowledged write on any one shard; longest first.
+/// For a fault that removes the majority, only the time after the fault counts. Time after the
+/// start of the next fault or the end of the load never counts.
 fn gaps(
     nemesis_report: &NemesisReport,
     reports: &[ClientReport],

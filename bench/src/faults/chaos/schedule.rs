@@ -1,18 +1,18 @@
 //! The schedule of faults: a pure function of seed, length, nodes and kinds.
 //!
-//! Kinds are drawn from a bag that is refilled only when it is empty, so that all of them occur;
-//! then victims, severity and duration are drawn. Most faults are sequential with a pause in
+//! Kinds are drawn without replacement from a bag that is refilled when empty, so that all kinds
+//! occur; then victims, severity and duration are drawn. Most faults are sequential with a pause in
 //! between; if a second one overlaps, the victims of both together are still a minority. A few
-//! faults take the majority away; they never overlap with others.
+//! faults remove the majority; they never overlap with others.
 //!
-//! When nodes join and leave, the cluster has as many at the end of the fault as at its start, so that a
-//! minority remains one. A node that was lost is replaced before the next fault.
+//! A membership fault ends with as many nodes as it began with, so that the size of a minority
+//! stays the same. A lost node is replaced before the next fault.
 //!
 //! Invariants:
 //!
 //! * The same arguments give the same schedule, on every machine.
-//! * Except for those faults ([`Kind::takes_majority`]), a majority of the nodes is always
-//!   unaffected and connected, possibly by slow or lossy links.
+//! * Except during faults that remove the majority ([`Kind::takes_majority`]), a majority of the
+//!   nodes is always unaffected and connected, possibly by slow or lossy links.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -27,7 +27,7 @@ use super::fault::{Fault, Kind, Severity, Victims};
 /// Time before the first fault.
 const INITIAL_PAUSE: Duration = Duration::from_secs(2);
 
-/// Number of faults of each kind in a full bag.
+/// How many times each kind is in the full bag from which faults are drawn.
 const BAG: [(Kind, usize); 19] = [
     (Kind::Kill, 3),
     (Kind::Stop, 2),
@@ -57,7 +57,7 @@ pub struct Plan {
     pub seed: u64,
     /// The duration.
     pub length: Duration,
-    /// Number of nodes. Their ids begin with 1; nodes that join get the next ones.
+    /// Number of initial nodes. Their ids begin with 1; nodes that join get the next ids.
     pub nodes: u64,
     /// The kinds of faults.
     pub kinds: BTreeSet<Kind>,
@@ -66,7 +66,7 @@ pub struct Plan {
 /// A fault with its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedFault {
-    /// Its start, relative to the start of the load.
+    /// The start of the fault, relative to the start of the load.
     pub at: Duration,
     /// The duration.
     pub length: Duration,
@@ -75,7 +75,7 @@ pub struct PlannedFault {
 }
 
 impl PlannedFault {
-    /// Its end, relative to the start of the load.
+    /// The end of the fault, relative to the start of the load.
     pub fn end(&self) -> Duration {
         self.at + self.length
     }
@@ -147,7 +147,7 @@ struct ScheduleBuilder<'a> {
     minority: usize,
     /// The nodes of the cluster.
     present: BTreeSet<u64>,
-    /// The last one that joined.
+    /// The id of the node that joined last.
     newest: u64,
 }
 
@@ -165,13 +165,13 @@ impl ScheduleBuilder<'_> {
         }
     }
 
-    /// The first nodes, as far as they are present. Only they refuse to start with an empty directory, and
-    /// only if they find another one: a node that joined would join again.
+    /// The initial nodes that are still members. Only they refuse to start with an empty directory,
+    /// and only if they reach another initial node; a node that joined would just join again.
     fn founders(&self) -> Vec<u64> {
         self.present.iter().copied().filter(|node| *node <= self.plan.nodes).collect()
     }
 
-    /// Adds the node that joins at the start of such a fault.
+    /// Adds a node to the membership if a fault of this kind begins with a join.
     fn join(&mut self, kind: Kind) {
         if matches!(kind, Kind::Exchange | Kind::Undrain) {
             self.newest += 1;
@@ -179,7 +179,7 @@ impl ScheduleBuilder<'_> {
         }
     }
 
-    /// Changes the nodes as the end of `fault` does.
+    /// Applies the membership change that happens at the end of `fault`.
     fn leave(&mut self, fault: &Fault) {
         let Victims::Nodes(victims) = &fault.victims else { return };
         match fault.kind {
@@ -206,14 +206,14 @@ impl ScheduleBuilder<'_> {
             Kind::Restart => (300, 1_500),
             Kind::Wipe => (3_000, 6_000),
             Kind::Exchange => (3_000, 10_000),
-            // Sometimes before the first replica has moved.
+            // Sometimes so short that the drain is cancelled before the first replica has moved.
             Kind::Undrain => (300, 6_000),
             Kind::Replace => (500, 5_000),
             Kind::KillMajority | Kind::StopMajority | Kind::Scatter => (2_500, 5_000),
             Kind::FullDisk => (4_000, 7_000),
-            // Sometimes long enough that the others must truncate their logs.
+            // Sometimes long enough that the other nodes must truncate their logs.
             Kind::Kill if self.random.random_bool(0.2) => (10_000, 20_000),
-            // Idle connections time out after five seconds: durations below and above that.
+            // Idle connections time out after five seconds, so draw durations below and above that.
             Kind::Partition | Kind::OneWay | Kind::Stop => (700, 8_000),
             _ => (1_000, 6_000),
         };
@@ -230,7 +230,7 @@ impl ScheduleBuilder<'_> {
         let Victims::Nodes(victims) = &first.fault.victims else { return None };
         let hit = &if first.fault.kind.hurts() { victims.clone() } else { BTreeSet::new() };
         let at = first.at + first.length.mul_f64(self.random.random_range(0.1..0.9));
-        // Another node, if a majority remains; else a delay for all.
+        // Hit another node if a majority remains; otherwise delay all messages.
         let others = [Kind::Kill, Kind::Stop, Kind::Partition, Kind::OneWay, Kind::Restart];
         let kinds: &[Kind] = if hit.len() < self.minority { &others } else { &[Kind::Delay] };
         let kinds: Vec<Kind> =
@@ -246,7 +246,8 @@ impl ScheduleBuilder<'_> {
             }
         }
         if first.fault.kind.changes_members() {
-            // Its end waits until all replicas have moved, for which their nodes must run.
+            // The first fault ends by waiting until all replicas have moved, which needs running
+            // nodes. So the second must end earlier.
             let left = first.end().saturating_sub(at + Duration::from_millis(1));
             second.length = second.length.min(left);
         }
@@ -369,7 +370,8 @@ mod tests {
         let mut left = 0;
         for seed in 0..100 {
             let (mut present, mut newest) = (BTreeSet::from([1, 2, 3]), 3);
-            // When a fault ends, the node that leaves, and the one that comes then.
+            // The pending membership change: when the fault ends, which node leaves, and which node
+            // joins.
             let mut change: Option<(Duration, u64, Option<u64>)> = None;
             for planned in Schedule::draw(&plan(seed, 3)).faults {
                 if let Some((_, gone, new)) = change.take_if(|change| planned.at >= change.0) {

@@ -30,11 +30,11 @@ const SETTINGS: [&str; 6] = [
 pub struct Testbed {
     /// The nodes.
     pub cluster: Cluster,
-    /// The network between them.
+    /// The network between the nodes.
     pub network: Network,
-    /// Other tools.
+    /// Tools for faults outside the network.
     pub tools: Tools,
-    /// Places for nodes that join.
+    /// Addresses and start commands for nodes that join.
     pub spare: VecDeque<NodePlace>,
     /// The arguments with which all nodes are started.
     pub args: ClusterArgs,
@@ -70,7 +70,7 @@ impl Tools {
         self.small_disk.as_ref()
     }
 
-    /// Removes the small disk; its node must have ended before it is dropped.
+    /// Takes the small disk. The node that uses it must have exited before the disk is dropped.
     pub fn take_small_disk(&mut self) -> Option<SmallDisk> {
         self.small_disk.take()
     }

@@ -58,12 +58,12 @@ impl Tracer {
     ///
     /// # Errors
     ///
-    /// The reason if not.
+    /// If tracing is not possible; the error says why.
     pub async fn probe() -> anyhow::Result<()> {
         let subject = Command::new("sleep").arg("60").stdin(Stdio::null()).spawn();
         let mut subject = subject.context("cannot start a process to trace")?;
         let attached = Tracer::attach(subject.id(), "fdatasync:error=EIO").await;
-        // An error means that it has already ended.
+        // An error means that the process has exited already.
         let _ = (subject.kill(), subject.wait());
         attached.map(drop)
     }

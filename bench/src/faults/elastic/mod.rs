@@ -1,9 +1,9 @@
-//! A cluster that grows from one node, loses one for good, and exchanges another, while clients read and
-//! write.
+//! A cluster grows from one node, loses a node permanently, and drains another, while clients read
+//! and write.
 //!
-//! The steps are those of the manual. Clients may notice nothing but slower calls, and errors after
-//! which they may retry. In the end every key is read through the nodes that are left, also those that the
-//! first node held before it had company, and the complete history is checked.
+//! The steps follow the manual. Clients may see only higher latency and retryable errors. At the
+//! end every key is read through the remaining nodes, including the keys that the first node held
+//! before others joined, and the complete history is checked.
 //!
 //! With `--from-release` an earlier release writes the first node's data, which is then upgraded in place.
 
@@ -96,7 +96,8 @@ pub async fn run(args: &ElasticArgs) -> anyhow::Result<bool> {
     runner.conclude().await
 }
 
-/// Starts the first node, and fills in its keys; upgrades it if an earlier release did that.
+/// Starts the first node and preloads its keys. If an earlier release wrote them, upgrades the
+/// node.
 async fn start_first(args: &ElasticArgs, recorder: &Recorder) -> anyhow::Result<Runner> {
     let newer = ClusterArgs { nodes: 1, ..args.writers.cluster.clone() };
     let first = match &args.from_release {
@@ -132,8 +133,8 @@ async fn upgrade(runner: &mut Runner, newer: &ClusterArgs) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Reads the keys of the first node through the present ones, each key through one of them. The history has
-/// their values.
+/// Reads each preloaded key through one of the current nodes. The history check verifies the
+/// values.
 async fn read_first_keys(keys: u64, runner: &Runner, recorder: &Recorder) -> anyhow::Result<()> {
     let nodes = runner.cluster.nodes();
     for (position, node) in nodes.iter().enumerate() {
@@ -153,7 +154,7 @@ async fn read_first_keys(keys: u64, runner: &Runner, recorder: &Recorder) -> any
     Ok(())
 }
 
-/// True if a client has to expect this: the error asks for a retry, or its server has ended.
+/// True if a client must expect this problem: the error is retryable, or the server has exited.
 fn is_explained(problem: &str) -> bool {
     !problem.ends_with(": ERR") && !problem.contains("unexpected reply")
 }

@@ -1,4 +1,5 @@
-//! The operator: changes the nodes of the cluster step by step, as the manual says.
+//! A simulated operator that changes the cluster's membership step by step, as the manual
+//! describes.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +30,7 @@ impl Operator<'_> {
         Operator { steps: Vec::new(), runner, args, pause, begun: Instant::now() }
     }
 
-    /// All steps.
+    /// Runs all membership changes of the scenario.
     ///
     /// # Errors
     ///
@@ -99,7 +100,7 @@ impl Operator<'_> {
             Ok(is_empty.then_some(()).ok_or_else(unmet))
         })
         .await?;
-        // Clients leave it before it ends.
+        // Move clients off the node before it stops.
         let left: Vec<u64> =
             self.runner.cluster.nodes().into_iter().filter(|it| *it != node).collect();
         self.use_only(&left);
@@ -109,7 +110,7 @@ impl Operator<'_> {
         self.runner.settle().await
     }
 
-    /// Gives an order to a node that it does not concern.
+    /// Sends an operator command to a node other than the one that it concerns.
     async fn order(&self, order: NodeOrderView) -> anyhow::Result<()> {
         let (NodeOrderView::Drain { node }
         | NodeOrderView::Undrain { node }

@@ -115,7 +115,8 @@ pub async fn run(args: &OverloadArgs) -> anyhow::Result<bool> {
     Ok(counters.lost.load(Ordering::Relaxed) == 0 && !failed_late)
 }
 
-/// Offers the load for the configured time. Returns the clients, which still run, and the peak of memory.
+/// Offers the load for the configured time. Returns the clients, which are still running, and the
+/// peak memory usage.
 async fn offer(
     args: &OverloadArgs,
     cluster: &Cluster,

@@ -1,4 +1,5 @@
-//! A cluster that finds its shards under load, beside one that is born with them.
+//! Compares a cluster whose shards split automatically under load with a cluster that is created
+//! with the same shards.
 
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ pub(super) async fn run(args: &ShardsArgs) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// The puts a second of each window, and the borders at the end.
+/// Runs the load on a new cluster. Returns the puts per second of each window, and the final shard
+/// boundaries.
 async fn load(args: &ShardsArgs, cluster: &ClusterArgs) -> anyhow::Result<(Vec<u64>, Vec<String>)> {
     let cluster = Cluster::start(cluster).await?;
     let end = End::After(Duration::from_secs(args.seconds));

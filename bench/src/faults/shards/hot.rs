@@ -1,4 +1,4 @@
-//! A hot range is spread over the nodes, and shards without keys merge.
+//! Checks that a hot key range is spread over the nodes, and that empty shards merge.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::load::resp::Reply;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(args: &ShardsArgs) -> anyhow::Result<bool> {
-    // The nodes share one machine, which the load saturates.
+    // Allow splits without idle CPU: the nodes share one machine, which the load saturates.
     let settings = [format!("MERGE_AFTER={}s", args.after), "SPLIT_IDLE_PERCENT=0".to_owned()];
     let cluster = start_with(&args.cluster, &settings).await?;
     fill(&cluster, args.keys, KeyFormat::Redis).await?;

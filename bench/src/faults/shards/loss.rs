@@ -1,4 +1,5 @@
-//! A node is killed under load and stays away until its replicas are replaced. Then it returns, and gets new ones.
+//! A node is killed under load and stays down until its replicas are replaced. Then it restarts and
+//! gets new replicas.
 
 use std::time::{Duration, Instant};
 

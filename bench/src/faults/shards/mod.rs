@@ -1,11 +1,13 @@
-//! `flotilla-bench shards`: what clients notice while shards split, merge and move.
+//! `flotilla-bench shards`: measures the effect of shard splits, merges and moves on clients.
 //!
-//! * `growth`: one shard is loaded until it has become several, beside a cluster that is born with those.
+//! * `growth`: one shard is loaded until it has split into several, then compared with a cluster
+//!   created with those shards.
 //! * `hot`: a hundredth of the keys gets all requests; then all keys are deleted.
-//! * `scan`: one scan, while an operator splits, merges and moves.
-//! * `loss`: a node stays away until its replicas are replaced, and returns.
+//! * `scan`: one scan runs while an operator splits, merges and moves shards.
+//! * `loss`: a node stays down until its replicas are replaced, then restarts.
 //!
-//! Speeds are printed and not judged. A run fails if a key is missing, or if the cluster does not do its part in time.
+//! Throughput is printed but not checked. A run fails if a key is missing, or if the expected
+//! splits, merges or moves do not happen in time.
 
 mod growth;
 mod hot;
@@ -26,7 +28,8 @@ enum Scenario {
     Hot,
     /// One scan over all keys, during 50 splits, 20 merges and 20 moves. Needs --nodes 4 or more.
     Scan,
-    /// kill -9 of a node under load, which returns after it was replaced. Needs --nodes 4 or more.
+    /// kill -9 a node under load, and restart it after its replicas were replaced. Needs --nodes 4
+    /// or more.
     Loss,
 }
 

@@ -22,18 +22,18 @@ const MOVES: usize = 20;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Between two pages, so that a part of the scan lasts about as long as a step of the operator.
+/// Pause between two pages, so that each part of the scan lasts about as long as one operator step.
 const PAGE_PAUSE: Duration = Duration::from_millis(5);
 
-/// Attempts of an order, which the planner's own steps may get in the way of.
+/// Attempts per split or merge request, which may conflict with the planner's own steps.
 const ATTEMPTS: usize = 5;
 
 struct Scan {
     connection: Connection,
-    /// `None` at the end.
+    /// The `SCAN` cursor; `None` once the scan is complete.
     cursor: Option<Vec<u8>>,
     returned: u64,
-    /// By number of a key: how often it was returned.
+    /// How often each key was returned, indexed by the key's number.
     counts: Vec<u8>,
 }
 
@@ -45,11 +45,11 @@ pub(super) async fn run(args: &ShardsArgs) -> anyhow::Result<bool> {
     let mut scan = Scan { connection, cursor: Some(b"0".to_vec()), returned: 0, counts };
     let (mut random, begun) = (SmallRng::seed_from_u64(1), Instant::now());
     let (steps, mut moves) = (SPLITS + MERGES, 0);
-    // The last three parts are for the moves, and for the end.
+    // Divide the scan into parts: one per split or merge, two for the moves, and a last one.
     let until_step = |step: u64| args.keys * (step + 1) / (steps + 3);
     for step in 0..steps {
         let is_merge = step % 7 >= 5;
-        // Most steps are near the cursor, before or behind it.
+        // Most splits and merges are near the scan's cursor, ahead of it or behind it.
         let near = (step as f64 + random.random_range(-1.0..2.0)) / (steps + 3) as f64;
         let at = if step % 3 == 0 { random.random() } else { near.clamp(0.001, 0.999) };
         tokio::try_join!(scan.go_to(until_step(step)), hand_over(&cluster, is_merge, at))?;
@@ -70,7 +70,7 @@ pub(super) async fn run(args: &ShardsArgs) -> anyhow::Result<bool> {
 }
 
 impl Scan {
-    /// Goes on until so many keys were returned.
+    /// Continues the scan until it has returned `keys` keys in total.
     async fn go_to(&mut self, keys: u64) -> anyhow::Result<()> {
         while let Some(cursor) = self.cursor.take_if(|_| self.returned < keys) {
             let (next, page) = self.connection.scan(&cursor, 100).await.context("SCAN")?;
@@ -87,7 +87,7 @@ impl Scan {
     }
 }
 
-/// Splits at this `part` of the key space, or merges the shard there with a neighbour.
+/// Splits at the fraction `part` of the key space, or merges the shard there with a neighbour.
 async fn hand_over(cluster: &Cluster, is_merge: bool, part: f64) -> anyhow::Result<()> {
     let key = ((part * u64::MAX as f64) as u64).to_be_bytes();
     let mut result = Ok(None);
@@ -108,7 +108,7 @@ async fn hand_over(cluster: &Cluster, is_merge: bool, part: f64) -> anyhow::Resu
     result.map(drop)
 }
 
-/// Moves all replicas off `node`, which is a member again afterwards. Returns their number.
+/// Drains `node`, then undrains it. Returns the number of replicas that moved.
 async fn drain(cluster: &Cluster, node: u64) -> anyhow::Result<usize> {
     let before = shards(cluster).await?;
     cluster.order_members(1, NodeOrderView::Drain { node }).await?;

@@ -11,10 +11,10 @@ use crate::load::keys::KeyFormat;
 use crate::load::puts::Puts;
 use crate::load::workload::Distribution;
 
-/// Seconds in a line of a table.
+/// Length in seconds of a measurement window, which is one row of the table.
 pub(super) const WINDOW: usize = 5;
 
-/// Timeout of a step of the cluster.
+/// Timeout for the cluster to reach an expected state.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -28,7 +28,7 @@ pub(super) async fn start_with(args: &ClusterArgs, settings: &[String]) -> anyho
     Cluster::start_at(args, placement).await
 }
 
-/// Puts of the first `keys` through all nodes, 1,024 in flight.
+/// A load of puts to the first `keys` keys through all nodes, with 1,024 in flight.
 pub(super) fn puts(cluster: &Cluster, keys: u64, key_format: KeyFormat) -> Puts {
     let distribution = Distribution::Sequential;
     Puts { key_format, distribution, ..Puts::new(cluster.resp_addresses(), keys, 256) }
@@ -41,7 +41,8 @@ pub(super) async fn fill(cluster: &Cluster, keys: u64, format: KeyFormat) -> any
     Ok(())
 }
 
-/// Runs `puts` until `end`, and prints a line for each window. Returns the operations a second of each.
+/// Runs `puts` until `end`, and prints a line for each window. Returns the operations per second of
+/// each window.
 pub(super) async fn watch(cluster: &Cluster, puts: Puts, end: End) -> anyhow::Result<Vec<u64>> {
     let mut states = Vec::new();
     let look = async {
@@ -81,7 +82,7 @@ pub(super) async fn shards(cluster: &Cluster) -> anyhow::Result<Vec<ClusterShard
     handovers::shards(cluster.admin_address(cluster.running()[0])).await
 }
 
-/// Waits until the shards are as wanted, and returns how long that took.
+/// Waits until `is_reached` holds for the shards, and returns how long that took.
 pub(super) async fn until(
     cluster: &Cluster,
     wanted: &str,
@@ -96,7 +97,7 @@ pub(super) async fn until(
     .await
 }
 
-/// True if no keys move, and all shards have said so.
+/// True if all shards have reported their statistics and no handover is in progress.
 pub(super) fn no_keys_move(shards: &[ClusterShardView]) -> bool {
     shards.iter().all(|it| it.keys_estimate.is_some() && it.gives_to.or(it.takes_from).is_none())
 }

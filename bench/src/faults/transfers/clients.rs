@@ -1,7 +1,7 @@
-//! The clients of the accounts, and what they record.
+//! The clients of the transfer workload, and their records.
 //!
-//! Each stays with its node and waits while that is away, so that every fault hits a router with transactions in
-//! flight. No transfer is sent twice.
+//! Each client stays with its node and waits while the node is down, so that every fault hits a
+//! router with transactions in flight. No transfer is sent twice.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ use crate::load::connection::{ReadResult, WriteResult};
 
 /// The largest amount of a transfer.
 pub const AMOUNT_MAX: i64 = 100;
-/// A probe reads so many accounts, each with a `GET` of its own.
+/// Number of accounts that a probe reads at once, each with its own `GET`.
 pub const PROBED_AT_ONCE: usize = 100;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,21 +29,21 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const REFUSAL_PAUSE: Duration = Duration::from_millis(5);
 const CONNECT_PAUSE: Duration = Duration::from_millis(100);
 const PROBE_PAUSE: Duration = Duration::from_millis(50);
-/// The pause after a sum, for each account: it bounds the growth of the history.
+/// Pause per account after reading the sum. It bounds the growth of the history.
 const SUM_PAUSE: Duration = Duration::from_micros(500);
 
-/// What all clients share.
+/// The accounts and the time base that all transfer clients share.
 pub struct Bank {
-    /// The key of each account. Its first two bytes are those of its shard.
+    /// The key of each account. The first two bytes select its shard.
     pub keys: Vec<Vec<u8>>,
-    /// The times of the history are nanoseconds since then.
+    /// The origin of the history's timestamps, which are in nanoseconds.
     pub begin: Instant,
     /// The end of the warm-up.
     pub measured_from: Instant,
 }
 
 impl Bank {
-    /// The warm-up begins now.
+    /// Creates a bank whose warm-up begins now.
     pub fn new(keys: Vec<Vec<u8>>, warmup: Duration) -> Bank {
         let begin = Instant::now();
         Bank { keys, begin, measured_from: begin + warmup }
@@ -53,7 +53,7 @@ impl Bank {
         self.begin.elapsed().as_nanos() as u64
     }
 
-    /// Two accounts: in different shards, if there are several.
+    /// Picks two accounts, in different shards if there are several.
     fn pair(&self, random: &mut SmallRng) -> [usize; 2] {
         let shard = |account: usize| &self.keys[account][..2];
         loop {
@@ -65,14 +65,14 @@ impl Bank {
     }
 }
 
-/// What clients saw.
+/// The results that clients recorded.
 #[derive(Default)]
 pub struct Record {
     /// The transfers and sums that were answered.
     pub history: Vec<Transaction>,
     /// Account and amount of both halves of the acknowledged transfers.
     pub acknowledged: Vec<(usize, i64)>,
-    /// The same for transfers of unknown outcome.
+    /// Account and amount of both halves of the transfers of unknown outcome.
     pub unknown: Vec<(usize, i64)>,
     /// The first account of each successful probe, and the time from its start to its answer.
     pub probes: Vec<(usize, Range<Instant>)>,
@@ -117,7 +117,8 @@ impl Client {
         Client { bank, connection, record: Record::default() }
     }
 
-    /// Transfers between random accounts, or in either direction between its `own` and account 0.
+    /// Transfers between random accounts or, if `own` is set, in either direction between that
+    /// account and account 0.
     pub async fn transfer(mut self, own: Option<usize>, seed: u64, stop: Stop) -> Record {
         let (bank, mut random) = (Arc::clone(&self.bank), SmallRng::seed_from_u64(seed));
         while !stop.is_requested() {
@@ -136,7 +137,7 @@ impl Client {
         self.record
     }
 
-    /// Reads all accounts, in both ways in turns.
+    /// Repeatedly reads all accounts, alternating between `MGET` and `MULTI`.
     pub async fn sum(mut self, mut turn: usize, stop: Stop) -> Record {
         while !stop.is_requested() {
             self.read_all([Kind::Looks, Kind::Read][turn % 2]).await;
@@ -150,7 +151,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// If that fails for a minute.
+    /// If no attempt succeeds within a minute.
     pub async fn read_at_the_end(mut self) -> Result<Transaction, String> {
         let deadline = Instant::now() + READ_TIMEOUT;
         while Instant::now() < deadline {
@@ -162,7 +163,7 @@ impl Client {
         Err(format!("the accounts cannot be read at the end: {:?}", self.record.problems))
     }
 
-    /// Goes round the `accounts`. As probe `number` of `probes` it begins at a place of its own.
+    /// Reads the `accounts` in a cycle. Probe `number` of `probes` starts at its own offset.
     pub async fn probe(
         mut self,
         accounts: Range<usize>,

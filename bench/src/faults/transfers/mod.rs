@@ -2,10 +2,10 @@
 //!
 //! * `clients`: transfers, sums, and the probes that show how long accounts cannot be read.
 //! * `nemesis`: kills, stops and partitions in a fixed order.
-//! * `report`: the figures, and the check that each transfer counts once.
+//! * `report`: the statistics, and the check that each transfer counts once.
 //!
-//! Every answered transfer and sum is judged by [`ledger`], those of the warm-up too. Failed requests are counted,
-//! and are no violation.
+//! Every answered transfer and sum, including those of the warm-up, is checked by [`ledger`].
+//! Failed requests are counted but are not violations.
 //!
 //! What is absent: the driver of the other workloads, whose operations have no results to judge.
 
@@ -34,7 +34,8 @@ use nemesis::Nemesis;
 pub const WORKLOAD: &str = "transfer";
 
 const ACCOUNTS: u64 = 100;
-/// A sum is one request, which is sent completely before its replies are read.
+/// Maximum number of accounts. The limit exists because a sum is one request, sent completely
+/// before its replies are read.
 const ACCOUNTS_MAX: u64 = 20_000;
 const READERS: u16 = 3;
 
@@ -42,22 +43,23 @@ const READERS: u16 = 3;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 #[command(next_help_heading = "With --workload transfer")]
 pub struct TransferArgs {
-    /// Kill the node that leads most shards every ten seconds. In between, stop a node (SIGSTOP) or cut one off,
-    /// in turns. Each fault lasts three seconds.
+    /// Inject faults. Every ten seconds, kill the node that leads the most shards. In between,
+    /// alternately pause a node (SIGSTOP) or partition one. Each fault lasts three seconds.
     #[arg(long)]
     pub faults: bool,
-    /// Split and merge shards at random meanwhile.
+    /// Also split and merge shards at random.
     #[arg(long)]
     pub handovers: bool,
-    /// Every transfer is between the client's own account and one that is common to all.
+    /// Make every transfer between the client's own account and one account shared by all.
     #[arg(long, conflicts_with = "keys")]
     pub common_account: bool,
-    /// Number of further clients that read the sum, with MGET and with MULTI in turns. [default: 3]
+    /// Number of additional clients that read the sum, alternating between MGET and MULTI.
+    /// [default: 3]
     #[arg(long)]
     pub readers: Option<u16>,
 }
 
-/// One run.
+/// The parameters of one run of the transfer workload.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The cluster, with even shards.
@@ -66,9 +68,9 @@ pub struct Plan {
     pub clients: usize,
     /// Number of accounts, if not the default.
     pub accounts: Option<u64>,
-    /// The time before measurement and faults.
+    /// Duration of the warm-up, before measurement and faults begin.
     pub warmup: Duration,
-    /// The time of the measurement. A fault that has begun is completed.
+    /// Duration of the measurement. A fault that has begun is completed.
     pub duration: Duration,
     /// Seed of accounts and amounts.
     pub seed: u64,
@@ -77,11 +79,11 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Checks the numbers.
+    /// Validates the parameters.
     ///
     /// # Errors
     ///
-    /// What is wrong with the command line.
+    /// If the command line is invalid; the error says why.
     pub fn check(&self) -> anyhow::Result<()> {
         self.cluster.layout()?;
         if !(2..=ACCOUNTS_MAX).contains(&self.accounts()) {
@@ -105,7 +107,8 @@ impl Plan {
         }
     }
 
-    /// The accounts that have probes of their own, with their names: waiting for some must not count for others.
+    /// The named ranges of accounts that are probed separately, so that a wait for one range does
+    /// not count for another.
     fn probed(&self) -> Vec<(&'static str, Range<usize>)> {
         let all = self.accounts() as usize;
         match (self.args.common_account, self.args.faults) {
@@ -115,8 +118,9 @@ impl Plan {
         }
     }
 
-    /// Accounts go round the shards. The common one has its shard for itself, so that no transfer stays in one;
-    /// that is the middle one, because keys are locked in their order.
+    /// The accounts' keys, distributed round-robin over the shards. The common account is alone in
+    /// its shard, so that every transfer spans two shards. That shard is the middle one, because
+    /// keys are locked in key order.
     fn keys(&self) -> Vec<Vec<u8>> {
         let shards = self.cluster.shards;
         let key = |account: u32| {
@@ -158,7 +162,7 @@ pub async fn run(plan: &Plan) -> anyhow::Result<bool> {
     Ok(failure.is_none())
 }
 
-/// Runs load and faults, prints the figures, and returns the violations.
+/// Runs load and faults, prints the statistics, and returns the violations.
 async fn exercise(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Vec<String>> {
     let bank = Arc::new(Bank::new(plan.keys(), plan.warmup));
     let addresses = cluster.resp_addresses();
@@ -206,7 +210,8 @@ async fn exercise(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Vec<Stri
     Ok(violations)
 }
 
-/// `last`: all accounts after the load, through each node.
+/// Checks the recorded transfers and returns the violations. `last` has the final reads of all
+/// accounts, one through each node.
 fn judge(record: Record, last: Vec<Transaction>, accounts: usize) -> anyhow::Result<Vec<String>> {
     let mut violations = report::check_counts(&record, &last, accounts);
     let mut history = record.history;

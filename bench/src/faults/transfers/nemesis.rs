@@ -1,6 +1,7 @@
 //! Injects one fault at a time, and adds up the routers' counters, which a kill resets.
 //!
-//! Number and order of the faults follow from the duration alone: on a slow machine they come late, but all come.
+//! The number and order of the faults depend only on the duration: on a slow machine faults come
+//! late, but none is skipped.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use crate::cluster::proxy::LinkQuality;
 use crate::cluster::{Cluster, READY_TIMEOUT};
 use crate::measure::sampling::metric;
 
-/// From the start of a fault to that of the next.
+/// Time from the start of one fault to the start of the next.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The length of a fault: more than an election and the shortest lifetime of a lock.
 const LENGTH: Duration = Duration::from_secs(3);
@@ -23,20 +24,20 @@ const ENDS: [&str; 4] = ["committed", "conflict", "slow", "overdue"];
 /// What happens to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL for the one that leads most shards, and a restart.
+    /// SIGKILL for the node that leads the most shards, then a restart.
     Kill,
     /// SIGSTOP and SIGCONT.
     Stop,
-    /// It reaches its clients, but no other node.
+    /// The node can reach its clients, but no other node.
     Partition,
 }
 
-/// What happened during the measurement.
+/// Injects the faults, and records them and the transactions' outcomes during the measurement.
 #[derive(Default)]
 pub struct Nemesis {
     /// The faults with their starts.
     pub faults: Vec<(Fault, Instant)>,
-    /// Transactions by [`ENDS`].
+    /// Number of transactions for each outcome in [`ENDS`].
     ends: [f64; 4],
 }
 

@@ -1,4 +1,4 @@
-//! The figures of a run, and the check that each transfer counts once.
+//! The statistics of a run, and the check that each transfer counts once.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use crate::judge::ledger::{self, Kind, Transaction};
 use crate::load::latency::Latencies;
 use crate::report::format::{count, duration, number};
 
-/// The most accounts with wrong counts that are shown.
+/// Maximum number of accounts with wrong counts that are reported.
 const SHOWN_MAX: usize = 8;
 
 /// Prints throughput and latencies of what was answered in the `measured` time, and the failures.
@@ -35,7 +35,8 @@ pub fn print_load(bank: &Bank, record: &Record, measured: &Range<Instant>) {
     record.problems.iter().for_each(|(problem, count)| println!("  {problem}: {count}"));
 }
 
-/// Prints the longest times in which one of the probed `accounts` was read through no node. At the `end` all were read.
+/// Prints the longest periods in which one of the probed `accounts` could not be read through any
+/// node. All accounts count as read at `end`.
 pub fn print_gaps(
     bank: &Bank,
     record: &Record,
@@ -69,7 +70,8 @@ pub fn print_gaps(
     }
 }
 
-/// The longest gap between the reads of one part that begins in `period`, even if it lasts beyond it.
+/// The longest gap between successful reads of any one of the `parts`, among gaps that begin in
+/// `period`. A gap counts in full even if it lasts beyond the period.
 fn unread(parts: &[Vec<Instant>], period: Range<Instant>, end: Instant) -> Duration {
     let longest = |reads: &Vec<Instant>| {
         let to = reads.iter().copied().filter(|at| *at >= period.end).fold(end, Instant::min);
@@ -78,7 +80,7 @@ fn unread(parts: &[Vec<Instant>], period: Range<Instant>, end: Instant) -> Durat
     parts.iter().map(longest).max().unwrap_or_default()
 }
 
-/// The transfers of one account.
+/// The expected state of one account, according to the clients' records.
 #[derive(Clone, Copy, Default)]
 struct ExpectedAccount {
     acknowledged: i64,

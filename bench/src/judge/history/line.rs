@@ -22,9 +22,9 @@ pub struct Line {
     pub r: Option<Value>,
     /// The client.
     pub c: u64,
-    /// Nanoseconds, before the request was sent.
+    /// Timestamp in nanoseconds, taken before the request was sent.
     pub call: u64,
-    /// Nanoseconds, after the reply arrived or the client gave up.
+    /// Timestamp in nanoseconds, taken after the reply arrived or the client gave up.
     pub ret: u64,
     /// 1: outcome unknown.
     pub unk: u8,
@@ -53,7 +53,7 @@ pub enum Action {
         old: Option<String>,
         /// The new value.
         new: String,
-        /// Whether it swapped; `None`: unknown.
+        /// Whether the swap succeeded; `None` if unknown.
         swapped: Option<bool>,
     },
     /// Read the old value and wrote `new` atomically.
@@ -88,7 +88,7 @@ pub enum LineError {
     /// `unk` is neither 0 nor 1.
     #[error("unk is {0}; it must be 0 or 1")]
     Unknown(u8),
-    /// It ended before it began.
+    /// The operation returned before it was called.
     #[error("ret {ret} is before call {call}")]
     Time {
         /// Time of the call.
@@ -113,7 +113,7 @@ impl Line {
     ///
     /// # Errors
     ///
-    /// [`LineError`] if it is invalid.
+    /// [`LineError`] if the line is invalid.
     pub fn parse(text: &str) -> Result<Line, LineError> {
         let line: Line = serde_json::from_str(text)?;
         if line.unk > 1 {

@@ -27,7 +27,7 @@ pub enum HistoryError {
         /// The value.
         value: String,
     },
-    /// No key has the operations that the requested falsification needs.
+    /// No key has operations into which the requested violation can be planted.
     #[error("no key has operations that can be falsified in this way; the history was not checked")]
     NothingToPlant,
     /// The file is empty.

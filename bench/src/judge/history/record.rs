@@ -65,7 +65,7 @@ pub enum Response<'a> {
     Done(Option<&'a [u8]>),
     /// The sum after an addition.
     Sum(i64),
-    /// It certainly had no effect and is not recorded.
+    /// The operation certainly had no effect and is not recorded.
     NoEffect,
     /// Outcome unknown.
     Unknown,
@@ -132,9 +132,9 @@ struct RecorderState {
     in_flight: Vec<Mutex<HashMap<u64, Line>>>,
     without_effect: AtomicU64,
     overrun: AtomicBool,
-    /// `None` after [`Recorder::finish`].
+    /// The writer thread; `None` after [`Recorder::finish`].
     writer: Mutex<Option<JoinHandle<io::Result<HistorySummary>>>>,
-    /// `None` marks the end of the history.
+    /// The queue to the writer thread. Sending `None` ends the history.
     queue: SyncSender<Option<Line>>,
 }
 

@@ -16,7 +16,7 @@ use super::sample::hash;
 /// Longer values are represented by their beginning and a hash.
 const WHOLE_BYTES_MAX: usize = 48;
 
-/// Length of that beginning: enough for the name of the writer.
+/// Number of leading bytes kept of a long value: enough for the name of the writer.
 const BEGINNING_BYTES: usize = 32;
 
 /// The text of a key, complete, with non-printable bytes as `\xNN`.
@@ -30,7 +30,8 @@ pub fn of_value(value: &[u8]) -> String {
     let name = ValueName::of(value).filter(|_| value[0] == 0);
     let mut text = match name {
         Some(ValueName { client, sequence }) => {
-            // The upper 16 bits are the driver's phase, the others count the writes in it.
+            // The upper 16 bits are the driver's phase; the lower bits count the writes in that
+            // phase.
             format!("client {client} write {}:{}", sequence >> 48, sequence & 0xffff_ffff_ffff)
         }
         None if value.len() <= WHOLE_BYTES_MAX => return value.escape_ascii().to_string(),

@@ -23,7 +23,7 @@ const VALUE_CHARS_MAX: usize = 48;
 pub fn draw(contradiction: &Contradiction) -> String {
     let Contradiction { history, last, .. } = contradiction;
     let calls = &history.calls;
-    // If there are too many, the latest are drawn, because they contain the contradiction.
+    // If there are too many operations, draw the latest, because they contain the contradiction.
     let left_out = calls.len().saturating_sub(ROWS_MAX);
     let drawn = &calls[left_out..];
     let mut times: Vec<u64> = drawn.iter().flat_map(|call| [call.call, call.ret]).collect();

@@ -18,9 +18,9 @@ pub struct Expiry<'a> {
     pub value: &'a String,
     /// Earliest time of its expiry.
     pub from: u64,
-    /// From the operation that set the time to live.
+    /// The client of the operation that set the time to live.
     pub client: u64,
-    /// From the operation that set the time to live.
+    /// The line of the operation that set the time to live.
     pub line: usize,
 }
 
@@ -31,7 +31,7 @@ pub fn expiries(call: &[RecordedCall]) -> Vec<Expiry<'_>> {
     for call in call {
         match &call.action {
             Action::Renew(Some(Some(value))) => renewals.entry(value).or_default().push(call),
-            // It may have changed the time to live of any value.
+            // A renewal of unknown outcome may have changed the time to live of any value.
             Action::Renew(None) => unknown.push(call),
             _ => {}
         }

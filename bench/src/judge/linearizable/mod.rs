@@ -79,7 +79,7 @@ pub struct Judgement {
 pub struct Violation {
     /// The key.
     pub key: String,
-    /// Number of its operations.
+    /// Number of operations on the key.
     pub operations: usize,
     /// The contradiction; `None` if there were more violations than [`Options::explained_max`].
     pub contradiction: Option<Contradiction>,

@@ -64,7 +64,7 @@ impl Transition {
         }
     }
 
-    /// The content that it requires; `None` if it does not require a particular one.
+    /// The content that the operation requires; `None` if it does not require a particular one.
     pub fn needs(self) -> Option<Content> {
         match self {
             Transition::Find(found) | Transition::Replace(found, _) => Some(found),
@@ -75,7 +75,8 @@ impl Transition {
         }
     }
 
-    /// The content that it sets; `None` if it sets none or the result depends on the old content.
+    /// The content that the operation sets; `None` if it sets none or the result depends on the old
+    /// content.
     pub fn leaves(self) -> Option<Content> {
         match self {
             Transition::Leave(left) | Transition::Replace(_, left) => Some(left),
@@ -84,12 +85,13 @@ impl Transition {
         }
     }
 
-    /// True if it keeps the content.
+    /// True if the operation leaves the content unchanged.
     pub fn changes_nothing(self) -> bool {
         matches!(self, Transition::Find(_) | Transition::Miss(_))
     }
 
-    /// True if its condition or result is not about a single content.
+    /// True if the operation depends on the previous content without requiring one particular
+    /// value: a failed swap, a removal or an addition.
     pub fn is_sensitive(self) -> bool {
         matches!(self, Transition::Miss(_) | Transition::Remove | Transition::Add(..))
     }
@@ -100,9 +102,10 @@ impl Transition {
 pub struct Call {
     /// Time of the call.
     pub call: u64,
-    /// Time of the return; [`NEVER`]: it may take effect at any time after its call, or not at all.
+    /// Time of the return. [`NEVER`] if the operation may take effect at any time after its call,
+    /// or not at all.
     pub ret: u64,
-    /// Its effect, if it took effect.
+    /// The operation's effect, if it took effect.
     pub transition: Transition,
     /// The client.
     pub client: u64,
@@ -111,12 +114,12 @@ pub struct Call {
 }
 
 impl Call {
-    /// True if it must have taken effect.
+    /// True if the operation must have taken effect.
     pub fn is_certain(&self) -> bool {
         self.ret != NEVER
     }
 
-    /// True if it returned before `other` was called.
+    /// True if this operation returned before `other` was called.
     pub fn precedes(&self, other: &Call) -> bool {
         self.ret < other.call
     }
@@ -160,7 +163,7 @@ impl KeyHistory {
     ///
     /// # Errors
     ///
-    /// [`NotANumber`] if a counter has another value.
+    /// [`NotANumber`] if a counter has a non-numeric value.
     pub fn new(
         key: String,
         recorded: &[RecordedCall],
@@ -203,7 +206,8 @@ impl KeyHistory {
         Ok(history)
     }
 
-    /// A content that is required but never set must be the initial one.
+    /// Infers the initial content: a content that is required but never set must be the initial
+    /// one.
     fn guess_initial(&self) -> Content {
         let left =
             |content| self.calls.iter().any(|call| call.transition.leaves() == Some(content));
@@ -236,7 +240,8 @@ struct ValueNumbers {
 }
 
 impl ValueNumbers {
-    /// `Ok(None)` for an operation without result and effect.
+    /// Converts a recorded action to a transition; `Ok(None)` for an operation without result and
+    /// effect.
     fn transition_of(&mut self, action: &history::Action) -> Result<Option<Transition>, String> {
         use history::Action;
         Ok(Some(match action {

@@ -117,7 +117,7 @@ fn written<'a>(lines: &'a [(usize, Line)], key: &[usize]) -> Vec<UniqueWrite<'a>
     puts
 }
 
-/// True if another operation than a get depends on `value`.
+/// True if an operation other than a get depends on `value`.
 fn is_replaced(lines: &[(usize, Line)], key: &[usize], value: &str) -> bool {
     key.iter().any(|at| {
         let line = &lines[*at].1;
@@ -141,7 +141,8 @@ fn count_twice(lines: &mut [(usize, Line)], key: &[usize]) -> Option<usize> {
     }
     sums.sort_unstable();
     let (twice, by) = *sums.get(sums.len() / 2)?;
-    // The last one has no later operation that shows the difference.
+    // Doubling the last addition would go unnoticed, because no later operation shows the
+    // difference.
     if by <= 0 || sums.last() == Some(&(twice, by)) {
         return None;
     }

@@ -1,6 +1,7 @@
 //! Explains a contradiction in words.
 //!
-//! The text names the most likely violation; certain is only that no order explains the operations.
+//! The text names the most likely violation. It is only certain that no order explains the
+//! operations.
 
 use super::Contradiction;
 use super::diagram::{describe, name};
@@ -28,7 +29,7 @@ fn leavers(history: &KeyHistory, content: Content) -> impl Iterator<Item = &Call
     history.calls.iter().filter(move |call| call.transition.leaves() == Some(content))
 }
 
-/// "client 3 (line 7) read \"a\"".
+/// Describes a call with its client and line, such as `client 3 (line 7) read "a"`.
 fn who(history: &KeyHistory, call: &Call) -> String {
     format!("client {} (line {}) {}", call.client, call.line, describe(history, call))
 }

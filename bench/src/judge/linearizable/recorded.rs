@@ -1,4 +1,5 @@
-//! An operation on one key as it stands in the file, before the model gives it a meaning.
+//! An operation on one key as recorded in the history file, before it is converted to a transition
+//! of the model.
 
 use crate::judge::history::Action;
 
@@ -17,6 +18,6 @@ pub struct RecordedCall {
     pub line: usize,
     /// Minimum time to live of the written value, if it expires.
     pub ttl: Option<u64>,
-    /// Its effect and result.
+    /// The operation's effect and result.
     pub action: Action,
 }

@@ -1,4 +1,4 @@
-//! Searches an order of the operations on one key that explains all results.
+//! Searches for an order of the operations on one key that explains all results.
 //!
 //! The algorithm is that of Wing and Gong with Lowe's improvements: operations are taken one by one
 //! from a list of calls and returns in order of time. Every operation that was called before the
@@ -9,10 +9,11 @@
 //!
 //! * An operation without effect is taken as soon as its result matches; delaying it cannot help.
 //! * While some operation still requires the current content, and no remaining operation can
-//!   restore it, only those that require it can be next.
-//! * A change is final if all operations that require the new content can follow immediately, no
-//!   remaining operation requires the old content, and none is sensitive to the intermediate one:
-//!   in every valid order it could be moved here together with them.
+//!   restore that content, only operations that require it can be next.
+//! * A change is final (needs no backtracking) if all operations that require the new content can
+//!   follow immediately, no remaining operation requires the old content, and none is sensitive to
+//!   the intermediate content: in every valid order the change could be moved here together with
+//!   those operations.
 //!
 //! A key with unique written values is therefore checked without any branching, whatever the number
 //! of clients. Only removals, refused swaps, counters and repeated values multiply the
@@ -54,7 +55,7 @@ pub enum SearchResult {
     GaveUp,
 }
 
-/// Searches a valid order for `history`.
+/// Searches for a valid order for `history`.
 pub fn search(history: &KeyHistory, limits: Limits) -> SearchResult {
     Search::new(history, limits).run()
 }
@@ -72,7 +73,7 @@ struct Search<'a> {
     content: Content,
     /// Remaining calls that must take effect.
     certain_left: usize,
-    /// By content: remaining calls that require or set it.
+    /// For each content, the number of remaining calls that require or set it.
     counts: HashMap<Content, Counts>,
     /// Remaining calls for which [`Transition::is_sensitive`].
     sensitive_left: usize,
@@ -89,11 +90,11 @@ struct Search<'a> {
 
 #[derive(Clone, Copy, Default)]
 struct Counts {
-    /// Calls that require it, certain and uncertain.
+    /// Number of remaining calls, certain or uncertain, that require the content.
     needed: usize,
-    /// Of these, the certain ones.
+    /// Number of remaining certain calls that require the content.
     needed_certainly: usize,
-    /// Calls that set it.
+    /// Number of remaining calls that set the content.
     left: usize,
 }
 
@@ -156,7 +157,7 @@ impl<'a> Search<'a> {
             let after = self.timeline.next(entry);
             let call = &self.calls[at as usize];
             if call.transition.changes_nothing() && call.transition.step(self.content).is_some() {
-                // Its return is removed too and may be the next entry.
+                // Taking the call also unlinks its return, which may be the next entry.
                 let is_own = self.timeline.is_return_of(after, at);
                 entry = if is_own { self.timeline.next(after) } else { after };
                 self.take(at);
@@ -198,7 +199,7 @@ impl<'a> Search<'a> {
         self.sensitive_left > 0 || self.has_sums || transition.leaves().is_none_or(is_needed)
     }
 
-    /// Takes the first of `choices` that is final, if there is one.
+    /// Takes the first of `choices` that needs no backtracking. Returns false if there is none.
     fn take_final(&mut self, choices: &[u32]) -> bool {
         if let [only] = choices {
             self.take(*only);

@@ -1,6 +1,7 @@
 //! Reduces a violation to a few operations that contradict each other.
 //!
-//! The removed operations must not turn a correct history into a violation. These may be removed:
+//! Removing operations must not turn a correct history into a violation. The following may be
+//! removed:
 //!
 //! * operations called after some moment, if those in flight at that moment become uncertain: a
 //!   prefix of a linearizable history is linearizable;
@@ -10,7 +11,7 @@
 //! * a change, if no remaining operation requires the new content and none is sensitive to
 //!   intermediate contents: the order that explained the others remains valid.
 //!
-//! So the rest is a contradiction within the whole history too.
+//! The remaining operations are therefore a contradiction within the whole history too.
 
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
@@ -28,13 +29,13 @@ const LIMITS: Limits = Limits { memory_bytes: 64 << 20, steps: 20_000_000 };
 /// A few operations that contradict each other.
 #[derive(Debug)]
 pub struct Contradiction {
-    /// Only these operations.
+    /// The key's history, reduced to the contradicting operations.
     pub history: KeyHistory,
-    /// True if they contradict each other for any content of the key before them.
+    /// True if the operations contradict each other whatever the key contained before them.
     pub is_cut: bool,
     /// The line of the operation whose result completes the contradiction.
     pub last: usize,
-    /// Number of operations on the key that are not part of it.
+    /// Number of operations on the key that are not part of the contradiction.
     pub left_out: usize,
 }
 

@@ -31,7 +31,8 @@ pub(super) struct DueQueue {
 impl DueQueue {
     /// Appends the arrivals since the latest call to `backlog`; false after the last one.
     pub(super) fn take(&self, backlog: &mut VecDeque<Instant>) -> bool {
-        // Read before the queue, because the writer fills the queue before it sets this.
+        // Read `ended` before the queue, because the producer fills the queue before it sets the
+        // flag.
         let ended = self.ended.load(Ordering::Acquire);
         backlog.append(&mut self.moments.lock().expect("no holder panics"));
         !ended
@@ -101,7 +102,7 @@ pub(super) fn start(
                     due.changed.notify_one();
                 }
             }
-            // All clients are gone: the drive was abandoned.
+            // All clients are gone: the load run was abandoned.
             if threads.iter().all(|due| Arc::strong_count(due) == 1) {
                 break;
             }

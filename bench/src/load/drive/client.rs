@@ -18,16 +18,16 @@ const REPLIES_PER_TURN: usize = 1_024;
 
 /// State shared by all clients of all threads.
 pub(super) struct DriveState {
-    /// The first operation starts now.
+    /// When the first operation starts.
     pub(super) begin: Instant,
     /// Operations that start earlier are warm-up and do not count.
     pub(super) measure_from: Instant,
-    /// No operation starts from then on.
+    /// When clients stop starting operations, if the run ends by time.
     pub(super) until: Option<Instant>,
     pub(super) end: End,
     pub(super) keys: u64,
     pub(super) batch: u64,
-    /// Operations or keys started so far, when their number ends the drive.
+    /// Number of operations or keys started so far, for runs that end after a count.
     pub(super) taken: AtomicU64,
     pub(super) inserted: Arc<InsertCounter>,
     pub(super) recorder: Option<Arc<dyn Recorder>>,
@@ -50,8 +50,8 @@ pub(super) struct Backlog {
     pub(super) moments: RefCell<VecDeque<Instant>>,
     /// No more operations will become due.
     pub(super) is_complete: Cell<bool>,
-    /// Clients with a free slot, in the order in which they are woken, so that all take turns; each
-    /// with a flag that says whether it is in this queue.
+    /// Wakers of the clients with a free slot, in wake-up order, so that all get a turn. Each has a
+    /// flag that says whether the client is in this queue.
     idle: RefCell<VecDeque<(Rc<Cell<bool>>, Waker)>>,
 }
 
@@ -99,7 +99,7 @@ pub(super) struct Client {
     done: Vec<Completion>,
     /// The workload has ended for this client.
     is_exhausted: bool,
-    /// It is registered to be woken when an operation is due.
+    /// True if the client is registered to be woken when an operation is due.
     waits: Rc<Cell<bool>>,
     local: Rc<ThreadState>,
 }
@@ -135,7 +135,7 @@ impl Client {
         }
     }
 
-    /// The time after which no operation starts, if time ends the drive.
+    /// The time after which no operation starts, if the run ends by time.
     pub(super) fn until(&self) -> Option<Instant> {
         self.local.shared.until
     }
@@ -274,6 +274,6 @@ impl Client {
     }
 }
 
-/// How long after the end of an open loop operations that were due may still start. Those that have
+/// How long after the end of an open loop overdue operations may still start. Operations that have
 /// not started by then count as errors.
 pub(super) const BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);

@@ -19,14 +19,14 @@ use crate::load::workload::{Generators, Workload};
 /// Time between the last connection and the first operation, so that all threads start together.
 const COUNTDOWN: Duration = Duration::from_millis(20);
 
-/// A running drive.
+/// A load run in progress.
 pub struct Driver {
     threads: Vec<oneshot::Receiver<ThreadResult>>,
     measure_from: Instant,
     progress: Arc<Progress>,
 }
 
-/// Drives `target` with `workload` to the end.
+/// Runs `workload` against `target` until the configured end.
 ///
 /// # Errors
 ///

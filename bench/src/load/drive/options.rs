@@ -1,4 +1,4 @@
-//! How a target is driven.
+//! Options of a load run.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -14,15 +14,15 @@ pub struct Token(pub u64);
 /// Receives the start and the end of operations. Called on the clients' threads, just before an
 /// operation is passed to its session and just after its outcome is known, so it must be quick.
 pub trait Recorder: Send + Sync {
-    /// `client` starts `operation`; `None` if it is not recorded.
+    /// Called when `client` starts `operation`. Returns `None` if the operation is not recorded.
     fn begin(&self, client: usize, operation: &Operation) -> Option<Token>;
 
-    /// The operation has ended. Not called for operations that were in flight when a drive was
-    /// abandoned.
+    /// Called when the operation has ended. Not called for operations that were in flight when the
+    /// run was abandoned.
     fn end(&self, client: usize, token: Token, outcome: &Outcome);
 }
 
-/// How a target is driven.
+/// Options of a load run.
 #[derive(Clone)]
 pub struct DriveOptions {
     /// Number of clients, each with its own connection.
@@ -31,11 +31,11 @@ pub struct DriveOptions {
     pub pipeline: usize,
     /// Keys per put; more than one uses puts of several keys.
     pub batch: usize,
-    /// Operations per second of all clients together (open loop). `None`: closed loop.
+    /// Operations per second over all clients (open loop). `None`: closed loop.
     pub rate: Option<f64>,
     /// Intervals between arrivals in an open loop.
     pub spacing: Spacing,
-    /// When the drive ends.
+    /// When the run ends.
     pub end: End,
     /// Warm-up: operations that start within it do not count.
     pub warmup: Duration,
@@ -45,7 +45,8 @@ pub struct DriveOptions {
     pub threads: usize,
     /// Seed of keys and operations.
     pub seed: u64,
-    /// Number of this run over the same store: values of different phases differ.
+    /// The number of this run against the same store. Runs with different phases write different
+    /// values.
     pub phase: u16,
     /// Receives the start and end of operations.
     pub recorder: Option<Arc<dyn Recorder>>,
@@ -80,19 +81,19 @@ impl Default for DriveOptions {
     }
 }
 
-/// When a drive ends.
+/// When a load run ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// After this time, without the warm-up.
+    /// After this time, not counting the warm-up.
     After(Duration),
-    /// After this many operations, without the warm-up.
+    /// After this many operations, not counting the warm-up.
     Operations(u64),
     /// After one put of every key, in order; the mix does not apply.
     EachKeyOnce,
 }
 
 impl End {
-    /// The duration, if time ends the drive.
+    /// The duration, if the run ends by time.
     pub(super) fn duration(self) -> Option<Duration> {
         match self {
             End::After(duration) => Some(duration),

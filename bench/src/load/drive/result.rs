@@ -1,5 +1,4 @@
-//! The result of a drive. Only successes have latencies: quick refusals would lower the
-//! percentiles.
+//! The results of a load run: totals, counts per second, and the latency timeline.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -10,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use crate::load::latency::{Latencies, Summary};
 use crate::load::target::OperationKind;
 
-/// The result of a drive. Only successes have latencies: quick refusals would lower the
-/// percentiles.
+/// The result of a load run. Latencies are recorded only for successes, because quick refusals
+/// would lower the percentiles.
 #[derive(Clone, Default)]
 pub struct DriveResult {
-    /// From the first measured operation to the last reply.
+    /// Time from the first measured operation to the last reply.
     pub elapsed: Duration,
     /// Latencies of successes by kind; from the time at which they were due in an open loop.
     pub per_operation: BTreeMap<OperationKind, Latencies>,
@@ -72,20 +71,20 @@ impl DriveResult {
     }
 }
 
-/// One second of a drive.
+/// The counts of one second of a load run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Second {
     /// Successes.
     pub operations: u64,
-    /// Certainly without effect.
+    /// Number of operations that failed, certainly without effect.
     pub errors: u64,
-    /// Outcome unknown.
+    /// Number of operations of unknown outcome.
     pub unknown: u64,
     /// The 99th percentile of the successes' latencies; 0 without any.
     pub p99_ms: f64,
 }
 
-/// Progress of a running drive.
+/// Progress of a load run.
 #[derive(Debug, Default)]
 pub struct Progress {
     seconds: Mutex<Vec<Second>>,
@@ -107,10 +106,11 @@ impl Progress {
     }
 }
 
-/// The length of one step.
+/// The length of one step of a timeline.
 pub const STEP: Duration = Duration::from_millis(100);
 
-/// The steps of a drive, by the time of the reply. Replies after the end are in the last one.
+/// Latency summaries for each step of a load run, by the time of the reply. Replies after the end
+/// count for the last step.
 #[derive(Debug, Default)]
 pub struct Timeline {
     steps: Mutex<Vec<Summary>>,

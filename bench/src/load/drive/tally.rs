@@ -24,7 +24,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// `has_timeline`: counts steps, too.
+    /// Creates empty counters. With `has_timeline`, latencies are also recorded per step.
     pub(super) fn new(has_timeline: bool) -> Tally {
         Tally { step: has_timeline.then(Box::default), ..Tally::default() }
     }
@@ -89,7 +89,7 @@ impl Tally {
         }
     }
 
-    /// The total.
+    /// Ends the current second and returns the totals.
     pub(super) fn finish(mut self) -> DriveResult {
         self.roll(&mut Latencies::new());
         let named = |reasons: HashMap<Reason, u64>| {

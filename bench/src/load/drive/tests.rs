@@ -28,10 +28,10 @@ struct Store {
 #[derive(Clone, Copy)]
 enum Replies {
     Well,
-    /// Of ten operations one is refused and one is lost.
+    /// One in ten operations is refused, and one is lost.
     Badly,
     Never,
-    /// Each a millisecond after its operation.
+    /// Each reply comes a millisecond after its operation.
     Late,
 }
 
@@ -195,7 +195,8 @@ async fn a_closed_loop_counts_seconds_without_the_warm_up() {
         end: End::After(Duration::from_secs(2)),
         ..DriveOptions::default()
     };
-    // A busy machine can stall a drive for a second. A wrong measurement shows in every drive.
+    // Retry, because a busy machine can stall a run for a second. A measurement bug would show in
+    // every run.
     eventually_async("a drive has operations in each second and ends in time", async || {
         let driver = Driver::start(&store.target(), &workload("c"), &options).await.unwrap();
         let measure_from = driver.measure_from();
@@ -223,7 +224,7 @@ async fn a_stall_counts_for_all_that_were_due_in_an_open_loop() {
         end: End::After(Duration::from_millis(1_500)),
         ..DriveOptions::default()
     };
-    // A busy machine adds stalls of its own. A wrong measurement shows in every drive.
+    // Retry, because a busy machine adds its own stalls. A measurement bug would show in every run.
     eventually_async("a drive shows the planted stall and no other", async || {
         let begin = Instant::now();
         let mut store = Store::new(Replies::Well);
@@ -232,8 +233,8 @@ async fn a_stall_counts_for_all_that_were_due_in_an_open_loop() {
             Some((begin + Duration::from_millis(500), begin + Duration::from_millis(1_000)));
         let driven = drive(&store.target(), &workload("put"), &options).await.unwrap();
         let puts = &driven.per_operation[&OperationKind::Put];
-        // A third was due in the stall and waited a quarter of a second on average, though only four
-        // were in flight at a time.
+        // A third of the operations were due during the stall and waited a quarter of a second on
+        // average, though only four were in flight at a time.
         let waited = puts.histogram().count_between(50_000_000, u64::MAX);
         such_that((puts.count(), waited, puts.quantile_ms(0.99)), |(count, waited, p99_ms)| {
             (1_490..=1_500).contains(count) && (400..=520).contains(waited) && *p99_ms > 400.0
@@ -263,7 +264,8 @@ async fn operations_not_started_in_time_are_errors_and_writes_without_a_reply_ar
 #[tokio::test]
 async fn a_planted_slowdown_slows_down() {
     let store = Store::new(Replies::Late);
-    // A busy processor slows both down. The best of each shows the difference as soon as there is a quiet moment.
+    // A busy processor slows both runs down. Compare the best result of each, which shows the
+    // difference once there is a quiet moment.
     let mut best = [0.0_f64; 2];
     eventually_async("the slowed drive is a fifth slower", async || {
         for (best, slowdown) in best.iter_mut().zip([0.0, 0.5]) {

@@ -24,7 +24,7 @@ use crate::load::workload::Generator;
 /// The clients of a thread and their settings.
 pub(super) struct ThreadPlan {
     pub(super) target: Arc<dyn Target>,
-    /// Its clients, by number.
+    /// The thread's clients, with their numbers.
     pub(super) clients: Vec<(usize, Generator)>,
     pub(super) pipeline: usize,
     pub(super) reply_timeout: Duration,
@@ -32,7 +32,7 @@ pub(super) struct ThreadPlan {
     pub(super) steps: Option<Arc<Steps>>,
     /// Operations due on this thread, in an open loop.
     pub(super) due: Option<Arc<DueQueue>>,
-    /// The share of each second for which it is blocked.
+    /// The share of each second for which the thread is blocked.
     pub(super) slowdown: f64,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct ThreadResult {
 
 /// A thread that has been started.
 pub(super) struct ThreadHandle {
-    /// Completes when all its clients are connected.
+    /// Completes when all clients of the thread are connected.
     pub(super) connected: oneshot::Receiver<anyhow::Result<()>>,
     /// Starts the clients.
     pub(super) begin: oneshot::Sender<Arc<DriveState>>,
@@ -59,7 +59,8 @@ pub(super) struct ThreadHandle {
 pub(super) fn start(number: usize, work: ThreadPlan) -> anyhow::Result<ThreadHandle> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        // Many replies arrive at once: polling for more after every 61 would cost more.
+        // Many replies arrive at once, so polling for IO after every 61 tasks (tokio's default)
+        // would cost more.
         .event_interval(127)
         .build()?;
     let (connected_sender, connected) = oneshot::channel();
@@ -72,7 +73,7 @@ pub(super) fn start(number: usize, work: ThreadPlan) -> anyhow::Result<ThreadHan
                 let sessions = connect(&work).await;
                 let sessions = match sessions {
                     Ok(sessions) => {
-                        // The receiver is gone only if the drive was abandoned; then `begun` fails
+                        // The receiver is gone only if the run was abandoned; then `begun` fails
                         // too.
                         let _ = connected_sender.send(Ok(()));
                         sessions
@@ -150,7 +151,8 @@ async fn run_client(mut client: Client, reply_timeout: Duration) {
     let until = client.until();
     let remaining = match until {
         Some(until) => until.saturating_duration_since(Instant::now()) + reply_timeout,
-        // Sessions time out by themselves; the drive ends after the last operation.
+        // No overall timeout: sessions time out by themselves, and the run ends after the last
+        // operation.
         None => Duration::from_secs(u64::from(u32::MAX)),
     };
     if timeout(remaining, poll_fn(|context| client.poll(context))).await.is_err() {

@@ -1,4 +1,4 @@
-//! Latencies of each tenth of a second: a stall shows that the percentiles of a whole run hide.
+//! Latencies for each tenth of a second. They show stalls that the percentiles of a whole run hide.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -34,7 +34,8 @@ impl Steps {
         }
     }
 
-    /// Ends each step of a thread on time. Returns the number of the last one, which ends with the last reply.
+    /// Ends each step of a thread on time. Returns the number of the last step, which ends with the
+    /// last reply.
     pub(super) async fn follow(self: Arc<Self>, local: Rc<ThreadState>) -> u64 {
         let (from, until) = (local.shared.measure_from, local.shared.until);
         for number in 0.. {

@@ -18,7 +18,7 @@ use crate::load::scratch::scratch_directory;
 pub struct EmbeddedTarget {
     engine: Engine,
     replicas: u64,
-    /// Removed when the target is dropped.
+    /// The temporary data directory, removed when the target is dropped.
     _fresh: Option<TempDir>,
 }
 
@@ -39,7 +39,7 @@ impl EmbeddedTarget {
         Ok(EmbeddedTarget { _fresh: Some(directory), ..target })
     }
 
-    /// Opens the engine in `directory`, which goes on with the data that are there and keeps them.
+    /// Opens the engine in `directory`. Existing data is used, and kept afterwards.
     ///
     /// # Errors
     ///
@@ -57,7 +57,7 @@ impl EmbeddedTarget {
         Ok(EmbeddedTarget { engine, replicas, _fresh: None })
     }
 
-    /// Its engine.
+    /// The engine.
     pub fn engine(&self) -> &Engine {
         &self.engine
     }
@@ -137,7 +137,8 @@ impl Session for EmbeddedSession {
 }
 
 async fn call(engine: &Engine, operation: Operation) -> Result<Outcome, Error> {
-    // Keys and values are slices of large chunks, which the engine would keep in memory.
+    // Copy keys and values: they are slices of large buffers, which the engine would otherwise keep
+    // alive.
     let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
     Ok(match operation {
         Operation::Get { key } => Outcome::read(engine.get(&key).await?),

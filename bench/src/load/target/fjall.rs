@@ -55,7 +55,8 @@ impl Store for FjallStore {
     }
 
     fn commit(&self, writes: &[Operation]) -> anyhow::Result<Vec<Outcome>> {
-        // All writes of a batch have the same sequence number: it may contain each key only once.
+        // All writes of a batch have the same sequence number, so a batch may contain each key only
+        // once.
         let mut last: BTreeMap<&Bytes, Option<&Bytes>> = BTreeMap::new();
         let mut outcomes = Vec::with_capacity(writes.len());
         for write in writes {

@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 ///
 /// # Errors
 ///
-/// If there are no hosts, or one has no address.
+/// If there are no hosts, or a host has no address.
 pub(super) async fn resolve(hosts: &[String]) -> anyhow::Result<Vec<SocketAddr>> {
     let mut addresses = Vec::with_capacity(hosts.len());
     for host in hosts {

@@ -1,9 +1,9 @@
 //! Embedded stores that have one writer at a time.
 //!
-//! Such a store syncs once per transaction, so a server built on it would collect writes while the
-//! disk is busy. This is measured here: one thread takes all waiting writes, commits them in one
-//! synced transaction and completes all of them. Reads run on the clients' threads and call the
-//! store directly.
+//! Such a store syncs once per transaction, so a server built on it would use group commit. The
+//! benchmark does the same: one thread takes all waiting writes, commits them in one synced
+//! transaction and completes all of them. Reads run on the clients' threads and call the store
+//! directly.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -74,7 +74,8 @@ struct Completions {
     waker: AtomicWaker,
 }
 
-/// An embedded store with its writer thread, which ends when this and all sessions are dropped.
+/// An embedded store with its writer thread. The thread ends when the target and all sessions are
+/// dropped.
 pub struct LocalTarget<S> {
     store: Arc<S>,
     writes: Sender<QueuedWrite>,
@@ -217,7 +218,7 @@ impl<S: Store> Session for LocalSession<S> {
     }
 }
 
-/// The contract of every [`Store`], for the tests of each.
+/// Conformance checks that the tests of every [`Store`] run.
 #[cfg(test)]
 pub(super) mod conformance {
     use super::*;
@@ -261,7 +262,7 @@ pub(super) mod conformance {
             let done = run(session, vec![(tag as u64, operation)]).await;
             assert_eq!(done, [Completion { tag: tag as u64, outcome: want }], "{step}");
         }
-        // Many in one transaction: only one of several swaps from the same value may succeed.
+        // Many swaps in one transaction: only one swap from the same value may succeed.
         let swaps = (0..100).map(|tag| (tag, swap(Some(b"7"), b"9"))).collect();
         let done = run(session, swaps).await;
         let swapped = done.iter().filter(|done| done.outcome == read(Some(b""))).count();

@@ -10,8 +10,8 @@
 //! * Every submitted operation is completed exactly once, whatever happens to the connection.
 //! * [`Outcome::NoEffect`] is returned only if the operation certainly had no effect; otherwise the
 //!   outcome is [`Outcome::Unknown`].
-//! * Each target describes the guarantees of its acknowledgements ([`Description`]): figures of two
-//!   stores are comparable only with them.
+//! * Each target describes the guarantees of its acknowledgements ([`Description`]), because
+//!   results of two stores are comparable only in light of their guarantees.
 //!
 //! What is absent: clocks and counters. The driver measures.
 
@@ -42,12 +42,12 @@ use serde::{Deserialize, Serialize};
 /// A boxed future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The properties that are printed beside the figures of a target.
+/// The properties that are printed next to a target's results.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
     /// The product: `flotilla`, `etcd`.
     pub name: String,
-    /// The version that it reports; empty if it reports none.
+    /// The version that the store reports; empty if it reports none.
     pub version: String,
     /// Number of copies, and how many must acknowledge: `3 processes, majority`.
     pub replication: String,
@@ -66,7 +66,7 @@ pub trait Target: Send + Sync {
     /// embedded store.
     fn processes(&self) -> Vec<u32>;
 
-    /// How often replicas had something to do since the target was opened; `None` if that is not known.
+    /// Number of replica wake-ups since the target was opened; `None` if unknown.
     fn wakeups(&self) -> Option<u64> {
         None
     }
@@ -77,7 +77,7 @@ pub trait Target: Send + Sync {
         None
     }
 
-    /// True if it has one request that writes several keys ([`Operation::PutMany`]).
+    /// True if the target can write several keys with one request ([`Operation::PutMany`]).
     fn takes_batches(&self) -> bool {
         false
     }
@@ -93,7 +93,8 @@ pub trait Target: Send + Sync {
 
 /// One client of a target.
 ///
-/// Connected and polled on one thread of the driver, within a runtime with network and timers.
+/// A session is connected and polled on one thread of the driver, within a runtime with IO and
+/// timers.
 pub trait Session: Send {
     /// Queues an operation. The driver bounds the operations in flight; `tag` is returned with the
     /// completion and is unique among them.

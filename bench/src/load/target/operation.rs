@@ -58,12 +58,12 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// True if it can change the stored data.
+    /// True if the operation can change the stored data.
     pub fn is_write(&self) -> bool {
         !matches!(self, Operation::Get { .. } | Operation::Scan { .. })
     }
 
-    /// Bytes of keys and values that it writes, without any overhead of the store.
+    /// Bytes of keys and values that the operation writes, without any overhead of the store.
     pub fn written_bytes(&self) -> u64 {
         let bytes = match self {
             Operation::Get { .. } | Operation::Scan { .. } => 0,
@@ -79,7 +79,8 @@ impl Operation {
         bytes as u64
     }
 
-    /// The number of operations that it counts as: the keys of a [`Operation::PutMany`], else one.
+    /// How many operations this request counts as: the number of keys of a [`Operation::PutMany`],
+    /// otherwise one.
     pub fn weight(&self) -> u64 {
         match self {
             Operation::PutMany { pairs } => pairs.len() as u64,
@@ -88,7 +89,7 @@ impl Operation {
     }
 }
 
-/// Kinds of operations that are counted apart.
+/// Kinds of operations that are counted separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OperationKind {
@@ -162,7 +163,7 @@ pub enum Outcome {
     },
     /// Certainly without effect.
     NoEffect(Reason),
-    /// It may have had an effect, or may still have one.
+    /// The operation may have had an effect, or may still have one.
     Unknown(Reason),
 }
 
@@ -195,6 +196,6 @@ impl Outcome {
 pub struct Completion {
     /// The tag from [`super::Session::submit`].
     pub tag: u64,
-    /// Its outcome.
+    /// The operation's outcome.
     pub outcome: Outcome,
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// A connection without any input for this long is closed. The servers reply to every request
-/// earlier than that, if only with an error.
+/// A connection without any input for this long is closed. A working server replies to every
+/// request sooner, if only with an error.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Measures the time since the latest input. The timer itself is reset only when it fires, so that
@@ -25,7 +25,8 @@ impl ReplyTimer {
         ReplyTimer { last_input, timer: Box::pin(sleep_until(last_input + REPLY_TIMEOUT)) }
     }
 
-    /// Call it when input arrived, and for the first request after an idle period.
+    /// Restarts the timeout. Call it when input arrives, and for the first request after an idle
+    /// period.
     pub(super) fn restart(&mut self) {
         self.last_input = Instant::now();
     }

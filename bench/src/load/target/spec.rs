@@ -22,7 +22,7 @@ pub enum TargetSpec {
     Embedded {
         /// Number of replicas, 1 to 9.
         replicas: u64,
-        /// Where its data are, and stay.
+        /// The data directory, which is kept afterwards; `None` for a temporary one.
         directory: Option<PathBuf>,
     },
     /// `resp://HOST:PORT[,…]`: Flotilla over the Redis protocol.
@@ -42,7 +42,7 @@ pub enum TargetSpec {
 /// Options that are not part of the target's text.
 #[derive(Clone, Debug, Default)]
 pub struct OpenOptions {
-    /// Where new directories are created; by default the system's temporary directory.
+    /// The parent of new directories; by default the system's temporary directory.
     pub directory: Option<PathBuf>,
     /// Number of shards of an embedded engine; by default one.
     pub shards: Option<u32>,

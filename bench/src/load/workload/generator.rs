@@ -13,7 +13,7 @@ use super::{Distribution, Values, Workload};
 use crate::load::keys::KeyFormat;
 use crate::load::target::{Operation, OperationKind};
 
-/// Keys and values are slices of chunks of this size.
+/// Size of the buffers from which keys and values are sliced.
 const ARENA_BYTES: usize = 16 << 10;
 
 /// Keys that were inserted during a run; shared by all clients.
@@ -64,7 +64,7 @@ impl InsertCounter {
 /// The next operation of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NextOperation {
-    /// The kind that it counts as.
+    /// The kind under which the operation is counted.
     pub kind: OperationKind,
     /// The request.
     pub operation: Operation,
@@ -79,7 +79,7 @@ enum KeyChooser {
     Scrambled(Zipfian, u64),
     Uniform,
     Latest(Zipfian),
-    /// The next position in the sequence, and the step to the one after it.
+    /// The next position in the sequence, and the stride.
     Sequential(u64, u64),
 }
 
@@ -96,10 +96,10 @@ pub struct Generators {
 }
 
 impl Generators {
-    /// Operations of `workload` for `clients` clients, whose puts have `batch` keys each. The same
-    /// `seed` gives the same operations, except that concurrent inserts extend the range of keys at
-    /// different times. `phase` distinguishes runs over one store: no value of a phase equals one
-    /// of another.
+    /// Creates generators of `workload` for `clients` clients, whose puts have `batch` keys each.
+    /// The same `seed` gives the same operations, except that concurrent inserts extend the key
+    /// range at different times. `phase` distinguishes runs against one store: different phases
+    /// never write the same value.
     ///
     /// # Panics
     ///
@@ -160,7 +160,8 @@ impl Generators {
         };
         let first_sequence = u64::from(self.phase) << 48;
         let (bytes, pool) = (self.workload.value_bytes, self.pool.clone());
-        // The constant separates neighbouring seeds and clients.
+        // Multiply the seed, so that adjacent seeds and client numbers do not produce the same
+        // streams.
         let seed = self.seed.wrapping_mul(0x2545_f491_4f6c_dd1d) ^ u64::from(client);
         Generator {
             mix,
@@ -252,7 +253,7 @@ impl Generator {
         before.iter().find(|(_, sum)| at < *sum).unwrap_or(last).0
     }
 
-    /// The number of an existing key.
+    /// Draws the number of an existing key.
     fn draw(&mut self) -> u64 {
         let keys = self.inserted.keys();
         match &mut self.chooser {
@@ -294,8 +295,7 @@ impl Generator {
         self.arena.split().freeze()
     }
 
-    /// Reserves space in the arena for one key or value, so that its content is not moved
-    /// piecemeal.
+    /// Reserves arena space for one key or value, so that it is written without reallocation.
     fn room(&mut self, bytes: usize) {
         if self.arena.capacity() < bytes {
             self.arena = BytesMut::with_capacity(bytes.max(ARENA_BYTES));

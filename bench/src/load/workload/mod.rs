@@ -66,9 +66,9 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// The expected number of inserts as in YCSB, for a run of as many operations as there are
-    /// keys: twice their number. Zipf's ranks are scattered over these too, so that the popular
-    /// keys stay the same while keys are inserted.
+    /// The number of inserts to plan for, as in YCSB: twice the inserts of a run with as many
+    /// operations as there are keys. Zipfian ranks are scattered over these future keys too, so
+    /// that the popular keys stay the same while keys are inserted.
     pub(crate) fn expected_inserts(&self) -> u64 {
         let inserts = |(kind, share): &(OperationKind, f64)| match kind {
             OperationKind::Insert => *share,

@@ -16,7 +16,7 @@ const YCSB_VALUE_BYTES: usize = 1_000;
 /// Default number of keys.
 const KEYS: u64 = 100_000;
 
-/// Most rows of a scan in YCSB.
+/// Maximum number of rows of a scan in YCSB.
 const SCAN_ROWS_MAX: u32 = 100;
 
 /// All names, for messages.
@@ -29,7 +29,7 @@ impl Workload {
     ///
     /// If there is neither such a name nor such a file, or the file is invalid.
     pub fn named(text: &str) -> anyhow::Result<Workload> {
-        // YCSB's papers call them `A` to `F`.
+        // Ignore case: YCSB's papers call the workloads `A` to `F`.
         let small = text.trim().to_ascii_lowercase();
         let name = if Path::new(text).exists() { text } else { &small };
         let zipfian = Distribution::Zipfian;
@@ -60,7 +60,7 @@ impl Workload {
         let bytes = std::fs::read(path).with_context(|| {
             format!("it is no workload ({NAMES}), and cannot be read as a file")
         })?;
-        // Java's files of properties are in Latin-1, which matters in comments only.
+        // Java property files are in Latin-1, which matters only in comments.
         let text = typed::decode(&bytes)
             .unwrap_or_else(|_| bytes.iter().copied().map(char::from).collect());
         let name = path.file_stem().map_or_else(String::new, |name| name.to_string_lossy().into());

@@ -14,8 +14,8 @@ use super::{Distribution, Workload};
 use crate::load::keys::KeyFormat;
 use crate::load::target::OperationKind;
 
-/// Properties that do not affect the load here. Those with a dot, of drivers and measurements, do
-/// not either.
+/// Properties that do not affect the load here. Properties with a dot in their name, which
+/// configure drivers and measurements, are ignored too.
 const WITHOUT_MEANING: [&str; 23] = [
     "columnfamily",
     "core_workload_insertion_retry_interval",
@@ -184,9 +184,9 @@ fn key_format(properties: &BTreeMap<String, String>) -> anyhow::Result<KeyFormat
 }
 
 /// Parses properties as Java does: `name=value`, `name: value` or `name value`; a backslash at the
-/// end of a line continues it; empty lines and those that begin with `#` or `!` are ignored; the
-/// last of several assignments counts. Names are converted to lower case: YCSB's own have no
-/// capitals, but its manual has.
+/// end of a line continues it; empty lines and lines that begin with `#` or `!` are ignored; the
+/// last of several assignments counts. Names are converted to lower case: YCSB's own names have no
+/// capitals, but its manual spells some with capitals.
 fn read(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
     let mut properties = BTreeMap::new();
     let mut lines = (1..).zip(text.lines().map(str::trim));

@@ -25,7 +25,7 @@ fn counts(workload: &Workload) -> BTreeMap<u64, usize> {
     counts
 }
 
-/// Spread keys end with their numbers.
+/// The number of a key in the `Spread` format, which is stored in its last eight bytes.
 fn number_of(key: &[u8]) -> u64 {
     u64::from_be_bytes(key[8..].try_into().unwrap())
 }

@@ -5,7 +5,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 /// Length of the header that identifies the writer.
 pub const VALUE_HEAD_BYTES: usize = 12;
 
-/// The bytes after the header are a window into a pool of this size; its position varies.
+/// Size of the pool of filler bytes. The bytes after a value's header are a window into the pool,
+/// at a varying position.
 const POOL_BYTES: usize = 64 << 10;
 
 /// Identifies the write of a value. Unique within a run.
@@ -13,7 +14,7 @@ const POOL_BYTES: usize = 64 << 10;
 pub struct ValueName {
     /// The client's number.
     pub client: u32,
-    /// The write's number at this client.
+    /// The client's sequence number for the write.
     pub sequence: u64,
 }
 

@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn ranks_are_scattered_as_ycsb_scatters_them() {
-        // Utils.fnvhash64 of 0, 1 and 2, computed apart from this code.
+        // YCSB's `Utils.fnvhash64` of 0, 1 and 2, computed independently of this code.
         let all = u64::MAX;
         assert_eq!(scramble(0, all), 6_284_781_860_667_377_211);
         assert_eq!(scramble(1, all), 8_517_097_267_634_966_620);

@@ -13,7 +13,7 @@ pub enum Scale {
     Log,
     /// Logarithmic to base 2, for numbers of shards and clients.
     Doubling,
-    /// Quantiles by their nines: 90 %, 99 % and 99.9 % have equal distances.
+    /// Quantiles, scaled by their number of nines: 90 %, 99 % and 99.9 % are evenly spaced.
     Quantile,
 }
 
@@ -89,7 +89,7 @@ impl Axis {
         ((place - self.from) / (self.to - self.from)).clamp(0.0, 1.0)
     }
 
-    /// True if its ticks have equal distances.
+    /// True if the axis has evenly spaced ticks.
     pub fn is_even(&self) -> bool {
         self.scale != Scale::Quantile
     }
@@ -99,7 +99,7 @@ impl Axis {
         (self.label)(value)
     }
 
-    /// Values and texts of the ticks, about `most` at most.
+    /// Values and labels of up to about `most` ticks.
     pub fn ticks(&self, most: usize) -> Vec<(f64, String)> {
         let values = match self.scale {
             Scale::Linear => self.linear_ticks(most),

@@ -16,11 +16,11 @@ pub struct Bar {
     pub label: String,
     /// A remark in a smaller font.
     pub detail: String,
-    /// The value that determines its length.
+    /// The value that determines the bar's length.
     pub value: f64,
     /// The value as text, with its unit.
     pub text: String,
-    /// Index of its colour.
+    /// Index of the bar's colour.
     pub colour: usize,
 }
 

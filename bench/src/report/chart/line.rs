@@ -10,11 +10,11 @@ const LABEL_HEIGHT: f64 = 15.0;
 /// One line.
 #[derive(Clone, Debug)]
 pub struct Series {
-    /// The label beside its end.
+    /// The label next to the end of the line.
     pub label: String,
-    /// Ordered by the x value.
+    /// The points, ordered by x.
     pub points: Vec<(f64, f64)>,
-    /// Index of its colour.
+    /// Index of the line's colour.
     pub colour: usize,
     /// True to draw a dot at each point.
     pub dots: bool,
@@ -100,8 +100,8 @@ impl LineChart {
         svg.text("title", (frame.right, frame.bottom + 35.0), Anchor::End, &self.x.title);
     }
 
-    /// Removes ticks whose texts would overlap: with equal distances every second or third stays,
-    /// otherwise those with enough space after the previous one.
+    /// Removes ticks whose labels would overlap. On an evenly spaced axis every n-th tick stays;
+    /// otherwise each tick stays that is far enough from the previous one.
     fn thin_out(&self, ticks: &mut Vec<(f64, String)>, frame: &Frame) {
         let touch = |left: &(f64, String), right: &(f64, String)| {
             let room = frame.x(self, right.0) - frame.x(self, left.0);

@@ -3,11 +3,12 @@
 //! Each chart is drawn twice, wide and narrow, and the page shows the one that fits, because a
 //! scaled-down chart is unreadable on a phone.
 //!
-//! They are drawn here because a plotting crate such as `plotters` would replace only the frame and the ticks. It has no
-//! quantile axis, lets labels overlap, and writes fixed colours and no tooltips, whereas these charts take their light
-//! or dark colours from the page's style sheet.
+//! The charts are drawn by hand, because a plotting crate such as `plotters` would replace only the
+//! frame and the ticks. That crate has no quantile axis, lets labels overlap, and writes fixed
+//! colours and no tooltips, whereas these charts take their light or dark colours from the page's
+//! style sheet.
 //!
-//! What is absent: results. Charts have only numbers, texts and units.
+//! What is absent: knowledge of benchmark results. Charts have only numbers, texts and units.
 
 mod axis;
 mod bars;

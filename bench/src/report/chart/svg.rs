@@ -39,11 +39,11 @@ pub fn colour(index: usize) -> String {
 /// The alignment of text to its point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Anchor {
-    /// To the right of it.
+    /// The text starts at the point.
     Start,
-    /// Around it.
+    /// The text is centred on the point.
     Middle,
-    /// To the left of it.
+    /// The text ends at the point.
     End,
 }
 
@@ -162,7 +162,7 @@ fn letter_ems(letter: char) -> f64 {
         'W' => 1.11,
         'a'..='z' | 'µ' | 'E' | 'F' | 'L' | 'S' | 'T' => 0.74,
         'A'..='Z' => 0.86,
-        // Most other letters are narrower, and wide scripts are as wide as high.
+        // An upper bound: most other letters are narrower, and full-width scripts are one em wide.
         _ => 1.01,
     }
 }

@@ -22,7 +22,7 @@ pub enum ReadError {
         /// The system's error.
         source: std::io::Error,
     },
-    /// It is not a document.
+    /// The file is not a result document.
     #[error("{}: not a result of flotilla-bench: {source}", path.display())]
     Format {
         /// The file.
@@ -30,7 +30,7 @@ pub enum ReadError {
         /// The parser's error.
         source: serde_json::Error,
     },
-    /// Another version of the harness wrote it.
+    /// The file was written with another schema version.
     #[error(
         "{}: written with schema {found}, and this program reads schema {SCHEMA}: measure again, or \
          use the program that wrote it", path.display()
@@ -38,7 +38,7 @@ pub enum ReadError {
     Schema {
         /// The file.
         path: PathBuf,
-        /// Its schema; `none` if it has none.
+        /// The file's schema; `none` if it has none.
         found: String,
     },
 }
@@ -78,7 +78,7 @@ impl Document {
             Err(_) => serde_json::from_slice(bytes),
         }
         .map_err(format)?;
-        // Checked for every result, so that results that were merged by hand are refused too.
+        // Check the schema of every result too, in case results were merged by hand.
         let parts = value.get("results").and_then(Value::as_array).into_iter().flatten();
         for part in std::iter::once(&value).chain(parts) {
             let schema = part.get("schema").unwrap_or(&Value::Null);

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //!
-//! * A figure carries its unit in its name; `None` means "was not measured", never zero.
+//! * A numeric field has its unit in its name; `None` means "not measured", never zero.
 //! * Errors (certainly without effect) and unknown outcomes are counted separately, and neither
 //!   counts as an operation.
 //! * A file of another schema is refused ([`ReadError::Schema`]). Fields may be added within a
@@ -43,8 +43,8 @@ pub struct Document {
     /// The command line, as typed.
     #[serde(default)]
     pub command: String,
-    /// In the order of measurement. Results with the same name and settings are rounds of one
-    /// measurement.
+    /// The results, in the order of measurement. Results with the same name and settings are rounds
+    /// of one measurement.
     pub results: Vec<RunResult>,
     /// Measurements that were not possible, with reasons.
     #[serde(default)]
@@ -98,9 +98,9 @@ pub struct RunResult {
     pub settings: RunSettings,
     /// From the first request to the last reply, warm-up excluded, in seconds.
     pub elapsed_s: f64,
-    /// By kind of operation (`get`, `put`); only those that succeeded.
+    /// Statistics of the successful operations, by kind (`get`, `put`).
     pub operations: BTreeMap<String, OperationResult>,
-    /// Successes of all kinds each second.
+    /// Successful operations of all kinds per second.
     pub per_second_total: f64,
     /// Operations that certainly had no effect, by reason.
     pub errors: BTreeMap<String, u64>,
@@ -123,10 +123,10 @@ pub struct RunResult {
     /// Latency curves by kind of operation: quantile (0 to 1) and milliseconds, ascending.
     #[serde(default)]
     pub percentiles: BTreeMap<String, Vec<(f64, f64)>>,
-    /// Further figures that only this kind of run has: gaps, keys read.
+    /// Additional metrics that only this kind of run has, such as gaps or keys read.
     #[serde(default)]
     pub figures: Vec<Figure>,
-    /// Remarks about the figures, in sentences.
+    /// Remarks about the results, in sentences.
     #[serde(default)]
     pub notes: Vec<String>,
 }
@@ -165,7 +165,7 @@ impl RunResult {
 pub struct RunSettings {
     /// The workload with its mix: `ycsb-a (50 % get, 50 % put)`.
     pub workload: String,
-    /// Connections, or tasks in process.
+    /// Number of clients: connections, or tasks for an embedded store.
     pub clients: u32,
     /// Requests in flight on each connection.
     pub pipeline: u32,
@@ -207,9 +207,10 @@ pub struct Event {
 pub struct Cost {
     /// CPU time of all servers for each successful operation, in microseconds.
     pub server_cpu_us_per_op: Option<f64>,
-    /// CPU time of the load generator, likewise.
+    /// CPU time of the load generator for each successful operation, in microseconds.
     pub client_cpu_us_per_op: Option<f64>,
-    /// The sum of both: the only value for an embedded store.
+    /// CPU time of servers and load generator together, per successful operation. For an embedded
+    /// store only this sum is known.
     #[serde(default)]
     pub total_cpu_us_per_op: Option<f64>,
     /// Bytes written to disk by the servers per acknowledged byte of keys and values (write
@@ -219,7 +220,7 @@ pub struct Cost {
     pub resident_bytes_max: Option<u64>,
 }
 
-/// A figure that is specific to a kind of run.
+/// A metric that is specific to one kind of run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Figure {
     /// The name: `longest write gap`.

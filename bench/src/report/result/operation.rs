@@ -9,7 +9,7 @@ use crate::load::latency::{Latencies, per_second};
 /// Number of points of a latency curve per halving of the distance to 100 %.
 const POINTS_PER_HALF: u32 = 5;
 
-/// One kind of operation.
+/// Throughput and latencies of one kind of operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OperationResult {
     /// Number of successes.
@@ -24,7 +24,7 @@ pub struct OperationResult {
     pub p99_ms: f64,
     /// The 99.9th percentile.
     pub p999_ms: f64,
-    /// The longest.
+    /// The maximum latency.
     pub max_ms: f64,
     /// The mean.
     pub mean_ms: f64,

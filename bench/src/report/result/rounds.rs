@@ -8,7 +8,7 @@ use super::{Document, RunResult};
 /// One measurement with all its rounds.
 #[derive(Clone, Debug)]
 pub struct Measurement<'a> {
-    /// In order of measurement; at least one.
+    /// The rounds, in order of measurement; at least one.
     pub rounds: Vec<&'a RunResult>,
 }
 

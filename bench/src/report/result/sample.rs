@@ -120,8 +120,9 @@ pub fn document() -> Document {
     }
 }
 
-/// `rounds` of one measurement on a shared machine, `factor` times as fast as [`result`]: rounds
-/// differ by some per cent, seconds by more, CPU time by less.
+/// Generates `rounds` rounds of one measurement on a shared machine, `factor` times as fast as
+/// [`result`]. Throughput varies by a few per cent between rounds and by more between seconds; CPU
+/// time varies less.
 pub fn rounds(rounds: u32, factor: f64, seed: u64) -> Vec<RunResult> {
     let mut random = StdRng::seed_from_u64(seed);
     // Approximately normal: the sum of four uniform numbers, scaled to a deviation of 1.
@@ -157,7 +158,7 @@ pub fn rounds(rounds: u32, factor: f64, seed: u64) -> Vec<RunResult> {
     (1..=rounds).map(round).collect()
 }
 
-/// Rising rates until the store no longer keeps up.
+/// Sample results at rising rates, until the store no longer keeps up.
 pub fn sweep() -> Vec<RunResult> {
     let rates = [5_000.0, 10_000.0, 20_000.0, 30_000.0, 40_000.0, 45_000.0, 50_000.0];
     let at = |rate: f64| {
@@ -182,7 +183,7 @@ pub fn sweep() -> Vec<RunResult> {
     rates.into_iter().map(at).collect()
 }
 
-/// Shards and clients from few to many.
+/// Sample results over increasing numbers of shards and clients.
 pub fn scale() -> Vec<RunResult> {
     let one = |shards: u32, clients: u32, per_second: f64, cpu: f64| {
         let mut result = result();
@@ -203,7 +204,7 @@ pub fn scale() -> Vec<RunResult> {
     shards.chain(clients).collect()
 }
 
-/// Several stores, in two workloads.
+/// Sample results of several stores in two workloads.
 pub fn peers() -> Vec<RunResult> {
     let stores = [
         (

@@ -1,15 +1,16 @@
-//! Backups: all keys of a cluster as of one moment, in files, and new clusters from them.
+//! Backups: a consistent snapshot of all keys of a cluster, written to files, and restores from
+//! these files.
 //!
-//! A backup is full, or has only what changed since another one, its base. [`Engine::backup_to`] keeps a folder
-//! of them, [`Engine::backup`] returns the bytes of a full one, [`restore`] makes a data directory, and
-//! [`Engine::restore_backup`] restores into the running cluster.
-//! `docs/internals/formats/backup.md` specifies the bytes.
+//! A backup is either full or incremental: the changes since another backup, its base.
+//! [`Engine::backup_to`] maintains a folder of backups, [`Engine::backup`] returns the bytes of a
+//! full backup, [`restore`] creates a data directory, and [`Engine::restore_backup`] restores into
+//! the running cluster. `docs/internals/formats/backup.md` specifies the file format.
 //!
 //! Invariants:
 //!
-//! * A backup that is cut off, altered, or not one at all is refused. Nothing of it is ever served.
-//! * Rows keep their versions and expiry, and shards the writes of sessions: a write that is repeated after
-//!   the restore is recognized, or refused if the shards are others.
+//! * A file that is truncated, altered or not a backup is refused. None of its data is ever served.
+//! * Rows keep their versions and expiry, and shards keep their session tables: a write that is
+//!   retried after the restore is deduplicated, or refused if the shard boundaries differ.
 //!
 //! What is absent: when backups are made, and how long they are kept.
 //!
@@ -17,7 +18,8 @@
 //! [`Engine::backup_to`]: crate::Engine::backup_to
 //! [`Engine::restore_backup`]: crate::Engine::restore_backup
 
-// The files themselves are written and read in `backup_file`. Here is what needs a data directory or a node:
+// `backup_file` reads and writes the files. This module has the parts that need a data directory or
+// a node:
 //
 // * `restore` builds a data directory from a backup, with `new_directory` and `store_order`.
 // * `stopped` opens a stopped node for a backup.

@@ -29,16 +29,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
-/// The rows count as the effect of this entry, which is in no log: replicas that join later cannot take
-/// them from the log, and get a snapshot.
+/// Index and term of the entry that the restored rows are attributed to. It is in no Raft log, so
+/// replicas that join later get a snapshot.
 const APPLIED: (u64, u64) = (1, 1);
 
-/// A directory that is being filled.
+/// A new data directory that a restore is filling.
 pub(super) struct NewDirectory {
     directory: Directory,
     journal: Journal,
     checkpointer: Checkpointer,
-    /// The present shard, and those that follow.
+    /// The shard being filled, followed by the remaining shards.
     shards: VecDeque<Descriptor>,
     import: Option<Import>,
     check: RowsCheck,
@@ -46,11 +46,12 @@ pub(super) struct NewDirectory {
     /// Bytes of rows since the last report of progress.
     added_bytes: usize,
     pages: PlacedPages,
-    /// The shards of the backup with keys of the present one.
+    /// Range, version counter and metadata of the backup's shards that overlap the shard being
+    /// filled.
     sources: Vec<(KeyRange, u64, ShardMeta)>,
-    /// Sessions that may have written before the backup began before this.
+    /// Any session that may have written before the backup started before this time.
     sessions_ms: u64,
-    /// The first records of all shards for the journal.
+    /// The initial journal records of all shards, written by `finish`.
     births: Vec<Write>,
     format: Format,
 }
@@ -80,7 +81,8 @@ impl NewDirectory {
                 .map_err(unstored)?;
         let mut format = FORMAT_OLDEST;
         if begin.users.is_some() {
-            // From now on a missing list is a loss, and older releases would let everyone in.
+            // In this format a missing user list counts as data loss. It also locks out older
+            // releases, which would admit every client.
             format = FORMAT_WITH_USERS;
             directory.set_marks(Marks { marked: format, ..Marks::default() }).map_err(unstored)?;
         }
@@ -102,7 +104,7 @@ impl NewDirectory {
         })
     }
 
-    /// Rows of this shard of the backup follow.
+    /// Begins a shard of the backup; its rows follow.
     pub(super) fn begin_source(&mut self, shard: &LayerShard) -> Result<(), BackupError> {
         let damaged = |error: DecodeError| BackupError::Damaged(error.to_string());
         let meta = ShardMeta::decode(shard.record.clone()).map_err(damaged)?;
@@ -124,14 +126,14 @@ impl NewDirectory {
         Ok(is_full)
     }
 
-    /// Adds the row that is the next one in the store.
+    /// Appends a row to the current chunk. Rows must come in the store's key order.
     fn load(&mut self, key: &Bytes, stored: &Bytes) -> Result<(), BackupError> {
         self.check.add_row(key, stored);
         push_row(&mut self.chunk, key, stored);
         if self.chunk.len() >= CHUNK_BYTES { self.write_chunk() } else { Ok(()) }
     }
 
-    /// All rows of a shard of the backup are there.
+    /// Ends the backup's shard with this `range`, and completes the new shards that end within it.
     pub(super) fn end_source(&mut self, range: &KeyRange) -> Result<(), BackupError> {
         let is_through = |shard: &Descriptor| match (&shard.range.end, &range.end) {
             (_, None) => true,
@@ -144,7 +146,8 @@ impl NewDirectory {
         Ok(())
     }
 
-    /// Journals the beginnings of all shards, and declares the directory complete.
+    /// Writes the initial records of all shards to the journal, and marks the directory as
+    /// complete.
     pub(super) fn finish(mut self) -> Result<(), BackupError> {
         self.checkpointer.shutdown().map_err(unstored)?;
         self.journal.write(&self.births).map_err(unstored)?;
@@ -158,7 +161,7 @@ impl NewDirectory {
     fn write_chunk(&mut self) -> Result<(), BackupError> {
         let descriptor = &self.shards[0];
         let import = self.import.get_or_insert_with(|| {
-            // Stored pages lie outside of the range of their keys.
+            // Collection pages are stored outside of their shard's key range.
             self.checkpointer.handle().import(descriptor.group, KeyRange::whole())
         });
         let chunk = Bytes::from(std::mem::take(&mut self.chunk));
@@ -180,7 +183,7 @@ impl NewDirectory {
         let end = descriptor.range.end.clone();
         let (version, meta) = self.meta(descriptor);
         if meta.format > self.format {
-            // Before the first byte of this format.
+            // Mark the directory with the new format before any data in that format is written.
             self.format = meta.format;
             let marks = Marks { marked: self.format, ..Marks::default() };
             self.directory.set_marks(marks).map_err(unstored)?;
@@ -197,7 +200,7 @@ impl NewDirectory {
         for change in [Change::Birth { meta: birth }, append, Change::Compact { index, term }] {
             self.births.push(Write { group, ticket: 0, change });
         }
-        // Those that reach further are needed for the next shard.
+        // Keep the backup's shards that extend beyond this shard: the next shard needs them.
         self.sources.retain(|(range, ..)| match (&range.end, &end) {
             (None, Some(_)) => true,
             (Some(source), Some(end)) => source > end,
@@ -206,7 +209,8 @@ impl NewDirectory {
         Ok(())
     }
 
-    /// Version counter and record of a shard, from those of the backup with the same keys.
+    /// Derives the version counter and metadata of a new shard from the backup's shards that
+    /// overlap it.
     fn meta(&self, descriptor: Descriptor) -> (u64, ShardMeta) {
         if let [(range, version, meta)] = &self.sources[..]
             && *range == descriptor.range

@@ -1,7 +1,8 @@
-//! A data directory from a backup: the first node of a new cluster, which others can join.
+//! Restores a backup into a data directory: the first node of a new cluster, which other nodes can
+//! join.
 //!
-//! Until the backup was read to its end, a file marks the directory as incomplete: no node starts on it. So it can
-//! be a mount point.
+//! Until the whole backup is read, a marker file flags the directory as incomplete, and no node
+//! starts on it. No rename is needed, so the directory can be a mount point.
 
 use super::new_directory::NewDirectory;
 use super::store_order::SPOOLS;
@@ -28,34 +29,34 @@ use std::path::Path;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RestoreOptions {
-    /// The first keys of all shards but the first; `None`: the shards of the backup. With other shards, a named
-    /// write from before the backup is refused when it is repeated.
+    /// The first key of each shard but the first; `None` keeps the backup's shards. With different
+    /// shards, a retry of a session write from before the backup is refused.
     pub split_keys: Option<Vec<Bytes>>,
     /// The name of the new cluster; `None`: that of the backup.
     pub cluster_name: Option<String>,
 }
 
 impl RestoreOptions {
-    /// Other shards than those of the backup: `keys` are the first ones of all shards but the first.
+    /// Uses different shards than the backup: `keys` has the first key of each shard but the first.
     #[must_use]
     pub fn split_at(self, keys: Vec<Bytes>) -> RestoreOptions {
         RestoreOptions { split_keys: Some(keys), ..self }
     }
 
-    /// Another name for the new cluster.
+    /// Sets the name of the new cluster.
     #[must_use]
     pub fn cluster_name(self, name: String) -> RestoreOptions {
         RestoreOptions { cluster_name: Some(name), ..self }
     }
 }
 
-/// Creates `directory` with the data of a full backup: that of a single node, whose cluster is a new one. Start
-/// it, and let others join. Blocks.
+/// Restores a full backup into `directory`, as the data directory of a new single-node cluster.
+/// Start that node, then let others join. Blocks.
 ///
 /// # Errors
 ///
-/// [`BackupError`] if the backup is not whole, the directory exists and is not empty, or the disk fails.
-/// Then the directory is as before.
+/// [`BackupError`] if the backup is incomplete or damaged, the directory exists and is not empty,
+/// or the disk fails. The directory is then left as it was.
 pub fn restore(
     input: impl Read + 'static,
     directory: &Path,
@@ -66,8 +67,8 @@ pub fn restore(
     restore_layers(Layers::open(vec![Input::stream(input)])?, directory, options, on_progress)
 }
 
-/// As [`restore`], from a file, or from the newest backup in a folder. A backup of changes needs those that it is
-/// based on in the same folder.
+/// As [`restore`], from a file, or from the newest backup in a folder. An incremental backup needs
+/// its base backups in the same folder.
 ///
 /// # Errors
 ///
@@ -99,7 +100,8 @@ const WRITTEN: [&str; 13] = [
     RESTORING_FILE,
 ];
 
-/// What is left of an interrupted restore may be replaced, if there is nothing else beside it.
+/// Checks that a restore may use `directory`: it must be missing, empty, or hold only the leftovers
+/// of an interrupted restore.
 pub(super) fn check_new(directory: &Path) -> Result<(), BackupError> {
     if !directory.exists() {
         return Ok(());
@@ -107,7 +109,7 @@ pub(super) fn check_new(directory: &Path) -> Result<(), BackupError> {
     let names = names(directory)?;
     let is_interrupted = names.iter().any(|name| name.as_os_str() == RESTORING_FILE)
         && names.iter().all(|name| WRITTEN.iter().any(|written| name == written));
-    // A restore takes the lock before it writes its mark.
+    // A restore creates the lock file before its marker file, so a lone lock file counts as empty.
     let is_empty = names.iter().all(|name| name == LOCK_FILE);
     match is_empty || is_interrupted {
         true => Ok(()),
@@ -115,7 +117,7 @@ pub(super) fn check_new(directory: &Path) -> Result<(), BackupError> {
     }
 }
 
-/// What is in the directory, except what file systems have in their roots.
+/// Lists the directory's entries, except `lost+found`.
 fn names(directory: &Path) -> Result<Vec<OsString>, BackupError> {
     let names = directory.read_dir().and_then(|entries| {
         entries.map(|entry| entry.map(|entry| entry.file_name())).collect::<Result<Vec<_>, _>>()
@@ -136,7 +138,7 @@ fn restore_layers(
     let failed = |error: std::io::Error| BackupError::from(error).at(directory);
     let is_new = !directory.exists();
     std::fs::create_dir_all(directory).map_err(failed)?;
-    // Another restore may write there.
+    // Another restore may be writing to this directory.
     if matches!(RealFs.try_lock(directory), Err(LockError::Held { .. })) {
         return Err(BackupError::Busy.at(directory));
     }
@@ -146,7 +148,7 @@ fn restore_layers(
         .map_err(BackupError::from)
         .and_then(|()| fill(layers, directory, options, on_progress));
     if restored.is_err() {
-        // If this fails too, the mark is still there.
+        // If the cleanup fails too, the marker file remains, so no node starts on the directory.
         let cleared = clear(directory);
         if is_new && cleared.is_ok() {
             let _ = std::fs::remove_dir(directory);
@@ -155,7 +157,7 @@ fn restore_layers(
     restored
 }
 
-/// Deletes what a restore has written; the mark at last.
+/// Deletes the files that a restore has written, the marker file last.
 fn clear(directory: &Path) -> std::io::Result<()> {
     let mut names = names(directory).map_err(|error| std::io::Error::other(error.to_string()))?;
     names.retain(|name| WRITTEN.iter().any(|written| name == written));
@@ -175,7 +177,7 @@ fn fill(
 ) -> Result<BackupInfo, BackupError> {
     let users = layers.begin().users.clone();
     let mut target = NewDirectory::create(path, layers.begin(), options)?;
-    // From now on a missing list is a loss.
+    // Record that the directory has a user list: from now on a missing list counts as data loss.
     lists::found_users(path)?;
     if let Some(users) = users {
         let damaged = |error: DecodeError| BackupError::Damaged(format!("the users: {}", error.0));

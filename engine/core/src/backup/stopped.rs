@@ -1,4 +1,4 @@
-//! A stopped node that is a cluster by itself, opened for a backup.
+//! Opens a stopped single-node cluster for a backup.
 
 use super::BackupError;
 use crate::data::directory::Directory;
@@ -11,7 +11,8 @@ use std::path::Path;
 ///
 /// # Errors
 ///
-/// [`BackupError::Refused`] if it is not the directory of a node that is a cluster by itself, or cannot be opened.
+/// [`BackupError::Refused`] if the directory does not belong to a single-node cluster, or cannot be
+/// opened.
 pub fn open_stopped(directory: &Path) -> Result<BlockingEngine, BackupError> {
     let refused = |error: Error| BackupError::Refused(error.to_string());
     let identity = Directory::identity(directory).map_err(refused)?;

@@ -1,8 +1,9 @@
-//! The rows of a restored shard in the order of the store, which loads only ascending keys.
+//! Reorders the rows of a restored shard for the store, which imports only ascending keys.
 //!
-//! A backup has the pages of a collection behind its head. The store has all pages together, in the order of their numbers,
-//! between the keys. So collections get ascending numbers, and their pages wait in a file until the shard's end, as do the few
-//! keys that belong behind them.
+//! In a backup the pages of a collection follow its head row. The store keeps all pages in one key
+//! range, ordered by collection number, between the other keys. So collections get ascending
+//! numbers, and their pages are spooled to a file until the shard ends, as are the few keys that
+//! sort after the pages.
 
 use super::BackupError;
 use crate::splits::escape_key;
@@ -16,17 +17,18 @@ use std::path::{Path, PathBuf};
 /// Rows are written to the store in chunks of this size, unless a row is larger.
 pub(super) const CHUNK_BYTES: usize = 1 << 20;
 
-/// The files in the data directory: for pages, and for the keys behind them.
+/// The spool files in the data directory: one for collection pages, one for the keys that sort
+/// after them.
 pub(super) const SPOOLS: [&str; 2] = ["restoring.pages", "restoring.keys"];
 
 /// A key and its stored row.
 type StoredRow = (Bytes, Bytes);
 
-/// Gives collections their numbers, and holds rows back.
+/// Renumbers collections, and spools the rows that the store cannot import yet.
 pub(super) struct PlacedPages {
-    /// The number of the last head.
+    /// The number given to the most recent collection.
     collection: u128,
-    /// No stored page has a lower key.
+    /// Lower bound of the stored keys of collection pages.
     first_page: Bytes,
     spools: [Spool; 2],
 }
@@ -74,7 +76,7 @@ impl PlacedPages {
         Ok(Some((key.clone(), stored)))
     }
 
-    /// At the end of a shard: the next of the rows that were held back. `None` after the last ones.
+    /// Returns the next chunk of spooled rows at the end of a shard, or `None` when none are left.
     pub(super) fn next_held(&mut self) -> Result<Option<Vec<StoredRow>>, BackupError> {
         for spool in &mut self.spools {
             if let Some(chunk) = spool.pop()? {
@@ -85,12 +87,12 @@ impl PlacedPages {
     }
 }
 
-/// Chunks of rows, which are all written before the first is read.
+/// A temporary file of row chunks. All chunks are written before the first is read.
 struct Spool {
     path: PathBuf,
-    /// With the lengths of its chunks that were not read yet, and whether reading has begun.
+    /// The open file, the lengths of its unread chunks, and whether reading has begun.
     file: Option<(File, std::collections::VecDeque<usize>, bool)>,
-    /// The last rows.
+    /// The newest rows, not yet written to the file.
     chunk: Vec<u8>,
 }
 

@@ -1,10 +1,11 @@
-//! The data directory of a node that is left over from its cluster: a backup of it, or a new cluster.
+//! Makes a backup or a new cluster from the data directory of a lost cluster's surviving node.
 //!
-//! The directory may have the last copy of the data, and the other nodes may come back. So it is only read: a copy of
-//! it starts without any ports, each replica as the only voter of its shard. A replica has all that was acknowledged
-//! until its last contact with the others, and perhaps writes that were never acknowledged.
+//! The directory may hold the last copy of the data, and the other nodes may come back, so it is
+//! only read. A node without any ports is started on a copy, with each replica as the only voter of
+//! its shard. A replica has all writes acknowledged up to its last contact with its peers, and
+//! perhaps writes that were never acknowledged.
 //!
-//! What is absent: going on in a cluster that has living nodes.
+//! What is absent: forced recovery of a cluster that still has running nodes.
 
 use super::restore::{check_new, restore};
 use super::working_copy::WorkingCopy;
@@ -30,16 +31,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// Longest time until all shards have applied their logs.
+/// Timeout for all shards to apply their logs.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The lost nodes may have used as many versions of rows. A client that knows one of them must not take another row for
-/// the one that it has read.
+/// Added to each shard's version counter, because the lost nodes may have issued up to this many
+/// more row versions. A reused version could make a client mistake a new row for the one it had
+/// read.
 const VERSIONS_SKIPPED: u64 = 1 << 32;
 
 const PIPE_BYTES: usize = 1 << 20;
 
-/// True if the data directory belongs to a node whose cluster has others.
+/// True if the data directory belongs to a cluster with more than one node.
 ///
 /// # Errors
 ///
@@ -50,7 +52,7 @@ pub fn has_others(directory: &Path) -> Result<bool, BackupError> {
     Ok(owner.is_some_and(|owner| owner.has_others))
 }
 
-/// What a stopped node has of the data of its cluster.
+/// The part of a cluster's data that one stopped node holds, opened for reading.
 #[derive(Debug)]
 pub struct Survivor {
     engine: BlockingEngine,
@@ -61,12 +63,14 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Reads the data directory of a stopped node. Its copy is made beside `target`, and needs as much space. Blocks.
+    /// Opens the data directory of a stopped node. The directory is first copied next to `target`,
+    /// which needs as much free space as the directory takes. Blocks.
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if a node runs on the directory, or it cannot be read. [`BackupError::Incomplete`] if it lacks
-    /// shards or has damaged ones, unless `accepts_loss`: then it has what is left of them.
+    /// [`BackupError`] if a node is running on the directory, or it cannot be read.
+    /// [`BackupError::Incomplete`] if shards are missing or damaged, unless `accepts_loss` is set:
+    /// then the result has what remains of them.
     pub fn open(
         directory: &Path,
         target: &Path,
@@ -76,8 +80,9 @@ impl Survivor {
         Survivor::start(directory, &record, WorkingCopy::copy(directory, target)?, accepts_loss)
     }
 
-    /// The same for a `target` where no plain rows may be written, as that of an encrypted backup. The copy is the folder
-    /// `backup.copy` in the data directory. If the process is killed, the next call or the node deletes it.
+    /// Like `open`, for a `target` where no unencrypted rows may be written, such as that of an
+    /// encrypted backup. The copy is the folder `backup.copy` in the data directory. If the process
+    /// is killed, the next call or the node deletes the copy.
     ///
     /// # Errors
     ///
@@ -104,7 +109,8 @@ impl Survivor {
     ) -> Result<Survivor, BackupError> {
         let lacks_users = accepts_loss && lists::former_users(copy.path()).serial() == 0;
         if lacks_users {
-            // A lost list must not let every client in. That of the meta group replaces it, if it is there.
+            // A lost user list must not admit every client, so disable `default`. The meta group's
+            // list, if there is one, replaces this list.
             let users = [("default".into(), "off ~* &* +@all".into())].into();
             lists::save_users(copy.path(), &UserList { version: 1, users })?;
         }
@@ -137,11 +143,12 @@ impl Survivor {
         Ok(survivor)
     }
 
-    /// Ends what was under way when the node stopped. Returns the keys of which it has no copy, and whether it has a copy of any.
+    /// Resolves the handovers and restores that were in progress when the node stopped. Returns the
+    /// key ranges of which the node has no copy, and whether it has a copy of any range.
     fn settle(&self) -> Result<(Vec<KeyRange>, bool), BackupError> {
         let (router, remaining) =
             (Host::router(self.engine.engine()), self.remaining.lock().shards.clone());
-        // Their logs may have handovers.
+        // The shards' logs may contain handovers, which change their key ranges.
         let deadline = std::time::Instant::now() + START_TIMEOUT;
         wait(router.mend_ranges_alone(&remaining, deadline))
             .map_err(|error| refused(Error::from(error)))?;
@@ -157,20 +164,23 @@ impl Survivor {
         Ok((missing, !present.is_empty()))
     }
 
-    /// When the newest write was accepted that it has, by the clock of the cluster. What other nodes have acknowledged
-    /// later without this one is missing. `None`: there are no others, or no writes.
+    /// The time, by the cluster's clock, of the newest write that this node has. Later writes that
+    /// other nodes acknowledged without it are missing. `None` if the cluster has no other nodes,
+    /// or there are no writes.
     pub fn newest_write(&self) -> Option<SystemTime> {
         let newest_ms = self.remaining.lock().newest_write_ms;
         (self.has_others && newest_ms > 0)
             .then(|| SystemTime::UNIX_EPOCH + Duration::from_millis(newest_ms))
     }
 
-    /// What is damaged in it, if that was accepted: these shards have the rows of their last checkpoint, or none.
+    /// Describes the damage accepted with `accepts_loss`. Damaged shards have the rows of their
+    /// last checkpoint, or none.
     pub fn damage(&self) -> Vec<String> {
         self.remaining.lock().damage.clone()
     }
 
-    /// Its rows, for [`write_to`] and [`create`](crate::backup_file::create).
+    /// Takes a backup point of the node's rows, as a source for [`write_to`] and
+    /// [`create`](crate::backup_file::create).
     ///
     /// # Errors
     ///
@@ -190,12 +200,13 @@ impl Survivor {
 
 impl Drop for Survivor {
     fn drop(&mut self) {
-        // The copy is deleted, whatever happens to it.
+        // Shutdown errors do not matter: the working copy is deleted anyway.
         let _ = self.engine.shutdown();
     }
 }
 
-/// A source whose new writes get versions that were never used.
+/// A backup source with raised version counters, so that writes after a restore reuse no row
+/// version.
 struct LaterVersions<S> {
     source: S,
     shards: Vec<SourceShard>,
@@ -240,11 +251,11 @@ impl<S: Source> Source for LaterVersions<S> {
     }
 }
 
-/// What a new cluster has of an old one.
+/// The result of `recover`: what the new cluster holds of the old cluster's data.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Recovered {
-    /// The keys.
+    /// Summary of the recovered keys.
     pub info: BackupInfo,
     /// As [`Survivor::newest_write`].
     pub newest_write: Option<SystemTime>,
@@ -252,8 +263,9 @@ pub struct Recovered {
     pub damage: Vec<String>,
 }
 
-/// Makes the data directory `new`: that of a single node with the data of `directory`, whose cluster has lost its other
-/// nodes. It is a cluster of its own, which others can join. `directory` is unchanged. Blocks.
+/// Creates the data directory `new` from `directory`, whose cluster has lost its other nodes. The
+/// result is a new single-node cluster, which other nodes can join. `directory` is unchanged.
+/// Blocks.
 ///
 /// # Errors
 ///
@@ -283,7 +295,7 @@ pub fn recover(
     });
     match (restored, written) {
         (Ok(info), _) => Ok(Recovered { info, newest_write, damage }),
-        // Then the reader only knows that the rows end.
+        // If the writer failed, the reader only sees a truncated backup: report the writer's error.
         (Err(BackupError::Cut), Err(error)) => Err(error.at(directory)),
         (Err(error), _) => Err(error),
     }

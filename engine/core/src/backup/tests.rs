@@ -1,5 +1,5 @@
-//! Random histories: whatever was written, deleted, interrupted and altered before, a backup has exactly the
-//! rows of its moment.
+//! Randomized tests: after any history of writes, deletes, interrupted backups and damaged files, a
+//! backup has exactly the rows of its backup point.
 
 use super::{
     BackupError, BackupOptions, PinnedChunk, RestoreOptions, Source, SourceShard, restore_from,
@@ -17,7 +17,7 @@ use flotilla_storage::store::{
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-/// A sequence of numbers that a seed determines.
+/// A seeded pseudo-random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -77,7 +77,8 @@ impl Cluster {
         }
     }
 
-    /// Writes some pages of one of two collections that take turns under a key, and a key between the head and their names.
+    /// Writes some pages of one of two collections that alternate under a key, and a plain key that
+    /// sorts between the head row and the page names.
     fn change_collection(&mut self, number: u64, count: u64, dice: &mut Dice) {
         let (key, collection) = (key(number), u128::from(number + dice.roll(2)));
         let put = |key, value, flags| RowChange::Put { key, value, flags, expires_at_ms: None };
@@ -119,7 +120,7 @@ struct Kept {
     shards: Vec<SourceShard>,
     rows: Vec<PinnedRows>,
     bytes_max: usize,
-    /// Then the node goes away.
+    /// Chunks to serve before a node failure is simulated.
     chunks_left: u64,
 }
 
@@ -169,7 +170,7 @@ fn newest(folder: &Path) -> Vec<(Bytes, Bytes)> {
     rows
 }
 
-/// Cuts what an interrupted backup has left, and alters its last bytes, as a crash of the machine may.
+/// Truncates the partial file of an interrupted backup and zeroes its tail, as a machine crash may.
 fn spoil(folder: &Path, dice: &mut Dice) {
     let path = folder.join("unfinished.partial");
     if let Ok(mut bytes) = std::fs::read(&path)
@@ -188,7 +189,7 @@ fn backups_have_exactly_the_rows_of_their_moment() {
     for seed in 0..seeds {
         let dice = &mut Dice(seed);
         let folder = tempfile::tempdir().unwrap();
-        // The second one was restored from a backup of the first one, and has gone its own way since.
+        // The second cluster models a restore from a backup of the first, and diverges afterwards.
         let mut clusters = [Cluster::new(), Cluster::new()];
         let common = dice.roll(1000);
         for cluster in &mut clusters {
@@ -220,7 +221,7 @@ fn backups_have_exactly_the_rows_of_their_moment() {
     }
 }
 
-/// Clocks are set back, and those of nodes differ.
+/// Clocks can be set back, and differ between nodes.
 #[test]
 fn the_newest_backup_is_the_last_one_whatever_the_clock_says() {
     let folder = tempfile::tempdir().unwrap();
@@ -241,7 +242,7 @@ fn two_restores_do_not_write_into_one_directory() {
     create(&mut cluster.source(1, 1000, 9), &backup, BackupOptions::default(), &mut |_| {})
         .unwrap();
     let target = folder.path().join("new");
-    // Another one is filling it.
+    // Simulate another restore that is filling the directory.
     std::fs::create_dir(&target).unwrap();
     std::fs::write(target.join(RESTORING_FILE), "").unwrap();
     let other = Directory::open_incomplete(&target, NodeId(1)).unwrap();
@@ -249,14 +250,16 @@ fn two_restores_do_not_write_into_one_directory() {
     assert!(matches!(refused.cause(), BackupError::Busy), "{refused}");
     assert!(other.path().join("node").exists());
     drop(other);
-    // It was interrupted: no node starts on its rest, and the restore can be repeated.
+    // After an interrupted restore no node starts on the leftovers, and the restore can be
+    // repeated.
     let unfinished = Directory::open(&target, NodeId(1)).err().unwrap();
     assert!(unfinished.to_string().contains("only a part of a backup"), "{unfinished}");
     restore_from(&backup, &target, &options, &mut |_| {}).unwrap();
     assert!(Directory::open(&target, NodeId(1)).is_ok());
 }
 
-/// A file of the same name as the mark of an unfinished restore does not make a directory one.
+/// A foreign file named like the restore's marker file does not make its directory an unfinished
+/// restore.
 #[test]
 fn a_restore_deletes_nothing_of_others() {
     let folder = tempfile::tempdir().unwrap();
@@ -299,7 +302,7 @@ fn shards_out_of_order_are_refused() {
     assert!(matches!(refused, Err(BackupError::Refused(_))));
 }
 
-/// Else no backup would be made until an operator looks.
+/// Otherwise backups would keep failing until an operator intervenes.
 #[test]
 fn a_damaged_backup_does_not_prevent_the_next_one() {
     let folder = tempfile::tempdir().unwrap();

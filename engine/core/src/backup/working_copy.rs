@@ -9,10 +9,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Damaged files that a node has moved aside begin with this.
+/// Name prefix of the damaged store files that a node has moved aside.
 const MOVED_ASIDE: &str = "store.redb.damaged";
 
-/// The copy. Dropping it deletes it.
+/// A temporary copy of a data directory, deleted on drop.
 #[derive(Debug)]
 pub(super) struct WorkingCopy {
     path: PathBuf,
@@ -27,8 +27,8 @@ impl WorkingCopy {
         WorkingCopy::copy_to(directory, place(directory, target)?)
     }
 
-    /// Copies it to a folder of its own, so that its rows reach no place that did not have them. A copy that an
-    /// interrupted attempt has left beside `target` is deleted.
+    /// Copies the directory into a subfolder of itself, so that its rows are written nowhere else.
+    /// Deletes a copy that an interrupted attempt left beside `target`.
     pub(super) fn copy_within(directory: &Path, target: &Path) -> Result<WorkingCopy, BackupError> {
         let beside = place(directory, target)?;
         if is_copy(&beside) {
@@ -40,7 +40,8 @@ impl WorkingCopy {
     fn copy_to(directory: &Path, path: PathBuf) -> Result<WorkingCopy, BackupError> {
         let _original = lock(directory)?;
         let failed = |error: io::Error| BackupError::from(error).at(&path);
-        // What an interrupted attempt has left: an empty folder if it had no mark yet, or no longer.
+        // Remove the leftovers of an interrupted attempt: a marked copy, or an empty folder whose
+        // marker file was not yet written or already deleted.
         if path.exists() && fs::remove_dir(&path).is_err() {
             if !is_copy(&path) {
                 let text = "the data directory is copied to there first, but it exists, and is no such copy: move it away";
@@ -90,7 +91,8 @@ fn remove_unused(path: &Path) -> Result<(), BackupError> {
     remove(path).map_err(|error| BackupError::from(error).at(path))
 }
 
-/// Deletes a copy. The mark goes last, so that the next attempt knows what an interruption leaves.
+/// Deletes a copy. The marker file goes last, so that the next attempt recognizes the leftovers of
+/// an interruption.
 fn remove(path: &Path) -> io::Result<()> {
     for entry in path.read_dir()? {
         let entry = entry?;
@@ -106,7 +108,7 @@ fn remove(path: &Path) -> io::Result<()> {
 /// The path of the copy. It must not lie in the original, which would grow without end.
 fn place(directory: &Path, target: &Path) -> Result<PathBuf, BackupError> {
     let failed = |error: io::Error| BackupError::from(error).at(target);
-    // Without a slash at the end.
+    // Drop a trailing slash.
     let target: PathBuf = std::path::absolute(target).map_err(failed)?.components().collect();
     let mut name = target.file_name().map_or_else(OsString::new, OsString::from);
     name.push(".copy");
@@ -120,14 +122,16 @@ fn place(directory: &Path, target: &Path) -> Result<PathBuf, BackupError> {
     Ok(path)
 }
 
-/// True if `folder` is the data directory or in it, perhaps by a folder of that which is a link.
+/// True if `folder` is inside the data directory `original`, or inside the target of its journal or
+/// store symlink.
 fn is_within(folder: &Path, original: &Path) -> bool {
     let links = [JOURNAL, STORE].map(|name| fs::canonicalize(original.join(name)));
     folder.starts_with(original)
         || links.into_iter().flatten().any(|linked| folder.starts_with(linked))
 }
 
-/// Locks a directory without creating anything in it. `None`: no node can run there.
+/// Locks a directory without creating anything in it. Returns `None` if no node can be running
+/// there.
 fn lock(directory: &Path) -> Result<Option<DirectoryLock>, BackupError> {
     if !directory.join(LOCK_FILE).exists() {
         return Ok(None);
@@ -138,7 +142,7 @@ fn lock(directory: &Path) -> Result<Option<DirectoryLock>, BackupError> {
             let text = "a process uses it, its node or a command like this one: stop that first";
             Err(BackupError::Refused(text.to_owned()).at(directory))
         }
-        // On a read-only disk.
+        // The disk may be read-only.
         Err(LockError::Io { .. }) => Ok(None),
     }
 }
@@ -148,13 +152,13 @@ fn create_private(path: &Path) -> io::Result<()> {
     #[cfg(unix)]
     {
         use std::os::unix::fs::DirBuilderExt;
-        // It has all data.
+        // Owner only: the copy contains all data.
         builder.mode(0o700);
     }
     builder.recursive(true).create(path)
 }
 
-/// The files of a data directory, and its folders.
+/// The files and folders of a data directory that need to be copied.
 fn content(directory: &Path) -> io::Result<Vec<(OsString, fs::Metadata)>> {
     let mut found = Vec::new();
     for entry in directory.read_dir()? {

@@ -1,7 +1,8 @@
-//! A new backup in a file.
+//! Writes a new backup to a file.
 //!
-//! It is written under a name that ends in `.partial`, and gets its own when it is complete and durable. What an
-//! interrupted attempt has left is used by the next one, which need not read the same rows from the cluster again.
+//! The file is written under a name that ends in `.partial`, and renamed when it is complete and
+//! durable. The next attempt reuses the partial file of an interrupted one, so it need not read the
+//! same rows from the cluster again.
 
 use super::encryption::{Encrypted, is_encrypted};
 use super::folder::{BackupFile, Chain, EXTENSION, list_unauthenticated, open};
@@ -15,7 +16,8 @@ use std::io::{BufWriter, ErrorKind, Seek};
 use std::path::{Path, PathBuf, is_separator};
 use std::time::{Duration, SystemTime};
 
-/// A backup in a folder is full again after so many with changes only: a restore reads them all.
+/// After this many incremental backups in a folder the next one is full, because a restore reads
+/// the whole chain.
 const CHANGES_MAX: usize = 30;
 
 const WRITE_BYTES: usize = 1 << 20;
@@ -28,18 +30,18 @@ pub struct BackupOptions {
     pub is_full: bool,
     /// Replace a file of the same name.
     pub is_replacing: bool,
-    /// Encrypt it with the last secret of [`use_secret`](super::use_secret).
+    /// Encrypt the backup with the secret last passed to [`use_secret`](super::use_secret).
     pub is_encrypted: bool,
 }
 
 impl BackupOptions {
-    /// A full backup.
+    /// Forces a full backup instead of an incremental one.
     #[must_use]
     pub fn full(self, is_full: bool) -> BackupOptions {
         BackupOptions { is_full, ..self }
     }
 
-    /// Encrypts it with the last secret of [`use_secret`](super::use_secret).
+    /// Encrypts the backup with the secret last passed to [`use_secret`](super::use_secret).
     #[must_use]
     pub fn encrypted(self, is_encrypted: bool) -> BackupOptions {
         BackupOptions { is_encrypted, ..self }
@@ -52,14 +54,15 @@ impl BackupOptions {
     }
 }
 
-/// Writes a backup into the file `target`, or as a new file into the folder `target`: there it has only what
-/// changed since the last one, if that is possible. A path that ends in a slash is a folder. Blocks.
+/// Writes a backup to the file `target`, or as a new file into the folder `target`. In a folder the
+/// backup is incremental if possible. A path that ends in a slash is a folder. Blocks.
 ///
-/// `on_progress` is called again and again, and may sleep, to limit the load.
+/// `on_progress` is called repeatedly, and may sleep to throttle the backup.
 ///
 /// # Errors
 ///
-/// [`BackupError`]; then `target` is as before. What was read is kept beside it, for the next attempt.
+/// [`BackupError`]; `target` is then unchanged. The rows that a full backup has read so far are
+/// kept beside it for the next attempt, except after an IO error.
 pub fn create(
     source: &mut dyn Source,
     target: &Path,
@@ -85,7 +88,7 @@ pub fn create(
     if let Err(BackupError::File { .. }) = &written
         && !is_full
     {
-        // The older backup is damaged.
+        // The older backup is damaged: write a full backup without it.
         replaced = written.err();
         is_full = true;
         written = write_file(source, place.created, options, None, &file, on_progress);
@@ -98,7 +101,8 @@ pub fn create(
     });
     let is_io = matches!(written, Err(BackupError::Io(_)));
     if written.is_err() && (is_io || !is_full) {
-        // On a full disk nothing is gained by keeping it, and changes are few.
+        // Do not keep the partial file after an IO error, as the disk may be full, nor for an
+        // incremental backup, which is cheap to repeat.
         let _ = std::fs::remove_file(&partial);
     }
     if written.is_ok() || is_io {
@@ -143,10 +147,10 @@ fn write_file(
 /// Where a backup goes, and what it is based on.
 struct Destination {
     path: PathBuf,
-    /// The moment; in a folder later than those of all other backups, even if a clock was set back: the newest
-    /// one is restored.
+    /// The backup's timestamp. In a folder it is later than that of every other backup, even if a
+    /// clock was set back, because a restore picks the newest.
     created: SystemTime,
-    /// Its path before it is complete, without the suffix.
+    /// The path of the incomplete file, without its suffix.
     unfinished: PathBuf,
     base: Option<Chain>,
 }
@@ -169,7 +173,8 @@ impl Destination {
         let others = list_unauthenticated(target)?;
         let is_locked = |other: &BackupFile| matches!(&other.info, Err(BackupError::Locked(_)));
         if let Some(locked) = others.iter().find(|other| is_locked(other)) {
-            // This one would be readable for everyone.
+            // Do not add a backup that can be read without the secret of the folder's other
+            // backups.
             let text = "it is encrypted, and the new backup is not, or with another secret: give the same --secret-file, or use another folder";
             return Err(BackupError::Locked(text.to_owned()).at(&locked.path));
         }
@@ -200,7 +205,8 @@ fn base(
     let Ok(chain) = Chain::of(&newest.path) else { return Ok(None) };
     for file in &chain.files {
         if is_encrypted(&file.path)? != options.is_encrypted {
-            // Else most of the keys would stay readable.
+            // Do not mix encrypted and plain files in a chain: a plain base would leave most keys
+            // readable.
             return Ok(None);
         }
     }
@@ -218,15 +224,15 @@ fn is_of(layers: &Layers, source: &dyn Source) -> bool {
     begin.cluster_id == source.cluster_id() && begin.shards.iter().eq(ranges)
 }
 
-/// What an interrupted attempt has left.
+/// Opens the partial file of an interrupted attempt, if it is of the same cluster and shards.
 fn left_over(interrupted: &Path, source: &dyn Source) -> Option<BaseBackup> {
     let input = open(interrupted).ok()?;
     let layers = Layers::open_unfinished(Input::file(interrupted, input)).ok()?;
     is_of(&layers, source).then_some(BaseBackup { layers, is_base: false })
 }
 
-/// Creates the file, and locks it against other processes. What the last attempt has left there becomes
-/// `interrupted`, unless that has more.
+/// Creates the file `partial`, and locks it against other processes. A file left there by the last
+/// attempt is renamed to `interrupted`, unless the existing `interrupted` is at least as large.
 fn claim(partial: &Path, interrupted: &Path) -> Result<File, BackupError> {
     match File::options().read(true).write(true).open(partial) {
         Ok(left) => {
@@ -247,7 +253,7 @@ fn claim(partial: &Path, interrupted: &Path) -> Result<File, BackupError> {
     #[cfg(unix)]
     {
         use std::os::unix::fs::OpenOptionsExt;
-        // It has all data.
+        // Owner only: the file contains all data.
         options.mode(0o600);
     }
     let created = options.open(partial);
@@ -266,7 +272,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Makes the name of a file durable.
+/// Fsyncs the parent folder of `path`, which makes the file's name durable.
 pub(crate) fn sync_folder(path: &Path) -> std::io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()

@@ -1,6 +1,7 @@
-//! Rows that a replica gives up in a recovery, as a partial backup in the folder [`FOLDER`] of its data directory.
+//! Saves the rows that a replica discards in a forced recovery, as a partial backup in the folder
+//! [`FOLDER`] of its data directory.
 //!
-//! Invariant: nothing here ever deletes such a file. The operator does.
+//! Invariant: only the operator deletes these files.
 
 use super::create::{BackupOptions, create, sync_folder};
 use super::source::{CHUNK_BYTES, Source, SourceShard};
@@ -20,16 +21,17 @@ use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::sync::oneshot;
 
-/// The folder's name.
+/// The subfolder of the data directory for discarded rows.
 pub(crate) const FOLDER: &str = "set-aside";
 
-/// The folder of one node.
+/// Writes a node's discarded rows to backup files.
 #[derive(Clone)]
 pub(crate) struct DiscardedRowsFolder {
     path: PathBuf,
     cluster_id: u64,
     cluster_name: String,
-    /// A recovery that has timed out is repeated while the first file is still being written.
+    /// Serializes writes: a recovery that timed out may be retried while the first file is still
+    /// being written.
     writing: Arc<Mutex<()>>,
 }
 
@@ -76,7 +78,7 @@ impl DiscardedRowsFolder {
 impl SetAsideWriter for DiscardedRowsFolder {
     fn write(&self, rows: PinnedCopy) -> oneshot::Receiver<SetAsideOutcome> {
         let (folder, (sender, outcome)) = (self.clone(), oneshot::channel());
-        // The thread goes on by itself. If it cannot be started, the sender is dropped.
+        // The thread is detached. If it cannot be started, the sender is dropped.
         drop(on_own_thread("set-aside", move || async move {
             drop(sender.send(folder.write_file(rows)));
         }));
@@ -84,7 +86,8 @@ impl SetAsideWriter for DiscardedRowsFolder {
     }
 }
 
-/// The same for a repetition, and another one once the replica has got other keys.
+/// The file name for a pinned copy. It is the same on a retry, and changes when the replica's key
+/// ranges do.
 fn file_name(copy: &PinnedCopy) -> String {
     let Descriptor { group, epoch, .. } = &copy.descriptor;
     let numbers = [copy.replica.0, epoch.version].map(u64::to_be_bytes);
@@ -95,7 +98,8 @@ fn file_name(copy: &PinnedCopy) -> String {
     format!("shard-{}-{:016x}.backup", group.0, draw(&parts) as u64)
 }
 
-/// The parts of a copy as the shards of a backup. The keys between them are missing.
+/// A backup source whose shards are the key ranges of a pinned copy. The gaps between them are
+/// reported as missing.
 struct CopySource<'a> {
     copy: PinnedCopy,
     folder: &'a DiscardedRowsFolder,

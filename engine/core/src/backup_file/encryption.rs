@@ -1,9 +1,10 @@
 //! Encrypted files: backups, and exports.
 //!
-//! The content is cut into pieces, each encrypted and authenticated (AES-256-GCM) with its number and whether it is the
-//! last one: none can be changed, moved or left out. Each file has a key of its own, which is derived from the secret: with
-//! PBKDF2, so that words are guessed slowly, and then with HKDF. The files of a folder share the slow step.
-//! `docs/internals/formats/backup.md` specifies the bytes.
+//! The content is split into pieces. Each is encrypted and authenticated (AES-256-GCM) with its
+//! number and a flag for the last piece, so none can be changed, moved or left out. Each file has
+//! its own key, derived from the secret with PBKDF2, which slows down password guessing, and then
+//! with HKDF. The files of a folder share the PBKDF2 result. `docs/internals/formats/backup.md`
+//! specifies the format.
 //!
 //! What is absent: encryption of data directories.
 
@@ -19,13 +20,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// The first bytes of an encrypted file.
 const MAGIC: &[u8; 16] = b"FLOTILLA SECRET\n";
 
-/// The version of the format.
+/// The version of the encrypted file format.
 const VERSION: u32 = 1;
 
-/// Steps of PBKDF2 for new files.
+/// PBKDF2 iterations for new files.
 const ITERATIONS: u32 = 600_000;
 
-/// The most steps that are taken for a file: a made-up number must not keep a process busy.
+/// Most PBKDF2 iterations accepted in a file's header, so that a forged count cannot keep a process
+/// busy.
 const ITERATIONS_MAX: u32 = 10_000_000;
 
 const PIECE_BYTES: usize = 64 << 10;
@@ -42,7 +44,7 @@ static REFUSES_PLAIN: AtomicBool = AtomicBool::new(false);
 
 struct Secret {
     text: Vec<u8>,
-    /// What PBKDF2 has made of it.
+    /// Cached PBKDF2 results for this secret: salt, iterations and key.
     derived: Vec<(Salt, u32, [u8; 32])>,
 }
 
@@ -72,20 +74,21 @@ pub fn use_secret(secret: &[u8]) {
     secrets.push(secret);
 }
 
-/// From now on this process reads only backups and exports that are encrypted with one of its [secrets](use_secret).
-/// Only these are authenticated: any process that can write to their place can put a plain file there.
+/// Makes this process read only backups and exports that are encrypted with one of its
+/// [secrets](use_secret). Only encrypted files are authenticated: anyone with write access to their
+/// location can put a plain file there.
 pub fn refuse_plain() {
     REFUSES_PLAIN.store(true, Ordering::Relaxed);
 }
 
-/// The key of a file.
+/// Derives a file's AES key from the PBKDF2 result and the file's salt, with HKDF.
 fn file_key(derived: &[u8; 32], salt: &Salt) -> LessSafeKey {
     let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(derived);
     let key = secret.expand(&[b"flotilla file"], &AES_256_GCM).expect("one key is short enough");
     LessSafeKey::new(UnboundKey::from(key))
 }
 
-/// Numbers the pieces.
+/// A file's key and the number of its next piece, from which the nonce is made.
 struct PieceCounter {
     key: LessSafeKey,
     next: u64,
@@ -100,7 +103,8 @@ impl PieceCounter {
     }
 }
 
-/// Encrypts what is written. [`Encrypted::finish`] must be called at the end: else the file counts as cut off.
+/// A writer that encrypts. Call [`Encrypted::finish`] at the end, or readers treat the file as
+/// truncated.
 pub struct Encrypted<W> {
     out: W,
     pieces: PieceCounter,
@@ -108,11 +112,11 @@ pub struct Encrypted<W> {
 }
 
 impl<W: Write> Encrypted<W> {
-    /// Begins a file.
+    /// Starts an encrypted file by writing its header to `out`.
     ///
     /// # Errors
     ///
-    /// Those of `out`, and [`ErrorKind::InvalidInput`] without a [secret](use_secret).
+    /// IO errors of `out`, and [`ErrorKind::InvalidInput`] if no [secret](use_secret) was given.
     pub fn new(mut out: W) -> io::Result<Encrypted<W>> {
         let salt: Salt = rand::random();
         let (slow_salt, derived) = {
@@ -123,7 +127,7 @@ impl<W: Write> Encrypted<W> {
                     "no secret was given to encrypt with",
                 ));
             };
-            // Readers of a folder take the slow step only once.
+            // Reuse the PBKDF2 salt, so that a reader of the folder runs PBKDF2 only once.
             let known = secret.derived.iter().find(|(_, count, _)| *count == ITERATIONS);
             let slow_salt = known.map_or_else(rand::random, |(salt, ..)| *salt);
             (slow_salt, secret.derive(slow_salt, ITERATIONS))
@@ -147,11 +151,11 @@ impl<W: Write> Encrypted<W> {
         Ok(())
     }
 
-    /// Ends the file.
+    /// Writes the last piece, flushes, and returns the inner writer.
     ///
     /// # Errors
     ///
-    /// Those of the writer.
+    /// IO errors of the inner writer.
     pub fn finish(mut self) -> io::Result<W> {
         self.write_piece(true)?;
         self.out.flush()?;
@@ -161,7 +165,8 @@ impl<W: Write> Encrypted<W> {
 
 impl<W: Write> Write for Encrypted<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // A full piece is kept until more follows: the last one is marked.
+        // Buffer a full piece until more bytes follow, because the last piece must be flagged as
+        // such.
         if self.piece.len() == PIECE_BYTES && !bytes.is_empty() {
             self.write_piece(false)?;
         }
@@ -170,7 +175,7 @@ impl<W: Write> Write for Encrypted<W> {
         Ok(taken)
     }
 
-    /// Pieces are only written when they are full.
+    /// Flushes the inner writer, but does not write the buffered piece.
     fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
     }
@@ -187,13 +192,14 @@ pub(crate) fn is_encrypted(path: &Path) -> io::Result<bool> {
 ///
 /// # Errors
 ///
-/// Those of `input`, and [`ErrorKind::PermissionDenied`] if no [secret](use_secret) fits, or it is plain after
-/// [`refuse_plain`].
+/// IO errors of `input`, and [`ErrorKind::PermissionDenied`] if no [secret](use_secret) fits, or if
+/// the input is not encrypted and [`refuse_plain`] was called.
 pub fn decrypted(input: impl Read + 'static) -> io::Result<Box<dyn Read>> {
     decrypt(input, !REFUSES_PLAIN.load(Ordering::Relaxed))
 }
 
-/// The same, also for a plain file that is refused: for deciding which file to read.
+/// Like `decrypted`, but accepts a plain file even after `refuse_plain`. Only for deciding which
+/// file to read.
 pub(crate) fn unauthenticated(input: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
     decrypt(input, true)
 }
@@ -240,16 +246,16 @@ fn decrypt(mut input: impl Read + 'static, accepts_plain: bool) -> io::Result<Bo
 struct DecryptingReader<R> {
     input: R,
     pieces: Option<PieceCounter>,
-    /// The present piece, decrypted.
+    /// The current piece, decrypted.
     piece: Vec<u8>,
-    /// How much of it was read.
+    /// The read position in `piece`.
     at: usize,
-    /// It is the last one.
+    /// True if `piece` is the file's last piece.
     is_over: bool,
 }
 
 impl<R: Read> DecryptingReader<R> {
-    /// Reads the next piece as it is.
+    /// Reads the next piece without decrypting it.
     fn read_raw(&mut self) -> io::Result<()> {
         self.piece.clear();
         self.at = 0;
@@ -260,7 +266,8 @@ impl<R: Read> DecryptingReader<R> {
     /// Decrypts the piece that was read.
     fn open_piece(&mut self, pieces: &mut PieceCounter) -> io::Result<()> {
         let is_short = self.piece.len() < PIECE_BYTES + AES_256_GCM.tag_len();
-        // A short piece is the last one, and a full one mostly not.
+        // Try the likelier last-piece flag first: a short piece is the last, and a full piece
+        // usually is not.
         for is_last in [is_short, !is_short] {
             let (mut piece, nonce) = (self.piece.clone(), pieces.nonce(is_last));
             if let Ok(opened) = pieces.key.open_in_place(nonce, Aad::empty(), &mut piece) {
@@ -316,7 +323,7 @@ mod tests {
             out.write_all(&content).unwrap();
             let file = out.finish().unwrap();
             assert!(read(file.clone()).unwrap() == content, "{bytes}");
-            // Cut at the end of a piece, within one, and within the header.
+            // Truncate at the end of a piece, within a piece, and within the header.
             let header = MAGIC.len() + HEADER_BYTES;
             let piece = PIECE_BYTES + AES_256_GCM.tag_len();
             let cuts = [file.len() - 1, header + piece, header + 2 * piece, header, header - 1];

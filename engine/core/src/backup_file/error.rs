@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
-    /// The cluster does not give its rows.
+    /// The backup point could not be taken or read.
     #[error(transparent)]
     Moment(#[from] BackupPointError),
-    /// The running cluster does not take the backup.
+    /// The running cluster refused or failed the restore.
     #[error(transparent)]
     Restore(#[from] RestoreError),
     /// The restore failed, and what it had restored could not be removed. Requests for these keys are refused.
@@ -29,10 +29,10 @@ pub enum BackupError {
         /// Why it could not be cancelled.
         cancel: Box<BackupError>,
     },
-    /// The node that reads the rows for the backup cannot do it now.
+    /// The node that reads the rows for the backup failed temporarily. A retry may succeed.
     #[error("{0}")]
     Node(String),
-    /// It never can.
+    /// The request was refused. Retrying cannot help.
     #[error("{0}")]
     Refused(String),
     /// The data directory lacks shards, or has damaged ones.
@@ -41,13 +41,14 @@ pub enum BackupError {
     /// A file cannot be read or written.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The file is something else.
+    /// The file is not a Flotilla backup.
     #[error("it is no backup of Flotilla")]
     Foreign,
-    /// The same, and what it is instead is known. The [cause](BackupError::cause) is [`BackupError::Foreign`].
+    /// The file is not a backup, but of another known kind. The [cause](BackupError::cause) is
+    /// [`BackupError::Foreign`].
     #[error("it is no backup of Flotilla: {0}")]
     Mistaken(FileKind),
-    /// A later release has written it.
+    /// The file has this format version, which only a later release can read.
     #[error(
         "its format is version {0}, and this release reads up to {FORMAT_VERSION}: use a newer release"
     )]
@@ -55,14 +56,14 @@ pub enum BackupError {
     /// The file ends too early.
     #[error("it is cut off: the backup was interrupted, or the copy is incomplete")]
     Cut,
-    /// It is encrypted, and no secret of [`use_secret`](super::use_secret) fits; or it is not, after
-    /// [`refuse_plain`](crate::backup::refuse_plain).
+    /// The file is encrypted and no secret given to [`use_secret`](super::use_secret) fits, or it
+    /// is not encrypted and [`refuse_plain`](crate::backup::refuse_plain) was called.
     #[error("{0}")]
     Locked(String),
     /// The content was altered.
     #[error("it is damaged: {0}")]
     Damaged(String),
-    /// It has only the changes since another backup.
+    /// The backup is incremental, and its base, which has this id, is not in the same folder.
     #[error(
         "it has only the changes since the backup {0:016x}, which is not in the same folder: a backup of \
          changes needs all files from the last full one on"
@@ -71,29 +72,29 @@ pub enum BackupError {
     /// The folder has no backups.
     #[error("there are no backups in it")]
     Empty,
-    /// The newest one may be of the wrong cluster.
+    /// The folder has backups of several clusters, so the newest may be of the wrong one.
     #[error(
         "it has backups of several clusters: name the file; `flotilla backup list` shows which cluster each is of"
     )]
     Clusters,
-    /// The folder has only backups without some of the keys.
+    /// The folder has only partial backups, which lack some key ranges.
     #[error(
         "all backups in it lack keys, because shards had no replica left: name the file to restore what there is"
     )]
     Partial,
-    /// There is something at the place of the new file.
+    /// The target file already exists.
     #[error("it exists: choose another name, or have it replaced")]
     Exists,
-    /// Another process writes there.
+    /// Another process is writing to the same target.
     #[error("another backup is being written there")]
     Busy,
-    /// The directory for the restored data is in use.
+    /// The directory to restore into exists and is not empty.
     #[error("it exists and is not empty: a restored cluster needs a new directory")]
     NotEmpty,
     /// The restored data cannot be stored.
     #[error("the data cannot be stored: {0}")]
     Unstored(String),
-    /// An error with its file.
+    /// An error together with the path that it concerns.
     #[error("{}: {error}", .path.display())]
     File {
         /// The file or directory.
@@ -104,7 +105,7 @@ pub enum BackupError {
 }
 
 impl BackupError {
-    /// The error, with the file that it concerns.
+    /// Attaches `path` to the error, unless it already has a path.
     pub(crate) fn at(self, path: &Path) -> BackupError {
         match self {
             BackupError::File { .. } => self,
@@ -112,7 +113,7 @@ impl BackupError {
         }
     }
 
-    /// The error without its file.
+    /// The underlying error, without the path.
     pub fn cause(&self) -> &BackupError {
         match self {
             BackupError::File { error, .. } => error.cause(),
@@ -125,13 +126,14 @@ impl BackupError {
     pub fn lacks_majority(&self) -> bool {
         match self.cause() {
             BackupError::Moment(BackupPointError::Route(RouteError::NoLeader { .. })) => true,
-            // From another process only the text arrives.
+            // An error from another process arrives only as text.
             BackupError::Node(text) => text.contains("no leader of shard "),
             _ => false,
         }
     }
 
-    /// True if a new attempt may succeed by itself: a node or a leader went away.
+    /// True if the error is transient, such as the loss of a node or a leader, so that a retry may
+    /// succeed.
     pub fn is_passing(&self) -> bool {
         let may_pass = |error: &RouteError| {
             !matches!(error, RouteError::Restoring)

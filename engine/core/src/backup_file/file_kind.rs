@@ -1,12 +1,14 @@
-//! What a file is that is taken for a backup or an export, as its first bytes tell, and what to do with it.
+//! Recognizes by its first bytes a file that was passed as a backup or an export, and tells the
+//! user what to do with it.
 
 use std::fmt;
 use std::path::Path;
 
-/// As many bytes decide what a file is: a dump of a Redis tells late whether it is the beginning of a log.
+/// Bytes read to recognize a file. The field that marks a Redis dump as the start of an append-only
+/// file comes late in its header.
 pub(crate) const FIRST_BYTES: usize = 512;
 
-/// The first bytes of what compresses files, its name, and the command that undoes it.
+/// For each compression format: its magic bytes, its name, and the command that decompresses it.
 const COMPRESSED: [(&[u8], &str, &str); 5] = [
     (b"\x1f\x8b", "gzip", "zcat"),
     (b"\x28\xb5\x2f\xfd", "zstd", "zstdcat"),
@@ -15,20 +17,20 @@ const COMPRESSED: [(&[u8], &str, &str); 5] = [
     (b"\x04\x22\x4d\x18", "lz4", "lz4cat"),
 ];
 
-/// In a dump with which an append-only file begins. The number 1 follows.
+/// Header fields, with the value 1, that mark a Redis dump as the start of an append-only file.
 const LOG_MARKS: [&[u8]; 2] = [b"aof-base\xc0\x01", b"aof-preamble\xc0\x01"];
 
-/// A file that is known, but needs another command. It displays as advice.
+/// A recognized kind of file that needs a different command. `Display` prints advice for the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FileKind {
-    /// Nothing is in it.
+    /// An empty file.
     Empty,
-    /// It is compressed.
+    /// A compressed file.
     Compressed {
         /// The name of the compression.
         by: &'static str,
-        /// The command that undoes it.
+        /// The command that decompresses the file.
         reader: &'static str,
     },
     /// A backup.
@@ -63,7 +65,7 @@ impl FileKind {
                 }
             }
             _ if first.starts_with(b"file ") && has(b" seq ") => FileKind::RedisLog,
-            // A log begins with the choice of a database, perhaps behind the time.
+            // An append-only file begins with `SELECT`, possibly after a timestamp.
             [b'*', b'1'..=b'9', ..] | [b'#', b'T', b'S', b':', ..] => {
                 let start = &first[..first.len().min(64)].to_ascii_uppercase();
                 match start.windows(12).any(|part| part == b"$6\r\nSELECT\r\n") {

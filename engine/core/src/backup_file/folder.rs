@@ -1,4 +1,4 @@
-//! Backups in files: which there are, and which one is based on which.
+//! Lists the backup files of a folder, and finds the chain of bases of an incremental backup.
 //!
 //! A folder has one file for each backup. Only complete ones have names that end in `.backup`.
 //!
@@ -21,25 +21,26 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 
-/// How the names of complete backups end in a folder.
+/// The file extension of complete backups in a folder.
 pub(crate) const EXTENSION: &str = "backup";
 
 const READ_BYTES: usize = 256 << 10;
 
-/// Gives the content of a file that may be encrypted.
+/// Wraps the reader of a file that may be encrypted in one that yields the plain content.
 type Decrypt = fn(Box<dyn Read>) -> std::io::Result<Box<dyn Read>>;
 
 /// A file with a backup.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct BackupFile {
-    /// Its path.
+    /// The file's path.
     pub path: PathBuf,
-    /// Its size.
+    /// The file's size.
     pub file_bytes: u64,
-    /// What is in it, or the reason why it cannot be used.
+    /// Summary of the backup, or the reason why it cannot be used.
     pub info: Result<BackupInfo, BackupError>,
-    /// A new backup is full because the one before, on which it would be based, has this damage.
+    /// Set if a new backup was written in full because its intended base is damaged: the base's
+    /// error.
     pub replaced: Option<BackupError>,
 }
 
@@ -56,7 +57,8 @@ impl BackupFile {
         self.info.as_ref().ok().map(|info| info.id)
     }
 
-    /// False if it lacks shards: others are never based on it, and it is restored only by its name.
+    /// False for a partial backup, which lacks shards. A partial backup is never used as a base,
+    /// and is restored only if its file is named.
     pub(crate) fn may_be_whole(&self) -> bool {
         self.info.as_ref().is_ok_and(|info| info.missing.is_empty()) || self.info.is_err()
     }
@@ -75,8 +77,9 @@ pub fn list(path: &Path) -> Result<Vec<BackupFile>, BackupError> {
     list_by(path, decrypted)
 }
 
-/// The same with the times of plain files that are refused. If the newest backup is one of them, that is an error when it
-/// is opened, and no older one is taken in silence.
+/// Like `list`, but also reads the timestamps of plain files that `refuse_plain` rejects. If such a
+/// file is the newest backup, opening it fails, instead of silently falling back to an older
+/// backup.
 pub(crate) fn list_unauthenticated(path: &Path) -> Result<Vec<BackupFile>, BackupError> {
     list_by(path, unauthenticated)
 }
@@ -98,8 +101,9 @@ fn list_by(path: &Path, decrypt: Decrypt) -> Result<Vec<BackupFile>, BackupError
     Ok(found)
 }
 
-/// Reads a backup and all that it is based on to their ends, and checks every row: that of a file, or all in a
-/// folder. Blocks. Backups on which others are based are read with these: the number of their keys stays 0.
+/// Verifies the backup in a file, or all backups in a folder: reads each with its bases to the end,
+/// and checks every row. Blocks. A base is checked as part of the backup that builds on it, so its
+/// own key count stays 0.
 ///
 /// # Errors
 ///
@@ -134,18 +138,19 @@ pub fn verify(path: &Path) -> Result<Vec<BackupFile>, BackupError> {
 ///
 /// # Errors
 ///
-/// [`BackupError`] if it is not whole.
+/// [`BackupError`] if the backup is incomplete or damaged.
 pub fn verify_stream(input: impl Read + 'static) -> Result<BackupInfo, BackupError> {
     read_all(Layers::open(vec![Input::stream(input)])?)
 }
 
-/// Reads a backup, and passes each key with its value to `on_row`: that of a file, or the newest in a folder.
-/// Blocks.
+/// Reads the backup in a file, or the newest in a folder, and passes each key with its value to
+/// `on_row`. Blocks.
 ///
 /// # Errors
 ///
-/// [`BackupError`] if the backup is not whole: then `on_row` may have got some of its keys. Also the errors of
-/// `on_row`, and [`BackupError::Refused`] at a collection of Redis clients, which has no value: see [`read_rows`].
+/// [`BackupError`] if the backup is incomplete or damaged; `on_row` may already have received some
+/// keys. Also the errors of `on_row`, and [`BackupError::Refused`] at a Redis collection, which has
+/// no single value: see [`read_rows`].
 pub fn read_keys(
     path: &Path,
     on_row: &mut dyn FnMut(Bytes, Entry) -> std::io::Result<()>,
@@ -165,8 +170,8 @@ pub fn read_stream_keys(
     read_values(Layers::open(vec![Input::stream(input)])?, on_row)
 }
 
-/// As [`read_keys`], with the rows as [`RestoreTarget::add`](crate::backup::RestoreTarget::add) takes them: also those of
-/// collections.
+/// As [`read_keys`], but passes raw rows, including those of collections, in the form that
+/// [`RestoreTarget::add`](crate::backup::RestoreTarget::add) takes.
 ///
 /// # Errors
 ///
@@ -218,7 +223,7 @@ fn read_each(
     Ok(layers.info())
 }
 
-/// Reads all rows, which checks them.
+/// Reads a backup to its end, which verifies all rows.
 pub(crate) fn read_all(mut layers: Layers) -> Result<BackupInfo, BackupError> {
     while layers.next_shard()?.is_some() {
         while layers.next_row()?.is_some() {}
@@ -234,7 +239,7 @@ pub(crate) fn open_whole(path: &Path) -> Result<Layers, BackupError> {
     }
 }
 
-/// True for what can only be read once.
+/// True for a pipe or device, which can only be read once.
 fn is_stream(path: &Path) -> bool {
     path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir())
 }
@@ -243,14 +248,14 @@ fn no_backups(folder: &Path) -> BackupError {
     FileKind::of_folder(folder).map_or(BackupError::Empty, BackupError::Mistaken).at(folder)
 }
 
-/// A backup and all that it is based on, from the newest to the full one.
+/// A backup and its bases, from the newest to the full backup.
 #[derive(Debug)]
 pub(crate) struct Chain {
     pub(crate) files: Vec<BackupFile>,
 }
 
 impl Chain {
-    /// That of a file, or of the newest backup in a folder.
+    /// The chain of the backup in a file, or of the newest backup in a folder.
     pub(crate) fn of(path: &Path) -> Result<Chain, BackupError> {
         if !path.is_dir() {
             return Chain::of_file(path);

@@ -1,7 +1,8 @@
-//! The bytes of one backup; `docs/internals/formats/backup.md` specifies them.
+//! Encodes and decodes one backup file; `docs/internals/formats/backup.md` specifies the format.
 //!
-//! A backup is a sequence of blocks, so that it can be written into a pipe. The checksum of each block covers
-//! its number, too: none can be missing, repeated or moved. The last block says that the backup is whole.
+//! A backup is a sequence of blocks, so that it can be written to a pipe. Each block's checksum
+//! also covers its sequence number, which detects missing, repeated and moved blocks. The last
+//! block marks the backup as complete.
 
 use super::BackupError;
 use super::file_kind::{FIRST_BYTES, FileKind};
@@ -10,79 +11,80 @@ use flotilla_shard::{KeyRange, Reader, Writer};
 use std::io::{self, Read};
 use std::time::{Duration, SystemTime};
 
-/// The version of the format. Later releases read all earlier ones.
+/// The newest version of the backup file format. Later releases read all earlier versions.
 pub const FORMAT_VERSION: u32 = 4;
 
 /// The version of backups without users, which earlier releases read too.
 const WITHOUT_USERS: u32 = 1;
 
-/// The version of backups with all shards.
+/// The version of backups that have users and no missing shards.
 const WITHOUT_GAPS: u32 = 2;
 
-/// The version of backups of clusters whose format has no collections.
+/// The version of backups that may lack shards, from clusters whose data format has no collections.
 const WITHOUT_COLLECTIONS: u32 = 3;
 
 /// The first bytes of a backup.
 const MAGIC: &[u8; 16] = b"FLOTILLA BACKUP\n";
 
-/// Kind, length and checksum.
+/// Size of a block header: kind, length and checksum.
 const BLOCK_HEADER_BYTES: usize = 9;
 
-/// No block is longer: the largest row of any setting, and its key.
+/// Maximum length of a block. It fits the largest row that any setting allows, with its key.
 const BLOCK_BYTES_MAX: u32 = 1 << 30;
 
-/// LZ4 makes nothing more than this many times shorter.
+/// Upper bound of LZ4's compression ratio.
 const COMPRESSION_MAX: usize = 256;
 
-/// What is in a backup.
+/// Summary of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupInfo {
     /// Identifies the backup.
     pub id: u64,
-    /// The id of the backup whose changes this one has; `None` if it is full.
+    /// The id of the base of an incremental backup; `None` for a full backup.
     pub base: Option<u64>,
     /// Identifies the cluster; a restored one has another id.
     pub cluster_id: u64,
     /// The name of the cluster.
     pub cluster_name: String,
-    /// The moment of the backup, by the clock of the node that made it.
+    /// The time of the backup point, by the clock of the node that made the backup.
     pub created: SystemTime,
     /// The number of shards.
     pub shards: usize,
-    /// The number of keys, with those that had expired and were not removed yet. 0 if the backup was not read
-    /// to its end.
+    /// The number of keys, including expired keys that were not yet removed. 0 if the backup was
+    /// not read to its end.
     pub keys: u64,
-    /// Bytes of keys and values, with a few more for each row. 0 if the backup was not read to its end.
+    /// Bytes of keys and values, plus a few bytes of overhead per row. 0 if the backup was not read
+    /// to its end.
     pub bytes: u64,
-    /// Keys that it lacks, because their shards had no replica left when it was made.
+    /// Key ranges that the backup lacks, because their shards had no replica left when it was made.
     pub missing: Vec<KeyRange>,
 }
 
-/// A part of a backup.
+/// The decoded content of one block of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// The first one.
+    /// The header, which is the first block.
     Begin(BackupHeader),
     /// The users of the cluster.
     Users(Bytes),
-    /// The keys of the shards that had no replica left.
+    /// The key ranges of the shards that had no replica left.
     Missing(Vec<KeyRange>),
-    /// A shard follows.
+    /// Begins a shard; its rows follow.
     Shard {
-        /// Its version counter.
+        /// The shard's version counter.
         version: u64,
-        /// Its record, as a checkpoint stores it.
+        /// The shard's encoded `ShardMeta`, as a checkpoint stores it.
         record: Bytes,
     },
-    /// Rows of the shard, as [`rows_of`](flotilla_storage::store::rows_of) reads them; with a base as
-    /// [`changes_of`](flotilla_storage::store::changes_of).
+    /// Rows of the shard, in the encoding of [`rows_of`](flotilla_storage::store::rows_of); in an
+    /// incremental backup, in that of [`changes_of`](flotilla_storage::store::changes_of).
     Rows(Bytes),
     /// The shard is complete.
     ShardEnd {
-        /// Number of its rows, with those of the base.
+        /// Number of rows in the shard, including those that only the base contains.
         rows: u64,
-        /// Their digest.
+        /// Digest of all rows of the shard.
         digest: u64,
     },
     /// The backup is complete.
@@ -92,12 +94,12 @@ pub(crate) enum Part {
     },
 }
 
-/// What a backup says about itself.
+/// The metadata at the start of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BackupHeader {
     /// Identifies the backup.
     pub(crate) id: u64,
-    /// The backup whose changes follow.
+    /// The id of the base, if the backup is incremental.
     pub(crate) base: Option<u64>,
     /// The time of the backup, in milliseconds since the Unix epoch.
     pub(crate) created_ms: u64,
@@ -110,7 +112,8 @@ pub(crate) struct BackupHeader {
     pub(crate) users: Option<Bytes>,
     /// The ranges of the shards that had no replica left. They have a block of their own.
     pub(crate) missing: Vec<KeyRange>,
-    /// It may have collections, whose rows earlier releases would take for values.
+    /// The backup may contain collections, whose rows earlier releases would mistake for plain
+    /// values.
     pub(crate) has_collections: bool,
 }
 
@@ -124,7 +127,8 @@ impl BackupHeader {
         }
     }
 
-    /// The blocks behind the first one.
+    /// The header's further blocks, after the first: users and missing ranges, if the version has
+    /// them.
     pub(crate) fn more(&self) -> Vec<Part> {
         let version = self.version();
         let users = || Part::Users(self.users.clone().unwrap_or_default());
@@ -141,7 +145,8 @@ pub(crate) struct Encoder {
 }
 
 impl Encoder {
-    /// The bytes of the next part.
+    /// Encodes `part` as the next block. The first block is preceded by the magic bytes and the
+    /// version.
     pub(crate) fn encode(&mut self, part: &Part) -> Bytes {
         let mut body = BytesMut::new();
         let kind = encode_body(part, &mut body);
@@ -218,7 +223,7 @@ fn checksum(number: u64, kind: u8, body: &[u8]) -> u32 {
 pub(crate) struct Decoder<R> {
     input: R,
     blocks: u64,
-    /// That of the format, once it is read.
+    /// The backup's format version; 0 until it is read.
     version: u32,
 }
 
@@ -227,7 +232,7 @@ impl<R: Read> Decoder<R> {
         Decoder { input, blocks: 0, version: 0 }
     }
 
-    /// The next part. Reads nothing behind [`Part::End`].
+    /// Decodes the next part. Reads nothing after [`Part::End`].
     pub(crate) fn next(&mut self) -> Result<Part, BackupError> {
         if self.blocks == 0 {
             self.read_magic()?;
@@ -239,7 +244,7 @@ impl<R: Read> Decoder<R> {
         if length > BLOCK_BYTES_MAX {
             return Err(self.damaged("its length is impossible"));
         }
-        // Memory grows with what is really there.
+        // Grow the buffer with the bytes actually read, instead of trusting `length`.
         let mut body = Vec::new();
         let read = (&mut self.input).take(length.into()).read_to_end(&mut body).map_err(unread)?;
         if read < length as usize {
@@ -253,7 +258,7 @@ impl<R: Read> Decoder<R> {
         Ok(part)
     }
 
-    /// The first part. The shards cover all keys.
+    /// Reads the header blocks, and checks that the shards cover the whole key space.
     pub(crate) fn begin(&mut self) -> Result<BackupHeader, BackupError> {
         let Part::Begin(mut begin) = self.next()? else {
             return Err(self.damaged("the backup does not begin here"));
@@ -284,7 +289,7 @@ impl<R: Read> Decoder<R> {
         Ok(begin)
     }
 
-    /// An error in the present block.
+    /// A `Damaged` error that names the current block.
     pub(crate) fn damaged(&self, what: impl std::fmt::Display) -> BackupError {
         BackupError::Damaged(format!("block {}: {what}", self.blocks))
     }
@@ -311,7 +316,7 @@ impl<R: Read> Decoder<R> {
 }
 
 impl BackupInfo {
-    /// What a backup says about itself, without the number of its keys.
+    /// The summary from a backup's header, with `keys` and `bytes` set to 0.
     pub(crate) fn of(begin: &BackupHeader) -> BackupInfo {
         BackupInfo {
             id: begin.id,
@@ -332,11 +337,11 @@ pub(crate) fn milliseconds(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
 }
 
-/// The error of a read: a file that ends too early is cut off.
+/// Converts a read error. An unexpected end of file means that the backup is truncated.
 pub(crate) fn unread(error: io::Error) -> BackupError {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => BackupError::Cut,
-        // Not one of the operating system.
+        // An error with a payload comes from decryption, not from the operating system.
         io::ErrorKind::PermissionDenied if error.get_ref().is_some() => {
             BackupError::Locked(error.to_string())
         }

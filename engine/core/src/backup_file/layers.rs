@@ -1,8 +1,9 @@
-//! Reading a backup: alone if it is full, else together with all that it is based on.
+//! Reads a full backup, or an incremental backup together with its bases.
 //!
-//! Each has its rows in key order, so that they are merged while they are read, in little memory. Of equal keys
-//! the newest layer wins. At the end of each shard the digest over the merged rows is compared with the one in
-//! the newest layer: a wrong or altered base is found.
+//! Each layer (one backup of the chain) is sorted by key, so the layers are merged while streaming,
+//! in little memory. For equal keys the newest layer wins. At the end of each shard the digest of
+//! the merged rows is compared with the digest stored in the newest layer, which detects a wrong or
+//! altered base.
 
 use super::encryption::decrypted;
 use super::format::{BackupHeader, Decoder, Part, unread};
@@ -18,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 /// The bytes of a backup.
 pub(crate) struct Input {
-    /// The file that has them, for error messages; `None` for a stream.
+    /// The backup's file, for error messages; `None` for a stream.
     path: Option<PathBuf>,
     reader: Box<dyn Read>,
 }
@@ -38,30 +39,31 @@ impl Input {
 pub(crate) struct LayerShard {
     pub(crate) range: KeyRange,
     pub(crate) version: u64,
-    /// Its record, as a checkpoint stores it.
+    /// The shard's encoded `ShardMeta`, as a checkpoint stores it.
     pub(crate) record: Bytes,
 }
 
-/// A backup with all that it is based on.
+/// Reads a backup and its bases as one merged sequence of shards and rows.
 pub(crate) struct Layers {
-    /// From the newest one to the full one.
+    /// Ordered from the newest backup to the full backup.
     layers: Vec<Layer>,
-    /// How the present shard adds up.
+    /// Running count and digest of the current shard's rows.
     check: RowsCheck,
-    /// Shards that have begun, and whether the last one has ended.
+    /// The number of shards begun. `has_ended`: the latest of them was read to its end.
     shards: usize,
     has_ended: bool,
     rows: u64,
-    /// The rows that are no pages.
+    /// The number of rows that are not collection pages.
     keys: u64,
     bytes: u64,
-    /// The backup may be cut off: then it just ends.
+    /// The backup may be truncated: a read error then ends it instead of failing.
     is_unfinished: bool,
     is_cut: bool,
 }
 
 impl Layers {
-    /// Opens a backup that must be whole: itself and all that it is based on, one after the other.
+    /// Opens a backup that must be complete. `inputs` has the backup followed by its bases, newest
+    /// first.
     pub(crate) fn open(inputs: Vec<Input>) -> Result<Layers, BackupError> {
         let layers = inputs.into_iter().map(Layer::open).collect::<Result<Vec<_>, _>>()?;
         for pair in layers.windows(2) {
@@ -78,7 +80,7 @@ impl Layers {
         }
     }
 
-    /// Opens a full backup that may be cut off.
+    /// Opens a full backup that may be truncated.
     pub(crate) fn open_unfinished(input: Input) -> Result<Layers, BackupError> {
         let layers = Layers::open(vec![input])?;
         Ok(Layers { is_unfinished: true, ..layers })
@@ -98,23 +100,23 @@ impl Layers {
         }
     }
 
-    /// What the newest one says about itself.
+    /// The header of the newest layer.
     pub(crate) fn begin(&self) -> &BackupHeader {
         &self.layers[0].begin
     }
 
-    /// The same, with what was read so far.
+    /// The summary of the newest layer, with the keys and bytes of the shards read so far.
     pub(crate) fn info(&self) -> BackupInfo {
         BackupInfo { keys: self.keys, bytes: self.bytes, ..BackupInfo::of(self.begin()) }
     }
 
-    /// True if the unfinished backup has no more rows.
+    /// True once reading an unfinished backup has reached the point where it is truncated.
     pub(crate) fn is_cut(&self) -> bool {
         self.is_cut
     }
 
-    /// Begins with the next shard, after all rows of the last one were read. `None` after the last shard, if all
-    /// was as written, or at the end of an unfinished backup.
+    /// Reads past the rest of the current shard and begins the next. Returns `None` after the last
+    /// shard, once the backup's end is verified, or where an unfinished backup is truncated.
     pub(crate) fn next_shard(&mut self) -> Result<Option<LayerShard>, BackupError> {
         while !self.has_ended && self.next_row()?.is_some() {}
         if self.is_cut {
@@ -124,8 +126,8 @@ impl Layers {
         self.or_cut(result)
     }
 
-    /// The next row of the shard: its key and stored form. `None` after the last one, if all of them are as
-    /// written.
+    /// The next row of the current shard, as key and stored form. Returns `None` after the last
+    /// row, once the shard's count and digest are verified.
     pub(crate) fn next_row(&mut self) -> Result<Option<(Bytes, Bytes)>, BackupError> {
         if self.is_cut || self.has_ended {
             return Ok(None);
@@ -134,7 +136,7 @@ impl Layers {
         self.or_cut(result)
     }
 
-    /// An unfinished backup ends where it cannot be read.
+    /// Treats a read error in an unfinished backup as its end.
     fn or_cut<T>(
         &mut self,
         result: Result<Option<T>, BackupError>,
@@ -183,7 +185,7 @@ impl Layers {
                     newest = newest.or(layer.next.pop_front());
                 }
             }
-            // Deleted keys have an empty stored form.
+            // A tombstone has an empty stored form.
             if let Some((key, stored)) = newest.filter(|(_, stored)| !stored.is_empty()) {
                 let layer = &self.layers[0];
                 let added = self.check.add_row_in(&layer.range, &key, &stored);
@@ -210,18 +212,18 @@ impl Layers {
     }
 }
 
-/// One backup, which may have changes only.
+/// One backup of a chain, full or incremental.
 struct Layer {
     path: Option<PathBuf>,
     decoder: Decoder<Box<dyn Read>>,
     begin: BackupHeader,
     range: KeyRange,
-    /// Of the present shard.
+    /// True if the current shard's format can have collection pages.
     allows_pages: bool,
     last_key: Option<Bytes>,
-    /// Rows that were read ahead; with an empty stored form if they were deleted.
+    /// Rows that were read ahead. Tombstones have an empty stored form.
     next: VecDeque<(Bytes, Bytes)>,
-    /// Number and digest of the shard's rows, when all were read.
+    /// The stored row count and digest of the shard, set once all its rows were read.
     end: Option<(u64, u64)>,
 }
 
@@ -249,7 +251,7 @@ impl Layer {
         })
     }
 
-    /// Adds the file to an error.
+    /// Attaches this layer's path to an error.
     fn fail(&self, error: BackupError) -> BackupError {
         match &self.path {
             Some(path) => error.at(path),
@@ -266,7 +268,7 @@ impl Layer {
         Ok(LayerShard { range: range.clone(), version, record })
     }
 
-    /// Reads the end of the backup, which has the number of all its rows.
+    /// Reads the backup's last block, and checks its total row count against `rows`, if given.
     fn finish(&mut self, rows: Option<u64>) -> Result<(), BackupError> {
         match self.decoder.next()? {
             Part::End { rows: written } if rows.is_none_or(|rows| rows == written) => Ok(()),
@@ -274,7 +276,7 @@ impl Layer {
         }
     }
 
-    /// Has the next row, unless the shard has no more.
+    /// Reads blocks until `next` has a row, or the shard ends.
     fn read_ahead(&mut self) -> Result<(), BackupError> {
         while self.next.is_empty() && self.end.is_none() {
             let rows = match self.decoder.next()? {

@@ -1,7 +1,9 @@
-//! Keys of releases without collections that have the marker of [pages].
+//! Handles legacy keys: keys written by releases without collections that happen to contain the
+//! marker of collection [pages].
 //!
-//! The rows of a shard that cannot have pages are written as those releases wrote them: without aliases. In memory all rows
-//! have aliases, so that they have one order, whatever the formats of a backup and its bases are.
+//! For a shard whose format has no pages, a backup stores such keys as those releases did: without
+//! aliases. In memory the keys always have aliases, so that all rows sort the same way, whatever
+//! the formats of a backup and its bases.
 
 use super::BackupError;
 use crate::splits::escape_key;
@@ -20,17 +22,19 @@ pub(crate) fn allows_pages(record: &Bytes) -> bool {
     !ShardMeta::decode(record.clone()).is_ok_and(|meta| meta.format < FORMAT_19)
 }
 
-/// The key of a row in memory, given that in a file or from a node.
+/// Converts a key from a backup file or a node to its in-memory form, in which legacy keys have
+/// aliases.
 pub(crate) fn in_memory(key: Bytes, allows_pages: bool) -> Bytes {
     if allows_pages { key } else { pages::alias(key) }
 }
 
-/// Reads rows for a cluster that may have pages: keys that would lie among them are [renamed](pages::renamed).
+/// Reads rows for a cluster that may have collection pages. Legacy keys that would sort among the
+/// pages are [renamed](pages::renamed).
 #[derive(Default)]
 pub(crate) struct LegacyKeyRenamer {
-    /// They wait for the rows that lie before their new keys.
+    /// Renamed rows, held back until the rows that sort before their new keys are returned.
     renamed: VecDeque<StoredRow>,
-    /// The next of the other rows.
+    /// The next row that needs no renaming.
     ahead: Option<StoredRow>,
 }
 
@@ -43,7 +47,8 @@ impl LegacyKeyRenamer {
         while self.ahead.is_none()
             && let Some((key, stored)) = read()?
         {
-            // The name of a page begins with the marker if its key is the marker's first seven bytes.
+            // Exclude page names: the page name of a key that equals the marker's first seven bytes
+            // also begins with the marker.
             let renamed = pages::renamed(pages::unaliased(&key)).filter(|_| !pages::is_name(&key));
             match renamed.map(pages::alias) {
                 None => self.ahead = Some((key, stored)),

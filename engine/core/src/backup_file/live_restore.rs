@@ -1,7 +1,8 @@
-//! Restoring into a cluster that runs: into an empty one, or below a prefix of one that has keys.
+//! Restores into a running cluster: into an empty cluster, or under an unused key prefix.
 //!
-//! The keys are closed until all are there; `router/src/restore.rs` explains the steps. After an error
-//! everything is removed again.
+//! The target keys are closed to clients until all rows are restored;
+//! `router/src/backup/restore.rs` explains the steps. After an error the restored rows are removed
+//! again.
 
 use super::folder::{open_whole, read_all};
 use super::layers::{Input, Layers};
@@ -20,28 +21,29 @@ use std::path::Path;
 /// Rows are passed on in pieces of this size, unless a row is larger.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// A running cluster, which takes the rows of a backup. Calls block. Each may be repeated.
+/// A running cluster that a backup is restored into. Calls block, and each may be retried.
 pub trait RestoreTarget {
-    /// Closes the keys with the prefix, if there are none.
+    /// Begins a restore: closes the keys with `prefix` to clients. No such key may exist yet.
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if there are, or the cluster cannot do it.
+    /// [`BackupError`] if keys with the prefix exist, or the cluster cannot begin the restore.
     fn begin(&mut self, backup: u64, prefix: &Bytes) -> Result<Begun, BackupError>;
 
     /// Adds rows, in key order. The key of a large collection is followed by more rows, whose keys begin with it.
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if they are not stored.
+    /// [`BackupError`] if the rows could not be stored.
     fn add(&mut self, restore: u64, rows: Vec<(Bytes, Row)>) -> Result<(), BackupError>;
 
-    /// Opens the keys. `sessions_ms`: earlier sessions may have written before the backup. Milliseconds since
-    /// the Unix epoch.
+    /// Completes the restore and opens the keys to clients. Sessions that began before
+    /// `sessions_ms`, in milliseconds since the Unix epoch, may have written before the backup.
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if there are not as many rows as `keys`, which counts all rows of collections.
+    /// [`BackupError`] if the number of restored rows differs from `keys`, which includes all rows
+    /// of collections.
     fn finish(
         &mut self,
         restore: u64,
@@ -50,12 +52,12 @@ pub trait RestoreTarget {
         sessions_ms: u64,
     ) -> Result<(), BackupError>;
 
-    /// Ends the restore with the number `only`, or whatever restore there is, and removes its keys, unless all
-    /// are there.
+    /// Cancels the restore with the number `only`, or any restore if `None`. Its keys are removed,
+    /// unless all were already restored.
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if the cluster cannot do it.
+    /// [`BackupError`] if the cluster cannot cancel the restore.
     fn cancel(&mut self, only: Option<u64>) -> Result<Cancelled, BackupError>;
 }
 
@@ -63,8 +65,9 @@ pub trait RestoreTarget {
 ///
 /// # Errors
 ///
-/// [`BackupError`] if the backup is not whole, the cluster has such keys, or cannot store them. Then it has none
-/// of them, or, after [`BackupError::Closed`], refuses requests for them.
+/// [`BackupError`] if the backup is incomplete or damaged, the cluster already has keys with the
+/// prefix, or it cannot store the rows. The cluster then has none of the backup's keys or, after
+/// [`BackupError::Closed`], refuses requests for them.
 pub fn restore_stream_into(
     target: &mut dyn RestoreTarget,
     input: impl Read + 'static,
@@ -104,7 +107,7 @@ fn load(
         Err(error) => error,
     };
     match target.cancel(Some(restore)) {
-        // Only the last response was missing.
+        // The restore had completed; only its last response was lost.
         Ok(Cancelled::Opened) => Ok(info),
         Ok(_) => Err(error),
         Err(cancel) => {
@@ -120,7 +123,8 @@ fn fill(
     prefix: &Bytes,
     on_progress: &mut dyn FnMut(&Progress),
 ) -> Result<BackupInfo, BackupError> {
-    // Other keys are written by other names.
+    // With a prefix the keys differ from the original ones, so retries of earlier session writes
+    // cannot affect them.
     let mut sessions_ms = if prefix.is_empty() { layers.begin().created_ms } else { 0 };
     let (mut progress, mut piece, mut piece_bytes) = (Progress::default(), Vec::new(), 0);
     let mut rows = 0;

@@ -1,4 +1,4 @@
-//! Where the rows of a backup come from: the replicas that keep them.
+//! The source of a backup's rows: the replicas that have pinned them at the backup point.
 
 use super::BackupError;
 use super::format::milliseconds;
@@ -16,18 +16,18 @@ use std::time::{Instant, SystemTime};
 /// Bytes of rows in one chunk, unless a row is larger.
 pub(crate) const CHUNK_BYTES: u32 = 1 << 20;
 
-/// A shard at the moment of a backup.
+/// A shard as of the backup point.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceShard {
-    /// Its keys.
+    /// The shard's key range.
     pub range: KeyRange,
-    /// Its version counter.
+    /// The shard's version counter.
     pub version: u64,
-    /// About how many keys it has.
+    /// Estimated number of keys in the shard.
     pub keys_estimate: u64,
 }
 
-/// The rows of all shards as of one moment. Calls block.
+/// A consistent snapshot of all shards, from which a backup is written. Calls block.
 pub trait Source {
     /// The name of the cluster.
     fn cluster_name(&self) -> &str;
@@ -35,35 +35,35 @@ pub trait Source {
     /// Identifies the cluster.
     fn cluster_id(&self) -> u64;
 
-    /// The moment.
+    /// The time of the snapshot.
     fn created(&self) -> SystemTime;
 
     /// The shards in key order.
     fn shards(&self) -> &[SourceShard];
 
-    /// The keys of shards that have no rows anywhere; these shards are empty here.
+    /// The key ranges of shards that have no replica left. These shards are empty in this source.
     fn missing(&self) -> &[KeyRange] {
         &[]
     }
 
-    /// The encoded list of users; `None`: there are none but the first one.
+    /// The encoded list of users; `None` if the cluster has only its initial user.
     fn users(&self) -> Option<Bytes> {
         None
     }
 
-    /// The record of the shard `at` this position.
+    /// The encoded metadata of the shard with index `at`.
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if it cannot be had any more.
+    /// [`BackupError`] if the snapshot is no longer available.
     fn record(&mut self, at: usize) -> Result<Bytes, BackupError>;
 
-    /// Rows of the shard `at` this position behind the key `after`, and the number and digest of those among
-    /// them with a version below `since`.
+    /// The next chunk of the shard with index `at`, starting after the key `after`. Rows with a
+    /// version below `since` are left out, and reported only by their count and digest.
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if they cannot be had any more.
+    /// [`BackupError`] if the snapshot is no longer available.
     fn chunk(
         &mut self,
         at: usize,
@@ -72,16 +72,17 @@ pub trait Source {
     ) -> Result<PinnedChunk, BackupError>;
 }
 
-/// The rows that the cluster of a router keeps.
+/// A `Source` that reads the rows pinned by a backup point of a running cluster.
 #[derive(Debug)]
 pub struct BackupPointSource {
     cut: BackupPoint,
     cluster_id: u64,
     cluster_name: String,
     created: SystemTime,
-    /// With the missing ones, which are empty.
+    /// All shards in key order, including the missing shards, which are empty.
     shards: Vec<SourceShard>,
-    /// Where each of them is in the cut; else its first record.
+    /// For each of `shards`: its index in the backup point or, for a missing shard, new encoded
+    /// metadata.
     places: Vec<Result<usize, Bytes>>,
     missing: Vec<KeyRange>,
     users: Option<Bytes>,
@@ -96,7 +97,7 @@ impl BackupPointSource {
         deadline: Instant,
     ) -> Result<BackupPointSource, BackupPointError> {
         let Some(users) = router.cluster().users().list() else {
-            // A restored cluster would let everyone in.
+            // Without the user list, a cluster restored from this backup would admit every client.
             let text = "this node does not know the users of the cluster yet";
             return Err(BackupPointError::Void(text.to_owned()));
         };
@@ -109,7 +110,7 @@ impl BackupPointSource {
         });
         let empty = cut.missing().iter().map(|descriptor| {
             let range = descriptor.range.clone();
-            // Sessions may have written there.
+            // Sessions may have written to the lost shard, so their retries must be refused.
             let sessions = SessionTable::refusing(milliseconds(created));
             let meta = ShardMeta { sessions, ..ShardMeta::new(descriptor.clone()) };
             (SourceShard { range, version: 0, keys_estimate: 0 }, Err(meta.encode()))
@@ -129,7 +130,7 @@ impl BackupPointSource {
         })
     }
 
-    /// How long writes waited.
+    /// How long writes were held back to take the backup point.
     pub fn held(&self) -> Duration {
         self.cut.held()
     }

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use std::io::{self, ErrorKind, Write};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-/// Pieces that wait for the reader.
+/// Maximum number of pieces buffered for the reader.
 const WAITING_MAX: usize = 4;
 
-/// The bytes of a full backup, which the cluster delivers while they are read. Dropping it ends the backup.
+/// A stream of the bytes of a full backup, fetched from the cluster as they are read. Dropping it
+/// ends the backup.
 ///
-/// Nodes delay the reuse of memory and disk space until it has ended.
+/// Nodes cannot reuse the memory and disk space of the backup's rows until the stream has ended.
 #[derive(Debug)]
 pub struct BackupStream {
     pieces: Receiver<Result<Bytes, BackupError>>,
@@ -26,23 +27,25 @@ impl BackupStream {
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
             let mut out = ChannelWriter { sender: sender.clone() };
             if let Err(error) = write_to(&mut source, &mut out, &mut |_| {}) {
-                // The reader may have gone, which is the error then.
+                // The send fails if the stream was dropped, which is then also the cause of
+                // `error`.
                 let _ = sender.blocking_send(Err(error));
             }
         })?;
         Ok(BackupStream { pieces, keys_estimate })
     }
 
-    /// About how many keys there are.
+    /// Estimated number of keys in the backup.
     pub fn keys_estimate(&self) -> u64 {
         self.keys_estimate
     }
 
-    /// The next bytes; `None` after the last ones. Without these, a backup is not whole, and is refused.
+    /// The next bytes; `None` at the end. A backup that was not read to the end is incomplete, and
+    /// a restore refuses it.
     ///
     /// # Errors
     ///
-    /// [`BackupError::Moment`] if a node does not deliver its rows: begin again.
+    /// [`BackupError::Moment`] if a node does not deliver its rows. Start a new backup.
     pub async fn next(&mut self) -> Result<Option<Bytes>, BackupError> {
         self.pieces.recv().await.transpose()
     }

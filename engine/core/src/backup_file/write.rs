@@ -1,8 +1,9 @@
-//! Writing a backup: the rows of the source, or what is different from an older backup.
+//! Writes a backup: all rows of the source, or the differences from an older backup.
 //!
-//! With an older one, the source returns only the rows with a later version, and the number and digest of the
-//! others. If these are not the same as in the older backup, something was deleted, and all rows of the chunk
-//! are read. So the result never depends on versions, only the amount of data that is read.
+//! Given an older backup, the source returns only the rows with a later version, plus the count and
+//! digest of the remaining rows. If count or digest differ from the older backup's, rows were
+//! deleted, and the whole chunk is read. So versions affect only how much is read, never the
+//! result.
 
 use super::format::{BackupHeader, Encoder, Part, milliseconds};
 use super::layers::Layers;
@@ -23,28 +24,28 @@ const BLOCK_BYTES: usize = 1 << 20;
 /// The most bytes of an older backup that are compared at once with a chunk.
 const COMPARED_BYTES_MAX: usize = 64 << 20;
 
-/// How far a backup is.
+/// The progress of a backup or restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Progress {
-    /// Keys that are in the backup.
+    /// Keys processed so far.
     pub keys: u64,
-    /// About how many there will be.
+    /// Estimated total number of keys.
     pub keys_estimate: u64,
     /// Bytes of rows that were read from the cluster.
     pub bytes_read: u64,
 }
 
-/// An older backup of the same shards, while a new one is written.
+/// An older backup of the same shards, which is read while a new backup is written.
 pub(crate) struct BaseBackup {
     pub(crate) layers: Layers,
-    /// The new backup has only what is different. Else the older one, which may be cut off, only spares reading
-    /// its rows from the cluster.
+    /// True: the new backup is incremental on top of this one. False: this one, which may be
+    /// truncated, only saves reading its rows from the cluster again.
     pub(crate) is_base: bool,
 }
 
 impl BaseBackup {
-    /// A base without its end could not be restored, and neither could a backup that is based on it.
+    /// Checks that a base is complete. Otherwise the new incremental backup could not be restored.
     fn check_end(mut self) -> Result<(), BackupError> {
         if self.is_base {
             self.layers.next_shard()?;
@@ -53,12 +54,13 @@ impl BaseBackup {
     }
 }
 
-/// Writes a full backup, for a file or pipe that the caller opens. Blocks. `on_progress` is called again and
-/// again, and may sleep, to limit the load.
+/// Writes a full backup to a file or pipe that the caller has opened. Blocks. `on_progress` is
+/// called repeatedly, and may sleep to throttle the backup.
 ///
 /// # Errors
 ///
-/// [`BackupError`] if rows cannot be had any more or written. Then the bytes are no whole backup, and refused.
+/// [`BackupError`] if rows can no longer be read from the source, or cannot be written. The output
+/// is then incomplete, and a restore refuses it.
 pub fn write_to(
     source: &mut dyn Source,
     out: &mut dyn Write,
@@ -150,8 +152,9 @@ impl BackupHeader {
     }
 }
 
-/// Judges by the formats of the shards, since the version of a backup is written before its rows are known. Earlier releases
-/// could not restore the records of such shards either.
+/// True if the format of any shard allows collections. The rows cannot decide this, because the
+/// backup's version is written before they are read. Earlier releases could not restore the
+/// metadata of such shards anyway.
 fn may_have_collections(source: &mut dyn Source) -> Result<bool, BackupError> {
     for at in 0..source.shards().len() {
         if allows_pages(&source.record(at)?) {
@@ -165,7 +168,7 @@ fn may_have_collections(source: &mut dyn Source) -> Result<bool, BackupError> {
 struct SourceChunk {
     chunk: PinnedChunk,
     rows: Vec<(Bytes, Bytes)>,
-    /// Its last key as the source has named it.
+    /// The chunk's last key in the source's own form, from which the next chunk is requested.
     after: Option<Bytes>,
 }
 
@@ -179,7 +182,7 @@ impl SourceChunk {
     }
 }
 
-/// Rows of the source and of an older backup, in key order.
+/// Merges the rows of the source with those of an older backup, in key order.
 struct Merge<'a, 'b> {
     blocks: &'a mut BlockSink<'b>,
     check: &'a mut RowsCheck,
@@ -224,15 +227,15 @@ impl Merge<'_, '_> {
     }
 }
 
-/// Where the blocks of the backup go.
+/// Collects rows into blocks, and writes the blocks to the output.
 struct BlockSink<'a> {
     out: &'a mut dyn Write,
     encoder: Encoder,
     /// Only differences from the older backup are written.
     is_base: bool,
-    /// Of the present shard.
+    /// True if the current shard's format can have collection pages.
     allows_pages: bool,
-    /// Those of the next block.
+    /// The encoded rows of the next block.
     rows: Vec<u8>,
 }
 
@@ -272,7 +275,7 @@ impl BlockSink<'_> {
 /// The rows of a shard in the older backup.
 struct OlderRows<'a> {
     layers: Option<&'a mut Layers>,
-    /// Rows with a lower version are in it.
+    /// Rows with a version below this were written before the older backup.
     since: u64,
     /// Rows that were read ahead.
     next: VecDeque<(Bytes, Bytes)>,
@@ -287,7 +290,8 @@ impl<'a> OlderRows<'a> {
         Ok(OlderRows { layers, since, next: VecDeque::new() })
     }
 
-    /// The first version that is not in the older backup; 0 if that has no more rows, because it is cut off.
+    /// The first version that is not in the older backup; 0 once a truncated older backup has no
+    /// more rows.
     fn since(&self) -> u64 {
         let is_cut = self.layers.as_ref().is_some_and(|layers| layers.is_cut());
         if is_cut && self.next.is_empty() { 0 } else { self.since }
@@ -302,7 +306,7 @@ impl<'a> OlderRows<'a> {
         Ok(is_row)
     }
 
-    /// Takes the next row if its key is as required.
+    /// Takes the next row if `is_wanted` accepts its key.
     fn next_if(
         &mut self,
         is_wanted: impl FnOnce(&Bytes) -> bool,
@@ -316,7 +320,8 @@ impl<'a> OlderRows<'a> {
         }
     }
 
-    /// True if the rows that `chunk` leaves out are the same as here.
+    /// True if the rows that `chunk` omits as unchanged match the older backup's rows, by count and
+    /// digest.
     fn has_others(
         &mut self,
         newer: &[(Bytes, Bytes)],
@@ -336,7 +341,7 @@ impl<'a> OlderRows<'a> {
                 others.add_row(key, stored);
             }
             (at, bytes) = (at + 1, bytes + key.len() + stored.len());
-            // Much was deleted here.
+            // Give up early: rows were deleted, or there is too much to compare in memory.
             if others.rows() > chunk.older || bytes > COMPARED_BYTES_MAX {
                 return Ok(false);
             }

@@ -38,7 +38,7 @@ impl BlockingEngine {
     }
 }
 
-/// Methods that wait for those of the same name of a field.
+/// Generates blocking methods that wait for the async methods of the same name on a field.
 macro_rules! waiting {
     ($field:ident: $owner:literal; $(fn $name:ident$(<$kind:ident>)?($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
         #[doc = concat!("As [`", $owner, "::", stringify!($name), "`].")]

@@ -35,8 +35,8 @@ use tokio::sync::watch;
 /// An [`Engine`] with blocking calls. Each method has the effect, result and errors of the method of the
 /// same name there.
 ///
-/// Do not call it on the threads of an async runtime. Its gets and scans read the store on the caller's thread, unless they
-/// have a timeout of their own: see [`Engine::with_blocking_reads`].
+/// Do not call it on the threads of an async runtime. Gets and scans read the store on the caller's
+/// thread, unless they have their own timeout: see [`Engine::with_blocking_reads`].
 ///
 /// ```
 /// # use flotilla_engine as flotilla;
@@ -51,7 +51,7 @@ use tokio::sync::watch;
 #[derive(Clone, Debug)]
 pub struct BlockingEngine {
     engine: Engine,
-    /// The same, with blocking reads.
+    /// A handle to the same engine that reads the store on the caller's thread.
     reader: Engine,
 }
 
@@ -105,8 +105,9 @@ impl BlockingEngine {
         wait(self.engine.cancel_restore())
     }
 
-    /// Has the cluster keep the rows of all shards as of one moment, for [`write_to`](crate::backup::write_to)
-    /// and [`create`](crate::backup_file::create). They are let go when the source is dropped.
+    /// Takes a backup point: pins the rows of all shards as of one moment, for
+    /// [`write_to`](crate::backup::write_to) and [`create`](crate::backup_file::create). The rows
+    /// are released when the source is dropped.
     ///
     /// # Errors
     ///

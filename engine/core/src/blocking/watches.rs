@@ -48,7 +48,7 @@ impl BlockingWatch {
     ///
     /// # Errors
     ///
-    /// As [`Watch::next`]. A watch that has ended repeats why.
+    /// As [`Watch::next`]. Once the watch has ended, every call returns the same error.
     pub fn next_within(&mut self, time: Duration) -> Result<Option<Change>, Error> {
         match self.watch.end() {
             Some(end) => Err(end.clone()),

@@ -47,7 +47,8 @@ use std::time::Duration;
 /// ```
 #[must_use = "nothing happens before start()"]
 pub struct Builder {
-    /// Those that are not set below. [`super::node_options`] has the methods.
+    /// The node options that have no field of their own here. Their setters are in
+    /// [`super::node_options`].
     pub(crate) options: NodeOptions,
     pub(crate) replicas: Option<u64>,
     pub(crate) node_id: Option<u64>,
@@ -57,7 +58,7 @@ pub struct Builder {
     pub(crate) join: Vec<String>,
     pub(crate) certs: Option<PathBuf>,
     pub(crate) permits_plain: bool,
-    /// A node that is listed twice, if any.
+    /// The id of a node that `peers` was given twice, if any.
     pub(crate) peer_twice: Option<u64>,
     pub(crate) shards: Option<u32>,
     pub(crate) lanes: Option<usize>,
@@ -66,7 +67,7 @@ pub struct Builder {
     pub(crate) memtable_bytes: Option<u64>,
     pub(crate) merged_memtable_bytes: Option<u64>,
     pub(crate) cache_bytes: Option<usize>,
-    /// The start creates the directory, and the end removes it.
+    /// The directory is created at the start, and removed when the engine ends.
     pub(crate) is_temporary: bool,
 }
 
@@ -129,10 +130,11 @@ impl Builder {
         self
     }
 
-    /// Joins the cluster of these members, each `host:port` of its peer port, if the directory is empty. The
-    /// node gets its id there, and its share of the replicas. Any member will do; several are tried in turn.
-    /// Needs [`Builder::listen`] or [`Builder::peer_listener`]. Has no effect on a directory that belongs to
-    /// a cluster already, so that a program can start in the same way every time. Default: none.
+    /// Joins an existing cluster if the directory is empty. `members` has peer addresses
+    /// (`host:port`) of any of its nodes, which are tried in turn. The cluster assigns the node its
+    /// id and its share of the replicas. Needs [`Builder::listen`] or [`Builder::peer_listener`].
+    /// Has no effect on a directory that already belongs to a cluster, so a program can start the
+    /// same way every time. Default: none.
     pub fn join<A: Into<String>>(mut self, members: impl IntoIterator<Item = A>) -> Builder {
         self.join = members.into_iter().map(Into::into).collect();
         self
@@ -141,10 +143,12 @@ impl Builder {
     /// Lists the peer addresses (`host:port`) of the nodes that create the cluster, so that all nodes, also later ones,
     /// can start with the same options. Instead of [`Builder::peers`] and [`Builder::node_id`]. Default: none.
     ///
-    /// With an empty directory a node that is listed founds the cluster together with the others; their ids follow from
-    /// the order. Any other node joins, and so does a founder if the cluster exists already. A node that had the same
-    /// address is then given up, as soon as its shards can do without it. A node recognizes itself by the address of
-    /// [`Builder::announce`], or else by the one on which it listens. [`Builder::join`] may name further members.
+    /// With an empty directory, a listed node founds the cluster together with the other founders;
+    /// their ids follow from the list order. Any other node joins, as does a founder if the cluster
+    /// already exists. An earlier node with the same address is then given up, as soon as its
+    /// shards can do without it. A node finds itself in the list by the address of
+    /// [`Builder::announce`], or else by its listen address. [`Builder::join`] may name further
+    /// members.
     pub fn founders<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Builder {
         self.options.founders = addresses.into_iter().map(Into::into).collect();
         self
@@ -157,16 +161,18 @@ impl Builder {
         self
     }
 
-    /// Encrypts the connections to the other nodes, and accepts only those of the same cluster. `folder` has this
-    /// node's certificate `tls.crt`, its key `tls.key`, and `ca.crt` with the authorities that it trusts;
-    /// `flotilla cert` creates them. New ones are taken up while the engine runs. Default: plain text.
+    /// Encrypts the connections to the other nodes with TLS, and accepts only nodes of the same
+    /// cluster. `folder` has this node's certificate `tls.crt`, its key `tls.key`, and `ca.crt`
+    /// with the trusted certificate authorities; `flotilla cert` creates them. Renewed files are
+    /// reloaded while the engine runs. Default: plain text.
     pub fn certs(mut self, folder: impl Into<PathBuf>) -> Builder {
         self.certs = Some(folder.into());
         self
     }
 
-    /// Accepts plain text besides [`Builder::certs`], and falls back to it. To move a running cluster to TLS, restart
-    /// its nodes with this one after the other, and then without. Default: false.
+    /// Accepts plain text connections in addition to TLS ([`Builder::certs`]), and falls back to
+    /// plain text. To move a running cluster to TLS, do one rolling restart with this option and
+    /// another without it. Default: false.
     pub fn permit_plain(mut self, permit: bool) -> Builder {
         self.permits_plain = permit;
         self
@@ -222,9 +228,9 @@ impl Builder {
         self
     }
 
-    /// Sets the size of the memtables at which they are merged into the store. 0, the default: a 32nd of
-    /// the memory that this process may use, divided among its nodes, from 64 to 256 MiB each, but at most
-    /// an eighth.
+    /// Sets the size of the memtables at which a checkpoint merges them into the store. 0, the
+    /// default, means 1/32 of each node's share of the memory that this process may use, clamped to
+    /// between 64 and 256 MiB, but at most an eighth of that share.
     pub fn memtable_bytes(mut self, bytes: u64) -> Builder {
         self.memtable_bytes = Some(bytes);
         self

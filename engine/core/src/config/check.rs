@@ -1,6 +1,6 @@
 //! Refuses options that contradict each other, with texts that say what to do.
 //!
-//! What is absent: contradictions to the directory and to other nodes.
+//! What is absent: checks of the options against the data directory and against other nodes.
 
 use super::builder::Builder;
 use super::node_options::{LOAD_PERIODS, ZONE_BYTES_MAX, segment_bytes_min};
@@ -17,7 +17,7 @@ const REPLICAS_MAX: u64 = 9;
 pub enum FoundersFault<'a> {
     /// A single founder that has lost its directory would found a second cluster.
     Single,
-    /// This address is listed twice, perhaps in another case.
+    /// This address is listed twice, ignoring case.
     Twice(&'a str),
 }
 
@@ -55,7 +55,7 @@ impl Builder {
         Ok(())
     }
 
-    /// Checks what decides about the nodes of the cluster.
+    /// Checks the options that determine the cluster's nodes.
     fn check_nodes(&self) -> Result<(), Error> {
         if let Some(node) = self.peer_twice {
             return refuse(format!("node {node} is listed twice among the peers"));
@@ -108,7 +108,7 @@ impl Builder {
         Ok(())
     }
 
-    /// Checks the options with which all nodes start alike.
+    /// Checks `founders` and `announce`.
     fn check_founders(&self) -> Result<(), Error> {
         let (founders, announced) = (&self.options.founders, &self.options.announced);
         if founders.is_empty() && announced.is_none() {
@@ -150,7 +150,8 @@ impl Builder {
             return refuse("key_bytes_max must be at least 1");
         }
         let segment_bytes_min = segment_bytes_min(options.value_bytes_max);
-        // The journal lengthens its files for long entries, which takes space that was not allocated in advance.
+        // The journal would have to grow a segment for a large entry, into space that was not
+        // preallocated.
         if options.segment_bytes < segment_bytes_min && !self.is_temporary {
             return refuse(format!(
                 "segment_bytes {} is too small for value_bytes_max {}: at least {segment_bytes_min}",

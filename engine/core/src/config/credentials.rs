@@ -1,6 +1,6 @@
 //! Reads the files with which a node protects its ports: certificates, and passwords.
 //!
-//! Both are read again every few seconds by those who use them.
+//! Certificates and passwords are reloaded every few seconds by the code that uses them.
 
 use crate::error::quoted_os_error;
 use flotilla_router::transport::access::Password;
@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A longer file has neither certificates nor passwords.
+/// Maximum size of a certificate or password file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Uses the certificates in `folder` for a node of `cluster`; see [`Tls::new`].
@@ -20,7 +20,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub fn certificates(folder: &Path, cluster: &str, permits_plain: bool) -> Result<Tls, String> {
     let (folder, place) = (folder.to_owned(), folder.to_owned());
     let read = move || {
-        // A renewed key that the next start would refuse is refused now.
+        // Refuse a world-readable renewed key now, since the next start would refuse it.
         if exposure(&folder.join(KEY)) == Exposure::Curable {
             return Err(CertsError { file: KEY, problem: readable_by_all(&folder.join(KEY)) });
         }
@@ -34,7 +34,8 @@ pub fn certificates(folder: &Path, cluster: &str, permits_plain: bool) -> Result
     Tls::new(Arc::new(read), cluster, permits_plain).map_err(|error| explain(&place, &error))
 }
 
-/// The file of authorities in `folder`, which may have no other.
+/// Reads the file of certificate authorities in `folder`, which need not contain the other TLS
+/// files.
 ///
 /// # Errors
 ///
@@ -43,8 +44,8 @@ pub fn authorities(folder: &Path) -> Result<Vec<u8>, String> {
     read_certs(folder, AUTHORITIES).map_err(|error| explain(folder, &error))
 }
 
-/// What a program shows and trusts that connects to nodes: the authorities in `folder`, and a certificate if there is one
-/// whose key this process can read.
+/// Reads a client's TLS files from `folder`: the trusted authorities, and a certificate if there is
+/// one whose key this process can read.
 ///
 /// # Errors
 ///
@@ -58,7 +59,7 @@ pub fn of_client(folder: &Path) -> Result<Contents, String> {
     Ok(Contents { authorities: authorities(folder)?, certificate, key })
 }
 
-/// The text for a user whose certificates are in `folder`.
+/// Formats a certificate error for the user, with the path in `folder` and advice.
 pub fn explain(folder: &Path, error: &CertsError) -> String {
     let (path, problem) = (folder.join(error.file), &error.problem);
     let (path, folder) = (path.display(), folder.display());
@@ -95,7 +96,8 @@ pub fn password(file: &Path) -> io::Result<Password> {
     Password::new(Arc::new(move || password_lines(&file)))
 }
 
-/// The secret in `file`, with which backups are encrypted: all of it but a line end at its end.
+/// Reads the secret for backup encryption from `file`: the whole content, without a trailing line
+/// break.
 ///
 /// # Errors
 ///
@@ -113,7 +115,7 @@ pub fn secret(file: &Path) -> io::Result<Vec<u8>> {
     Ok(secret)
 }
 
-/// The lines of a file with passwords, without empty ones.
+/// The non-empty lines of a password file.
 ///
 /// # Errors
 ///
@@ -125,7 +127,7 @@ pub fn password_lines(file: &Path) -> io::Result<Vec<Vec<u8>>> {
         let text = "the file is no UTF-8 text: save it as UTF-8";
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
-    // Editors of other systems add a mark and carriage returns.
+    // Windows editors add a byte order mark and carriage returns.
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text);
     let lines = text.split(|byte| *byte == b'\n');
     let lines = lines.map(|line| line.strip_suffix(b"\r").unwrap_or(line));
@@ -146,17 +148,19 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     std::fs::read(path)
 }
 
-/// Whether every user can read a secret.
+/// Whether a secret file is world-readable.
 #[derive(PartialEq, Eq)]
 enum Exposure {
     Private,
-    /// Yes, and this process could change that.
+    /// World-readable, and this process could change the file's mode.
     Curable,
-    /// Yes. Mounted secrets often have such modes, on file systems that only the container sees.
+    /// World-readable, and this process cannot change that. Mounted secrets often have such modes,
+    /// on file systems that only the container sees.
     Incurable,
 }
 
-/// Refuses a secret that every user can read, if this process could change that.
+/// Refuses a world-readable secret file if this process could change its mode, and otherwise warns
+/// about it.
 fn check_privacy(secret: &Path) -> Result<(), String> {
     let file = secret.display();
     match exposure(secret) {

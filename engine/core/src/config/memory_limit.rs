@@ -1,14 +1,14 @@
-//! How much memory this process may use: that of the machine, or the least limit of its control groups.
+//! How much memory this process may use: the machine's memory, or the lowest limit of its cgroups.
 //!
-//! A process belongs to a group of each hierarchy, and the limits of all groups above it count too. Where they
-//! are is written in `/proc/self/cgroup`, relative to a mount that `/proc/self/mountinfo` lists. A service of
-//! systemd sees all groups; a container often sees its own as the root.
+//! A process belongs to one cgroup in each hierarchy, and the limits of all its ancestors apply
+//! too. `/proc/self/cgroup` has their paths, relative to a mount that `/proc/self/mountinfo` lists.
+//! A systemd service sees all cgroups; a container often sees its own as the root.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The files with a group's limits. The first is of version 1; beyond `memory.high`, version 2 slows the process
-/// down so much that it no longer serves.
+/// The files with a cgroup's memory limits. The first belongs to cgroup v1. `memory.high` counts as
+/// a limit because beyond it cgroup v2 throttles the process so much that it no longer serves.
 const LIMITS: [&str; 3] = ["memory.limit_in_bytes", "memory.max", "memory.high"];
 
 /// The memory that this process may use. `None` where the system does not say (only Linux does). `root`: the
@@ -18,7 +18,7 @@ pub(super) fn memory_bytes(root: &Path) -> Option<u64> {
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let machine =
         total.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok()?.saturating_mul(1024);
-    // A group without a limit has a huge number or the word `max`.
+    // A cgroup without a limit has a huge number or the word `max`.
     let limit = |file: PathBuf| read(&file)?.trim().parse::<u64>().ok();
     let limits = groups(root).into_iter().flat_map(|group| LIMITS.map(|name| group.join(name)));
     Some(limits.filter_map(limit).fold(machine, u64::min))
@@ -28,7 +28,7 @@ fn read(path: &Path) -> Option<String> {
     fs::read_to_string(path).ok()
 }
 
-/// The directories of all groups that limit the memory of this process, as far as it can see them.
+/// The directories of all visible cgroups that limit the memory of this process.
 fn groups(root: &Path) -> Vec<PathBuf> {
     let own = read(&root.join("proc/self/cgroup")).unwrap_or_default();
     let mounts = read(&root.join("proc/self/mountinfo")).unwrap_or_default();
@@ -38,15 +38,16 @@ fn groups(root: &Path) -> Vec<PathBuf> {
 
 /// A mounted hierarchy of control groups that limits memory.
 struct Mount {
-    /// The group that is visible at `place`.
+    /// The cgroup that is visible at `place`.
     group: PathBuf,
-    /// Where it is mounted, relative to the root of the file system.
+    /// The mount point, relative to the root of the file system.
     place: PathBuf,
     is_version_1: bool,
 }
 
 impl Mount {
-    /// `line`: of `mountinfo`, which `man 5 proc_pid_mountinfo` describes.
+    /// Parses a line of `mountinfo` (see `man 5 proc_pid_mountinfo`). `None` unless it mounts a
+    /// cgroup hierarchy that can limit memory.
     fn parse(line: &str) -> Option<Mount> {
         let (before, behind) = line.split_once(" - ")?;
         let mut before = before.split(' ').skip(3);
@@ -62,8 +63,8 @@ impl Mount {
         Some(Mount { group: unescaped(group).into(), place, is_version_1 })
     }
 
-    /// The directories of the process's group and of those above it. `own`: the content of
-    /// `/proc/self/cgroup`, a line `number:controllers:path` for each hierarchy.
+    /// The directories of the process's cgroup and its ancestors. `own` is the content of
+    /// `/proc/self/cgroup`: a line `number:controllers:path` for each hierarchy.
     fn groups(&self, own: &str) -> Vec<PathBuf> {
         let path = own.lines().find_map(|line| {
             let mut fields = line.splitn(3, ':').skip(1);
@@ -74,7 +75,7 @@ impl Mount {
             };
             is_this.then_some(path)
         });
-        // A path outside of the mount is one of the host: then only the top is visible here.
+        // A path outside of the mount is a host path; then only the top cgroup is visible here.
         let below = path.and_then(|path| Path::new(path).strip_prefix(&self.group).ok());
         let below = below.unwrap_or(Path::new(""));
         below.ancestors().map(|group| self.place.join(group)).collect()
@@ -138,7 +139,7 @@ mod tests {
         );
     }
 
-    /// In version 1 each controller may have a hierarchy of its own.
+    /// In cgroup v1 each controller may have its own hierarchy.
     #[test]
     fn the_own_group_of_version_1_counts_and_not_only_the_root() {
         let mounts = (
@@ -155,7 +156,8 @@ mod tests {
         assert_eq!(found(&[mounts, own, root]), MACHINE);
     }
 
-    /// Without a namespace of its own it reads the host's path of its group, which is mounted as the root.
+    /// Without its own cgroup namespace, a container reads the host's path of its cgroup, which is
+    /// mounted as the root.
     #[test]
     fn a_container_sees_its_own_group_as_the_root() {
         let limit = ("sys/fs/cgroup/memory.max", "536870912\n");

@@ -1,45 +1,46 @@
-//! The sizes of a node's parts in memory where no setting states them.
+//! Default sizes of a node's memtables, cache and request budget, derived from the available
+//! memory.
 //!
-//! A merge writes every changed shard again as a whole. With four times the memory there is a quarter of the
-//! merges, so a machine that has the memory uses some of it. With little memory all parts are smaller: together
-//! they stay well below what the process may use.
+//! Larger memtables mean fewer checkpoints and less write amplification: four times the size needs
+//! a quarter of the merges. So a machine with much memory uses some of it. With little memory all
+//! parts shrink, so that together they stay well below what the process may use.
 //!
 //! What is absent: all other sizes, which are fixed.
 
 use super::memory_limit::memory_bytes;
 use std::path::Path;
 
-/// Memtables may take this part of the memory, and up to three times as much while a merge runs.
+/// Memtables get the memory divided by this, and up to three times as much while a merge runs.
 const MEMTABLES_PART: u64 = 32;
 const MEMTABLE_BYTES_MIN: u64 = 64 << 20;
 const MEMTABLE_BYTES_MAX: u64 = 256 << 20;
 
-/// Each size is at most this part of the memory, which matters below a GiB.
+/// Each size is capped at the memory divided by its `SMALL_*_PART`, which matters below 1 GiB.
 const SMALL_MEMTABLES_PART: u64 = 8;
 const SMALL_MERGED_PART: u64 = 16;
 const SMALL_CACHE_PART: u64 = 8;
 const SMALL_BUDGET_PART: u64 = 8;
 
-/// A restart replays at most this much log, unless more fits into the memtables.
+/// A restart replays at most this much log, or the size of the memtables if that is larger.
 const REPLAYED_BYTES: u64 = 256 << 20;
 /// The log may grow to this many times the size of the memtables before they are merged.
 const REPLAYED_PER_MERGED_MAX: u64 = 4;
 
-/// The sizes that a node chooses itself, in bytes. As settings they have the same names.
+/// The memory sizes that a node chooses by default, in bytes. The settings have the same names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sizes {
-    /// Memtables of one checkpoint.
+    /// Size of the memtables that starts a checkpoint.
     pub memtable_bytes: u64,
-    /// Memtables that are merged before they are written.
+    /// Maximum size of merged memtables that stay in memory for reads.
     pub merged_memtable_bytes: u64,
     /// The store's page cache.
     pub cache_bytes: u64,
-    /// Requests and responses.
+    /// Memory for requests and responses in flight.
     pub budget_bytes: u64,
 }
 
 impl Sizes {
-    /// The sizes with enough memory.
+    /// The default sizes if memory is not scarce, or its amount is unknown.
     pub const USUAL: Sizes = Sizes {
         memtable_bytes: MEMTABLE_BYTES_MIN,
         merged_memtable_bytes: 64 << 20,
@@ -69,8 +70,8 @@ impl Sizes {
     }
 }
 
-/// How much a byte of log counts for beside memtables of this size: at the limit for the log they count as
-/// full.
+/// The weight of one byte of log relative to one byte of memtables, chosen so that the memtables
+/// count as full when the log reaches its replay limit.
 pub(crate) fn replay_weight(memtable_bytes: u64) -> f64 {
     let most = memtable_bytes.saturating_mul(REPLAYED_PER_MERGED_MAX);
     memtable_bytes as f64 / REPLAYED_BYTES.clamp(memtable_bytes, most) as f64
@@ -99,7 +100,8 @@ mod tests {
         }
     }
 
-    /// Beside them there are buffers of the journal, the store and connections, and what the allocator keeps.
+    /// Headroom is needed for the buffers of journal, store and connections, and for memory that
+    /// the allocator retains.
     #[test]
     fn all_parts_together_leave_room_in_a_small_container() {
         for memory_mib in [128, 256, 512, 1024, 4096] {

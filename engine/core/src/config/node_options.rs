@@ -20,10 +20,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The shortest and the longest time over which load is measured. The first is also the least for `replace_after`.
+/// The minimum and maximum of `load_period`. The first is also the minimum of `replace_after`.
 pub const LOAD_PERIODS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3600)];
 
-/// The longest name of a zone.
+/// Maximum length of a zone name.
 pub const ZONE_BYTES_MAX: usize = 64;
 
 /// The connection of a node to the others of its cluster.
@@ -59,13 +59,15 @@ pub struct NodeOptions {
     pub cluster_name: String,
     /// The connection to the other nodes.
     pub network: Network,
-    /// The peer address that other nodes get; `None`: the one in the list of peers, or that of the listener.
+    /// The peer address advertised to other nodes; `None`: this node's address in the list of
+    /// peers, or that of the listener.
     pub announced: Option<String>,
-    /// The peer addresses of the nodes that create the cluster, if the node is to find out its part by itself.
+    /// The peer addresses of the nodes that create the cluster. If set, the node decides by itself
+    /// whether to found or to join.
     pub founders: Vec<String>,
     /// Protects the connections to other nodes.
     pub tls: Tls,
-    /// Its servers ask for a password, so that clients on the peer port need a certificate.
+    /// The node's servers require a password, so clients on the peer port need a certificate.
     pub has_password: bool,
     /// The first keys of a new cluster's shards; `None`: as created, or one shard.
     pub split_keys: Option<Vec<Bytes>>,
@@ -101,13 +103,14 @@ pub struct NodeOptions {
     pub disk_stall_max: Duration,
     /// A request that takes this long is recorded as slow.
     pub slow_after: Duration,
-    /// The log names the keys of slow requests.
+    /// Include the keys of slow requests in the log.
     pub log_keys: bool,
     /// Log that is kept for followers that lag behind, over all shards.
     pub log_retain_bytes: u64,
     /// Bandwidth limit for sending snapshots, in bytes per second.
     pub snapshot_bytes_per_second: u64,
-    /// A node whose clock differs by more than this from the median of all nodes' clocks leads nothing.
+    /// A node whose clock differs by more than this from the median of all nodes' clocks leads no
+    /// shard.
     pub clock_skew_max: Duration,
     /// How linearizable reads prove that they are current.
     pub reads: ReadMode,
@@ -117,29 +120,30 @@ pub struct NodeOptions {
     pub balance_leaders: bool,
     /// When shards split, merge and move by themselves.
     pub placement: Policy,
-    /// Names the nodes that may fail together with this one; empty: none does.
+    /// The node's failure domain, shared by the nodes that may fail together with it; empty: none.
     pub zone: String,
-    /// Time for which all members must have read a newer format before the cluster rises to it.
+    /// How long all members must have supported a newer data format before the cluster is upgraded
+    /// to it.
     pub upgrade_after: Duration,
     /// Starts without rows that cannot be read and that no other replica has.
     pub accept_data_loss: bool,
     /// Trusts an old copy of the data directory, and those of other nodes.
     pub accept_old_copies: bool,
-    /// The other nodes are lost, and the directory is a copy that no other process uses: its replicas go on alone. Takes
-    /// what the start finds.
+    /// Set if the other nodes are lost and the directory is a private copy: each replica then
+    /// continues as the only voter of its group. The start stores here what data it found.
     pub alone: Option<Arc<Mutex<Remaining>>>,
     /// The directory that is removed once all nodes in it have stopped.
     pub temporary: Option<Arc<TemporaryDirectory>>,
 }
 
-/// What a node that goes on alone has of its cluster.
+/// The data that a node started with `NodeOptions::alone` has of its lost cluster.
 #[derive(Debug, Default)]
 pub struct Remaining {
     /// The shards with rows here.
     pub shards: BTreeSet<GroupId>,
     /// The time of the newest write, in milliseconds since the Unix epoch.
     pub newest_write_ms: u64,
-    /// What is damaged, if that was accepted.
+    /// Descriptions of the damage that was accepted with `accept_data_loss`.
     pub damage: Vec<String>,
 }
 
@@ -283,14 +287,14 @@ impl Builder {
         self
     }
 
-    /// Counts requests that take this long as slow: they are in a metric, some in the log, and the latest in
-    /// `SLOWLOG`. Default: 100 milliseconds.
+    /// Counts requests that take this long as slow. They are counted in a metric, some are logged,
+    /// and `SLOWLOG` shows the latest. Default: 100 milliseconds.
     pub fn slow_after(mut self, time: Duration) -> Builder {
         self.options.slow_after = time;
         self
     }
 
-    /// Lets the log name the keys of slow requests. Default: it does not.
+    /// Includes the keys of slow requests in the log. Default: false.
     pub fn log_keys(mut self, log_keys: bool) -> Builder {
         self.options.log_keys = log_keys;
         self
@@ -330,22 +334,23 @@ impl Builder {
         self
     }
 
-    /// Splits shards whose keys and values have more bytes than this. 0: none is split because of its size, and none
-    /// is merged. Give all nodes the same. Default: 256 MiB.
+    /// Splits shards whose keys and values exceed this many bytes. 0 disables splits by size, and
+    /// merges. Use the same value on all nodes. Default: 256 MiB.
     pub fn split_bytes(mut self, bytes: u64) -> Builder {
         self.options.placement.split_bytes = bytes;
         self
     }
 
-    /// Splits shards of which more keys than this are read or written each second, if other threads or nodes can take
-    /// a part of that. 0: nothing splits or moves because of its load. Give all nodes the same. Default: 20,000.
+    /// Splits shards in which more keys than this are read or written per second, if other threads
+    /// or nodes can take part of the load. 0 disables splits and moves by load. Use the same value
+    /// on all nodes. Default: 20,000.
     pub fn split_load(mut self, keys_per_second: u64) -> Builder {
         self.options.placement.split_load = keys_per_second;
         self
     }
 
-    /// Splits no shard because of its load while less than this percentage of the processor time is idle on all nodes: more
-    /// shards would only make each request dearer. 0: splits whatever is idle. Default: 25.
+    /// Suspends splits by load while all nodes have less than this percentage of idle CPU time:
+    /// more shards would only make each request more expensive. 0 disables this check. Default: 25.
     pub fn split_idle_percent(mut self, percent: u8) -> Builder {
         self.options.placement.idle_percent = percent;
         self
@@ -357,15 +362,16 @@ impl Builder {
         self
     }
 
-    /// Merges neighbouring shards that have stayed below a quarter of [`Builder::split_bytes`] and of
-    /// [`Builder::split_load`] for this long. Give all nodes the same. Default: one hour.
+    /// Merges neighbouring shards that have stayed below a quarter of [`Builder::split_bytes`] and
+    /// of [`Builder::split_load`] for this long. Use the same value on all nodes. Default: one
+    /// hour.
     pub fn merge_after(mut self, after: Duration) -> Builder {
         self.options.placement.merge_after = after;
         self
     }
 
-    /// Replaces the replicas of a node that has been away for this long, at least a second. The node may return. Give
-    /// all nodes the same. Default: 10 minutes.
+    /// Replaces the replicas of a node that has been unreachable for this long, at least a second.
+    /// The node may still return. Use the same value on all nodes. Default: 10 minutes.
     pub fn replace_after(mut self, after: Duration) -> Builder {
         self.options.placement.replace_after = after;
         self
@@ -378,10 +384,10 @@ impl Builder {
         self
     }
 
-    /// Trusts an old copy of the data directory as it is, and those of the other nodes. Normally the replicas on
-    /// it take part in nothing until the other nodes have replaced them, because they have forgotten what they
-    /// acknowledged. If old copies are all that is left, start each node once with this option: writes that only
-    /// some nodes knew may be lost. Default: false.
+    /// Trusts a stale copy of the data directory, on this node and on the others. Normally the
+    /// replicas in a stale copy stay passive until the other nodes have replaced them, because they
+    /// have forgotten what they acknowledged. If only stale copies are left, start each node once
+    /// with this option: writes that only some nodes had may be lost. Default: false.
     pub fn accept_old_copies(mut self, accept: bool) -> Builder {
         self.options.accept_old_copies = accept;
         self
@@ -399,10 +405,10 @@ impl Builder {
         self
     }
 
-    /// Sets how long all members must have read a newer data format before the cluster rises to it. Until
-    /// then the previous release can still open the directory. Zero: as soon as all members read it. New
-    /// clusters start with the newest format. Default: one day. See
-    /// [`Engine::upgrade_status`](crate::Engine::upgrade_status).
+    /// Sets how long all members must have supported a newer data format before the cluster is
+    /// upgraded to it. Until then the previous release can still open the directory. Zero upgrades
+    /// as soon as all members support the format. New clusters start with the newest format.
+    /// Default: one day. See [`Engine::upgrade_status`](crate::Engine::upgrade_status).
     pub fn upgrade_after(mut self, after: Duration) -> Builder {
         self.options.upgrade_after = after;
         self

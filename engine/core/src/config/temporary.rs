@@ -1,6 +1,7 @@
 //! Engines for tests: small defaults, and a data directory that is removed when the last node has stopped.
 //!
-//! They differ from other engines in their sizes only, so a test runs the same code as the program.
+//! Temporary engines differ from others only in their sizes, so a test runs the same code as
+//! production.
 //!
 //! What is absent: cleaning up after a killed process. Its directory stays until the system clears its temporary files.
 
@@ -10,14 +11,15 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// Two journal files are allocated in advance. The journal lengthens them for an entry that does not fit.
+/// Small, because two journal segments are preallocated. The journal grows a segment for an entry
+/// that does not fit.
 const SEGMENT_BYTES: u64 = 2 << 20;
 
-/// Early checkpoints keep the log short: each of its files takes a file descriptor.
+/// Early checkpoints keep the journal short: each segment takes a file descriptor.
 const MEMTABLE_BYTES: u64 = 16 << 20;
 const LOG_RETAIN_BYTES: u64 = 64 << 20;
 
-/// Tests run on disks that are nearly full, and their data need no room for a repair.
+/// Small, because tests run on nearly full disks, and their data needs no space for a repair.
 const DISK_RESERVE_BYTES: u64 = 1 << 20;
 
 impl Builder {
@@ -56,7 +58,8 @@ impl TemporaryDirectory {
         std::env::temp_dir().join(format!("flotilla-{:032x}", rand::random::<u128>()))
     }
 
-    /// Creates the directory, for this user alone. An existing one is refused: its files would be removed.
+    /// Creates the directory with owner-only permissions. Refuses an existing directory, whose
+    /// files the drop would remove.
     pub(crate) fn create(path: &Path) -> Result<TemporaryDirectory, Error> {
         DirBuilder::new().mode(0o700).create(path).map_err(|error| Error::Directory {
             directory: path.to_owned(),

@@ -37,7 +37,7 @@ pub(crate) struct OpenStorage {
     pub(crate) journal: Journal,
     pub(crate) store: Store,
     pub(crate) replicas: Vec<ReplicaStart>,
-    /// The replicas that have ever lived in the directory.
+    /// All replicas that the directory has ever hosted.
     pub(crate) inventory: Inventory,
 }
 
@@ -110,7 +110,8 @@ pub(crate) fn recover(
     let mut found = Vec::new();
     for present in present.present {
         let id = present.descriptor.group;
-        // Other replicas have all data; a single replica has lost it.
+        // If the journal lost this group's data, other replicas can restore it; with a single
+        // replica it is lost.
         let group = take_group(&present, &mut journal, &mut recovery).map_err(failed)?;
         let state = states.remove(&id);
         let last = state.as_ref().and_then(|state| ShardMeta::decode(state.meta.clone()).ok());
@@ -155,7 +156,7 @@ fn open_replicas(
     Ok(replicas)
 }
 
-/// What can be served without other nodes.
+/// Summarizes which shards the replicas can serve without other nodes, and their newest write.
 fn remaining_in(replicas: &[ReplicaStart], journal: &Journal) -> Remaining {
     let served = || replicas.iter().filter(|replica| can_go_on(replica));
     let newest = served().map(|replica| newest_write_ms(replica, journal)).max();
@@ -166,7 +167,8 @@ fn remaining_in(replicas: &[ReplicaStart], journal: &Journal) -> Remaining {
     }
 }
 
-/// Moves the marks of replicas that were found on an old copy of the directory into the journal.
+/// Marks as suspect in the journal the replicas that were listed as coming from a stale copy of the
+/// directory, then deletes that list.
 fn mark_old_copies(
     options: &NodeOptions,
     directory: &Directory,
@@ -185,8 +187,9 @@ fn mark_old_copies(
     stale_replicas::remove(path)
 }
 
-/// Removes the rows of groups that do not live here: of replicas that have ended, and of a damaged record
-/// that may name a shard which never existed, whose rows no leader would send.
+/// Removes the stored rows of groups that have no replica here. These belong to removed replicas,
+/// or to a damaged record that may name a shard which never existed, for which no leader would send
+/// a snapshot.
 fn abandon_others<'g>(
     store: &Store,
     stored: impl Iterator<Item = &'g GroupId>,
@@ -202,7 +205,8 @@ fn abandon_others<'g>(
     }
 }
 
-/// Notes in the inventory what the directory may have forgotten.
+/// Flags the inventory as untrusted if its file is damaged or the directory is a stale copy, and
+/// persists a loss of the meta group's replica.
 fn correct(
     options: &NodeOptions,
     directory: &Directory,
@@ -214,14 +218,14 @@ fn correct(
         return Ok(());
     };
     if !options.accept_old_copies && stale_replicas::load(directory.path())?.is_some() {
-        // It may not remember that it has founded the meta group.
+        // A stale copy may not remember that this node founded the meta group.
         inventory.distrust(options.node_id);
     }
     keep_losses(directory, &listed, inventory)
 }
 
-/// Stores that the journal has lost the replica of the meta group: at the next start the journal may be
-/// whole again, and would not show it.
+/// Persists that the journal has lost the meta group's replica. At the next start the journal may
+/// look intact again, and would not show the loss.
 fn keep_losses(
     directory: &Directory,
     listed: &Inventory,
@@ -279,8 +283,9 @@ pub(crate) fn start_options(options: &NodeOptions) -> StartOptions {
     }
 }
 
-/// The longest value that this node accepts as a leader. Other nodes may have a higher limit for their clients, for
-/// example while it is being changed, so its own does not count, but what its journal can hold.
+/// The longest value that this node accepts as a leader: what its journal segments can hold, or its
+/// own `value_bytes_max` if that is more. Other nodes may allow their clients longer values, for
+/// example while the setting is being changed.
 fn value_bytes_led(options: &NodeOptions) -> u64 {
     let held = options.segment_bytes.saturating_sub(segment_bytes_min(0));
     options.value_bytes_max.max(held.min(VALUE_BYTES_LIMIT))

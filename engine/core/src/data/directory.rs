@@ -1,12 +1,15 @@
 //! A node's data directory: its identity, its cluster, and exclusive use.
 //!
-//! The file `node` contains the node's id, the directory's incarnation, the number of starts, and the
-//! bootstrap record of the cluster. It is small and replaced as a whole: written to a new file, synced,
-//! renamed, and the directory synced. Once the directory is marked, it also names the formats that the
-//! directory may contain; a release that does not read them refuses it. The empty file `upgrade-held` marks a node that
-//! an operator holds at its present format, and `upgrade-at-once` one whose cluster is new; older releases
-//! ignore them, and the files `lineage` and `shared-sessions-until` too. On a full disk the journal frees space for `node`, because data can only be deleted after a
-//! start.
+//! The file `node` contains the node's id, the directory's incarnation, the number of starts, and
+//! the cluster's bootstrap record. It is small and replaced atomically: write a new file, fsync,
+//! rename, fsync the directory. Once the directory is marked with a newer data format, the file
+//! also names the formats that the directory may contain, and a release that cannot read them
+//! refuses it. On a full disk the journal frees space for `node`, because data can only be deleted
+//! after a start.
+//!
+//! The empty file `upgrade-held` marks a node that an operator holds at its current format, and
+//! `upgrade-at-once` a node whose cluster is new. Older releases ignore both, as well as the files
+//! `lineage` and `shared-sessions-until`.
 //!
 //! Invariants:
 //!
@@ -41,15 +44,17 @@ pub const JOURNAL: &str = "journal";
 pub(crate) const STORE: &str = "store";
 
 const HELD_FILE: &str = "upgrade-held";
-/// Marks a directory that was created by a release which rises to its newest format at once, until it has.
+/// Marks a new directory, which is upgraded to the newest data format without the usual delay.
+/// Removed at its first upgrade.
 const NEW_FILE: &str = "upgrade-at-once";
-/// Has the time until which users may have shared sessions, as decimal milliseconds since the Unix epoch.
+/// Stores the time until which users may have shared sessions, as decimal milliseconds since the
+/// Unix epoch.
 const SHARED_SESSIONS_FILE: &str = "shared-sessions-until";
 
 /// The copy of the directory from which an encrypted backup is made while the node is stopped.
 pub(crate) const BACKUP_COPY: &str = "backup.copy";
 
-/// Marks a working copy of a directory. Nothing else is ever deleted.
+/// Marks a working copy of a directory. Only folders with this file are ever deleted as copies.
 pub(crate) const COPY_MARK: &str = "copy-that-can-be-deleted";
 
 /// Marks a directory that a restore is still filling.
@@ -61,7 +66,8 @@ pub(crate) struct Directory {
     path: PathBuf,
     record: NodeRecord,
     start_history: StartHistory,
-    /// No release has used it that could not rise to the newest format.
+    /// True if `NEW_FILE` marks the directory: no older release has used it, so it may be upgraded
+    /// at once.
     is_new: bool,
     _lock: DirectoryLock,
 }
@@ -80,7 +86,7 @@ impl Directory {
         Directory::open_incomplete(path, node).inspect(|_| remove_backup_copy(path))
     }
 
-    /// The same for a directory that a restore fills.
+    /// Like `open`, but also accepts a directory that a restore is still filling.
     pub(crate) fn open_incomplete(path: &Path, node: NodeId) -> Result<Directory, Error> {
         Directory::open_on(Arc::new(RealFs), path, node)
     }
@@ -135,7 +141,8 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Makes the empty directory at `path` that of `node`, which has joined the cluster of `record`.
+    /// Initializes the empty directory at `path` for `node`, which has joined the cluster of
+    /// `record`.
     pub(crate) fn join(
         path: &Path,
         node: NodeId,
@@ -159,14 +166,16 @@ impl Directory {
         directory.save_first()
     }
 
-    /// Empties a directory that has waited for a bootstrap and promised nothing, so that it can join a cluster.
+    /// Empties a directory whose bootstrap state is still blank, so that it can join a cluster
+    /// instead.
     pub(crate) fn discard(self) -> Result<(), Error> {
         if self.record.bootstrap != BootstrapState::Blank {
             let problem = "it has agreed to found a cluster, which may exist by now: start it with the founders and \
                            the address of that time, or use an empty directory";
             return Err(Error::Directory { directory: self.path, problem: problem.to_owned() });
         }
-        // The file `node` goes last: until then the next start finds what this one has found.
+        // Remove the file `node` last, so that after a crash the next start sees the same state and
+        // repeats this.
         for name in [NEW_FILE, FILE] {
             let file = self.path.join(name);
             match self.fs.remove(&file).and_then(|()| self.fs.sync_dir(&self.path)) {
@@ -211,7 +220,7 @@ impl Directory {
         self.record.boot
     }
 
-    /// The starts of the directory, this one included.
+    /// The history of the directory's starts, this one included.
     pub(crate) fn start_history(&self) -> &StartHistory {
         &self.start_history
     }
@@ -236,19 +245,20 @@ impl Directory {
         &self.record.bootstrap
     }
 
-    /// True until the directory has risen for the first time, if this release has created it: there is no
-    /// older one to go back to.
+    /// True from the directory's creation until its first format upgrade. There is no older release
+    /// to roll back to, so the upgrade need not wait.
     pub(crate) fn is_new(&self) -> bool {
         self.is_new
     }
 
-    /// Until when users of this cluster may have shared their sessions; 0: never.
+    /// The time until which users of this cluster may have shared their sessions, in milliseconds
+    /// since the Unix epoch; 0: never.
     pub(crate) fn shared_sessions_until_ms(&self) -> u64 {
         let bytes = read(&*self.fs, &self.path.join(SHARED_SESSIONS_FILE)).unwrap_or_default();
         String::from_utf8_lossy(&bytes).parse().unwrap_or(0)
     }
 
-    /// Stores that time durably.
+    /// Durably stores the time that `shared_sessions_until_ms` returns.
     pub(crate) fn set_shared_sessions_until(&self, ms: u64) -> Result<(), Error> {
         replace(&*self.fs, &self.path, SHARED_SESSIONS_FILE, ms.to_string().as_bytes()).map_err(
             |error| storage(&self.path.join(SHARED_SESSIONS_FILE), "cannot be written", &error),
@@ -260,8 +270,8 @@ impl Directory {
         self.record.marks
     }
 
-    /// Stores the marks durably. After an error the content of the directory is unknown: the previous marks
-    /// must be stored again.
+    /// Durably stores the format marks. After an error it is unknown which marks are on disk, so
+    /// the caller must store the previous marks again.
     pub(crate) fn set_marks(&mut self, marks: Marks) -> Result<(), Error> {
         let held = self.path.join(HELD_FILE);
         let written = match marks.is_held {
@@ -277,7 +287,7 @@ impl Directory {
         written.map_err(|error| storage(&held, "cannot be written or removed", &error))?;
         if marks.risen > FORMAT_OLDEST && self.is_new {
             self.is_new = false;
-            // Has no further effect if it stays.
+            // If the removal fails, the leftover file has no effect.
             let _ = self.fs.remove(&self.path.join(NEW_FILE));
         }
         let before = std::mem::replace(&mut self.record.marks, marks);
@@ -289,8 +299,8 @@ impl Directory {
         saved
     }
 
-    /// Writes the file before the journal is open, and makes the directory's own name durable. On a full
-    /// disk the journal frees space for it.
+    /// Writes the file `node` before the journal is open, and makes the directory's own name
+    /// durable. On a full disk the journal frees space for the file.
     fn save_first(&self) -> Result<(), Error> {
         let save = || self.replace().and_then(|()| self.fs.sync_name(&self.path));
         let saved = match save() {
@@ -317,12 +327,14 @@ impl Directory {
     }
 }
 
-/// True for a working copy. A link is none: its owner could have root delete any folder.
+/// True for a working copy. A symlink never counts as one: its owner could otherwise make root
+/// delete any folder.
 pub(crate) fn is_copy(path: &Path) -> bool {
     !path.is_symlink() && path.join(COPY_MARK).exists()
 }
 
-/// Deletes the copy that a killed backup has left. One that is locked is still being read.
+/// Deletes the working copy that a killed backup has left, unless it is locked and so still being
+/// read.
 fn remove_backup_copy(path: &Path) {
     let copy = path.join(BACKUP_COPY);
     if is_copy(&copy)
@@ -333,7 +345,7 @@ fn remove_backup_copy(path: &Path) {
     }
 }
 
-/// Reads the file of a directory that may be in use; `None` if there is none.
+/// Reads the file `node` without locking the directory; `None` if the file is missing or damaged.
 fn peek(path: &Path) -> Result<Option<NodeRecord>, Error> {
     // The disk may be read-only.
     match std::fs::read(path.join(FILE)) {
@@ -358,8 +370,8 @@ fn replace(fs: &dyn FileSystem, path: &Path, name: &str, bytes: &[u8]) -> io::Re
     fs.sync_dir(path)
 }
 
-/// Enters a start into the file of all starts. A node also starts without it: then its next start looks like one
-/// after a run of an earlier release.
+/// Records this start in the start history file. A failure does not stop the node: its next start
+/// then looks as if an earlier release had run in between.
 fn next_start(fs: &dyn FileSystem, path: &Path, boot: u64) -> StartHistory {
     let known = match read(fs, &path.join(start_history::FILE)) {
         Ok(bytes) => checksummed_file::open(Bytes::from(bytes), StartHistory::decode),
@@ -511,7 +523,7 @@ mod tests {
         assert_eq!(version(&directory), 1, "the previous release can open it again");
     }
 
-    /// A node of the second release may have stopped at once after it had joined.
+    /// A node of the second release may have stopped right after joining.
     #[test]
     fn a_joined_directory_opens_and_one_of_a_format_between_the_releases_is_refused() {
         let dir = tempfile::tempdir().expect("a temporary directory");

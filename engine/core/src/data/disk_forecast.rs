@@ -1,7 +1,7 @@
-//! How long the disk will last, at the pace at which it has filled lately.
+//! Forecasts when the disk will be full, from the rate at which it has filled recently.
 //!
-//! Journal files and checkpoints take and free space in leaps. So the pace is the slope of a line through minutes of
-//! readings, and there is no forecast from the first few.
+//! Journal segments and checkpoints take and free space in bursts. So the rate is the slope of a
+//! regression line over minutes of readings, and the first few readings give no forecast.
 
 use super::disk_monitor::{DiskProbe, DiskReading};
 use flotilla_shard::diagnosis::{Diagnosis, DiskSpace};
@@ -10,30 +10,32 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The time between two points of the line.
+/// The time between two samples of the regression.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The line has half a minute of points at least, and a quarter of an hour at most.
+/// The regression covers at least half a minute of samples, and at most a quarter of an hour.
 const POINTS_MIN: usize = 7;
 const POINTS_MAX: usize = 180;
 
-/// A disk that lasts longer is not filling.
+/// A disk that would last longer than this counts as not filling.
 const HORIZON: Duration = Duration::from_secs(365 * 86_400);
 
-/// A shorter line reaches only so many times its length ahead: a new node takes space for its journal at first.
+/// Until the sample window is full, a forecast reaches at most this many times the sampled time
+/// ahead, because a new node allocates journal space at first.
 const EARLY_REACH: u32 = 30;
 
-/// The room for new data over time.
+/// Samples of the space available for new data, and its trend.
 #[derive(Default)]
 struct Forecast {
-    /// Seconds, and bytes.
+    /// Samples: time in seconds, and available bytes.
     points: VecDeque<(f64, f64)>,
-    /// Bytes that are taken each second.
+    /// The fill rate in bytes per second.
     pace: f64,
 }
 
 impl Forecast {
-    /// The time until `room_bytes`, which are left at the moment `now`, are used up.
+    /// Records that `room_bytes` are available at `now`, and returns the time until they are used
+    /// up; `None` if there is no forecast.
     fn observe(&mut self, now: Duration, room_bytes: u64) -> Option<Duration> {
         let point = (now.as_secs_f64(), room_bytes as f64);
         if self.points.back().is_none_or(|last| point.0 - last.0 >= INTERVAL.as_secs_f64()) {
@@ -53,7 +55,7 @@ impl Forecast {
         Duration::try_from_secs_f64(point.1 / self.pace).ok().filter(|time| *time < horizon)
     }
 
-    /// By least squares.
+    /// The slope of the least-squares line through the samples, in bytes per second.
     fn slope(&self) -> f64 {
         let sum = |term: &dyn Fn(f64, f64) -> f64| -> f64 {
             self.points.iter().map(|(x, y)| term(*x, *y)).sum()
@@ -64,7 +66,7 @@ impl Forecast {
     }
 }
 
-/// Has each reading of `probe` also update the forecast in `diagnosis` and in a new metric.
+/// Wraps `probe` so that each reading also updates the forecast in `diagnosis` and in a new metric.
 ///
 /// # Errors
 ///
@@ -101,7 +103,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// The forecast in seconds after a reading of `room` each second.
+    /// The forecast in seconds, after one reading of `room` per second for `seconds` seconds.
     fn after(seconds: u64, room: impl Fn(u64) -> u64) -> Option<u64> {
         let mut forecast = Forecast::default();
         let observe = |second| forecast.observe(Duration::from_secs(second), room(second));

@@ -1,19 +1,21 @@
 //! Monitors free space and write latency of a node's disk.
 //!
-//! A separate thread does this, because a slow disk may delay its responses. It takes a [`DiskReading`] at an
-//! interval, lets [`DiskJudge`] evaluate it, and notifies the node of changes.
+//! Monitoring has its own thread, because a slow disk may block it. The thread takes a
+//! [`DiskReading`] at an interval, has [`DiskJudge`] evaluate it, and notifies the node of changes.
 //!
 //! Invariants:
 //!
-//! * The disk counts as full before its last byte is used. The reserve remains for operations that free
-//!   space or need little: deletions, votes and checkpoints.
-//! * A full disk counts as free only with clearly more free space than when it became full, so that the
-//!   state does not flap.
-//! * Space in the store's file that deletions have left counts as free, since new rows can use it. It does
-//!   not replace the last quarter of the reserve, which the journal and checkpoints may need.
-//! * Rows in memtables must fit, even if they are more than the reserve. Deletions reach the file only behind them, so a
-//!   checkpoint that finds no space could not be helped by deleting. They are written as soon as the disk is full: on it they
-//!   may take much less space, and their deletions free some.
+//! * The disk counts as full before its last byte is used. The reserve remains for operations that
+//!   free space or need little: deletions, votes and checkpoints.
+//! * A full disk counts as free only with clearly more free space than when it became full, so that
+//!   the state does not flap.
+//! * Space that deletions have freed inside the store's file counts as free, since new rows can use
+//!   it. It does not replace the last quarter of the reserve, which the journal and checkpoints may
+//!   need.
+//! * The rows in memtables must fit on the disk, even if they exceed the reserve. Deletions reach
+//!   the file only after these rows, so deleting could not help a checkpoint that has no space. The
+//!   memtables are flushed as soon as the disk counts as full: their rows may take much less space
+//!   on disk, and their deletions free some.
 //! * While a checkpoint finds no space, the journal gives up its reserve.
 //!
 //! What is absent: the requests that a node with a full or slow disk refuses (see the lanes), and how
@@ -37,13 +39,15 @@ use prometheus::{IntGauge, Registry};
 /// Number of consecutive good readings after which a slow disk counts as fast.
 const FAST_READINGS: u32 = 10;
 
-/// A disk whose syncs take this part of the longest time for a write is slow, although none has taken so long.
+/// A disk is also reported as slow if its mean fsync time reaches `slow_after` divided by this,
+/// even if no single write has stalled.
 const STALL_SYNCS: u32 = 4;
 
 /// Thresholds for a full or slow disk.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DiskOptions {
-    /// The disk is full if less than this is free, in bytes. It is free again with half as much more.
+    /// The disk is full if less than this is free, in bytes. It counts as free again at 1.5 times
+    /// this.
     pub(crate) reserve_bytes: u64,
     /// The disk is slow if a journal write is not durable after this time.
     pub(crate) slow_after: Duration,
@@ -78,7 +82,7 @@ pub(crate) struct DiskReading {
     pub(crate) store_is_full: bool,
     /// Age of the oldest write that is not durable.
     pub(crate) oldest_wait_ms: u64,
-    /// The journal's syncs until now.
+    /// Count and total duration of the journal's fsyncs so far.
     pub(crate) syncs: SyncTotals,
 }
 
@@ -89,7 +93,7 @@ pub(crate) enum DiskEvent {
     Full,
     /// There is space again.
     Free,
-    /// There is less (or, with false, again more) than twice the reserve.
+    /// Free space has fallen below twice the reserve (true), or is above that again (false).
     Scarce(bool),
     /// Writes take too long: another node with a faster disk should lead.
     Slow,
@@ -101,7 +105,7 @@ pub(crate) enum DiskEvent {
     KeepReserve,
 }
 
-/// Derives changes from readings. No clock, no thread.
+/// Derives `DiskEvent`s from readings. Uses no clock and no thread.
 #[derive(Debug)]
 pub(crate) struct DiskJudge {
     options: DiskOptions,
@@ -125,7 +129,7 @@ impl DiskJudge {
         }
     }
 
-    /// True if a write took too long a short time ago.
+    /// True if a journal write recently took longer than `slow_after`.
     fn is_stalled(&self) -> bool {
         self.is_slow
     }
@@ -156,7 +160,7 @@ impl DiskJudge {
 
     fn judge_room(&mut self, reading: &DiskReading, events: &mut Vec<DiskEvent>) {
         let reserve = self.options.reserve_bytes;
-        // Pages are not quite full.
+        // Add a quarter, because the store's pages are not completely filled.
         let needed = reserve.max(reading.unwritten_bytes + reading.unwritten_bytes / 4);
         let enough = if self.is_full { needed.saturating_add(reserve / 2) } else { needed };
         // Unknown free space counts as enough while nothing fails. The journal takes its reserve out of the
@@ -170,7 +174,8 @@ impl DiskJudge {
             self.is_full = is_full;
             events.push(if is_full { DiskEvent::Full } else { DiskEvent::Free });
         }
-        // Given up only if the store needs it, and until there is space for both.
+        // The journal gives up its reserve only if the store needs it, and until there is space for
+        // both.
         let give_up = reading.store_is_full || (self.is_reserve_given_up && is_full);
         if give_up != self.is_reserve_given_up {
             self.is_reserve_given_up = give_up;
@@ -321,7 +326,8 @@ impl DiskMonitor {
                 notify(event);
             }
             metrics.full.set(i64::from(judge.is_full()));
-            // Both judges see every reading.
+            // Call `observe` outside of the short-circuiting `||`: `SpeedJudge` must see every
+            // reading.
             let is_slow = speed_judge.observe(reading.syncs);
             shown.set_slow(is_slow || judge.is_stalled());
             for (gauge, bytes) in [
@@ -347,7 +353,7 @@ impl DiskMonitor {
         Ok(DiskMonitor { speed, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// Whether the disk is slow, from now on.
+    /// A shared flag that shows whether the disk is currently slow.
     pub(crate) fn speed(&self) -> DiskSpeed {
         self.speed.clone()
     }
@@ -363,7 +369,8 @@ impl Drop for DiskMonitor {
     }
 }
 
-/// A disk that counts as full mostly has space left, which is puzzling without these figures.
+/// Logs the free space and the reserve. A disk that counts as full usually has space left, which
+/// would otherwise puzzle the operator.
 fn log_shortage(reading: &DiskReading, reserve_bytes: u64) {
     let mib = |bytes: u64| format!("{} MiB", bytes >> 20);
     let free = reading.free_bytes.map_or_else(|| "an unknown amount".to_owned(), mib);
@@ -419,8 +426,9 @@ fn size_bytes(directory: &Path) -> Option<u64> {
     Some(found.f_blocks.saturating_sub(reserved).saturating_mul(found.f_frsize))
 }
 
-/// Returns the receiver that notifies a node's lanes, journal and store. `slow` gets `true` when the disk becomes
-/// slow and `false` when it is fast again, and decides about the leaderships.
+/// Returns the callback that passes disk events to a node's lanes, journal and store. `slow` is
+/// called with `true` when the disk becomes slow and `false` when it is fast again, and decides
+/// about leadership transfers.
 pub(crate) fn event_sink(
     lanes: Lanes,
     journal: Arc<JournalHealth>,
@@ -570,7 +578,7 @@ mod tests {
         assert!(told.recv().is_err(), "the thread has ended");
     }
 
-    /// The node leads on, but operators learn of it.
+    /// The node keeps its leaderships, but operators see the disk as slow.
     #[test]
     fn slow_syncs_are_known_before_any_write_takes_too_long() {
         let mut syncs = SyncTotals::default();

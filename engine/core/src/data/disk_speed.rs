@@ -10,24 +10,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Number of readings whose syncs count: ten seconds.
+/// Number of readings in the sliding window: ten seconds.
 const READINGS: usize = 20;
 
-/// Fewer syncs may have been delayed by something else.
+/// Minimum number of fsyncs in the window to call the disk slow. Fewer may have been delayed by
+/// something else.
 const SYNCS_MIN: u64 = 4;
 
-/// The journal's syncs since the start.
+/// Count and total duration of the journal's fsyncs since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct SyncTotals {
     pub(crate) count: u64,
-    /// Time that they took, including the writes before them.
+    /// Total time of the fsyncs, including the writes before them.
     pub(crate) seconds: f64,
 }
 
-/// Derives the speed from readings. No clock, no thread.
+/// Decides from readings whether the disk is slow. Uses no clock and no thread.
 #[derive(Debug)]
 pub(crate) struct SpeedJudge {
-    /// A sync takes longer on a slow disk.
+    /// The mean fsync time at which the disk counts as slow.
     sync_max: Duration,
     readings: VecDeque<SyncTotals>,
     is_slow: bool,
@@ -47,7 +48,7 @@ impl SpeedJudge {
             self.readings.pop_front();
         }
         let count = now.count - first.count;
-        // It becomes fast only if it is clearly faster, so that the state does not flap.
+        // Hysteresis: a slow disk must become clearly faster, so that the state does not flap.
         let limit = if self.is_slow { self.sync_max / 2 } else { self.sync_max };
         let mean = (now.seconds - first.seconds) / count.max(1) as f64;
         let is_known = count >= if self.is_slow { 1 } else { SYNCS_MIN };
@@ -74,7 +75,8 @@ impl DiskSpeed {
 mod tests {
     use super::*;
 
-    /// Observes as many syncs of `millis` each as happen between two readings, `times` times.
+    /// Feeds `times` readings to the judge, with `each` fsyncs of `millis` milliseconds per
+    /// reading.
     fn observe(
         judge: &mut SpeedJudge,
         now: &mut SyncTotals,

@@ -1,7 +1,9 @@
-//! Lists in a data directory: the replicas that have lived there, and the nodes and users of the cluster.
+//! List files in a data directory: the replicas that it has hosted, and the nodes and users of the
+//! cluster.
 //!
-//! The first two files are absent until the members of a shard or the nodes change for the first time. That of the users
-//! is there from the moment on in which the cluster may have some, so that a missing file never lets everyone in.
+//! The files `replicas` and `nodes` are absent until a shard's members or the cluster's nodes first
+//! change. The file `users` exists as soon as the cluster can have users, so that a missing file
+//! never means that every client is admitted.
 
 use crate::checksummed_file;
 use crate::data::directory::Directory;
@@ -18,15 +20,16 @@ const REPLICAS: &str = "replicas";
 const NODES: &str = "nodes";
 const USERS: &str = "users";
 
-/// Held while a list of users is written: two threads do.
+/// Serializes writes of the user list, which come from two threads.
 static WRITING_USERS: Mutex<()> = Mutex::new(());
 
-/// The replicas that have lived in the directory, as far as they are listed; `None` if the list is damaged.
+/// Reads the inventory of the replicas that the directory has hosted; `None` if the file is
+/// damaged.
 pub(crate) fn replicas(directory: &Path) -> Result<Option<Inventory>, Error> {
     match checksummed_file::read(directory, REPLICAS, Inventory::decode) {
         Ok(inventory) => Ok(Some(inventory.unwrap_or_default())),
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            // The journal knows the living ones.
+            // The current replicas can still be found in the journal.
             tracing::error!(%error, "the file `{REPLICAS}` is damaged; the journal says what lives here");
             Ok(None)
         }
@@ -34,7 +37,7 @@ pub(crate) fn replicas(directory: &Path) -> Result<Option<Inventory>, Error> {
     }
 }
 
-/// Stores the replicas that have lived in the directory.
+/// Returns a callback that stores the directory's replica inventory.
 pub(crate) fn save_replicas(directory: &Path) -> SaveInventory {
     let directory = directory.to_owned();
     Box::new(move |inventory| {
@@ -63,19 +66,20 @@ pub(crate) fn save_nodes(directory: &Path, list: &NodeList) -> io::Result<()> {
 ///
 /// # Errors
 ///
-/// If it cannot be read.
+/// If the file cannot be read, or is damaged.
 pub(crate) fn users(directory: &Path) -> io::Result<Option<UserList>> {
     checksummed_file::read(directory, USERS, UserList::decode)
 }
 
-/// The users that the node of the directory knew when it was last open, for clients that come before it is open again.
+/// The users stored in the directory, for authenticating clients that connect before its node has
+/// started.
 pub fn former_users(directory: &Path) -> Arc<Users> {
     let known = Users::default();
     let has_list = || Ok::<_, Error>(Directory::marked(directory)? >= Some(FORMAT_WITH_USERS));
     match users(directory) {
         Ok(Some(list)) => known.receive(list),
         Ok(None) if has_list().is_ok_and(|it| !it) => known.receive(UserList::default()),
-        // The node reports it when it opens the directory.
+        // The node reports a missing or damaged list when it opens the directory.
         Ok(None) | Err(_) => {}
     }
     Arc::new(known)
@@ -87,7 +91,7 @@ pub(crate) fn save_users(directory: &Path, list: &UserList) -> io::Result<()> {
     checksummed_file::replace(directory, USERS, |out| list.encode(out))
 }
 
-/// Creates an empty list of users unless there is one: from now on a missing one is a loss.
+/// Creates an empty user list unless one exists. From then on a missing list counts as data loss.
 pub(crate) fn found_users(directory: &Path) -> io::Result<()> {
     let _writing = WRITING_USERS.lock();
     if directory.join(USERS).try_exists()? {

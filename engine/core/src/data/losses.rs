@@ -55,8 +55,8 @@ impl LossReport {
         Ok(LossReport { path, is_accepting, has_grown, accepted, new: BTreeMap::new() })
     }
 
-    /// Adds a loss of a shard, as it was created. Ignored if the shard has other replicas: `has_others` is
-    /// what the disk says about that now, if anything.
+    /// Records a loss in `shard`, given by its descriptor at creation. Ignored if the shard has
+    /// other replicas. `has_others` is what the stored data says about that; `None` if unknown.
     pub(crate) fn add(
         &mut self,
         shard: &Descriptor,
@@ -70,7 +70,7 @@ impl LossReport {
         }
     }
 
-    /// The new losses in words.
+    /// Descriptions of the losses that are not yet accepted.
     pub(crate) fn describe(&self) -> Vec<String> {
         self.new.values().cloned().collect()
     }

@@ -1,4 +1,5 @@
-//! The encoding of the file `node`, which says whose a data directory is and which formats it may contain.
+//! The encoding of the file `node`, which identifies a data directory's node and the data formats
+//! that it may contain.
 //!
 //! In order: magic, version, node id, incarnation, number of starts, the flag `bootstrapped`, the bootstrap record, in
 //! version 2 two format numbers, and a CRC-32C of all that. Version 1 is written for as long as the directory holds only
@@ -17,7 +18,8 @@ pub(super) const FILE: &str = "node";
 
 pub(super) const MAGIC: &[u8] = b"flotilla node";
 
-/// Of a marked directory, with the formats.
+/// The file version that includes the format numbers, written once the directory is marked with a
+/// newer data format.
 const VERSION: u32 = 2;
 
 const VERSION_WITHOUT_FORMATS: u32 = 1;

@@ -1,4 +1,5 @@
-//! The node to which a data directory belongs, for what depends on it before the node starts.
+//! Reads which node a data directory belongs to, for decisions that are made before the node
+//! starts.
 
 use crate::data::directory::Directory;
 use crate::data::lists;
@@ -11,11 +12,11 @@ use std::path::Path;
 /// The owner of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Owner {
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
-    /// True if its cluster has never had another node, or does not exist yet.
+    /// True if the node's cluster has never had another node, or does not exist yet.
     pub was_always_alone: bool,
-    /// True if its cluster has other nodes now, as far as it knows.
+    /// True if the node's cluster has other nodes now, according to the directory.
     pub has_others: bool,
 }
 

@@ -16,11 +16,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long a backup looks for a moment at which all shards hold still. The admin port closes connections
-/// after half a minute without data: the reason of a failure must arrive before.
-/// A shard that takes longer for a read has no majority.
+/// How long a partial backup waits for shards to answer a read. A shard that takes longer counts as
+/// having no quorum.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(12);
 
+/// Limits the attempts to take a backup point. The admin port closes connections after half a
+/// minute without data, and the reason for a failure must arrive before that.
 const MOMENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Engine {
@@ -45,19 +46,18 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// [`BackupError::Moment`] if shards have no leader, change it again and again, or run on nodes of an older
-    /// release.
+    /// [`BackupError::Moment`] if shards have no leader, keep changing leaders, or run on nodes of
+    /// an older release.
     pub async fn backup(&self) -> Result<BackupStream, BackupError> {
         Ok(BackupStream::start(self.take_cut().await?)?)
     }
 
-    /// Writes a backup of all keys as of one moment into the file `target`, or into the folder `target`. In a
-    /// folder, it has only what changed since the last one, where that is possible; see
-    /// [`backup`](crate::backup).
+    /// Writes a backup of all keys as of one moment into the file `target`, or into the folder
+    /// `target`. In a folder the backup is incremental if possible; see [`backup`](crate::backup).
     ///
     /// # Errors
     ///
-    /// As [`Engine::backup`], and those of the file.
+    /// As [`Engine::backup`], and errors of writing the file.
     pub async fn backup_to(
         &self,
         target: impl AsRef<Path>,
@@ -66,19 +66,20 @@ impl Engine {
         let (mut source, target) = (self.take_cut().await?, target.as_ref().to_owned());
         let (sender, receiver) = tokio::sync::oneshot::channel();
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
-            // The caller may have gone; then the file is complete all the same.
+            // The caller may have dropped the future; the file is completed anyway.
             let _ = sender.send(create(&mut source, &target, options, &mut |_| {}));
         })?;
         let ended = |_| BackupError::Unstored("its thread has ended".to_owned());
         receiver.await.map_err(ended)?
     }
 
-    /// The first node. Backups contain the users of the cluster, which a client does not get.
+    /// The engine's first node. A client without data cannot make backups, because they contain the
+    /// cluster's users, which it does not receive.
     pub(crate) fn node_for_backups(&self) -> Result<&Node, BackupError> {
         self.node("backup").map_err(|error| BackupError::Refused(error.to_string()))
     }
 
-    /// Keeps the rows of all shards as of one moment.
+    /// Takes a backup point: pins the rows of all shards as of one moment.
     pub(crate) async fn take_cut(&self) -> Result<BackupPointSource, BackupError> {
         self.take_cut_of(None, MOMENT_TIMEOUT).await
     }
@@ -107,15 +108,15 @@ impl Engine {
         Ok(BackupPointSource::begin(node.router(), id, name, remaining, deadline).await?)
     }
 
-    /// Restores a backup into this cluster, with `prefix` before each key. There must be no such keys, so that
-    /// without a prefix the cluster must be empty. `backup` is a file, or a folder, of which the newest one is
-    /// taken.
+    /// Restores a backup into this cluster, with `prefix` before each key. No key with that prefix
+    /// may exist, so without a prefix the cluster must be empty. `backup` is a file, or a folder
+    /// whose newest backup is used.
     ///
-    /// Keys keep their versions and expiry. Until all of them are there, requests for them fail with
-    /// [`Error::Restoring`]. If this program ends meanwhile, that lasts until the call is repeated, or
-    /// [`Engine::cancel_restore`].
+    /// Keys keep their versions and expiry. Until all are restored, requests for them fail with
+    /// [`Error::Restoring`]. If this process ends meanwhile, they keep failing until the call is
+    /// repeated, or [`Engine::cancel_restore`] is called.
     ///
-    /// A [named write](crate::Session) from before the backup is refused when it is repeated.
+    /// A retry of a [session write](crate::Session) from before the backup is refused.
     ///
     /// [`Error::Restoring`]: crate::Error::Restoring
     ///
@@ -138,8 +139,9 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if there are such keys, the backup is not whole, or the cluster cannot store it. Then none
-    /// of it is there; after [`BackupError::Closed`] requests for its keys are refused.
+    /// [`BackupError`] if keys with the prefix exist, the backup is incomplete or damaged, or the
+    /// cluster cannot store it. None of the backup's keys then remain; after
+    /// [`BackupError::Closed`], requests for them are refused.
     pub async fn restore_backup(
         &self,
         backup: impl AsRef<Path>,
@@ -150,15 +152,15 @@ impl Engine {
         let backup = backup.as_ref().to_owned();
         let (sender, receiver) = tokio::sync::oneshot::channel();
         std::thread::Builder::new().name("restore".to_owned()).spawn(move || {
-            // The caller may have gone; the restore goes on.
+            // The caller may have dropped the future; the restore continues anyway.
             let _ = sender.send(restore_into(&mut target, &backup, &prefix, &mut |_| {}));
         })?;
         let ended = |_| BackupError::Unstored("its thread has ended".to_owned());
         receiver.await.map_err(ended)?
     }
 
-    /// Ends a restore that was interrupted, and deletes the keys that it has restored. If it was interrupted at its
-    /// very end, all keys are there, and stay.
+    /// Cancels an interrupted restore, and deletes the keys that it has restored. If it was
+    /// interrupted at its very end, when all keys were restored, they are kept.
     ///
     /// # Errors
     ///
@@ -168,7 +170,7 @@ impl Engine {
     }
 }
 
-/// This cluster.
+/// The engine's own cluster as a `RestoreTarget`.
 struct LiveCluster {
     engine: Engine,
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-/// How long a shutdown waits for calls in flight, as that of a node.
+/// How long a shutdown waits for calls in flight; the same as for a node.
 const DRAIN_MAX: Duration = Duration::from_secs(3);
 
 /// A connected client. Dropping it ends its thread.
@@ -24,7 +24,7 @@ pub(crate) struct RunningClient {
     pub(crate) client: Client,
     pub(crate) registry: Registry,
     pub(crate) runtime: Handle,
-    /// `None` once it was asked to end.
+    /// `None` once shutdown has begun.
     thread: Mutex<Option<ClientThread>>,
 }
 
@@ -79,7 +79,7 @@ impl RunningClient {
 
     /// Waits until the client stops itself, and returns the reason. Never returns otherwise.
     pub(crate) async fn failed(&self) -> String {
-        // The router keeps the channel open.
+        // `wait_for` cannot fail: the router keeps the channel open.
         drop(self.client.failure.clone().wait_for(Option::is_some).await);
         self.failure().unwrap_or_default()
     }
@@ -99,7 +99,7 @@ async fn run(
     stopped: oneshot::Receiver<()>,
 ) {
     let connected = Client::connect(options, metrics).await;
-    // The caller may have gone; then `stopped` is complete.
+    // If the caller has dropped its future, `stopped` resolves at once.
     let _ = found.send(connected.clone().map(|client| (client, Handle::current())));
     let Ok(Client { router, mut failure, .. }) = connected else { return };
     tokio::select! {

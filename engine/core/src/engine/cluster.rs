@@ -1,4 +1,4 @@
-//! Administration of the cluster: its nodes, splits and merges by hand, and automatic placement.
+//! Administration of the cluster: its nodes, manual splits and merges, and automatic placement.
 //!
 //! What is absent: the placement plan itself, which the router computes.
 
@@ -15,10 +15,10 @@ use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
-/// Longest time for the answers of all shards.
+/// Timeout for collecting the states of all shards.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// So many shards are asked at a time.
+/// Maximum number of concurrent shard state requests.
 const ASKED_MAX: usize = 1024;
 
 /// Longest wait for a split or a merge: a large shard under load takes minutes.
@@ -28,19 +28,20 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(600);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterShard {
-    /// Its number, which no other shard ever gets.
+    /// The shard's id, which is never reused.
     pub id: GroupId,
-    /// Its keys; none before a new shard has taken its first ones.
+    /// The shard's key range; empty until a new shard has received its first keys.
     pub range: KeyRange,
     /// The nodes of the replicas that vote.
     pub voters: Vec<NodeId>,
-    /// The node that leads it, as far as known.
+    /// The node that leads the shard, as far as known.
     pub leader: Option<NodeId>,
-    /// About how many keys it has; `None` if it has not answered, or before the upgrade to format 16.
+    /// Estimated number of keys; `None` if the shard has not answered, or before the upgrade to
+    /// format 16.
     pub keys_estimate: Option<u64>,
-    /// The shard that is taking keys from it.
+    /// The shard to which this shard is handing over keys.
     pub gives_to: Option<GroupId>,
-    /// The shard from which it is taking keys.
+    /// The shard that is handing over keys to this shard.
     pub takes_from: Option<GroupId>,
 }
 
@@ -48,17 +49,18 @@ pub struct ClusterShard {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PlacementPlan {
-    /// True if no shard splits, merges or moves by itself. Orders about nodes are still executed, and missing copies
-    /// are made.
+    /// True if automatic splits, merges and moves are paused. Node orders are still executed, and
+    /// missing replicas are still created.
     pub is_paused: bool,
     /// The next steps, the most urgent first; while paused, those that would follow a resume. Each node takes only a
     /// few at a time, so more may follow.
     pub steps: Vec<PlacementStep>,
-    /// The nodes that have been away for longer than [`Builder::replace_after`](crate::Builder::replace_after).
+    /// The nodes that have been unreachable for longer than
+    /// [`Builder::replace_after`](crate::Builder::replace_after).
     pub dead: Vec<NodeId>,
     /// Why only repairs can be planned now; `None` if nothing is missing.
     pub waits_for: Option<String>,
-    /// The splits that are due and cannot be done now, each with what prevents it as its reason.
+    /// Splits that are due but blocked. Each step's `reason` says what blocks it.
     pub held: Vec<PlacementStep>,
 }
 
@@ -66,11 +68,11 @@ pub struct PlacementPlan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PlacementStep {
-    /// The shard; 0 stands for the cluster's own data.
+    /// The shard; 0 stands for the meta group, which stores the cluster's metadata.
     pub shard: GroupId,
-    /// What happens to it, in words for operators.
+    /// What is done to the shard, as text for operators.
     pub action: String,
-    /// Why, likewise.
+    /// The reason for the step, as text for operators.
     pub reason: String,
 }
 
@@ -98,7 +100,7 @@ impl Engine {
     ///
     /// # Examples
     ///
-    /// Makes a node superfluous, before it is shut down for good:
+    /// Drains and removes a node before it is shut down for good:
     ///
     /// ```no_run
     /// # use flotilla_engine as flotilla;
@@ -124,7 +126,8 @@ impl Engine {
         ClusterNodes::order(&node.node_changes()?, &node.leaders(), order, deadline).await
     }
 
-    /// Has the router know all shards, also those of which no node reports anything. A client has only the reports.
+    /// Makes sure that the router knows all shards, including those that no node reports. A client
+    /// without data knows only the reported shards.
     pub(crate) fn learn_shards(&self) -> Result<(), Error> {
         match self.first_node() {
             Some(node) => node.learn_shards(),
@@ -133,12 +136,12 @@ impl Engine {
         }
     }
 
-    /// Nodes that have joined without this one, and that it does not know yet.
+    /// Nodes that joined while this node was absent, and are not in its node list yet.
     pub(crate) fn unknown_callers(&self) -> Vec<NodeId> {
         self.first_node().map_or_else(Vec::new, Node::unknown_callers)
     }
 
-    /// True if the list of nodes has all of these as given up.
+    /// True if the node list shows all of `nodes` as having left the cluster.
     pub(crate) fn has_given_up(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let listed = self.first_node().map_or_else(Vec::new, Node::listed);
         let has_left =
@@ -146,7 +149,8 @@ impl Engine {
         nodes.iter().all(has_left)
     }
 
-    /// Gives up these nodes for good. Returns the version of the list that says so.
+    /// Marks the `lost` nodes as given up for good. Returns the version of the node list with that
+    /// change.
     pub(crate) async fn give_up(
         &self,
         lost: &BTreeSet<NodeId>,
@@ -193,8 +197,8 @@ impl Engine {
         Ok(bound)
     }
 
-    /// Lists all shards of the cluster in key order, and last those without keys. Each one is asked, so the list may show
-    /// keys that are moving twice, or not at all.
+    /// Lists all shards of the cluster in key order, followed by those without keys. Each shard is
+    /// queried separately, so keys that are being handed over may appear twice, or not at all.
     ///
     /// # Errors
     ///
@@ -220,10 +224,12 @@ impl Engine {
         Ok(shards)
     }
 
-    /// Makes `key` the first key of a shard, and returns that. Clients go on meanwhile. Does nothing if a shard begins there.
+    /// Splits a shard so that `key` is the first key of a shard, and returns that shard's id.
+    /// Clients are served meanwhile. Does nothing if a shard already begins there.
     ///
-    /// The rows from `key` on are copied, so it takes the longer the more there are. Once keys move, the split goes on to its
-    /// end also if this call is dropped, or the node stops.
+    /// The rows from `key` on are copied, so the duration grows with their number. Once keys have
+    /// begun to move, the split runs to completion even if this future is dropped, or the node
+    /// stops.
     ///
     /// # Examples
     ///
@@ -258,7 +264,8 @@ impl Engine {
         router.split(shard.group, SplitAt::Key(key), deadline).await.map_err(refused)
     }
 
-    /// Splits `shard` where each part gets half of its bytes, and returns the upper one. Otherwise as [`Engine::split`].
+    /// Splits `shard` into two halves by bytes, and returns the id of the upper half. Otherwise as
+    /// [`Engine::split`].
     ///
     /// # Errors
     ///
@@ -269,7 +276,8 @@ impl Engine {
         self.router().split(shard, SplitAt::Middle, deadline).await.map_err(refused)
     }
 
-    /// Makes one shard of two neighbours, and returns it: the one with more keys stays. Otherwise as [`Engine::split`].
+    /// Merges two neighbouring shards, and returns the id of the remaining shard: the one that had
+    /// more keys. Otherwise as [`Engine::split`].
     ///
     /// # Errors
     ///
@@ -300,13 +308,15 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// * [`Error::Cluster`] if too few nodes respond, or the cluster has not risen to the data format of this release.
+    /// * [`Error::Cluster`] if too few nodes respond, or the cluster is not yet upgraded to the
+    ///   data format of this release.
     /// * [`Error::Shutdown`] if the engine has ended.
     pub async fn pause_placement(&self) -> Result<(), Error> {
         self.node("placement")?.placement_state()?.set_paused(true, self.deadline(None)).await
     }
 
-    /// Lets shards split, merge and move by themselves. New clusters begin so; those of earlier releases begin paused.
+    /// Enables automatic splits, merges and moves. New clusters start with them enabled; clusters
+    /// created by earlier releases start paused.
     ///
     /// # Errors
     ///
@@ -350,7 +360,7 @@ fn refused(error: HandoverError) -> Error {
 }
 
 impl PlacementPlan {
-    /// The plan that follows from what this node knows.
+    /// Computes the placement plan from this node's view of the cluster.
     pub(crate) async fn look(
         placement_state: &PlacementState,
         deadline: Instant,

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// The drop may happen on one of the engine's threads, which cannot end while it waits.
+/// How long dropping a temporary engine waits for its nodes to stop. The wait is bounded because
+/// the drop may run on one of the engine's own threads, which cannot end while it waits.
 const END_AWAITED_MAX: Duration = Duration::from_secs(3);
 
 const END_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -64,12 +65,12 @@ impl Engine {
             .collect()
     }
 
-    /// Gives an order about the next data format to all nodes of this engine, and returns their progress.
-    /// Blocks while a small file is written.
+    /// Applies an operator's order about the data format upgrade to all nodes of this engine, and
+    /// returns their progress. Blocks while a small file is written.
     ///
     /// # Errors
     ///
-    /// * [`Error::Cluster`] if it is too late to hold or to go back.
+    /// * [`Error::Cluster`] if it is too late to hold the upgrade or to roll back.
     /// * [`Error::Storage`] if the order cannot be stored.
     /// * [`Error::Shutdown`] if the engine has ended.
     pub fn upgrade(&self, order: UpgradeOrder) -> Result<Vec<UpgradeStatus>, Error> {
@@ -164,7 +165,8 @@ fn end_if_temporary(nodes: &Arc<LocalNodes>) {
         return;
     }
     nodes.begin_stop();
-    // Without a future: inside of a task, tokio's channels may defer their wake-up until the task yields.
+    // Poll instead of blocking on a future: inside a task, tokio's channels may defer their wake-up
+    // until the task yields.
     let until = Instant::now() + END_AWAITED_MAX;
     while !nodes.have_stopped() && Instant::now() < until {
         std::thread::sleep(END_POLL_INTERVAL);

@@ -22,7 +22,8 @@ pub(crate) struct LocalNode {
 }
 
 pub(super) struct LocalNodes {
-    /// All nodes of the cluster if they run in this process, else one. None if there is a client.
+    /// All nodes of the cluster if they run in this process, otherwise one node. Empty if the
+    /// engine is a client.
     members: Vec<LocalNode>,
     client: Option<RunningClient>,
     phase: watch::Sender<Phase>,
@@ -65,7 +66,8 @@ impl LocalNodes {
         members.chain(self.client.iter().map(|_| self.status())).collect()
     }
 
-    /// The metrics in the same order. There is at least one registry.
+    /// The metrics registry of each node, in the order of `statuses`, or that of the client. Never
+    /// empty.
     pub(super) fn registries(&self) -> Vec<&Registry> {
         let members = self.members.iter().map(|member| &member.registry);
         members.chain(self.client.iter().map(|client| &client.registry)).collect()
@@ -116,7 +118,8 @@ impl LocalNodes {
         matches!(&*self.phase.borrow(), Phase::Stopped(_))
     }
 
-    /// Announces that the directories and ports will be free soon. To be held until they are.
+    /// Announces that the nodes' directories and ports will be free soon. Hold the notices until
+    /// they are.
     pub(super) fn announce_end(&self) -> Vec<ShutdownNotice> {
         self.members.iter().map(|member| member.node.announce_end()).collect()
     }
@@ -156,7 +159,7 @@ impl LocalNodes {
         let stopped = phase.wait_for(|phase| matches!(phase, Phase::Stopped(_))).await;
         match stopped.as_deref() {
             Ok(Phase::Stopped(result)) => result.clone(),
-            // The sender is part of `self`.
+            // The channel cannot close: its sender is part of `self`.
             _ => unreachable!("the channel is open"),
         }
     }
@@ -187,7 +190,8 @@ impl Drop for StopGuard {
 
 /// Stops all nodes in parallel; returns the first failure.
 async fn stop(members: &[LocalNode]) -> Result<(), Error> {
-    // A write that one node has started may need the others to complete.
+    // Finish the handoff on all nodes before any stops: a write in flight on one node may need the
+    // others to commit.
     futures_util::future::join_all(members.iter().map(|member| member.node.hand_over())).await;
     let ends = members.iter().map(|member| member.node.shutdown());
     futures_util::future::join_all(ends).await.into_iter().collect()

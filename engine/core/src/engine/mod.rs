@@ -73,8 +73,8 @@ pub(crate) use writes::{put_of, version_of_put};
 /// * A write that returned `Ok` is on the disks of a majority of the replicas and is not lost.
 /// * Reads are linearizable: they see every write that returned before they began. Weaker reads are
 ///   available through [`ReadOptions::consistency`](crate::ReadOptions::consistency).
-/// * A call takes effect at most once. The engine itself repeats it until its deadline, for example after a
-///   lost connection, a change of leaders or a restart of another node.
+/// * A call takes effect at most once. The engine retries it until its deadline, for example after
+///   a lost connection, a leader change or a restart of another node.
 /// * An error says whether the call may have had an effect: see [`Error::maybe_committed`].
 ///
 /// # Limits
@@ -84,10 +84,10 @@ pub(crate) use writes::{put_of, version_of_put};
 ///
 /// # Dropping a future
 ///
-/// Dropping the future of a call does not cancel it. A write that was sent may still take effect, at most
-/// once, but is no longer repeated: its outcome is unknown. A write whose future was never polled was not
-/// sent. The same holds for a timeout around the future. Prefer the `timeout` of the options, whose error
-/// says whether the write may have taken effect. Dropping a read is harmless.
+/// Dropping the future of a call does not cancel it. A write that was sent may still take effect,
+/// at most once, but is no longer retried: its outcome is unknown. A write whose future was never
+/// polled was not sent. The same holds for a timeout around the future. Prefer the `timeout` of the
+/// options, whose error says whether the write may have taken effect. Dropping a read is harmless.
 ///
 /// # Examples
 ///
@@ -143,8 +143,8 @@ impl Engine {
     /// Starts an empty engine for a test, in a new directory below [`std::env::temp_dir`]. It takes about 5 MiB of
     /// disk at first, and has the usual limits for keys and values.
     ///
-    /// [`Engine::shutdown`] removes the directory. So does dropping the last handle, which blocks until then, for
-    /// at most three seconds.
+    /// [`Engine::shutdown`] removes the directory. So does dropping the last handle, which blocks
+    /// for up to three seconds until the directory is gone.
     ///
     /// # Errors
     ///
@@ -164,8 +164,9 @@ impl Engine {
         Builder::temporary().start().await
     }
 
-    /// Connects to a cluster as a client: an engine without data, directory or listening port. `addresses` are the peer
-    /// ports of some nodes, each `host:port`. One that answers is enough; it names the others.
+    /// Connects to a cluster as a client: an engine without data, directory or listening port.
+    /// `addresses` are the peer ports of some nodes, each `host:port`. One reachable node is
+    /// enough; the client discovers the others through it.
     ///
     /// The client sends each request to the leader of its shard, and follows leaders, shards and nodes as they change. Reads
     /// and writes have the same guarantees as on a node. Calls that change nodes, shards or formats, and backups, need a node:
@@ -254,16 +255,17 @@ impl Engine {
         Engine { request_timeout: timeout, ..self.clone() }
     }
 
-    /// A handle to the same engine whose gets and scans also read the store on the caller's thread, as those of a
-    /// [`BlockingEngine`](crate::BlockingEngine) do. That saves two changes of threads for each row that is not in a memtable.
-    /// But the task blocks while the disk is read, beyond any timeout: use it where the data fit into memory. Reads with a timeout of
-    /// their own never do so.
+    /// A handle to the same engine whose gets and scans also read the store on the caller's thread,
+    /// like those of a [`BlockingEngine`](crate::BlockingEngine). That saves two thread switches
+    /// for each row that is not in a memtable. But the task blocks during disk reads, regardless of
+    /// any timeout, so use it where the data fits in memory. Reads with their own timeout never
+    /// block.
     pub fn with_blocking_reads(&self) -> Engine {
         Engine { may_block: true, ..self.clone() }
     }
 
-    /// The keys that begin with `name` and a slash. Keyspaces of different names share no key: a `/` or `%` in a name is
-    /// written `%2F` or `%25`.
+    /// Returns the keyspace of the keys that begin with `name` and a slash. Keyspaces with
+    /// different names share no key: a `/` or `%` in a name is escaped as `%2F` or `%25`.
     pub fn keyspace(&self, name: impl AsRef<[u8]>) -> Keyspace {
         Keyspace::new(self.clone(), name.as_ref())
     }
@@ -278,7 +280,7 @@ impl Engine {
         self.shared.nodes.members().first().map(|member| &member.node)
     }
 
-    /// Distinguishes clusters, also one from that whose backup it was made of.
+    /// The cluster's id. A cluster restored from a backup has a different id than the original.
     pub(crate) fn cluster_id(&self) -> u64 {
         match self.shared.nodes.client() {
             Some(client) => client.client.cluster_id as u64,
@@ -286,7 +288,8 @@ impl Engine {
         }
     }
 
-    /// The first node, for a call that a client leaves to this `command` of `flotilla`.
+    /// The first node. On a client without data, fails with `Error::NeedsNode`, which suggests this
+    /// `flotilla` `command`.
     pub(crate) fn node(&self, command: &'static str) -> Result<&Node, Error> {
         self.first_node().ok_or(Error::NeedsNode { command: Some(command) })
     }
@@ -304,7 +307,8 @@ impl Engine {
         self.shared.nodes.announce_end()
     }
 
-    /// The process ends after the shutdown: see [`Host`](crate::host::Host::ends_with_process).
+    /// Declares that the process exits after the shutdown: see
+    /// [`Host`](crate::host::Host::ends_with_process).
     pub(crate) fn ends_with_process(&self) {
         self.shared.nodes.members().iter().for_each(|member| member.node.ends_with_process());
     }
@@ -321,7 +325,8 @@ impl Engine {
         outcome_of(self.shared.router.start(Operation::Write(write), deadline).await?)
     }
 
-    /// Checks a key, and returns it as requests have it.
+    /// Validates a key, and copies it into the form used in requests: aliased if it could be
+    /// mistaken for a collection page.
     pub(crate) fn copy_key(&self, key: &[u8]) -> Result<Bytes, Error> {
         self.check_key(key)?;
         Ok(pages::alias(Bytes::copy_from_slice(key)))
@@ -343,7 +348,7 @@ impl Engine {
         self.shared.router.cluster().may_have_format(flotilla_shard::FORMAT_19)
     }
 
-    /// The write for a batch, if it is valid.
+    /// Validates a batch, and converts it to a `Write`.
     pub(crate) fn write_of(&self, batch: WriteBatch, with_results: bool) -> Result<Write, Error> {
         if batch.is_empty() {
             return Err(Error::EmptyBatch);
@@ -370,7 +375,8 @@ impl Engine {
         Ok(())
     }
 
-    /// For a range that shards store. Its ends may be a byte longer than a key.
+    /// Validates the bounds of a range that is sent to shards. They may be one byte longer than a
+    /// key.
     pub(crate) fn check_range(&self, range: &KeyRange) -> Result<(), Error> {
         let bytes = range.start.len().max(range.end.as_ref().map_or(0, Bytes::len)) as u64;
         let bytes_max = self.shared.limits.key_bytes_max;

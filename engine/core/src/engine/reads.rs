@@ -14,7 +14,7 @@ use std::cell::Cell;
 use std::task::Poll;
 use std::time::Instant;
 
-/// So many direct reads take about a millisecond.
+/// A thread yields after this many direct reads, which take about a millisecond.
 const READS_PER_TURN: u32 = 4096;
 
 impl Engine {
@@ -59,7 +59,8 @@ impl Engine {
         self.read(self.copy_key(key.as_ref())?, None, options).await
     }
 
-    /// Reads on this thread if it can; else by a request, until `deadline` or the timeout of `options`.
+    /// Reads `key` directly on this thread if possible. Otherwise sends a request, which ends at
+    /// `deadline` or, without one, after the timeout of `options`.
     pub(super) async fn read(
         &self,
         key: Bytes,
@@ -69,14 +70,14 @@ impl Engine {
         let (router, read) = (self.router(), Operation::Get { key });
         let may_block = self.may_block && options.timeout.is_none();
         share_thread().await;
-        // A caller without any time gets a timeout, wherever the row is.
+        // A zero timeout always fails with a timeout, even if the row could be read directly.
         let has_time = options.timeout.is_none_or(|timeout| !timeout.is_zero());
         let direct = has_time.then(|| router.read_directly(&read, options.consistency, may_block));
         let answer = match direct.flatten() {
             Some(answer) => answer,
             None => {
                 let deadline = deadline.unwrap_or_else(|| self.deadline(options.timeout));
-                // Most reads never get here, and need no room for a request.
+                // Boxed, so that the future of the common direct read stays small.
                 Box::pin(router.start_read(read.clone(), options.consistency, deadline)).await?
             }
         };
@@ -86,7 +87,7 @@ impl Engine {
         Ok(entry.map(|entry| Entry::to_keep(entry, router.budget())))
     }
 
-    /// True if `key` has a value. That is not sent, however large it is.
+    /// True if `key` has a value. The value itself is not transferred.
     ///
     /// # Errors
     ///
@@ -104,8 +105,9 @@ impl Engine {
         Ok(found.iter().any(Option::is_some))
     }
 
-    /// Reads the values of `keys`, in their order; `None` for absent keys. Sends one request per shard. The
-    /// keys of one shard are read at the same time, and of a batch or a transaction over several it sees all or nothing.
+    /// Reads the values of `keys`, in their order; `None` for absent keys. Sends one request per
+    /// shard. The keys of one shard are read at the same moment, and the result shows all or
+    /// nothing of a batch or transaction over several shards.
     ///
     /// # Errors
     ///
@@ -226,7 +228,8 @@ impl Engine {
         self.scan(range).reverse().limit(1).next().await.transpose()
     }
 
-    /// The number of keys in `range`. Each shard counts its own, at one moment, a few million a second.
+    /// The number of keys in `range`. Each shard counts its own keys as of one moment, at a few
+    /// million keys per second.
     ///
     /// # Errors
     ///
@@ -235,15 +238,17 @@ impl Engine {
         Ok(self.router().count(range.into_range(), self.deadline(None)).await?)
     }
 
-    /// Keeps the rows of `range` as they are at one moment between this call and its return, in however many shards
-    /// they lie. Writes wait for some milliseconds once, not while it is read.
+    /// Takes a snapshot of the rows of `range`, over any number of shards, as of one moment between
+    /// this call and its return. Writes are held back once for some milliseconds, but not while the
+    /// snapshot is read.
     ///
     /// Whether a key has expired at that moment is judged by this machine's clock.
     ///
     /// # Errors
     ///
-    /// [`Error::Timeout`] if leaders changed or were too busy until the timeout; [`Error::DiskFull`] and
-    /// [`Error::Busy`] if a node has no room for it; another [`Error`] if a shard cannot be reached.
+    /// [`Error::Timeout`] if leaders changed or were too busy until the timeout;
+    /// [`Error::DiskFull`] and [`Error::Busy`] if a node has no capacity to keep the snapshot;
+    /// another [`Error`] if a shard cannot be reached.
     ///
     /// # Examples
     ///
@@ -271,11 +276,13 @@ impl Engine {
         Ok(Snapshot::new(cut, range, self.limits().key_bytes_max as usize))
     }
 
-    /// Watches the keys of `range`: the stream has all their changes after this call has returned, through restarts of nodes,
-    /// changes of leaders, splits and merges. To know the keys, watch first and read then.
+    /// Watches the keys of `range`. The stream has all their changes after this call has returned,
+    /// across node restarts, leader changes, splits and merges. To track the current values, start
+    /// the watch first, then read the keys.
     ///
-    /// A slow reader delays no write. The shards keep the latest changes, 16 MiB each at most, until an hour after the last
-    /// watch of these keys; beyond that the stream ends with [`Error::FellBehind`].
+    /// A slow reader delays no write. Each shard buffers up to 16 MiB of the latest changes, until
+    /// an hour after the last watch of these keys. A watch that needs older changes ends with
+    /// [`Error::FellBehind`].
     ///
     /// # Errors
     ///
@@ -319,7 +326,8 @@ impl Engine {
         self.watch(with_prefix(prefix)).await
     }
 
-    /// Goes on where an earlier watch was at `position`. If the shards no longer have what followed, the stream says so.
+    /// Resumes an earlier watch at `position`. If the shards no longer have the changes since then,
+    /// the stream ends with an error.
     ///
     /// # Errors
     ///
@@ -331,7 +339,8 @@ impl Engine {
         Ok(Watch::new(self, watcher, position.cluster))
     }
 
-    /// A watch without keys would wait for ever, also beyond a shutdown.
+    /// Validates the range of a watch. An empty range is refused: its watch would wait forever,
+    /// even after a shutdown.
     fn check_watched(&self, range: &KeyRange) -> Result<(), Error> {
         let words = "the range to watch is empty: its end must be greater than its start";
         match range.is_empty() {
@@ -341,8 +350,9 @@ impl Engine {
     }
 }
 
-/// Yields now and then: a direct read never waits, so a loop of them would hold up the other tasks and the timers of its
-/// thread. Not by tokio's budget, which other executors lack.
+/// Yields to the executor every `READS_PER_TURN` calls. A direct read never waits, so a loop of
+/// them would starve the other tasks and timers of its thread. Tokio's cooperative budget is not
+/// used, because other executors lack it.
 async fn share_thread() {
     thread_local!(static READS: Cell<u32> = const { Cell::new(0) });
     READS.set((READS.get() + 1) % READS_PER_TURN);

@@ -1,7 +1,7 @@
 //! Sends the status of an engine's first node to subscribers, after each change and at its end.
 //!
-//! This happens on a separate thread, which exists while there are subscribers. A program that keeps a
-//! status borrowed blocks only this thread.
+//! The status is sent from a separate thread, which exists while there are subscribers. A
+//! subscriber that keeps a status borrowed blocks only this thread.
 //!
 //! Invariant: the last status that a subscriber gets shows that the node has stopped or failed. Then the
 //! channel closes.
@@ -26,12 +26,12 @@ pub(super) struct Subscribers {
 struct SubscriberList {
     /// One channel per subscriber, so that slow readers do not block each other.
     senders: Vec<watch::Sender<Status>>,
-    /// Present while there may be senders.
+    /// The notifying thread, which runs while there may be senders.
     thread: Option<Thread>,
 }
 
 impl Subscribers {
-    /// Checks for changes now.
+    /// Wakes the notifying thread, so that it checks for changes at once.
     pub(super) fn wake(&self) {
         if let Some(thread) = &self.inner.lock().thread {
             thread.unpark();
@@ -87,7 +87,8 @@ impl LocalNodes {
                 });
             }
             if now.state.is_over() {
-                // Dropping the senders closes their channels. Subscribers that arrived meanwhile are next.
+                // Dropping the senders closes their channels. The next iteration serves subscribers
+                // that arrived meanwhile.
                 continue;
             }
             self.subscribers.inner.lock().senders.extend(senders);

@@ -1,14 +1,16 @@
-//! Transactions: a closure reads and writes any keys as if nothing else happened meanwhile.
+//! Transactions: a closure reads and writes any keys, with strict serializability.
 //!
-//! Its first run takes no locks, and its writes are kept back until it has ended. They are applied if nothing that it
-//! read has changed. Else, or if it read a range, it runs again with locks on all that it needed: so no key is too busy
-//! for it, and none appears in a range.
+//! The closure's first run is optimistic: it takes no locks, and its writes are buffered, then
+//! committed if nothing that it read has changed. If something has, or if it read a range, the
+//! closure runs again with locks on everything that it used. So a hot key cannot starve a
+//! transaction, and ranges have no phantoms.
 //!
 //! Invariants:
 //!
-//! * The caller gets what a run returned only if all that it had read was there at one moment: also its error, or its
-//!   panic.
-//! * Within a run a key stays as it was read first, until the run writes it.
+//! * The caller gets the outcome of a run, including an error or a panic, only if all its reads
+//!   were consistent as of one moment.
+//! * Reads are repeatable: within a run a key keeps the value that was first read, until the run
+//!   writes it.
 //!
 //! What is absent: locking and committing (the router's `transaction`).
 
@@ -31,7 +33,7 @@ use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Keys and values that a scan reads at once.
+/// Maximum bytes of keys and values in one page of a scan.
 const PAGE_BYTES: u64 = 1 << 20;
 
 /// One run of the closure of [`Engine::transaction`].
@@ -42,25 +44,25 @@ pub struct Transaction {
 
 #[derive(Debug)]
 struct TransactionState {
-    /// Batches whose conditions were not looked at yet: that needs reads.
+    /// Queued batches whose conditions are not checked yet, since checking needs async reads.
     batches: parking_lot::Mutex<Vec<WriteBatch>>,
     /// `None` when the run has ended.
     run: tokio::sync::Mutex<Option<Attempt>>,
 }
 
-/// What a run has done so far.
+/// The reads, buffered writes and locks of one run of a transaction's closure.
 #[derive(Debug)]
 struct Attempt {
     engine: Engine,
     deadline: Instant,
     /// The number of this run, from 1.
     number: u32,
-    /// `None` in the first run.
+    /// The coordinator that holds this run's locks; `None` in an optimistic run, such as the first.
     locks: Option<Coordinator>,
     read: BTreeMap<Bytes, Option<Entry>>,
     ranges: Vec<KeyRange>,
     written: BTreeMap<Bytes, NewRow>,
-    /// A batch was refused: the run fails with this, even if the closure goes on.
+    /// The error of a refused batch. The run fails with it, even if the closure continues.
     refused: Option<Error>,
 }
 
@@ -69,7 +71,8 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// As [`Engine::get`], and [`Error::Conflict`] if this run cannot go on. Return them from the closure.
+    /// As [`Engine::get`], and [`Error::Conflict`] if this run cannot continue. Return these errors
+    /// from the closure.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
         Ok(self.get_many([key]).await?.pop().flatten())
     }
@@ -91,8 +94,9 @@ impl Transaction {
         keys.iter().map(|key| Ok(run.string(key)?.cloned())).collect()
     }
 
-    /// The first keys of `range` with their values, `rows_max` at most, with what this run has written. Until the
-    /// transaction ends, no other write adds or removes a key in the whole range: keep it small.
+    /// Up to `rows_max` keys from the start of `range`, with their values, including this run's
+    /// writes. Until the transaction ends, no other write can add or remove a key anywhere in the
+    /// range, so keep the range small.
     ///
     /// # Errors
     ///
@@ -127,27 +131,28 @@ impl Transaction {
         self.catch_up(&mut run).await?.scan(range, rows_max, false).await
     }
 
-    /// Stores `value` under `key` when the closure has ended well. Copies both.
+    /// Stores `value` under `key` when the transaction commits. Copies both.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         self.write(std::mem::take(WriteBatch::new().put(key, value)));
     }
 
-    /// Deletes `key` when the closure has ended well.
+    /// Deletes `key` when the transaction commits.
     pub fn delete(&self, key: impl AsRef<[u8]>) {
         self.write(std::mem::take(WriteBatch::new().delete(key)));
     }
 
-    /// Applies `batch` when the closure has ended well. Its conditions are about the keys as this run has left them so
-    /// far; if one does not hold, the transaction fails with [`Error::Unmet`].
+    /// Applies `batch` when the transaction commits. Its conditions see this run's earlier writes;
+    /// if one does not hold, the transaction fails with [`Error::Unmet`].
     pub fn write(&self, batch: WriteBatch) {
         self.shared.batches.lock().push(batch);
     }
 
-    /// As [`Transaction::write`], at once, with a result for each step. If it fails, the transaction does too.
+    /// As [`Transaction::write`], but evaluates the batch at once, and returns a result for each
+    /// step. If the batch fails, so does the transaction.
     ///
     /// # Errors
     ///
-    /// Those of [`Engine::apply`] and of [`Transaction::get`].
+    /// The errors of [`Engine::apply`] and of [`Transaction::get`].
     pub async fn apply(&self, batch: WriteBatch) -> Result<Vec<StepResult>, Error> {
         let mut run = self.shared.run.lock().await;
         let run = self.catch_up(&mut run).await?;
@@ -167,12 +172,13 @@ impl Transaction {
         Ok(results[0].sum().expect("the step is a sum"))
     }
 
-    /// The run, with all that was written so far.
+    /// Applies the queued batches to the run, and returns it. Fails if the run has ended, or a
+    /// batch was refused.
     async fn catch_up<'a>(&self, run: &'a mut Option<Attempt>) -> Result<&'a mut Attempt, Error> {
         let run = run.as_mut().ok_or(Error::Conflict { attempts: 0 })?;
         let batches = std::mem::take(&mut *self.shared.batches.lock());
         if run.refused.is_none() && !batches.is_empty() {
-            // Stays if this future is dropped, with some of the batches.
+            // This error stays set if the future is dropped after only some of the batches.
             run.refused = Some(Error::Timeout { maybe_committed: false });
             let written = async {
                 for batch in batches {
@@ -212,7 +218,7 @@ impl Attempt {
         self.read.get(key)?.as_ref()
     }
 
-    /// Reads those of `keys` that it has neither read nor written.
+    /// Reads the `keys` that this run has neither read nor written yet.
     async fn fetch(&mut self, keys: Vec<&Bytes>) -> Result<(), Error> {
         keys.iter().try_for_each(|key| self.engine.check_key(key))?;
         let is_new =
@@ -281,7 +287,8 @@ impl Attempt {
         found.into_iter().take(rows_max as usize).map(row).collect()
     }
 
-    /// Unless it is `with_results`, deleted keys are not read.
+    /// Checks the batch's conditions, and buffers its writes. Keys to delete are read only if
+    /// `with_results` is set.
     async fn write(
         &mut self,
         batch: WriteBatch,
@@ -347,7 +354,7 @@ impl Attempt {
     }
 
     fn set_of_kind(&mut self, key: Bytes, value: Option<Bytes>, kind: Kind, mut expiry: Expiry) {
-        // As in a shard, a value without any time is gone for the steps behind it.
+        // As in a shard, a value that expires at once is absent for the following steps.
         let is_gone = match expiry {
             Expiry::At(at_ms) => at_ms <= self.engine.router().environment().wall_ms(),
             other => other == Expiry::After(0),
@@ -379,20 +386,22 @@ impl Attempt {
         self.written.values().any(|row| row.value.is_some())
     }
 
-    /// All that it has used.
+    /// All keys and ranges that this run has read or written.
     fn footprint(&self) -> Footprint {
         let keys = self.written.values().map(|row| row.key.clone()).collect();
         let reads = self.read.keys().cloned().map(alias).collect();
         Footprint { keys, reads, ranges: self.ranges.clone(), guards: Vec::new() }
     }
 
-    /// Applies its writes if it `succeeded`. False: what it has read does not count, and nothing was written.
+    /// Validates the run's reads and, if the closure `succeeded`, commits its writes. Returns false
+    /// if the run must be repeated; nothing was written then.
     async fn commit(&mut self, succeeded: bool) -> Result<bool, Error> {
         let rows: Vec<NewRow> = self.written.values().filter(|_| succeeded).cloned().collect();
         match &mut self.locks {
             Some(locks) => Ok(locks.commit(rows).await?),
             None if !self.ranges.is_empty() => Ok(false),
-            // Only a transaction with locks can write a head, with its new expiry.
+            // Only a run with locks can write the head row of a collection, as a change of its
+            // expiry does.
             None if rows.iter().any(|row| row.kind != Kind::String) => Ok(false),
             None => self.commit_unlocked(rows).await,
         }
@@ -404,7 +413,8 @@ impl Attempt {
         if rows.is_empty() && self.read.len() < 2 {
             return Ok(true);
         }
-        // A key with the same version at a second look was there all the time. An absent one may have come and gone.
+        // A key with the same version on a second read was unchanged in between. An absent key may
+        // have been written and deleted again.
         let keys: Vec<Bytes> = self.read.keys().cloned().map(alias).collect();
         if rows.is_empty()
             && (router.is_in_one_shard(keys.iter()) || self.read.values().all(Option::is_some))
@@ -436,7 +446,8 @@ impl Attempt {
         }
     }
 
-    /// The locks for the next run; `None` if it has to do without, since the cluster's format has none.
+    /// Takes the locks for the next run; `None` if the cluster's data format has no locks, so that
+    /// the next run is optimistic again.
     async fn next_locks(mut self) -> Result<Option<Coordinator>, Error> {
         let (router, conflict) = (self.engine.router(), Error::Conflict { attempts: self.number });
         let mut locks = match self.locks.take() {
@@ -454,7 +465,8 @@ impl Attempt {
     }
 }
 
-/// Ends a run whose future is dropped: its closure may have given away a handle, which must keep no locks.
+/// Ends a run when its future is dropped. The closure may have leaked a `Transaction` handle, which
+/// must not keep the locks.
 struct EndOnDrop(Transaction);
 
 impl Drop for EndOnDrop {
@@ -466,13 +478,15 @@ impl Drop for EndOnDrop {
 }
 
 impl Engine {
-    /// Runs `run`, which reads and writes keys through its argument, and applies its writes together, as if nothing
-    /// else had happened meanwhile: transactions are strictly serializable, in whichever shards their keys lie.
+    /// Runs the closure `run`, which reads and writes keys through its argument, and applies its
+    /// writes atomically. Transactions are strictly serializable, in whichever shards their keys
+    /// lie.
     ///
-    /// If another write has changed a key that `run` has read, or if it has read a range, nothing is written, and `run`
-    /// is called again while its keys are locked. So it should have no other effects, call only its argument, and end
-    /// soon: others wait for these keys, and all runs together have the engine's request timeout. A run whose reads do
-    /// not fit together never counts, not even if it fails or panics because of them.
+    /// If another write has changed a key that `run` has read, or if `run` has read a range,
+    /// nothing is written, and `run` is called again with its keys locked. So it should have no
+    /// side effects, access data only through its argument, and finish quickly: other writers wait
+    /// for these keys, and all runs together share the engine's request timeout. A run whose reads
+    /// were inconsistent is discarded, even if it fails or panics because of them.
     ///
     /// If `run` returns an error, nothing is written. A transaction writes 32 MiB at most.
     ///
@@ -481,7 +495,8 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// That of `run`; [`Error::Conflict`] if others had the keys until the timeout; those of [`Engine::write`].
+    /// The error of `run`; [`Error::Conflict`] if other writers held the keys until the timeout;
+    /// the errors of [`Engine::write`].
     ///
     /// # Examples
     ///

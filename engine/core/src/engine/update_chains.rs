@@ -1,8 +1,10 @@
-//! Updates of one key that are under way together form a chain: each begins with the value that the one before has sent,
-//! and is stored only if the key has that value by then. So they share a commit, and none has to be repeated.
+//! Pipelines concurrent updates of one key as a chain. Each update starts from the value that the
+//! previous one has sent, and is stored by compare-and-swap on that value. So the updates share a
+//! commit, and none has to be retried.
 //!
-//! A chain is only a guess. Each write has its own condition, so a wrong guess costs an attempt, and never a result. No update
-//! waits for another one here: its caller may have stopped polling it.
+//! A chain is only speculative. Each write has its own condition, so a wrong guess costs a retry,
+//! never a wrong result. No update waits for another here, because the other's caller may have
+//! stopped polling it.
 
 use crate::entry::Entry;
 use bytes::Bytes;
@@ -14,30 +16,31 @@ use std::sync::Arc;
 /// Longer values end a chain: the next write would have to carry them as its condition.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 
-/// The chains of all keys that are being updated, each with the number of its updates.
+/// The chain of each key that is being updated, with the count of its updates in flight.
 #[derive(Default)]
 pub(super) struct UpdateChains(Mutex<HashMap<Bytes, (Arc<Mutex<Chain>>, usize)>>);
 
 #[derive(Default)]
 struct Chain {
-    /// The value that the key will have, and its version if it has it already; `None`: unknown.
+    /// The value that the key will have after the chain's writes, with its version if it is already
+    /// stored; `None`: unknown.
     end: Option<(Option<Bytes>, Option<u64>)>,
-    /// Grows whenever `end` changes.
+    /// Incremented whenever `end` changes.
     length: u64,
-    /// Grows whenever the chain begins anew.
+    /// The chain's generation, incremented whenever it restarts.
     number: u64,
 }
 
-/// The value with which an update begins.
+/// The value from which an update computes its new value.
 pub(super) struct Basis {
     pub(super) value: Option<Bytes>,
     version: Option<u64>,
     length: u64,
-    /// The number of its chain.
+    /// The generation of the chain that the value came from.
     pub(super) chain: u64,
 }
 
-/// The part of one update in the chain of its key.
+/// One update's handle to the chain of its key.
 pub(super) struct Link<'a> {
     chains: &'a UpdateChains,
     key: Bytes,
@@ -72,7 +75,7 @@ impl Chain {
 }
 
 impl Basis {
-    /// The condition of a write that was made from it.
+    /// The compare-and-swap condition for a write that was computed from this value.
     pub(super) fn expect(&self) -> Expect {
         match (&self.value, self.version) {
             (None, _) => Expect::Absent,
@@ -88,7 +91,8 @@ impl Link<'_> {
         self.chain.lock().basis()
     }
 
-    /// Begins the chain with what was read, unless another update was faster. Returns its end, and whether that is `stored`.
+    /// Starts the chain with the entry that was read, unless another update has already started it.
+    /// Returns the chain's end, and whether that is `stored`.
     pub(super) fn offer(&self, stored: Option<Entry>) -> (Basis, bool) {
         let mut chain = self.chain.lock();
         let is_taken = chain.end.is_none();
@@ -98,7 +102,8 @@ impl Link<'_> {
         (chain.basis().expect("it has an end now"), is_taken)
     }
 
-    /// Has `send` write `new`, unless the chain has gone on since `basis`. Writes leave in the order of the chain.
+    /// Appends `new` to the chain and calls `send`, unless the chain has advanced since `basis`.
+    /// `send` runs under the chain's lock, so writes are sent in chain order.
     pub(super) fn extend<T>(
         &self,
         basis: &Basis,
@@ -112,8 +117,8 @@ impl Link<'_> {
         })
     }
 
-    /// The chain with this `number` is broken. The first of its updates that notices begins the next one, with what is
-    /// `stored` if it knows.
+    /// Restarts the chain after its generation `number` proved wrong. Only the first update that
+    /// notices has an effect; the new generation starts from `stored`, if that is known.
     pub(super) fn mend(&self, number: u64, stored: Option<Option<Entry>>) {
         let mut chain = self.chain.lock();
         if chain.number == number {
@@ -122,8 +127,9 @@ impl Link<'_> {
         }
     }
 
-    /// An update that has locked the key is about to store `new`. Without this, all others would fail until no update waits
-    /// for the lock, and then wait for it themselves.
+    /// Restarts the chain from `new`, which an update that holds the key's lock is about to store.
+    /// Otherwise the other updates would keep failing while any update waits for the lock, and end
+    /// up waiting for it themselves.
     pub(super) fn begin_with(&self, new: &Option<Bytes>) {
         let mut chain = self.chain.lock();
         chain.number += 1;

@@ -1,8 +1,9 @@
 //! Writes: single keys, batches, deletions of ranges, expiry, and read-modify-write.
 //!
-//! The closure of an update runs at its caller, and its result is stored if the key has not changed meanwhile. If other
-//! writes keep interfering, the update locks the key instead, and waits for its turn at the shard's leader. Updates of one
-//! key through one engine do not wait for each other's commits: see [`super::update_chains`].
+//! An update's closure runs in the caller's task, and its result is stored by compare-and-swap. If
+//! other writes keep interfering, the update locks the key instead, and queues at the shard's
+//! leader. Updates of one key through one engine do not wait for each other's commits: see
+//! [`super::update_chains`].
 
 use super::Engine;
 use super::update_chains::{Basis, Link};
@@ -20,10 +21,11 @@ use flotilla_shard::{
 };
 use std::time::{Duration, Instant, SystemTime};
 
-/// An update locks its key after so many writes in vain,
+/// Failed compare-and-swap attempts of an update before it locks its key.
 const MISMATCHES_MAX: u32 = 3;
 
-/// or after other threads have added to the chain so often while its closure ran.
+/// An update also locks its key after other updates have extended the chain this many times while
+/// its closure ran.
 const OVERTAKEN_MAX: u32 = 16;
 
 impl Engine {
@@ -179,8 +181,8 @@ impl Engine {
         Cas::of(&key, self.router().start(Operation::Write(write), deadline).await?)
     }
 
-    /// Applies all writes of `batch` atomically, and returns the version of the values that it stored. Its
-    /// keys may lie in any shards, and have 32 MiB with their values.
+    /// Applies all writes of `batch` atomically, and returns the version of the values that it
+    /// stored. Its keys may lie in any shards. Keys and values may total up to 32 MiB.
     ///
     /// Dropping the future does not cancel the write; see [Dropping a future](Engine#dropping-a-future).
     ///
@@ -314,8 +316,9 @@ impl Engine {
         self.set_expiry(key.as_ref(), PutExpiry::Never).await
     }
 
-    /// Gives the value of `key` the expiry of `options`, if their conditions hold, and returns its new version. `None`: they do
-    /// not hold, or the key is absent. So only the holder of a lock renews it.
+    /// Sets the expiry of `key` to that in `options`, if the conditions in `options` hold, and
+    /// returns the value's new version. `None`: they do not hold, or the key is absent. With a
+    /// version condition, only the holder of a lock can renew it.
     ///
     /// Dropping the future does not cancel the write; see [Dropping a future](Engine#dropping-a-future).
     ///
@@ -370,7 +373,7 @@ impl Engine {
     /// Adds `number`, which may be negative, to the counter under `key`, and returns the sum. An absent key counts as 0.
     /// The counter is stored as decimal text, as by Redis' `INCRBY`, and keeps its expiry.
     ///
-    /// The shard's leader adds, so concurrent calls never get in each other's way.
+    /// The shard's leader does the addition, so concurrent calls never conflict.
     ///
     /// Dropping the future does not cancel the write; see [Dropping a future](Engine#dropping-a-future).
     ///
@@ -403,15 +406,16 @@ impl Engine {
     /// Replaces the value of `key` by the result of `change`, atomically, and returns what it wrote. `None` stands for an
     /// absent key. The expiry does not change.
     ///
-    /// `change` may be called several times, also with a value that another update is about to store and then does not. So
-    /// it should have no side effects. Concurrent updates of one key share their commits, and none fails because others were
-    /// faster.
+    /// `change` may be called several times, also with a value that another update was about to
+    /// store but never does, so it should have no side effects. Concurrent updates of one key share
+    /// their commits, and none fails because others were faster.
     ///
     /// Dropping the future does not cancel the write; see [Dropping a future](Engine#dropping-a-future).
     ///
     /// # Errors
     ///
-    /// As [`Engine::put`]; [`Error::Busy`] if it has not had its turn within the timeout.
+    /// As [`Engine::put`]; [`Error::Busy`] if the update did not get the key's lock within the
+    /// timeout.
     ///
     /// # Examples
     ///
@@ -433,7 +437,8 @@ impl Engine {
         self.try_update(key.as_ref(), |value| Ok(change(value))).await
     }
 
-    /// As [`Engine::update`]. An error of `change` counts only for a value that was stored.
+    /// As [`Engine::update`], with a fallible `change`. Its error is returned only if its input was
+    /// a stored value, not a speculative one from the chain.
     pub(crate) async fn try_update(
         &self,
         key: &[u8],
@@ -474,7 +479,8 @@ impl Engine {
         Ok(self.update_locked(&key, deadline, change).await?.0)
     }
 
-    /// The end of the chain, and whether it was just read.
+    /// The value at the end of the key's update chain, which is read if unknown, and whether it was
+    /// just read.
     async fn basis(
         &self,
         link: &Link<'_>,
@@ -549,7 +555,8 @@ impl Engine {
         Ok(value)
     }
 
-    /// False before an upgrade is complete: then updates try again until their deadline.
+    /// True once the cluster's data format supports key locks. Until then, updates retry until
+    /// their deadline.
     fn has_locks(&self) -> bool {
         self.router().cluster().has_format(FORMAT_19)
     }
@@ -607,7 +614,7 @@ pub(crate) fn put_of(key: Bytes, value: Bytes, options: &PutOptions) -> Option<W
     Some(Write::Put { key, value, condition, return_previous: false, expiry })
 }
 
-/// The version of its value; `None` if it has stored none.
+/// The version of the value that a put stored; `None` if its condition did not hold.
 pub(crate) fn version_of_put(outcome: WriteOutcome) -> Option<Version> {
     match outcome {
         WriteOutcome::Put { version, written, .. }

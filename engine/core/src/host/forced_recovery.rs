@@ -1,9 +1,12 @@
-//! A cluster that has lost most copies of some shards for good goes on with those that are left.
+//! Forced recovery from quorum loss: a cluster that has permanently lost most replicas of some
+//! shards continues with the surviving replicas.
 //!
-//! The cluster's own data come first, because the list of nodes must exclude the lost ones before any other shard goes
-//! on without them. What is interrupted is repeated: each step finds what those before it have done.
+//! The meta group is recovered first, because the node list must exclude the lost nodes before any
+//! other shard continues without them. An interrupted recovery can be retried: each step detects
+//! what earlier attempts have done.
 //!
-//! What is absent: the choice of the copies, and the steps of a shard (the router's `recovering`).
+//! What is absent: the choice of the surviving replicas, and the steps for one shard (the router's
+//! `cluster::forced_recovery`).
 
 use crate::engine::Engine;
 use crate::error::Error;
@@ -14,25 +17,26 @@ use flotilla_shard::{GroupId, META_GROUP, NodeId};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// Longest time for a look.
+/// Timeout for assessing the surviving replicas.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longest time for everything. The admin port closes connections after half a minute without data: the reason of
-/// a failure must arrive before.
+/// Timeout for the whole recovery. The admin port closes connections after half a minute without
+/// data, and the reason for a failure must arrive before that.
 const TIMEOUT: Duration = Duration::from_secs(25);
 
-/// How often the node looks whether the others know the new list of nodes.
+/// Interval between checks whether the other nodes have the new node list.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What the node of this engine does for an operator after the loss of most nodes.
+/// Runs an operator's forced recovery from quorum loss on this engine's node.
 pub struct ForcedRecovery<'a>(pub &'a Engine);
 
 impl ForcedRecovery<'_> {
-    /// What is left without the `lost` nodes. Changes nothing. [`ForcedRecovery::apply`] on this node will keep no less.
+    /// Returns the recovery plan: what survives without the `lost` nodes. Changes nothing. A later
+    /// [`ForcedRecovery::apply`] on this node fails rather than keep less than this plan.
     ///
     /// # Errors
     ///
-    /// [`Error::Cluster`] if one of them responds, or another node does not.
+    /// [`Error::Cluster`] if one of the `lost` nodes responds, or another node does not.
     pub async fn look(&self, lost: &BTreeSet<NodeId>) -> Result<Plan, Error> {
         let plan = self.plan(lost).await?;
         self.0.router().note_shown(&plan);
@@ -52,13 +56,15 @@ impl ForcedRecovery<'_> {
         Ok(remains.map_err(refused)?.plan)
     }
 
-    /// Gives up the `lost` nodes for good, and has the shards without a majority go on. Those without a usable copy begin
-    /// empty if `begins_empty`. Returns the plan that was carried out, and the rows that were set aside. `is_wanted` is asked once, after the wait for
-    /// their silence and before the first change.
+    /// Gives up the `lost` nodes for good, and forces the shards without a quorum to continue.
+    /// Shards without a usable replica start empty if `begins_empty` is set. Returns the plan that
+    /// was carried out, and the rows that were set aside. `is_wanted` can abort: it is called once,
+    /// after waiting for the lost nodes to stay silent and before the first change.
     ///
     /// # Errors
     ///
-    /// [`Error::Cluster`], also if less is left than at the last look. The call may be repeated: it goes on where it was interrupted.
+    /// [`Error::Cluster`], also if less survives than the last `look` showed. The call may be
+    /// retried, and resumes where it was interrupted.
     pub async fn apply(
         &self,
         lost: &BTreeSet<NodeId>,
@@ -66,7 +72,8 @@ impl ForcedRecovery<'_> {
         is_wanted: impl FnOnce() -> bool,
     ) -> Result<(Plan, Vec<SetAsideRows>), Error> {
         let (router, deadline) = (self.0.router(), Instant::now() + TIMEOUT);
-        // Nodes do not listen to the lost ones after the preparation, which would harm a healthy cluster.
+        // Check before preparing: prepared nodes fence off the lost ones, which would harm a
+        // healthy cluster.
         let plan = self.plan(lost).await?;
         if plan.is_whole() && !self.0.has_given_up(lost) {
             return Err(Error::Cluster(
@@ -93,7 +100,8 @@ impl ForcedRecovery<'_> {
         }
         let is_meta = |group: GroupId| group == META_GROUP;
         router.go_on(&first, is_meta, deadline).await.map_err(refused)?;
-        // Its rows are known to all nodes, except for scripts, which clients send again.
+        // The meta group can start empty: all nodes know its rows, except for scripts, which
+        // clients send again.
         router.begin_anew(&first.plan, is_meta, deadline).await.map_err(refused)?;
         let version = self.0.give_up(lost, deadline).await?;
         let remains = self.await_list(lost, version, deadline).await?;
@@ -105,7 +113,7 @@ impl ForcedRecovery<'_> {
         Ok((done, mended.set_aside))
     }
 
-    /// Waits until all nodes that are left exclude the lost ones.
+    /// Waits until all surviving nodes have the node list `version`, which excludes the lost nodes.
     async fn await_list(
         &self,
         lost: &BTreeSet<NodeId>,

@@ -1,6 +1,6 @@
-//! What the servers of a node use of it, besides what programs do.
+//! The internal API of a node for its Redis and admin servers, beyond the public API.
 //!
-//! Programs do not see this: it changes together with the servers.
+//! Embedding programs do not see this module: it changes together with the servers.
 
 mod forced_recovery;
 #[cfg(feature = "redis")]
@@ -43,8 +43,8 @@ use flotilla_router::transport::tls::Tls;
 use flotilla_shard::{Lanes, NodeId};
 use std::path::Path;
 
-/// Lets an engine use certificates that its servers use too. If they ask for a password, its peer port must not offer a way
-/// around that.
+/// Makes an engine use the same TLS certificates as its servers. `has_password` says that the
+/// servers require a password, which the peer port must then not let clients bypass.
 pub fn protect(mut builder: Builder, tls: Tls, has_password: bool) -> Builder {
     builder.options.tls = tls;
     builder.options.has_password = has_password;
@@ -74,21 +74,22 @@ pub trait Host {
     /// Replicas that still have to move because nodes join, are drained or were given up, as far as this node knows.
     fn replicas_to_move(&self) -> usize;
 
-    /// The members that stay away and have no replicas left, as far as this node knows.
+    /// The members that have stayed unreachable and have no replicas left, as far as this node
+    /// knows.
     fn vacated_nodes(&self) -> Vec<NodeId>;
 
     /// True if the node has halted: its requests would wait until their deadlines.
     fn is_halted(&self) -> bool;
 
-    /// Announces the end of the engine to a successor in the same directory or on the same port, which then
-    /// waits. To be held until the last listener is closed.
+    /// Announces the engine's shutdown, so that a successor in the same directory or on the same
+    /// port waits for it. Hold the notices until the last listener is closed.
     fn announce_end(&self) -> Vec<ShutdownNotice>;
 
-    /// The process ends after the engine's shutdown, which need not wait for the store then. To be called before
-    /// the clients leave.
+    /// Declares that the process exits after the engine's shutdown, which then need not wait for
+    /// the store. Call it before the clients are disconnected.
     fn ends_with_process(&self);
 
-    /// Keeps the rows of all shards as of one moment.
+    /// Takes a backup point: pins the rows of all shards as of one moment.
     fn take_cut(&self) -> impl Future<Output = Result<BackupPointSource, BackupError>> + Send;
 
     /// As [`Host::take_cut`], without the shards that have no majority.

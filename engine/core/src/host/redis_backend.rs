@@ -1,4 +1,4 @@
-//! An engine as the server of Redis clients sees it.
+//! Implements the Redis server's backend traits for `Engine`.
 
 use crate::engine::Engine;
 use crate::host::Host;
@@ -48,7 +48,7 @@ impl ServerInfo for Engine {
         let host =
             address.as_deref().and_then(|it| it.rsplit_once(':')).map_or("", |(host, _)| host);
         let ip: Option<IpAddr> = host.trim_matches(['[', ']']).parse().ok();
-        // Of no use to a client on another machine.
+        // A loopback or unspecified address is useless to a client on another machine.
         match ip.is_some_and(|ip| ip.is_loopback() || ip.is_unspecified()) {
             true => String::new(),
             false => host.trim_matches(['[', ']']).to_owned(),
@@ -77,7 +77,8 @@ impl ServerInfo for Engine {
             let since_ms = nodes.iter().map(|node| node.shared_sessions_until_ms).max();
             return UserScoping::On { since_ms: since_ms.unwrap_or(0) };
         }
-        // No member rises before all are marked, but a node that has just joined was not among them.
+        // No member is upgraded before all are marked with the new format, but a node that has just
+        // joined was not among them.
         let has_joined =
             |node: &UpgradeStatus| !node.is_informed && node.marked < FORMAT_WITH_USERS;
         match nodes.iter().any(|node| node.marked >= FORMAT_20 || node.is_new || has_joined(node)) {
@@ -95,7 +96,8 @@ impl ServerInfo for Engine {
     }
 
     fn leaders_read(&self, format: Format) -> bool {
-        // A member that was never connected is down, unless this node has yet to learn who leads.
+        // A member that was never connected counts as down, and is ignored, once this node knows
+        // the leaders of its shards.
         let knows_leaders = || self.status().shards.iter().all(|shard| shard.leader.is_some());
         let reads = |reads: Option<Format>| reads.map_or_else(knows_leaders, |it| it >= format);
         Host::router(self).cluster().has_format(format)

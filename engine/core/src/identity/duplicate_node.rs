@@ -1,10 +1,12 @@
-//! A copy of a data directory must not disturb the node that runs on the original.
+//! Keeps a copy of a data directory from disturbing the node that runs on the original.
 //!
-//! The copy remembers where its cluster is. Nodes of this release ask each other which start of a node is the real
-//! one, but earlier ones would take the copy for a restart, and refuse the original from then on. So before a node
-//! connects to any other one, it looks whether it answers itself at its own listed address.
+//! The copy has the addresses of its cluster. Nodes of this release ask each other which start of a
+//! node is the real one, but earlier releases would take the copy for a restart, and refuse the
+//! original from then on. So before a node connects to any other, it checks whether a node with its
+//! own identity answers at its listed address.
 //!
-//! What is absent: originals that have moved, or cannot be reached from here. The other nodes refuse their copies.
+//! What is absent: detecting an original that has moved, or is unreachable from here. The other
+//! nodes refuse its copy.
 
 use super::takeover;
 use crate::background::run_on;
@@ -21,7 +23,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// Time between the end of a node and the moment at which its next start answers, as a rule.
+/// Typical time from a node's stop until it answers again after a restart.
 const RESTART: Duration = Duration::from_secs(2);
 
 const PAUSE: Duration = Duration::from_millis(100);
@@ -33,7 +35,8 @@ pub(crate) struct StoredMembership {
     pub(crate) list: NodeList,
 }
 
-/// Refuses to start beside the original of this directory, before anything is changed in it.
+/// Refuses to start while a node runs on the original of this directory. Runs before anything in
+/// the directory is changed.
 ///
 /// `stored` reads what the directory says about its node; `None` if it belongs to no cluster yet. It is called only for
 /// a node with a peer port.
@@ -55,7 +58,8 @@ pub(crate) async fn check(
     if own.is_empty() || !may_reach_others(me.node, &list, configured) {
         return Ok(());
     }
-    // An engine that still stops uses the same directory, and has it locked. Other problems are reported later.
+    // The lock keeps a predecessor that is still stopping in this directory from being taken for
+    // the original. Lock errors are reported later.
     let Ok(_locked) = takeover::lock(&RealFs, &options.directory) else { return Ok(()) };
     let listens = listens.to_string();
     if !run_on(lanes, is_running(&options.tls, own, me, &listens, &record)).await {
@@ -72,8 +76,8 @@ pub(crate) async fn check(
     })
 }
 
-/// True if the original answers at `address`. It may be just restarting there, so the copy does not take its place at
-/// once.
+/// True if the original node answers at `address`. Retries for `RESTART`, since the original may
+/// just be restarting.
 async fn is_running(
     tls: &Tls,
     address: &str,
@@ -93,8 +97,8 @@ async fn is_running(
     }
 }
 
-/// True if a node with these `configured` addresses connects to any that its directory remembers. Copies with
-/// addresses of their own are a cluster apart.
+/// True if a node with these `configured` addresses would dial any peer at the address stored in
+/// its directory. Copies that are all given new addresses form a separate cluster.
 fn may_reach_others(me: NodeId, list: &NodeList, configured: &BTreeMap<NodeId, String>) -> bool {
     let mut others =
         list.nodes.iter().filter(|(node, listed)| **node != me && !listed.state.has_left());

@@ -1,12 +1,16 @@
-//! A first node that has lost its data directory, and has founded a second, empty cluster.
+//! Detects that a cluster's first node has lost its data directory, and has founded a second, empty
+//! cluster.
 //!
-//! Its command has no `--join`, so it cannot know. But the other nodes call it at its old address, and expect the
-//! directory that is lost. Then it must not serve clients: what they write would never be seen again.
+//! The first node is started without `--join`, so it cannot know by itself. But the other nodes
+//! connect to its old address, and expect the lost directory. The node must then not serve clients:
+//! their writes would never be seen again.
 //!
-//! A node with data of its own is not affected if another cluster calls it by mistake. So only a directory in which
-//! this has happened during its first start, before it had any, is marked by the file `claimed`.
+//! A node with its own data is not affected if another cluster connects to it by mistake. So the
+//! file `claimed` marks only a directory for which this happened during its first start, before it
+//! had data.
 //!
-//! What is absent: `/readyz` and the verdict of `flotilla status`, which report every such call.
+//! What is absent: `/readyz` and the verdict of `flotilla status`, which report every such
+//! connection.
 
 use crate::checksummed_file;
 use flotilla_router::Router;
@@ -14,7 +18,7 @@ use std::path::PathBuf;
 
 const FILE: &str = "claimed";
 
-/// Advice for a node without others that is a member elsewhere.
+/// Advice for a single node that another cluster takes for a member.
 pub(crate) const LOST_DIRECTORY: &str = "if its data directory was lost, stop it, move this directory away, and start it with \
                               --join; if not, correct the peer addresses of the other cluster";
 
@@ -22,7 +26,8 @@ pub(crate) const LOST_DIRECTORY: &str = "if its data directory was lost, stop it
 pub(crate) struct LostDirectoryGuard {
     directory: PathBuf,
     router: Router,
-    /// The directory may be the second one of its node.
+    /// The directory may have replaced a lost one: this is its first start, or it has the file
+    /// `claimed`.
     is_doubtful: bool,
     is_refusing: bool,
 }
@@ -38,7 +43,8 @@ impl LostDirectoryGuard {
         LostDirectoryGuard { directory, router, is_doubtful, is_refusing: false }
     }
 
-    /// Notes what nodes of another cluster say at present.
+    /// Starts or stops refusing clients. `claim` is set while nodes of another cluster take this
+    /// node for their member.
     pub(crate) fn note(&mut self, claim: Option<String>) {
         let claim = claim.filter(|_| self.is_doubtful);
         if claim.is_some() == self.is_refusing {

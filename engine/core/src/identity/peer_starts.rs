@@ -12,8 +12,8 @@ use std::path::Path;
 
 const FILE: &str = "starts";
 
-/// Reads the last known starts, and keeps the file up to date from now on. With `forget`, starts without
-/// them.
+/// Loads the last known start of each peer; the returned `Starts` keeps the file up to date. With
+/// `forget`, the stored starts are discarded.
 pub(crate) fn load(directory: &Path, forget: bool) -> Starts {
     let damaged = |problem: &dyn std::fmt::Display| {
         tracing::warn!(

@@ -1,13 +1,15 @@
-//! What follows when other nodes have met starts of this node that its directory does not remember.
+//! Handles a stale data directory: one whose history lacks a start of this node that other nodes
+//! have seen.
 //!
-//! Such a directory is an old copy: its replicas have forgotten votes and entries that they acknowledged. They
-//! take part in nothing from then on, and their leaders replace them. After that nothing is missing here that
-//! still counts, and the other nodes admit this one.
+//! Such a directory is an old copy: its replicas have forgotten votes and acknowledged entries.
+//! They stop taking part in Raft, and their leaders replace them. The forgotten state then no
+//! longer matters, and the other nodes admit this node.
 //!
-//! Invariant: the directory counts as one that remembers a start only after its old replicas are marked durably,
-//! and none of them takes part any more.
+//! Invariant: the directory adopts an unknown start only after its old replicas are durably marked,
+//! and none of them takes part in Raft any more.
 //!
-//! What is absent: copies that were taken while the node ran, which their replicas notice themselves.
+//! What is absent: copies that were taken while the node ran. Their replicas detect that
+//! themselves.
 
 use super::stale_replicas;
 use super::start_history::{self, StartHistory};
@@ -18,13 +20,14 @@ use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// The starts of this node's directory.
+/// Compares the starts that peers have seen of this node with its directory's history, and fences
+/// the replicas of a stale directory.
 pub(crate) struct StaleDirectoryCheck {
     directory: PathBuf,
     lanes: Lanes,
-    /// An operator accepts what the directory has forgotten.
+    /// The operator has accepted what a stale directory has forgotten (`--accept-old-copies`).
     accepts_old_copy: bool,
-    /// All replicas run.
+    /// True once all replicas of the node have been started.
     is_open: AtomicBool,
     /// True once the directory was found to be an old copy, in this run of the node.
     is_old_copy: AtomicBool,
@@ -54,12 +57,12 @@ impl StaleDirectoryCheck {
         }
     }
 
-    /// The present start.
+    /// The current start of this node.
     pub(crate) fn present(&self) -> Option<Start> {
         self.state.lock().start_history.present()
     }
 
-    /// All replicas run from now on.
+    /// Records that all replicas of the node have been started.
     pub(crate) fn opened(&self) {
         self.is_open.store(true, Relaxed);
     }
@@ -118,7 +121,7 @@ impl flotilla_router::transport::OwnStartHistory for StaleDirectoryCheck {
             state.start_history.encode(out)
         });
         if let Err(error) = saved {
-            // The same happens again at the next start, which does no harm.
+            // Harmless: the next start detects and handles the stale directory again.
             tracing::warn!(%error, "the file `{}` cannot be written", start_history::FILE);
         }
         true

@@ -1,11 +1,11 @@
 //! The file `old-copy` of a data directory: the replicas that were here when the node learned that the directory
 //! is an old copy.
 //!
-//! They have forgotten votes and acknowledgements. The file is written before anything depends on it, and at the
-//! next start their marks move into the journal, where they last until the replicas are replaced.
-//! `--accept-old-copies` lifts them.
+//! These replicas have forgotten votes and acknowledgements. The file is written before anything
+//! depends on it. The next start moves the marks into the journal, where they stay until the
+//! replicas are replaced. `--accept-old-copies` clears them.
 //!
-//! What is absent: how that is learned (see `stale_directory`).
+//! What is absent: detecting that the directory is stale (see `stale_directory`).
 
 use crate::checksummed_file;
 use crate::error::Error;
@@ -15,7 +15,7 @@ use std::path::Path;
 
 const FILE: &str = "old-copy";
 
-/// Marks these replicas. Replaces earlier marks, which the journal has.
+/// Marks these replicas as stale. Overwrites earlier marks, which are already in the journal.
 pub(crate) fn save(directory: &Path, replicas: &[(GroupId, ReplicaId)]) -> io::Result<()> {
     checksummed_file::replace(directory, FILE, |out| {
         out.u32(replicas.len() as u32);
@@ -26,7 +26,7 @@ pub(crate) fn save(directory: &Path, replicas: &[(GroupId, ReplicaId)]) -> io::R
     })
 }
 
-/// The marked replicas; `None` if the directory is no old copy.
+/// The replicas marked as stale; `None` if there is no such file.
 pub(crate) fn load(directory: &Path) -> Result<Option<Vec<(GroupId, ReplicaId)>>, Error> {
     let decode = |input: &mut Reader| -> Result<Vec<_>, DecodeError> {
         let count = input.count(16)?;

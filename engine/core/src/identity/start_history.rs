@@ -1,10 +1,12 @@
 //! The file `lineage` of a data directory: its own starts, by which other nodes recognize old copies.
 //!
-//! Other nodes keep the last start in which they met this node. A directory that does not remember that start
-//! was copied before it, and lacks what the node voted and acknowledged since.
+//! Other nodes store the last start of this node that they have seen. A directory whose history
+//! lacks that start was copied before it, and lacks the node's votes and acknowledgements since
+//! then.
 //!
-//! Each start is written before the file `node` counts it, so that no message of this node is older than its
-//! entry. A number without an entry was counted by a release that wrote none: then the number alone decides.
+//! Each start is recorded here before the file `node` counts it, so no message of this node
+//! precedes its entry. A start number without an entry was counted by a release that wrote no
+//! entries; then only the numbers are compared.
 //!
 //! What is absent: what follows for the node's replicas (see `stale_directory`).
 
@@ -14,20 +16,21 @@ use flotilla_shard::{DecodeError, Reader, Writer};
 /// The name of the file.
 pub(crate) const FILE: &str = "lineage";
 
-/// The number of starts of either kind that are kept. Of earlier own ones only the numbers count.
+/// Maximum length of each list of starts, own and adopted. Older own starts are recognized by their
+/// number only.
 const KEPT_MAX: usize = 1000;
 
 /// The starts of a data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StartHistory {
-    /// In ascending order; the last one is the present one.
+    /// The directory's own starts in ascending order; the last is the current start.
     own: Vec<Start>,
-    /// Starts of other copies of the directory, from which nothing is missing here that still counts.
+    /// Starts of other copies of the directory, whose state this directory no longer needs.
     adopted: Vec<Start>,
 }
 
 impl StartHistory {
-    /// Adds the start with this number, which is the present one from now on.
+    /// Records a new current start with the number `boot`.
     pub(crate) fn begin(&mut self, boot: u64) {
         let start = Start::draw(boot);
         // An entry with this number belongs to an attempt that was interrupted before it was counted.
@@ -36,12 +39,13 @@ impl StartHistory {
         debug_assert_eq!(self.present(), Some(start), "the last start is the present one");
     }
 
-    /// The present start.
+    /// The current start.
     pub(crate) fn present(&self) -> Option<Start> {
         self.own.last().copied()
     }
 
-    /// True if the directory has the state that its node had in this start, as far as it still counts.
+    /// True if the start `met`, which a peer has seen, is part of this directory's history or was
+    /// adopted, so that no relevant state is missing.
     pub(crate) fn remembers(&self, met: Start) -> bool {
         let is_unrecorded = || {
             self.present().is_some_and(|present| met.number < present.number)
@@ -50,7 +54,7 @@ impl StartHistory {
         self.own.contains(&met) || self.adopted.contains(&met) || is_unrecorded()
     }
 
-    /// Nothing that this start has seen is missing here from now on.
+    /// Accepts a start of another copy of the directory: from now on `remembers` is true for it.
     pub(crate) fn adopt(&mut self, start: Start) {
         push(&mut self.adopted, start);
     }
@@ -118,7 +122,8 @@ mod tests {
         }
     }
 
-    /// It wrote no entries, and neither do attempts that end before they are counted.
+    /// An earlier release wrote no history entries, and neither do starts that end before they are
+    /// counted.
     #[test]
     fn numbers_decide_about_starts_with_an_earlier_release() {
         let (start_history, _) = started(&StartHistory::default(), 7..=8);

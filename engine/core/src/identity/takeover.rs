@@ -16,8 +16,8 @@ use std::net::{TcpListener, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Longest wait for a stopping engine. It takes up to three seconds to hand over, and then as long as its
-/// last checkpoint needs.
+/// Longest wait for a stopping engine. It takes up to three seconds to transfer its leaderships and
+/// drain, and then as long as its last checkpoint needs.
 const ENDING_AWAITED_MAX: Duration = Duration::from_secs(15);
 
 /// Longest wait for an engine that is not, or no longer, announced as stopping.
@@ -25,7 +25,8 @@ const HOLDER_AWAITED_MAX: Duration = Duration::from_millis(250);
 
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Both have the same length, because a file on a full disk can be overwritten but not grow.
+/// Lock file content of a stopping engine. `NOT_ENDING` has the same length, because on a full disk
+/// a file can be overwritten but cannot grow.
 const ENDING: &[u8] = b"ending\n";
 const NOT_ENDING: &[u8] = b"      \n";
 
@@ -55,7 +56,7 @@ impl Drop for ShutdownNotice {
         }
         let (directory, _) = &self.place;
         if !ending.iter().any(|(other, _)| other == directory) {
-            // The next engine may have the lock already, and writes the same.
+            // The next engine may already hold the lock; it writes the same content.
             write_state(&RealFs, directory, NOT_ENDING);
         }
     }
@@ -90,7 +91,7 @@ pub fn bind(directory: &Path, address: impl ToSocketAddrs + Copy) -> io::Result<
 ///
 /// # Errors
 ///
-/// Those of `take`.
+/// The errors of `take`.
 pub fn take_port<T>(
     directory: &Path,
     address: impl ToSocketAddrs,
@@ -140,7 +141,8 @@ fn take_over<T, E>(
     }
 }
 
-/// On a full disk this may fail; the next engine then gives up sooner.
+/// Writes the shutdown hint into the lock file. On a full disk this may fail; the next engine then
+/// gives up sooner.
 fn write_state(fs: &dyn FileSystem, directory: &Path, words: &[u8]) {
     let written = fs.open(&directory.join(LOCK_FILE)).and_then(|file| file.write_all_at(words, 0));
     if let Err(error) = written {
@@ -160,8 +162,8 @@ mod tests {
 
     #[test]
     fn only_a_stopping_owner_is_awaited() {
-        // The owner leaves after twice the time for which it is awaited. That time is counted in pauses between
-        // attempts, which a busy machine can only lengthen.
+        // The owner leaves after twice `HOLDER_AWAITED_MAX`. That time is counted in retry pauses,
+        // which a busy machine can only lengthen.
         let pauses = 2 * HOLDER_AWAITED_MAX.as_micros() / PAUSE.as_micros();
         let attempts = std::cell::Cell::new(0);
         let take = || if attempts.replace(attempts.get() + 1) < pauses { Err(()) } else { Ok(()) };

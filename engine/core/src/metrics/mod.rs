@@ -1,8 +1,8 @@
 //! Metrics of a node as a whole, and the rules for names of metrics.
 //!
-//! Each crate has a struct with its own metrics. The node registers all of them in one [`Registry`] per
-//! engine, so that several engines can live in one process. This module adds the metrics of no single part:
-//! the build, the replicas by role, their lag.
+//! Each crate has a struct with its own metrics. The node registers all of them in one [`Registry`]
+//! per engine, so that several engines can run in one process. This module adds the metrics that
+//! belong to no single crate: the build, the replicas by role, and their lag.
 //!
 //! Invariants, checked by tests:
 //!
@@ -45,7 +45,8 @@ pub(crate) fn register(
     registry.register(Box::new(Shards::new(Arc::new(statuses))?))
 }
 
-/// Registers what is known before a node has any data: its release, and the resources of the process.
+/// Registers the metrics that exist before a node has opened its data: the release, and the
+/// resources of the process.
 ///
 /// # Errors
 ///

@@ -60,7 +60,8 @@ impl ProcessCollector {
         ]
     }
 
-    /// Keeps the previous value of a metric that the system does not report.
+    /// Updates the metrics from the operating system. A metric that it does not report keeps its
+    /// previous value.
     fn refresh(&self) {
         let gauge = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
         if let Ok(entries) = fs::read_dir("/proc/self/fd") {

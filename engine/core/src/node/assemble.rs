@@ -204,7 +204,8 @@ fn new_router(
     ))
 }
 
-/// What learns of finished work: all lanes, and of checkpoints also the monitor of free space.
+/// The receivers of completion notices: all lanes for journal writes; all lanes and the disk
+/// monitor for checkpoints.
 fn completions(
     lanes: &Lanes,
     room: &Arc<StoreRoom>,
@@ -244,7 +245,7 @@ fn start_snapshots(
     Snapshots::start(options, store, checkpoints, outbox.clone(), lanes, metrics).map_err(failed)
 }
 
-/// What creates and removes replicas.
+/// Starts the service that creates and removes replicas.
 fn start_lifecycle(
     options: &NodeOptions,
     directory: &Directory,
@@ -263,7 +264,7 @@ fn start_lifecycle(
     LifecycleService::start(lifecycle, lanes).map_err(failed)
 }
 
-/// What changes the list of nodes, and opens the port through which they connect.
+/// Builds the `PortOpener`, which opens the peer port and holds the handle for node list changes.
 fn port_opener(
     options: &NodeOptions,
     directory: &Directory,
@@ -302,7 +303,7 @@ fn port_opener(
         registry: registry.clone(),
         port: PeerPort::default(),
         policy: match options.alone {
-            // The directory is a copy that is only read.
+            // No automatic splits or merges: the directory is a working copy that is only read.
             Some(_) => Policy { split_bytes: 0, split_load: 0, ..options.placement },
             None => options.placement,
         },
@@ -370,11 +371,11 @@ fn balance_leaders(
 /// How the node is connected to others.
 struct Connectivity {
     local: Option<LocalNetwork>,
-    /// Its peer address, for others, if it is configured.
+    /// This node's advertised peer address, if configured.
     address: Option<String>,
     /// The addresses of other nodes that the operator has configured.
     configured: BTreeMap<NodeId, String>,
-    /// The addresses of members to join, where they may be now.
+    /// The configured join addresses, at which members may be found even if they have moved.
     seeds: Vec<String>,
 }
 
@@ -432,7 +433,8 @@ fn failed(error: impl std::error::Error) -> Error {
     Error::Storage(error.to_string())
 }
 
-/// Snapshots use no space of the reserve, which serves to recover from a full disk.
+/// The options for snapshots. They may not use the disk reserve, which is kept for recovering from
+/// a full disk.
 fn snapshot_options(options: &NodeOptions, directory: &Directory) -> SnapshotOptions {
     let (path, reserve) = (directory.path().to_owned(), options.disk_reserve_bytes);
     let free = move |path: &Path| match free_bytes(path) {
@@ -539,7 +541,8 @@ fn open_disk(
     Ok((opened, metrics))
 }
 
-/// A first start on a small disk ends here, before the reserve is looked at.
+/// Converts a journal error, with advice if the disk is full: a first start on a small disk fails
+/// here, before the reserve is checked.
 fn journal_failed(error: JournalError) -> Error {
     match error {
         JournalError::Full { .. } => Error::Storage(format!(

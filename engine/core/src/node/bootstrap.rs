@@ -97,8 +97,8 @@ fn check_prepared(directory: &Directory, together: &[NodeId]) -> Result<(), Erro
     Err(Error::Directory { directory: directory.path().to_owned(), problem })
 }
 
-/// The record of a node of a cluster whose nodes have changed since its bootstrap, which `list` names. It
-/// needs no agreement with the others.
+/// Reads and checks the bootstrap record of a node whose cluster's membership has changed since the
+/// bootstrap; `list` is the current node list. Needs no agreement with the other nodes.
 pub(super) fn record_of_member(
     options: &NodeOptions,
     directory: &Directory,
@@ -119,7 +119,8 @@ pub(super) fn record_of_member(
 fn has_joined(directory: &Directory, node: NodeId, list: Option<&NodeList>) -> bool {
     let listed = list.and_then(|list| list.nodes.get(&node));
     let is_listed = listed.is_some_and(|listed| listed.incarnation == directory.incarnation());
-    // Its list may be damaged, and others have it. Only a node that joined has such a record.
+    // The stored node list may be damaged, so also check the bootstrap record: only a node that
+    // joined later is missing from it.
     is_listed
         || matches!(directory.bootstrap(), BootstrapState::Committed(own) if !own.nodes.contains_key(&node))
 }

@@ -1,7 +1,8 @@
-//! The node as clients without data meet it on its peer port: who is admitted, and which shards are led here.
+//! Serves clients without data on the peer port: decides which are admitted, and reports the shards
+//! that are led here.
 //!
-//! Invariant: a client has no user, and may use all keys. So a node with a password, or in a cluster with users, serves it
-//! only if it has shown a certificate with which it could also join as a node.
+//! Invariant: such a client has no user, and may use all keys. So a node with a password, or in a
+//! cluster with users, admits it only with a certificate that would also let it join as a node.
 
 use flotilla_router::Router;
 use flotilla_router::transport::{ClientService, HandshakeRefusal, Layout, RefusalReason};
@@ -14,12 +15,12 @@ use std::sync::Arc;
 /// The groups that are led here, as of a value of [`Lanes::changes`].
 type LedGroups = (u64, Arc<BTreeMap<GroupId, ShardReport>>);
 
-/// See the module's documentation.
+/// Admits clients without data on the peer port, and gives them the cluster's layout.
 pub(super) struct NodeForClients {
     router: Router,
     lanes: Lanes,
     has_password: bool,
-    /// Collected once for all clients.
+    /// The reports of the shards that are led here, cached for all clients.
     led: Mutex<Option<LedGroups>>,
 }
 
@@ -49,7 +50,8 @@ impl ClientService for NodeForClients {
         if self.router.is_unfit() {
             return refuse(RefusalReason::NotAdmitted, "the node serves no clients: see its log");
         }
-        // Before, a shard could be led by a release that serves no clients.
+        // Before that format, a shard could be led by a release that serves no clients without
+        // data.
         let risen = cluster.risen();
         if risen < FORMAT_19 && risen != 0 && !cluster.is_rising() {
             let text = flotilla_shard::until_upgraded!("clients without data are refused");

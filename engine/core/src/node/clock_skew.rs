@@ -1,6 +1,6 @@
-//! Compares this node's wall clock with those of the other nodes. After a restart of all replicas of a
-//! shard, the leader takes the time from the median. A node whose clock is far off leads nothing until it
-//! is corrected.
+//! Compares this node's wall clock with those of the other nodes. After a restart of all replicas
+//! of a shard, the leader takes the time from the median. A node whose clock is far off leads no
+//! shard until the clock is corrected.
 //!
 //! The reference is the median of all visible clocks, this node's included. So one wrong clock does not
 //! affect the other nodes. Two nodes that disagree both continue, because neither knows which clock is
@@ -22,13 +22,15 @@ use tokio::task::JoinHandle;
 /// Interval between two comparisons.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval after the start, until the clocks of most nodes are visible. Leaders wait for that,
+/// Interval between comparisons after the start, until the clocks of most nodes are known. Leaders
+/// wait for that.
 const FIRST_INTERVAL: Duration = Duration::from_millis(10);
 
-/// but no longer than this: a shard may be available while most nodes are down.
+/// Longest wait for the clocks of most nodes after the start: a shard may be available while most
+/// nodes are down.
 const MOST_AWAITED: Duration = Duration::from_secs(1);
 
-/// The reason why such a node does not lead.
+/// The reason shown when a node does not lead because of clock skew.
 const CLOCK_OFF: &str = "its clock is far from those of the other nodes";
 
 /// The running comparison. Stops when dropped.
@@ -67,7 +69,7 @@ impl ClockWatch {
                 if offsets.len() >= nodes / 2 || (is_first && begun.elapsed() >= MOST_AWAITED) {
                     let [earlier, later] = middle(&offsets);
                     let is_certain = later.abs_diff(earlier) <= MEDIAN_ERROR_MS;
-                    // A known value is not replaced by a guess.
+                    // Do not replace a reliable median with an uncertain one.
                     if is_certain || !was_certain {
                         lanes.set_wall_clocks([earlier, later]);
                     }

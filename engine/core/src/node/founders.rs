@@ -1,4 +1,5 @@
-//! Starts in which all nodes have the same options, and each finds out whether it founds the cluster or joins it.
+//! Startup with the same options on all nodes: each node finds out whether it founds the cluster or
+//! joins it.
 //!
 //! | the directory | a cluster exists | the node |
 //! | --- | --- | --- |
@@ -6,8 +7,9 @@
 //! | is empty | no | founds it with the other founders if it is one of them, and else waits to join |
 //! | is empty | yes | joins it, in the place of the node that had its address, if there is one |
 //!
-//! Invariant: a cluster is founded only by all founders together, each with an empty directory. So a founder that has lost
-//! its directory never founds a second one while another founder has its own, whatever it could not reach at its start.
+//! Invariant: a cluster is founded only by all founders together, each with an empty directory. So
+//! a founder that has lost its directory never founds a second cluster while another founder still
+//! has its own, whichever nodes were unreachable at its start.
 //!
 //! What is absent: the [bootstrap](super::bootstrap) and [joining](super::join) themselves.
 
@@ -27,16 +29,17 @@ use std::time::{Duration, Instant};
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
-/// Longest time for resolving a name.
+/// Timeout for resolving a host name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A founder that has answered with the record of a cluster runs by then, unless that cluster never came up.
+/// How long to wait for a founder that has answered with an existing cluster's record to be
+/// running. If it is not, that cluster never came up.
 const MEMBER_AWAITED: Duration = Duration::from_secs(10);
 
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Makes the directory part of a cluster unless it is one, and sets the node's id. Returns the open directory with the
-/// record if the node has founded the cluster now.
+/// Founds or joins a cluster, unless the directory already belongs to one, and sets the node's id.
+/// Returns the open directory and the bootstrap record if the node has just founded the cluster.
 pub(super) async fn enter_cluster(
     options: &mut NodeOptions,
     lanes: &Lanes,
@@ -54,7 +57,8 @@ pub(super) async fn enter_cluster(
     let others = options.founders.iter().chain(seeds).filter(|address| !is_own(address));
     let others: Vec<String> = others.cloned().collect();
     let mut running = run_on(lanes, running_members(&options.tls, &others)).await;
-    // The founders that have committed count on one that has promised to take part.
+    // A founder that has prepared the bootstrap record must go through with it: others may have
+    // committed it.
     let has_promised = matches!(known, Some((_, BootstrapState::Prepared(_))));
     let may_found = has_promised || (running.is_empty() && !join::has_asked(&options.directory));
 
@@ -63,7 +67,8 @@ pub(super) async fn enter_cluster(
         let mut directory = Directory::open(&options.directory, node)?;
         match agree(options, &mut directory, lanes, listener, &founders).await {
             Ok(record) => return Ok(Some((directory, record))),
-            // A founder that was down knows the cluster, or an earlier attempt to found it.
+            // A founder that was down remembers an existing cluster, or an earlier attempt to found
+            // one.
             Err(error @ BootstrapError::OtherIncarnation { .. }) if !has_promised => {
                 running = run_on(lanes, await_members(&options.tls, &others)).await;
                 if running.is_empty() {
@@ -86,7 +91,8 @@ pub(super) async fn enter_cluster(
             "this node is none of the founders: it joins their cluster"
         ),
     }
-    // A node that is joining itself accepts connections and does not answer, so those that run are asked first.
+    // Try the running members first: a node that is itself joining accepts connections but does not
+    // answer.
     let members = [running, others].concat();
     options.node_id = join::join_cluster(options, listener, &members, lanes).await?;
     Ok(None)
@@ -104,7 +110,7 @@ async fn await_members(tls: &Tls, addresses: &[String]) -> Vec<String> {
     }
 }
 
-/// The addresses at which members of a cluster answer. A name stands for all its addresses.
+/// The addresses at which members of a cluster answer. Every IP address of a host name is tried.
 async fn running_members(tls: &Tls, addresses: &[String]) -> Vec<String> {
     let resolve = async |address: &String| -> Vec<String> {
         let found = timeout(LOOKUP_TIMEOUT, lookup_host(address.as_str())).await;
@@ -113,7 +119,7 @@ async fn running_members(tls: &Tls, addresses: &[String]) -> Vec<String> {
     let mut targets = join_all(addresses.iter().map(resolve)).await.concat();
     targets.sort_unstable();
     targets.dedup();
-    // Nodes that still wait for their bootstrap refuse this question.
+    // Nodes that still wait for their bootstrap refuse this request.
     let ask = async |target: String| settings_of(tls, &target).await.map(|_| target);
     join_all(targets.into_iter().map(ask)).await.into_iter().flatten().collect()
 }

@@ -24,11 +24,11 @@ use crate::background::run_on;
 /// The file with the identity of a directory that is joining.
 const JOINING: &str = "joining";
 
-/// The node gives up when no member has answered for this long: the addresses may be wrong. It waits without a limit for
-/// members that ask it to.
+/// The node gives up when no member has answered for this long: the addresses may be wrong. It
+/// keeps trying without a limit while members tell it to retry later.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The first pause between two attempts; each one is twice as long as the one before.
+/// The initial pause between two attempts; it doubles with each retry.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
@@ -67,14 +67,15 @@ pub(super) async fn join_cluster(
     let (mut pause, mut said) = (PAUSE_MIN, String::new());
     let answer = loop {
         run_on(lanes, shared_settings::check_joining(options, members)).await?;
-        // A node with the copied settings of another one must not have that given up while it restarts.
+        // Replace a node only if the announced address leads here. Otherwise a node with copied
+        // settings could have the original given up while that restarts.
         let has_founders = !options.founders.is_empty();
         let takes_place = has_founders && run_on(lanes, leads_to(&request.address, listener)).await;
         let answer = match takes_place {
             true => run_on(lanes, join_in_place(&options.tls, members, request.clone())).await,
             false => run_on(lanes, join(&options.tls, members, request.clone())).await,
         };
-        // The name of a machine that was just replaced may still resolve to the old one.
+        // The host name of a machine that was just replaced may still resolve to the old machine.
         let may_pass = |error: &JoinError| {
             error.is_retryable()
                 || (has_founders && !takes_place && matches!(error, JoinError::Refused { .. }))
@@ -85,7 +86,7 @@ pub(super) async fn join_cluster(
         match answer {
             Ok(answer) => break answer,
             Err(error) if may_pass(&error) && answered_at.elapsed() < TIMEOUT => {
-                // Each cause once.
+                // Log each cause only once.
                 if said != error.to_string() {
                     said = error.to_string();
                     tracing::warn!(%error, "cannot join yet; trying again");
@@ -154,7 +155,7 @@ pub fn check_not_removed(directory: &Path) -> Result<(), Error> {
     }
 }
 
-/// Refuses a directory with files of something else.
+/// Refuses a directory that contains unrelated files.
 fn check_empty(directory: &Path) -> Result<(), Error> {
     let failed =
         |error: std::io::Error| Error::Storage(format!("{}: {error}", directory.display()));
@@ -176,7 +177,7 @@ fn check_empty(directory: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// The identity of the directory: stored by an earlier attempt, or new.
+/// The directory's incarnation: the one stored by an earlier attempt to join, or a new one.
 fn identity(directory: &Path) -> Result<u64, Error> {
     let failed = |error: std::io::Error| {
         Error::Storage(format!("{}: {error}", directory.join(JOINING).display()))

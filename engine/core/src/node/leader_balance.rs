@@ -1,21 +1,22 @@
 //! Returns leaderships to the nodes that should have them, after restarts and failures.
 //!
 //! Each shard has a preferred node, which all nodes compute alike
-//! ([`Descriptor::preferred`](flotilla_shard::Descriptor::preferred)), so that leaders are spread evenly. A
-//! node transfers a shard that it leads to the preferred node if that one leads fewer shards than prefer
-//! it.
+//! ([`Descriptor::preferred`](flotilla_shard::Descriptor::preferred)), so that leaders are spread
+//! evenly. A node transfers a shard that it leads to the shard's preferred node if that node leads
+//! fewer shards than its share: the number of shards that prefer it.
 //!
 //! Invariants:
 //!
-//! * Transfers come to an end: each one raises the number of shards that their preferred node leads, and
-//!   none lowers it. While some node leads fewer shards than prefer it, another node leads one of these and
-//!   transfers it.
+//! * Transfers terminate: each one raises the number of shards that are led by their preferred
+//!   node, and none lowers it. While some node leads fewer shards than its share, another node
+//!   leads one that prefers it, and transfers that shard.
 //! * A node transfers one shard at a time.
-//! * Busy shards are left to the plan, which weighs their load: two authorities would pass them to and fro.
-//! * A node that has just connected or lost leaderships gets none for a while, and for longer each time
-//!   that this repeats.
-//! * Shards take turns. One that the other node cannot lead, such as one with a damaged replica there, does
-//!   not delay others.
+//! * Busy shards are left to the placement planner, which weighs their load: two authorities would
+//!   pass them back and forth.
+//! * A node that has just connected or lost leaderships gets none for a while, with exponential
+//!   backoff if this repeats.
+//! * Shards are tried round-robin. One that the other node cannot lead, such as one with a damaged
+//!   replica there, does not delay the others.
 //!
 //! What is absent: whether the other replica can take over at once (see
 //! [`TransferIfReady`](flotilla_shard::effects::Event::TransferIfReady)).
@@ -32,7 +33,7 @@ use tokio::task::JoinHandle;
 /// Interval between checks without a transfer, and the longest pause between two transfers.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A check visits all shards: with many, those without a transfer are rarer.
+/// A check visits all shards, so with many shards the idle interval grows by this much per shard.
 const INTERVAL_PER_SHARD: Duration = Duration::from_micros(500);
 
 /// The shortest pause between two transfers.
@@ -45,13 +46,13 @@ const PACE: Duration = Duration::from_secs(10);
 /// more.
 const PATIENCE_TIMEOUTS: u32 = 32;
 
-/// Upper limit of that time,
+/// Upper limit of the base time for which a node must be steady before it gets leaderships.
 const PATIENCE_MAX: Duration = Duration::from_secs(30);
 
-/// and the factor by which repeated losses can extend it.
+/// The largest factor by which repeated losses of leaderships extend that waiting time.
 const PATIENCE_FACTOR_MAX: u32 = 16;
 
-/// Losses are forgotten after this time without another one.
+/// A node's backoff is reset after this time without another loss.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 
 /// The running task. Stops when dropped.
@@ -106,7 +107,8 @@ impl LeaderBalance {
     }
 }
 
-/// Has the `planned` shards count as led by their preferred nodes, wherever the plan puts them.
+/// Treats the `planned` shards as led by their preferred nodes, so that the balancer leaves them to
+/// the placement planner.
 fn leave_alone(shards: &mut [Leadership], planned: &BTreeSet<GroupId>) {
     for shard in shards.iter_mut().filter(|shard| planned.contains(&shard.group)) {
         shard.leader = Some(shard.preferred);
@@ -119,7 +121,8 @@ impl Drop for LeaderBalance {
     }
 }
 
-/// Decides about transfers from the present leaders. No clock, no IO; times count from its creation.
+/// Decides about leadership transfers from the current leaders. Uses no clock and no IO; times
+/// count from its creation.
 #[derive(Debug)]
 pub(super) struct Balancer {
     me: NodeId,
@@ -152,11 +155,11 @@ struct PendingTransfer {
 /// The state of another node.
 #[derive(Clone, Copy, Debug)]
 struct Peer {
-    /// Number of shards it led at the last check, among those that prefer it.
+    /// Number of shards that prefer this node and that it led at the last check.
     led: usize,
-    /// Time since which it has been connected without losing a leadership.
+    /// The time since which the node has been connected without losing a leadership.
     steady_since: Duration,
-    /// How long that must last before it gets more.
+    /// How long the node must stay steady before it gets more leaderships.
     patience: Duration,
 }
 
@@ -184,7 +187,7 @@ impl Balancer {
         Balancer { me, election_timeout, peers, ordered: None, last: GroupId(0) }
     }
 
-    /// Sets the nodes to which it may transfer shards.
+    /// Sets the nodes to which the balancer may transfer shards.
     fn set_others(&mut self, now: Duration, others: &[NodeId]) {
         self.peers.retain(|node, _| others.contains(node));
         let patience = patience(self.election_timeout);
@@ -258,7 +261,8 @@ impl Balancer {
         }
     }
 
-    /// The steady nodes that lead fewer shards than prefer them.
+    /// The steady nodes that lead fewer shards than their share: the number of shards that prefer
+    /// them.
     fn lacking(&self, now: Duration, shards: &[Leadership]) -> Vec<NodeId> {
         let lacks = |node: NodeId| {
             let led = shards.iter().filter(|shard| shard.leader == Some(node)).count();
@@ -337,7 +341,7 @@ mod tests {
             }
         }
 
-        /// The first of the other nodes takes over the leaderships.
+        /// Stops `node`. The first of the other nodes takes over its leaderships.
         fn stop(&mut self, node: u64) {
             self.away.push(NodeId(node));
             let heir = NodeId(if node == 1 { 2 } else { 1 });
@@ -439,7 +443,7 @@ mod tests {
         assert_eq!(cluster.led(), [3, 3, 3]);
     }
 
-    /// Permanently, if the replica is suspect.
+    /// A replica can be unable to lead permanently, if it is suspect.
     #[test]
     fn a_damaged_replica_holds_up_no_other_shard() {
         let mut cluster = Cluster::new(2, &[1; 12]);

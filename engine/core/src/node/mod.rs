@@ -1,8 +1,8 @@
 //! A node: starts, connects and stops all its parts.
 //!
-//! It starts from the disk upwards: directory, bootstrap record, lanes, journal, store, transport, router,
-//! and last the replicas, so that no message is sent before the state that it depends on is restored.
-//! Stopping is the reverse.
+//! A node starts from the disk upwards: directory, bootstrap record, lanes, journal, store,
+//! transport, router, and last the replicas, so that no message is sent before the state that it
+//! depends on is restored. It stops in the reverse order.
 //!
 //! * [`assemble`] starts the parts, [`stop`] stops them; [`bootstrap`] determines the cluster, [`join`] enters
 //!   one that exists, and [`founders`] chooses between the two.
@@ -68,13 +68,14 @@ use stop::{NodeServices, stop_lanes};
 use tokio::sync::watch;
 use upgrade::UpgradeHandle;
 
-/// Members whose node is away call it again within this time.
+/// Members of a cluster reconnect to a missing node within this time.
 const CLAIMS_AWAITED: Duration = Duration::from_millis(400);
 
-/// A node that has not answered by then counts as away.
+/// How long a starting node waits for each peer to answer before it counts as unreachable.
 const PEERS_AWAITED: Duration = Duration::from_secs(1);
 
-/// Other nodes report the users within this time, or their list in the data directory counts.
+/// How long a starting node waits for the user list. By then other nodes have normally reported it,
+/// or the stored list is used.
 const USERS_AWAITED: Duration = Duration::from_millis(1500);
 
 /// A running node. Dropping it stops it without a last checkpoint.
@@ -92,10 +93,10 @@ pub(crate) struct Node {
     /// Dropped at the shutdown, since it keeps threads alive.
     parts: Mutex<Option<NodeHandles>>,
     running: Mutex<Option<NodeServices>>,
-    /// The process ends after the shutdown: see [`stop`].
+    /// True if the process exits after the shutdown: see [`stop`].
     ends_with_process: AtomicBool,
     is_temporary: bool,
-    /// With less free space it refuses new data.
+    /// With less free disk space than this, the node refuses new data.
     #[cfg(feature = "redis")]
     pub(crate) disk_reserve_bytes: u64,
 }
@@ -133,8 +134,8 @@ impl Node {
         }
     }
 
-    /// Waits until other nodes would have called if this one was a member of their cluster, and has lost its data
-    /// directory. Then its clients are refused from the beginning.
+    /// Waits briefly for nodes of another cluster to claim this node as their member, which means
+    /// that it has lost its data directory. Its clients are then refused from the very beginning.
     async fn await_claims(&self) {
         let (until, port) = (Instant::now() + CLAIMS_AWAITED, self.port.clone());
         let is_claimed = || port.get().is_some_and(|port| port.claim().is_some());
@@ -143,7 +144,8 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             if is_claimed() {
-                // The thread for changes of nodes looks several times a second.
+                // Wait until the control plane thread, which polls several times a second, refuses
+                // clients.
                 while is_claimed() && !self.router.is_unfit() && !self.lanes.is_halted() {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
@@ -152,8 +154,9 @@ impl Node {
         run_on(&self.lanes, waiting).await;
     }
 
-    /// Waits until each other node has answered or is known to be away. The cluster may have gone on without this one and
-    /// others, which are a majority of the old cluster: they must serve nothing before they have heard of it.
+    /// Waits until each other node has answered or is known to be unreachable. The cluster may have
+    /// been force-recovered without this node and others that form a majority of the old cluster,
+    /// and they must serve nothing before they have heard of that.
     async fn await_peers(&self) {
         let (until, port) = (Instant::now() + PEERS_AWAITED, self.port.clone());
         let waiting = async move {
@@ -165,8 +168,9 @@ impl Node {
         run_on(&self.lanes, waiting).await;
     }
 
-    /// Waits until the node knows the users of the cluster: its servers refuse all clients before. If it has lost their
-    /// list, that may take longer than this.
+    /// Waits up to `USERS_AWAITED` until the node has the cluster's user list; until then its
+    /// servers refuse all clients. If its stored list is lost, getting one may take longer than
+    /// this wait.
     async fn await_users(&self) {
         let (until, users) =
             (Instant::now() + USERS_AWAITED, self.router.cluster().users().clone());
@@ -189,7 +193,8 @@ impl Node {
             }
         } else if let Network::Open { listener, join } = &options.network
             && !join.is_empty()
-            // A service repeats its command line at every start: then the directory has an owner.
+            // A service uses the same command line at every start, so join only if the directory
+            // has no identity yet.
             && Directory::identity(&options.directory)?.is_none()
         {
             options.node_id = join::join_cluster(options, listener, join, lanes).await?;
@@ -276,7 +281,7 @@ impl Node {
         &self.router
     }
 
-    /// The threads of its replicas.
+    /// The threads that host the node's replicas.
     pub(crate) fn lanes(&self) -> &Lanes {
         &self.lanes
     }
@@ -295,10 +300,10 @@ impl Node {
     pub(crate) fn leaders(&self) -> BTreeMap<GroupId, NodeId> {
         let mut leaders = self.router.cluster().leaders();
         leaders.remove(&META_GROUP);
-        // Replicas on this node know better than reports.
+        // Local replicas know their leaders more reliably than the reports do.
         let statuses = self.lanes.statuses().into_iter();
         leaders.extend(statuses.filter_map(|status| Some((status.group, status.leader?))));
-        // Nodes that are away or were given up cannot say that they lead no more.
+        // Nodes that are unreachable or were given up cannot report that they no longer lead.
         let left = self.listed().into_iter().filter(|(_, state)| state.has_left());
         let away = self.node_changes().map(|changes| changes.away()).unwrap_or_default();
         let gone: BTreeSet<NodeId> = left.map(|(node, _)| node).chain(away).collect();
@@ -306,7 +311,8 @@ impl Node {
         leaders
     }
 
-    /// See [`Status::unreached`] and [`Status::unowned`]; `status` has all else.
+    /// Computes [`Status::unreached`] and [`Status::unowned`] from `status`, whose other fields are
+    /// filled in.
     pub(crate) fn unreached(
         &self,
         status: &Status,
@@ -323,7 +329,8 @@ impl Node {
         let unreached = |group: GroupId| {
             let voters: Vec<NodeId> = match reports.get(&group) {
                 Some(report) => report.members.voters.iter().map(|voter| voter.node).collect(),
-                // Only leaders report, and a restart forgets what the lost ones have said.
+                // Only leaders report shards, and a restart forgets the reports of lost nodes, so
+                // assume that the voters are on the unreachable nodes.
                 None if has_recovered => {
                     let listed = away().filter(|(_, state)| *state != MemberState::Removed);
                     listed.map(|(node, _)| *node).collect()
@@ -333,7 +340,7 @@ impl Node {
             let reached = voters.iter().filter(|node| is_reached(node)).count();
             (reached <= voters.len() / 2).then_some((group, voters))
         };
-        // Shards of the bootstrap may have ended, and others begun.
+        // The bootstrap's shards may have been merged away, and new shards split off.
         self.router.learn(changes.record.descriptors());
         let map = self.router.map();
         let groups: BTreeSet<GroupId> = map.pieces().iter().map(|it| it.descriptor.group).collect();
@@ -358,7 +365,7 @@ impl Node {
         self.port.get().map_or_else(Vec::new, |transport| transport.peers())
     }
 
-    /// Nodes that call this one as a member of their cluster, and that it does not know.
+    /// Nodes that connect to this node as members of its cluster, but are not in its node list.
     pub(crate) fn unknown_callers(&self) -> Vec<NodeId> {
         self.port.get().map_or_else(Vec::new, |transport| transport.unknown())
     }
@@ -379,18 +386,18 @@ impl Node {
         parts.ok_or(Error::Shutdown)?.upgrade.order(order)
     }
 
-    /// Changes and reads the list of nodes.
+    /// A handle for reading and changing the node list.
     pub(crate) fn node_changes(&self) -> Result<NodeChanges, Error> {
         let parts = self.parts.lock().clone();
         Ok(parts.ok_or(Error::Shutdown)?.changes)
     }
 
-    /// Shows, pauses and resumes automatic placement.
+    /// A handle for showing, pausing and resuming automatic placement.
     pub(crate) fn placement_state(&self) -> Result<PlacementState, Error> {
         Ok(self.parts.lock().as_ref().ok_or(Error::Shutdown)?.opener.placement_state())
     }
 
-    /// Has the router know all shards, also those of which no node reports anything.
+    /// Gives the router the bootstrap's shards, so that it also knows shards that no node reports.
     pub(crate) fn learn_shards(&self) -> Result<(), Error> {
         self.router.learn(self.node_changes()?.record.descriptors());
         Ok(())

@@ -10,7 +10,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub(super) struct OtherNodes {
     me: NodeId,
-    /// Those of the bootstrap, which count until a node list is known.
+    /// The nodes of the bootstrap record, which are used until a node list is known.
     founders: Arc<[NodeId]>,
     cluster: Arc<ClusterView>,
 }
@@ -24,7 +24,8 @@ impl OtherNodes {
         OtherNodes { me, founders: record.nodes.keys().copied().collect(), cluster }
     }
 
-    /// The shards whose leaders the plan chooses, as long as the node that makes it is this one or `is_connected`.
+    /// The shards whose leaders the placement planner chooses, as long as the planner runs on this
+    /// node or on one that `is_connected`.
     pub(super) fn led_by_plan(&self, is_connected: impl Fn(NodeId) -> bool) -> BTreeSet<GroupId> {
         self.cluster.survey().led_by_plan(|node| node == self.me || is_connected(node))
     }

@@ -23,12 +23,12 @@ pub(super) struct PortOpener {
     pub(super) changes: NodeChanges,
     pub(super) incarnation: u64,
     pub(super) boot: u64,
-    /// The format with which it is marked.
+    /// The data format with which the directory is marked.
     pub(super) marked: Format,
     pub(super) directory: PathBuf,
     pub(super) accepts_old_copies: bool,
     pub(super) stale_check: Arc<StaleDirectoryCheck>,
-    /// Settings that other nodes should have too.
+    /// Settings that should be equal on all nodes.
     pub(super) settings: SharedSettings,
     pub(super) tls: Tls,
     pub(super) has_password: bool,

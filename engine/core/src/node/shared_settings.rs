@@ -1,8 +1,9 @@
 //! Settings on which the nodes of a cluster should agree: the limits for keys and values.
 //!
-//! A node can store and lead what others accept, whatever its own limits are: they only bound its clients. But those
-//! would find keys that they cannot read, and write values in one place that are refused in another. So a node that
-//! joins needs the limits of its cluster, and members that meet report a difference.
+//! A node can store and lead whatever other nodes accept; its own limits only bound its clients.
+//! But with different limits, clients would find keys that they cannot read, and one node would
+//! accept values that another refuses. So a joining node must have the limits of its cluster, and
+//! connected members log any difference.
 //!
 //! What is absent: settings that may differ, and those of consensus.
 
@@ -16,10 +17,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often a node looks for others that it has not compared itself with.
+/// How often a node checks for peers whose settings it has not compared yet.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// The settings of this node that others should have too.
+/// This node's values of the settings that should be equal on all nodes.
 pub(super) fn own(options: &NodeOptions) -> SharedSettings {
     SharedSettings::from([
         ("limits.key_bytes_max".to_owned(), options.key_bytes_max),
@@ -27,7 +28,7 @@ pub(super) fn own(options: &NodeOptions) -> SharedSettings {
     ])
 }
 
-/// Refuses to join the cluster of `members` with other limits than theirs.
+/// Refuses to join the cluster of `members` if this node's limits differ from theirs.
 pub(super) async fn check_joining(options: &NodeOptions, members: &[String]) -> Result<(), Error> {
     for member in members {
         let Some(theirs) = settings_of(&options.tls, member).await else { continue };
@@ -67,7 +68,7 @@ pub(super) async fn compare(own: SharedSettings, tls: Tls, port: Arc<OnceLock<Ar
     }
 }
 
-/// What both have, and differently.
+/// Describes the settings that both nodes have, with different values.
 fn differences(mine: &SharedSettings, theirs: &SharedSettings) -> Vec<String> {
     let pairs = mine.iter().filter_map(|(name, mine)| Some((name, mine, theirs.get(name)?)));
     let differing = pairs.filter(|(_, mine, theirs)| mine != theirs);

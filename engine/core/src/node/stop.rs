@@ -1,19 +1,19 @@
 //! Stops a node, beginning with its servers.
 //!
-//! A clean stop refuses new requests, and transfers leaderships while requests in flight complete. The time
-//! for requests is limited; the outcome of those that are left is unknown to their callers.
+//! A clean stop refuses new requests, and transfers leaderships while requests in flight complete.
+//! That wait is limited; the outcome of the remaining requests is unknown to their callers.
 //!
-//! **How much of the memtables a stop writes to the store.** Nothing has to be written: the journal has every
-//! row that the store lacks, and the next start applies it again. That takes about two microseconds a row,
-//! no more than writing it to the store: a second for half a million rows of 256 bytes, which take 150 MB of
-//! memory. So a checkpoint pays only while it is short, and what it leaves is bounded by the limit of the
-//! memtables:
+//! **How much of the memtables a stop flushes to the store.** Nothing has to be flushed: the
+//! journal has every row that the store lacks, and the next start replays it. Replay takes about
+//! two microseconds per row, no more than writing the row to the store: a second for half a million
+//! rows of 256 bytes, which take 150 MB of memory. So a last checkpoint pays only if it is short,
+//! and the replay without it is bounded by the limit of the memtables:
 //!
-//! * With little in memory a stop makes a last checkpoint. A log of keys that were overwritten again and again
-//!   may be much longer than their rows, and need not be applied again then.
-//! * With more than that it begins none, and only ends the one that runs.
-//! * A process that ends begins a checkpoint before its clients leave, and does not wait for the end of one:
-//!   to the store this is the same as a kill.
+//! * With little in memory, a stop makes a last checkpoint. That avoids replaying a log of
+//!   repeatedly overwritten keys, which may be much longer than their rows.
+//! * With more in memory, it starts no checkpoint, and only finishes one that is running.
+//! * A process that is exiting starts a checkpoint before its clients disconnect, and does not wait
+//!   for it to finish: to the store this is the same as a kill.
 //!
 //! Invariants:
 //!
@@ -48,7 +48,7 @@ const HANDOVER_MAX: Duration = Duration::from_secs(3);
 /// A stop begins no checkpoint while memtables hold more than this.
 const LAST_CHECKPOINT_BYTES_MAX: u64 = 64 << 20;
 
-/// Longest wait of a process that ends for the store, once everything else has stopped.
+/// How long an exiting process waits for the store, once everything else has stopped.
 const STORE_AWAITED_MAX: Duration = Duration::from_millis(500);
 
 /// The parts to stop, in the order of the fields.
@@ -71,14 +71,15 @@ pub(super) struct NodeServices {
 }
 
 impl Node {
-    /// Announces that the node's directory and port will be free soon. To be held until they are.
+    /// Announces that the node's directory and port will be free soon. Hold the notice until they
+    /// are.
     pub(crate) fn announce_end(&self) -> ShutdownNotice {
         let port = self.port.get().map(|transport| transport.local_address().port());
         ShutdownNotice::announce(&self.directory, port)
     }
 
-    /// The process ends after the shutdown of this node, which need not wait for the store then. Begins the last
-    /// checkpoint, for which there is time until the clients have left.
+    /// Declares that the process exits after this node's shutdown, which then need not wait for the
+    /// store. Starts the last checkpoint, which can run while the clients disconnect.
     pub(crate) fn ends_with_process(&self) {
         self.ends_with_process.store(true, Relaxed);
         self.lanes.freeze_all();
@@ -93,7 +94,8 @@ impl Node {
             return;
         }
         let until = Instant::now() + HANDOVER_MAX;
-        // Nodes of one process stop together, so that none could take over.
+        // Without a peer port, all nodes are in this process and stop together, so none could take
+        // over.
         if self.port.get().is_some() {
             let led = self.lanes.hand_over_all(HANDOVER_MAX).await;
             if led > 0 {
@@ -173,7 +175,8 @@ impl Drop for Node {
 }
 
 impl NodeServices {
-    /// Blocks until everything has stopped that the journal does not make up for, with the result of its last sync.
+    /// Stops the services up to and including the journal, and blocks until they have ended.
+    /// Returns the threads that still use the store, and the result of the journal's last fsync.
     fn stop(self, ending: ShutdownNotice) -> (StoreThreads, Result<(), Error>) {
         self.nodes.stop();
         let directory = self.upgrades.stop();
@@ -199,16 +202,16 @@ impl NodeServices {
     }
 }
 
-/// What uses the store, and all that is released after it.
+/// The threads that use the store, and the resources that are released after them.
 struct StoreThreads {
     checkpointer: Checkpointer,
     lanes: Lanes,
     pool: Arc<ReadPool>,
     /// Held to the end, so that no other engine can use the directory before.
     _directory: Option<Directory>,
-    /// A successor waits as long as this stands.
+    /// A successor waits for the directory and port as long as this notice exists.
     _ending: ShutdownNotice,
-    /// Removed when nothing writes to it any more.
+    /// Dropped last: the temporary directory is removed when nothing writes to it any more.
     _temporary: Option<Arc<TemporaryDirectory>>,
 }
 
@@ -221,7 +224,7 @@ impl StoreThreads {
         if let Some(pool) = Arc::into_inner(self.pool) {
             pool.shutdown();
         }
-        // Threads of the program may still hold readers.
+        // Close explicitly: threads of the embedding program may still hold readers.
         store.close();
         checkpointed.map_err(|error| Error::Storage(error.to_string()))
     }

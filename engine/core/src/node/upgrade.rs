@@ -1,13 +1,15 @@
-//! Runs the node's side of the agreement on data formats: a thread that acts once a second, and more often while
-//! anything changes, stores marks in the directory, and lets shards rise.
+//! Runs the node's side of the data format upgrade: a thread that acts once a second, and more
+//! often while anything changes. It stores the format marks in the directory, and upgrades the
+//! shards.
 //!
 //! Invariants:
 //!
-//! * A decision is stored in the directory before the next decision, before a peer is informed, and before
-//!   a shard rises.
-//! * After a failed write the content of the directory is unknown, so the previous marks are written again
-//!   first.
-//! * The directory is released only after all parts of the node have stopped, even if this thread panics.
+//! * A decision is stored in the directory before the next decision, before a peer is informed, and
+//!   before a shard is upgraded.
+//! * After a failed write the content of the directory is unknown, so the previous marks are
+//!   written again first.
+//! * The directory is released only after all parts of the node have stopped, even if this thread
+//!   panics.
 //!
 //! What is absent: the decisions (see [`flotilla_router::cluster::upgrade`]).
 
@@ -33,11 +35,13 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-/// The time between two turns: after a change, and at most. It doubles in between.
+/// The interval between two ticks right after a change. It doubles up to `INTERVAL_MAX` while
+/// nothing changes.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// The same while shards rise: each has to find a leader first.
+/// The longest interval between two ticks while shards are being upgraded: each has to find a
+/// leader first.
 const INTERVAL_RISING_MAX: Duration = Duration::from_millis(100);
 
 type OrderReply = Result<UpgradeStatus, Error>;
@@ -64,7 +68,7 @@ pub(super) struct UpgradeContext {
     pub(super) router: Router,
     pub(super) transport: TransportSlot,
     pub(super) lanes: Lanes,
-    /// The format to which the cluster has risen, for the transport.
+    /// The data format to which the cluster is upgraded, shared with the transport.
     pub(super) risen: Arc<AtomicU8>,
 }
 
@@ -86,7 +90,7 @@ impl UpgradeContext {
 struct Gauges {
     shards: IntGauge,
     members: IntGaugeVec,
-    /// The other nodes that `members` shows.
+    /// The other nodes that have a series in the `members` gauge.
     shown: BTreeSet<NodeId>,
 }
 
@@ -101,7 +105,7 @@ struct Driver {
     is_unknown: bool,
     /// The lowest format of this node's shards, as of a value of [`Lanes::changes`].
     lowest: (u64, Format),
-    /// As the directory has it.
+    /// Cached from the directory: the time until which users may have shared sessions.
     shared_sessions_until_ms: u64,
 }
 
@@ -162,7 +166,8 @@ impl UpgradeHandle {
         self.status.lock().clone()
     }
 
-    /// Blocks while a small file is written.
+    /// Executes an operator's order, and returns the new status. Blocks while a small file is
+    /// written.
     pub(super) fn order(&self, order: UpgradeOrder) -> Result<UpgradeStatus, Error> {
         let (sender, answer) = channel();
         self.orders.send((order, sender)).map_err(|_| Error::Shutdown)?;
@@ -262,8 +267,9 @@ impl Driver {
         lowest
     }
 
-    /// Users share their sessions in formats 14 to 19. This node ends that when it is marked with a later one, and all
-    /// nodes have when it rises: the time is stored before both steps.
+    /// Stores the time until which users may have shared sessions, as they do in formats 14 to 19.
+    /// Sharing ends on this node when it is marked with a later format, and on all nodes when the
+    /// cluster is upgraded, so the time is stored before both steps.
     fn note_shared_sessions(&mut self, before: Marks, marks: Marks) -> Result<(), Error> {
         let were_shared = (FORMAT_WITH_USERS..FORMAT_20).contains(&before.marked)
             || self.shared_sessions_until_ms > 0;
@@ -317,7 +323,8 @@ impl Driver {
     }
 }
 
-/// Lets the router know which requests the cluster takes, or soon will.
+/// Passes the cluster's data format, and whether an upgrade may be imminent, to the router, which
+/// derives the supported requests from them.
 fn announce(router: &Router, upgrade: &Upgrade) {
     let Marks { marked, risen, .. } = upgrade.marks();
     router.cluster().note_risen(risen);
@@ -375,7 +382,8 @@ impl Gauges {
         let members = upgrade.members();
         members.iter().for_each(|(node, reads)| show(*node, reads.unwrap_or(0)));
         let present: BTreeSet<NodeId> = members.into_iter().map(|(node, _)| node).collect();
-        // The series of a node that has left would stay until this one is restarted.
+        // Remove the series of nodes that have left; they would otherwise stay until this node
+        // restarts.
         for node in self.shown.difference(&present) {
             // An error means that there is no such series.
             let _ = self.members.remove_label_values(&[&node.to_string()]);

@@ -1,8 +1,8 @@
-//! The bytes of typed keys and values. They are stored, so they never change.
+//! The encodings of typed keys and values. They are stored, so they must never change.
 
 use bytes::Bytes;
 
-/// A type whose bytes are in the same order as its values.
+/// A key type whose encoded bytes sort in the same order as its values.
 ///
 /// | type | bytes |
 /// | --- | --- |
@@ -11,15 +11,16 @@ use bytes::Bytes;
 /// | `String`, `Vec<u8>` | the bytes, with 0 as 0, 1; then 0, 0 |
 /// | tuples | one part after the other |
 pub trait Key: Sized {
-    /// Appends its bytes. Those of no other key may begin with them.
+    /// Appends the key's encoding to `out`. It must not be a prefix of any other key's encoding.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Takes a key from the start of `bytes`; `None` if they have none.
+    /// Decodes a key from the start of `bytes`, and advances past it; `None` if there is no valid
+    /// key.
     fn decode(bytes: &mut &[u8]) -> Option<Self>;
 }
 
-/// A type that can be stored as a value: text, bytes, `()`, integers as decimal text like the counters of
-/// [`Engine::add`](crate::Engine::add), or one of the program in any encoding.
+/// A type that can be stored as a value: text, bytes, `()`, integers as decimal text like the
+/// counters of [`Engine::add`](crate::Engine::add), or your own type in any encoding.
 ///
 /// ```
 /// # use flotilla_engine as flotilla;
@@ -37,14 +38,15 @@ pub trait Key: Sized {
 /// }
 /// ```
 pub trait Value: Sized {
-    /// Its bytes.
+    /// Encodes the value.
     fn encode(&self) -> Vec<u8>;
 
-    /// Reads them.
+    /// Decodes a value from its stored bytes.
     ///
     /// # Errors
     ///
-    /// What is wrong with them, for [`Error::WrongType`](crate::Error::WrongType).
+    /// A description of what is wrong with the bytes, for
+    /// [`Error::WrongType`](crate::Error::WrongType).
     fn decode(bytes: &[u8]) -> Result<Self, String>;
 }
 

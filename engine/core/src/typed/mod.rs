@@ -38,7 +38,8 @@ pub struct Typed<K, V> {
     types: PhantomData<fn() -> (K, V)>,
 }
 
-/// A [`Scan`] of a [`Typed`] keyspace. A row of other types is an error, after which it goes on.
+/// A [`Scan`] of a [`Typed`] keyspace. A row that cannot be decoded yields an error, and the scan
+/// continues.
 #[must_use = "a scan reads nothing until it is polled"]
 #[derive(Debug)]
 pub struct TypedScan<K, V> {
@@ -47,7 +48,7 @@ pub struct TypedScan<K, V> {
 }
 
 impl Keyspace {
-    /// The same keys and values, with types.
+    /// A typed view of this keyspace.
     pub fn typed<K: Key, V: Value>(&self) -> Typed<K, V> {
         Typed { keyspace: self.clone(), types: PhantomData }
     }
@@ -61,17 +62,18 @@ fn bytes_of(key: &impl Key) -> Vec<u8> {
 
 #[allow(clippy::missing_errors_doc, reason = "those of the engine's methods, and `WrongType`")]
 impl<K: Key, V: Value> Typed<K, V> {
-    /// The keyspace without types: it counts, clears and watches.
+    /// The underlying untyped keyspace, for counting, clearing and watching.
     pub fn keyspace(&self) -> &Keyspace {
         &self.keyspace
     }
 
-    /// The whole key, for the engine, its batches and its transactions.
+    /// The full encoded key, with the keyspace's prefix, for use with the engine, batches and
+    /// transactions.
     pub fn key(&self, key: &K) -> Bytes {
         self.keyspace.key(bytes_of(key))
     }
 
-    /// The key and the value of a row that the keyspace without types has returned.
+    /// Decodes the key and value of a row that the untyped keyspace has returned.
     pub fn decode(&self, row: &KeyValue) -> Result<(K, V), Error> {
         let (mut bytes, whole) = (&row.key[..], || self.keyspace.key(&row.key));
         let Some(key) = K::decode(&mut bytes).filter(|_| bytes.is_empty()) else {
@@ -100,7 +102,8 @@ impl<K: Key, V: Value> Typed<K, V> {
         self.keyspace.engine.delete(self.key(key)).await
     }
 
-    /// As [`Engine::update`](crate::Engine::update). A value of another type stays.
+    /// As [`Engine::update`](crate::Engine::update). A value that cannot be decoded is an error,
+    /// and is left unchanged.
     pub async fn update(
         &self,
         key: &K,
@@ -118,7 +121,7 @@ impl<K: Key, V: Value> Typed<K, V> {
         TypedScan { scan: self.keyspace.scan(range), typed: self.clone() }
     }
 
-    /// The rows whose keys, which are tuples, begin with the parts `first`.
+    /// Scans the rows whose tuple keys begin with the elements `first`.
     pub fn scan_prefix(&self, first: &impl Key) -> TypedScan<K, V> {
         TypedScan { scan: self.keyspace.scan(with_prefix(bytes_of(first))), typed: self.clone() }
     }
@@ -159,7 +162,7 @@ impl<K: Key, V: Value> TypedScan<K, V> {
     ///
     /// # Errors
     ///
-    /// The first of the scan, or [`Error::WrongType`].
+    /// The scan's first error, or [`Error::WrongType`].
     pub async fn into_vec(self) -> Result<Vec<(K, V)>, Error> {
         self.scan.into_vec().await?.iter().map(|row| self.typed.decode(row)).collect()
     }

@@ -4,12 +4,13 @@ use super::names::{CATEGORIES, NAMES, NameId};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// Commands that may be used.
+/// The set of commands that an ACL selector permits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommandSet {
-    /// A bit for each name.
+    /// One bit per `NameId`, set if that command or subcommand is permitted.
     bits: [u64; 8],
-    /// It began with all commands, and has those of later releases too.
+    /// True if the rules began with `+@all`, so the set also includes commands added by later
+    /// releases.
     has_later: bool,
     /// First arguments with which a command may be used that is not in the set.
     first_arguments: BTreeMap<NameId, Vec<Bytes>>,
@@ -20,7 +21,7 @@ impl CommandSet {
         CommandSet { bits: [u64::MAX; 8], has_later: true, first_arguments: BTreeMap::new() }
     }
 
-    /// True if it has all commands.
+    /// True if the set contains all commands.
     pub fn is_whole(&self) -> bool {
         self.has_later && self.bits == [u64::MAX; 8]
     }
@@ -68,8 +69,8 @@ impl CommandSet {
         }
     }
 
-    /// The rules that lead to this set, as Redis chooses them: categories first, those that fit best, and then single
-    /// commands.
+    /// Describes the set as ACL rules, chosen as Redis does: the best-fitting categories first,
+    /// then single commands.
     pub fn describe(&self) -> String {
         let starts_whole = self.has_later;
         let (mut described, sign) = match starts_whole {

@@ -1,4 +1,4 @@
-//! The users of a server: who is logged in as whom, and what is refused.
+//! The ACL state of a server: its users, login checks, and the log of denied requests.
 
 use super::denials::Denials;
 use super::user::{DEFAULT, User, UserSet};
@@ -8,18 +8,19 @@ use flotilla_router::transport::access::Password;
 use prometheus::IntGauge;
 use std::sync::Arc;
 
-/// The users of a server.
+/// A server's view of the cluster's ACL users. Checks logins and records denials.
 pub struct AccessControl {
     users: Arc<Users>,
     /// The password of the node, also valid for the user `default`.
     password: Option<Password>,
-    /// The users with the serial number of their list.
+    /// Cache of the parsed users, with the serial number of the user list that they were parsed
+    /// from.
     read: ArcSwapOption<(u64, Arc<UserSet>)>,
-    /// What was refused.
+    /// Recently denied requests and logins, for `ACL LOG`.
     pub denials: Denials,
     /// The number of clients that have not logged in.
     anonymous: IntGauge,
-    /// The list is what the node knew before its start: others may have changed it.
+    /// True while the node starts: the user list dates from before the restart and may be stale.
     is_former: bool,
 }
 
@@ -39,7 +40,7 @@ pub enum Login {
     As(Arc<User>),
     /// The name or the password is wrong, or the user is off.
     Refused,
-    /// The users are not known yet.
+    /// The user list is not available yet, or may be stale while the node starts.
     TooEarly,
 }
 
@@ -51,12 +52,13 @@ impl AccessControl {
         AccessControl { users, password, read, denials, anonymous, is_former: false }
     }
 
-    /// For a node that starts: a client that its list does not let in may be in a newer one, and has to wait.
+    /// Marks the user list as possibly stale, for a node that is starting. A login that the list
+    /// rejects gets `Login::TooEarly`, since a newer list may accept it.
     pub fn while_starting(self) -> AccessControl {
         AccessControl { is_former: true, ..self }
     }
 
-    /// Counts the clients that have not logged in.
+    /// Sets the gauge that counts clients that have not logged in.
     pub fn counting(self, anonymous: IntGauge) -> AccessControl {
         AccessControl { anonymous, ..self }
     }
@@ -67,24 +69,26 @@ impl AccessControl {
         AnonymousGuard(self.anonymous.clone())
     }
 
-    /// Another number after each change of the users; 0 while they are not known.
+    /// The serial number of the user list. It changes with each change of the users, and is 0 until
+    /// the list is available.
     pub fn serial(&self) -> u64 {
         self.users.serial()
     }
 
-    /// See [`Users::jumps`].
+    /// A counter that grows when changes of the user list were missed. See [`Users::jumps`].
     pub fn jumps(&self) -> u64 {
         self.users.jumps()
     }
 
-    /// The list behind them.
+    /// The cluster's user list, with unparsed rules.
     pub fn list(&self) -> &Arc<Users> {
         &self.users
     }
 
     /// The users; `None` while they are not known.
     pub fn users(&self) -> Option<Arc<UserSet>> {
-        // Read before the list: the set may only be newer than its number.
+        // Read the serial number before the list, so that the cached set is never older than its
+        // number.
         let serial = self.serial();
         if let Some(read) = &*self.read.load()
             && read.0 == serial
@@ -102,7 +106,8 @@ impl AccessControl {
         self.users().is_none_or(|users| users.need_login())
     }
 
-    /// The user of a client without a password, which may have shown the certificate of a user.
+    /// Logs in a client that has sent no password: as the user named by its TLS certificate
+    /// (`certified`), or else as `default`.
     pub fn without_login(&self, certified: Option<&str>) -> Login {
         let users = self.users();
         let name = certified;

@@ -1,4 +1,5 @@
-//! The last refusals, for `ACL LOG`. Repeated ones count together.
+//! Recently denied requests and logins, for `ACL LOG`. Repeats of a denial are counted in one
+//! entry.
 
 use super::user::User;
 use bytes::Bytes;
@@ -6,16 +7,16 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// The most entries, as in Redis.
+/// Maximum number of entries in `ACL LOG`, as in Redis.
 const ENTRIES_MAX: usize = 128;
 
-/// Refusals within this time count together.
+/// Identical denials within this interval are counted in one entry.
 const SAME_WITHIN: Duration = Duration::from_secs(60);
 
-/// The most recent entries among which the same refusal is looked for.
+/// How many of the newest entries are searched for an identical denial.
 const COMPARED: usize = 10;
 
-/// The most bytes of a key, a channel or a name that are kept.
+/// Keys, channels and names in an entry are truncated to this many bytes.
 const OBJECT_BYTES_MAX: usize = 256;
 
 /// Where a request was refused.
@@ -26,7 +27,7 @@ pub enum DenialContext {
 }
 
 impl DenialContext {
-    /// Redis's name.
+    /// The name of this context in `ACL LOG`, as in Redis.
     pub fn name(self) -> &'static str {
         match self {
             DenialContext::TopLevel => "toplevel",
@@ -35,7 +36,7 @@ impl DenialContext {
     }
 }
 
-/// A refusal.
+/// An entry of `ACL LOG`.
 #[derive(Clone, Debug)]
 pub struct Denial {
     pub count: u64,
@@ -54,7 +55,8 @@ impl Denial {
     /// The most bytes of each name in the description of the client.
     pub const NAME_BYTES_MAX: usize = OBJECT_BYTES_MAX;
 
-    /// The object; empty if it is a key that `reader` may not know and has not named itself.
+    /// The denied command, key or channel as shown to `reader`. Empty for a key that `reader` has
+    /// no access to, unless the denied request was its own.
     pub fn object_for(&self, reader: &User) -> &[u8] {
         // Patterns cannot be matched against a key that was shortened.
         let is_known = self.object.len() < OBJECT_BYTES_MAX && reader.may_know(&self.object);
@@ -64,7 +66,7 @@ impl Denial {
     }
 }
 
-/// The last refusals of a server, the newest first.
+/// A server's recent ACL denials, newest first.
 #[derive(Debug, Default)]
 pub struct Denials(Mutex<VecDeque<Denial>>);
 
@@ -89,7 +91,7 @@ impl Denials {
         entries.truncate(ENTRIES_MAX);
     }
 
-    /// The newest ones.
+    /// The newest `count` denials.
     pub fn newest(&self, count: usize) -> Vec<Denial> {
         self.0.lock().iter().take(count).cloned().collect()
     }

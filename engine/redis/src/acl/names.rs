@@ -30,25 +30,25 @@ pub const CATEGORIES: [&str; 21] = [
     "scripting",
 ];
 
-/// The place of a command or subcommand in [`NAMES`].
+/// The index of a command or subcommand in [`NAMES`].
 pub type NameId = u16;
 
 /// A command or a subcommand.
 #[derive(Debug)]
 pub struct Name {
-    /// In lower case; a subcommand follows its command and a bar.
+    /// The name in lower case. A subcommand is written `command|subcommand`.
     pub text: &'static str,
-    /// What it does to its keys, in their order: one letter for each, and the last one also for all others. `r`: it
-    /// reads them, `w`: it writes, `b`: both, `n`: neither.
+    /// The access that the command needs to its keys, one letter per key; the last letter also
+    /// covers all further keys. `r`: read, `w`: write, `b`: both, `n`: neither.
     pub keys: &'static [u8],
-    /// A bit for each category.
+    /// The command's ACL categories, one bit each.
     categories: u32,
     /// The number of its subcommands, which follow it.
     subcommands: u16,
 }
 
 impl Name {
-    /// True if it belongs to the category at this place of [`CATEGORIES`].
+    /// True if the command belongs to the category at this index of [`CATEGORIES`].
     pub fn is_in(&self, category: usize) -> bool {
         self.categories & 1 << category != 0
     }
@@ -58,7 +58,7 @@ impl Name {
         (0..CATEGORIES.len()).filter(|at| self.is_in(*at)).map(|at| CATEGORIES[at])
     }
 
-    /// True if it is a part of another command.
+    /// True for a subcommand, such as `client|kill`.
     pub fn is_subcommand(&self) -> bool {
         self.text.contains('|')
     }
@@ -70,10 +70,10 @@ pub struct Names {
     by_text: HashMap<&'static str, NameId>,
 }
 
-/// All commands and subcommands, those of a command directly after it.
+/// All commands and subcommands. Each command is directly followed by its subcommands.
 pub static NAMES: LazyLock<Names> = LazyLock::new(|| Names::read(include_str!("commands.txt")));
 
-/// The place of a category, named in upper or lower case.
+/// The index of the ACL category with this name, ignoring case.
 pub fn category(name: &[u8]) -> Option<usize> {
     CATEGORIES.iter().position(|category| category.as_bytes().eq_ignore_ascii_case(name))
 }
@@ -94,7 +94,7 @@ impl Names {
         Names { all, by_text }
     }
 
-    /// All of them, in the order of their ids.
+    /// All commands and subcommands, in the order of their ids.
     pub fn all(&self) -> &[Name] {
         &self.all
     }
@@ -114,11 +114,11 @@ impl Names {
         id + 1..id + 1 + self.get(id).subcommands
     }
 
-    /// The name of a request: that of the subcommand, if there is one.
+    /// The id that ACL rules use for a request: the subcommand's if it has one, else the command's.
     ///
     /// # Panics
     ///
-    /// If the command is not in the list. All of this server are, which a test ensures.
+    /// If `command` is not in the list. A test ensures that every command of this server is.
     pub fn of(&self, command: &str, subcommand: Option<&[u8]>) -> NameId {
         let id = self.by_text[command];
         let Some(subcommand) = subcommand else { return id };

@@ -1,25 +1,26 @@
-//! What a request touches: a command, keys and channels.
+//! The parts of a request that ACL rules check: its command, keys and channels.
 
 use super::names::{CATEGORIES, NAMES, NameId};
 use crate::codec::{Arguments, parse_integer};
 use std::ops::Range;
 
-/// What may be done to keys. A bit for each.
+/// Kinds of access to a key, as bit flags.
 pub const READ: u8 = 1;
 pub const WRITE: u8 = 2;
 
-/// What a user may not do.
+/// The part of a request that a user has no permission for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Violation {
-    /// Use the command.
+    /// The command is not permitted.
     Command,
-    /// Use this argument as a key.
+    /// The key at this argument index is not permitted.
     Key(usize),
-    /// Use this argument as a channel.
+    /// The channel at this argument index is not permitted.
     Channel(usize),
 }
 
-/// Where the keys stand among the arguments, as in `COMMAND INFO`. All fields are 0 without such keys.
+/// The fixed positions of a command's keys among its arguments, as in `COMMAND INFO`. All fields
+/// are 0 if there are none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyPositions {
     pub first: i32,
@@ -28,39 +29,40 @@ pub struct KeyPositions {
     pub step: i32,
 }
 
-/// Keys whose places depend on other arguments.
+/// Keys whose positions depend on other arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MovableKeys {
     None,
-    /// They follow their number, which is the argument at this place.
+    /// The argument at this index is the number of keys, and the keys follow it.
     Counted(usize),
-    /// The first half of what follows `STREAMS`.
+    /// The keys are the first half of the arguments after `STREAMS`.
     Streams,
-    /// The one behind `STORE` or `STOREDIST`.
+    /// The key is the argument after `STORE` or `STOREDIST`.
     Stored,
-    /// The one behind a subcommand.
+    /// The key is the argument after the subcommand.
     OfSubcommand,
 }
 
-/// What the rules need to know of a command.
+/// The properties of a command that ACL checks need.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandShape {
-    /// Its name in lower case.
+    /// The command's name in lower case.
     pub name: &'static str,
     pub keys: KeyPositions,
-    /// Its other keys.
+    /// The keys that are not at fixed positions.
     pub movable_keys: MovableKeys,
-    /// Everyone may send it: to log in, for instance.
+    /// True if every user may send the command, as with `AUTH`.
     pub needs_no_right: bool,
 }
 
-/// A request whose number of arguments is right.
+/// A request to check against ACL rules. Its number of arguments is already validated.
 pub struct AclRequest<'a> {
     /// The command or subcommand.
     pub name: NameId,
     pub(super) command: CommandShape,
     arguments: &'a Arguments,
-    /// The place of the command's name: another one may precede it.
+    /// The index of the command's name in `arguments`. Not 0 if the request is nested in another,
+    /// as in `ACL DRYRUN`.
     start: usize,
 }
 
@@ -76,7 +78,7 @@ impl<'a> AclRequest<'a> {
         self.arguments.get(self.start + at)
     }
 
-    /// What follows the command, or the subcommand.
+    /// The first argument after the command or subcommand.
     pub(super) fn first_argument(&self) -> Option<&'a [u8]> {
         let at = if NAMES.get(self.name).is_subcommand() { 2 } else { 1 };
         (at < self.count()).then(|| self.argument(at))
@@ -86,13 +88,14 @@ impl<'a> AclRequest<'a> {
         self.arguments.len() - self.start
     }
 
-    /// True if it may change keys.
+    /// True if the command is in the ACL category `write`.
     pub fn writes(&self) -> bool {
         let write = CATEGORIES.iter().position(|category| *category == "write");
         write.is_some_and(|write| NAMES.get(self.name).is_in(write))
     }
 
-    /// The places of the keys that are there, with what is done to them.
+    /// The argument index of each key in the request, with the access (`READ`, `WRITE`) that it
+    /// needs.
     pub(super) fn keys(&self) -> impl Iterator<Item = (usize, u8)> {
         let uses = NAMES.get(self.name).keys;
         let returns_value = self.command.name == "set"
@@ -109,7 +112,8 @@ impl<'a> AclRequest<'a> {
         self.key_places().enumerate().map(move |(place, at)| (at, use_of(place)))
     }
 
-    /// The places of the keys that are there. If the arguments are wrong, some may be missing: the request will fail.
+    /// The argument indexes of the request's keys. With invalid arguments some may be missing, but
+    /// then the request fails anyway.
     pub fn key_places(&self) -> impl Iterator<Item = usize> + use<> {
         let (count, has_keys) = (self.count(), !NAMES.get(self.name).keys.is_empty());
         let KeyPositions { first, last, step } = self.command.keys;
@@ -121,7 +125,7 @@ impl<'a> AclRequest<'a> {
             _ if last < 0 => (first, count as i32 + 1 + last, step),
             _ => (first, last + 1, step),
         };
-        // Requests for other commands, as in `ACL DRYRUN`, may lack their keys.
+        // A request nested in another, as in `ACL DRYRUN`, may lack its keys.
         let fixed = (first as usize..(end.max(0) as usize).min(count)).step_by(step as usize);
         fixed.chain(self.movable_keys().filter(|_| has_keys).unwrap_or_default())
     }
@@ -129,7 +133,7 @@ impl<'a> AclRequest<'a> {
     fn movable_keys(&self) -> Option<Range<usize>> {
         let count = self.count();
         let is = |at: usize, word: &str| self.argument(at).eq_ignore_ascii_case(word.as_bytes());
-        // Arguments of options are passed over: they may look like options.
+        // Skip the arguments of options: they may look like options themselves.
         let options = |first: usize, lengths: &'static [(&str, usize)]| {
             let next = move |at: &usize| {
                 let length =
@@ -172,7 +176,7 @@ impl<'a> AclRequest<'a> {
         }
     }
 
-    /// The places of the channels, and whether they are patterns.
+    /// The argument indexes of the request's channels, and whether they are patterns.
     pub(super) fn channels(&self) -> Option<(Range<usize>, bool)> {
         match self.command.name {
             "publish" => Some((1..2, false)),

@@ -1,4 +1,5 @@
-//! Rules as text: how they are separated, and why one is refused. The reasons are those of Redis.
+//! Splitting the text of ACL rules, and the errors for invalid rules. The error texts are those of
+//! Redis.
 
 /// Why a rule is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,7 +33,7 @@ pub fn has_spaces(text: &[u8]) -> bool {
     text.iter().any(|byte| byte.is_ascii_whitespace() || matches!(byte, 0 | 0x0b))
 }
 
-/// Joins the arguments between parentheses to one.
+/// Joins the arguments of each parenthesized selector into one rule.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! A selector: rules about commands, keys and channels that must permit a request together.
+//! ACL selectors. A selector permits a request only if it permits its command, all its keys and all
+//! its channels.
 
 use super::command_set::CommandSet;
 use super::names::{self, NAMES, NameId};
@@ -11,9 +12,9 @@ use bytes::Bytes;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selector {
     commands: CommandSet,
-    /// `None`: all keys.
+    /// The patterns of permitted keys; `None`: all keys.
     keys: Option<Vec<KeyPattern>>,
-    /// `None`: all channels.
+    /// The patterns of permitted channels; `None`: all channels.
     channels: Option<Vec<Pattern>>,
 }
 
@@ -37,7 +38,7 @@ impl Pattern {
 }
 
 impl Default for Selector {
-    /// Without any right.
+    /// A selector that permits nothing.
     fn default() -> Selector {
         Selector {
             commands: CommandSet::default(),
@@ -48,17 +49,17 @@ impl Default for Selector {
 }
 
 impl Selector {
-    /// With all rights.
+    /// A selector that permits everything.
     pub fn all() -> Selector {
         Selector { commands: CommandSet::all(), keys: None, channels: None }
     }
 
-    /// True if it has all rights.
+    /// True if the selector permits all commands, keys and channels.
     pub fn is_whole(&self) -> bool {
         self.commands.is_whole() && self.keys.is_none() && self.channels.is_none()
     }
 
-    /// Changes it by one rule.
+    /// Applies one ACL rule to the selector.
     ///
     /// # Errors
     ///
@@ -139,17 +140,17 @@ impl Selector {
         Ok(())
     }
 
-    /// True if it permits this command, whatever its keys are.
+    /// True if the selector permits this command, regardless of keys.
     pub fn has_command(&self, id: NameId) -> bool {
         self.commands.contains(id)
     }
 
-    /// True if it permits this command, at least with some first argument.
+    /// True if the selector permits this command, at least with some first argument.
     pub fn has_command_at_all(&self, id: NameId) -> bool {
         self.commands.contains(id) || self.commands.has_arguments_for(id)
     }
 
-    /// Whether it permits a request.
+    /// Checks whether the selector permits a request.
     pub fn check(&self, request: &AclRequest<'_>) -> Result<(), Violation> {
         let is_permitted = request.command.needs_no_right
             || self.commands.contains(request.name)
@@ -179,18 +180,19 @@ impl Selector {
         Ok(())
     }
 
-    /// Whether a key may be used so. With no bit in `access`, any pattern will do.
+    /// True if the selector grants `access` to `key`. If `access` is 0, any matching pattern
+    /// suffices.
     pub fn permits_key(&self, key: &[u8], access: u8) -> bool {
         let Some(patterns) = &self.keys else { return true };
         patterns.iter().any(|it| it.access & access == access && it.pattern.glob.matches(key))
     }
 
-    /// Whether it permits something about every key.
+    /// True if the selector grants some access to every key.
     pub fn permits_all_keys(&self) -> bool {
         self.keys.as_ref().is_none_or(|patterns| patterns.iter().any(|it| it.pattern.text == "*"))
     }
 
-    /// Every key that it permits begins with one of these.
+    /// Prefixes that cover every key that the selector permits.
     pub fn key_prefixes(&self) -> Vec<Vec<u8>> {
         let Some(patterns) = &self.keys else { return vec![Vec::new()] };
         patterns.iter().map(|it| it.pattern.glob.literal_prefix()).collect()

@@ -9,25 +9,27 @@ use flotilla_router::transport::access::hash;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The user of clients that do not log in.
+/// The name of the user that clients have until they log in.
 pub const DEFAULT: &[u8] = b"default";
 
-/// A user.
+/// An ACL user: its passwords and permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// Its name.
+    /// The user's name.
     pub name: Bytes,
-    /// False: it cannot log in.
+    /// False if the user is disabled (`off`) and cannot log in.
     pub is_on: bool,
-    /// Any password is right.
+    /// True if any password is accepted (`nopass`).
     pub needs_no_password: bool,
-    /// Redis checks what it restores from dumps for these users. Here it has no effect.
+    /// The flag `sanitize-payload`, with which Redis validates dumps in `RESTORE`. It has no effect
+    /// here.
     sanitizes: Option<bool>,
-    /// Their SHA-256, in hex.
+    /// The SHA-256 of each password, in hex.
     passwords: Vec<String>,
-    /// One of them must permit a request. The first one always exists, the others are in parentheses.
+    /// A request is permitted if any selector permits it. The first selector always exists; the
+    /// others are written in parentheses.
     selectors: Vec<Selector>,
-    /// It may do everything.
+    /// True if the user has all permissions.
     is_free: bool,
 }
 
@@ -95,7 +97,7 @@ impl User {
                     let mut rules =
                         rules.split(u8::is_ascii_whitespace).filter(|it| !it.is_empty());
                     rules.try_for_each(|rule| match rule {
-                        // As text it would end the selector.
+                        // When the rules are written as text, this `)` would end the selector.
                         [.., b')'] => Err(RuleError::Syntax),
                         rule => selector.apply(rule),
                     })?;
@@ -121,9 +123,9 @@ impl User {
         if self.passwords.len() == before { Err(RuleError::UnknownPassword) } else { Ok(()) }
     }
 
-    /// True if the password is right for this user. It may still be off.
+    /// True if the password is right for this user, even if the user is disabled.
     pub fn has_password(&self, password: &[u8]) -> bool {
-        // The hashes are compared, and not the passwords: the time tells nothing about those.
+        // Hashes are compared, so the timing reveals nothing about the passwords.
         self.needs_no_password || self.passwords.contains(&hex(password))
     }
 
@@ -134,12 +136,12 @@ impl User {
             && self.passwords == other.passwords
     }
 
-    /// The SHA-256 of its passwords, in hex.
+    /// The SHA-256 of each of the user's passwords, in hex.
     pub fn passwords(&self) -> &[String] {
         &self.passwords
     }
 
-    /// The rules that must permit a request: one of these. There is at least one.
+    /// The user's selectors, at least one. A request is permitted if any of them permits it.
     pub fn selectors(&self) -> &[Selector] {
         &self.selectors
     }
@@ -148,7 +150,7 @@ impl User {
     ///
     /// # Errors
     ///
-    /// What no selector permits.
+    /// The command, key or channel that is denied, if no selector permits the request.
     pub fn check(&self, request: &AclRequest<'_>) -> Result<(), Violation> {
         if self.is_free {
             return Ok(());
@@ -169,17 +171,18 @@ impl User {
         self.is_free || right.is_some_and(|id| self.selectors.iter().any(|it| it.has_command(id)))
     }
 
-    /// True if some selector permits anything about the key.
+    /// True if some selector grants any access to the key, so the user may see its name.
     pub fn may_know(&self, key: &[u8]) -> bool {
         self.is_free || self.selectors.iter().any(|selector| selector.permits_key(key, 0))
     }
 
-    /// True if there is no key whose name is kept from the user.
+    /// True if the user may see the names of all keys.
     pub fn may_know_all(&self) -> bool {
         self.is_free || self.selectors.iter().any(Selector::permits_all_keys)
     }
 
-    /// Every key that the user may know begins with one of these. They are sorted, and none begins with another.
+    /// Prefixes that cover every key whose name the user may see. They are sorted, and none is a
+    /// prefix of another.
     pub fn key_prefixes(&self) -> Vec<Vec<u8>> {
         let mut prefixes: Vec<_> = self.selectors.iter().flat_map(Selector::key_prefixes).collect();
         prefixes.sort();
@@ -207,7 +210,7 @@ impl User {
         self.is_free
     }
 
-    /// True if some selector permits to subscribe to this.
+    /// True if some selector permits subscribing to this channel or pattern.
     pub fn may_listen(&self, channel: &[u8], is_pattern: bool) -> bool {
         let command = NAMES.of(if is_pattern { "psubscribe" } else { "subscribe" }, None);
         let has_command = |it: &Selector| it.has_command_at_all(command);
@@ -220,7 +223,7 @@ impl User {
         self.selectors.iter().any(|it| it.has_command_at_all(command))
     }
 
-    /// Its flags.
+    /// The user's flags, as `ACL GETUSER` shows them.
     pub fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.is_on { "on" } else { "off" }];
         flags.extend(self.needs_no_password.then_some("nopass"));
@@ -231,7 +234,7 @@ impl User {
         flags
     }
 
-    /// Its rules, as they can be applied to a new user.
+    /// The ACL rules that recreate this user when applied to a new one.
     pub fn describe(&self) -> Vec<u8> {
         let mut parts: Vec<Vec<u8>> =
             self.flags().into_iter().map(|flag| flag.as_bytes().to_vec()).collect();
@@ -247,8 +250,9 @@ impl User {
         User { passwords: Vec::new(), sanitizes: None, ..self.clone() }.describe()
     }
 
-    /// The user with these rules, which another release may have written: commands that are unknown here cannot be
-    /// executed anyway. With any other rule that is not understood, the user cannot log in.
+    /// Parses a user from stored rules, which another release may have written. Unknown commands
+    /// are ignored, since they cannot be executed here. Any other invalid rule yields a user who
+    /// cannot log in.
     pub fn read(name: &[u8], rules: &[u8]) -> User {
         let mut user = User::new(name);
         let words = rules.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
@@ -278,8 +282,8 @@ pub struct UserSet {
 }
 
 impl UserSet {
-    /// The users with these rules, by name. `has_password`: the node has a password for the user `default`, who needs
-    /// one therefore.
+    /// Parses the users from their rules, keyed by name. If `has_password`, the node has a password
+    /// configured, so the user `default` loses `nopass`.
     pub fn read(rules: &BTreeMap<Bytes, Bytes>, has_password: bool) -> UserSet {
         let read =
             |(name, rules): (&Bytes, &Bytes)| (name.clone(), Arc::new(User::read(name, rules)));

@@ -1,7 +1,8 @@
 //! One attempt at a blocking command such as `BLPOP`: how the leader runs it, and the result for the client's node, which
 //! does the waiting (`commands::blocking`).
 //!
-//! Invariant: an attempt that gives its client no reply writes nothing. So it wakes no other client, nor its own.
+//! Invariant: an attempt that yields no reply for its client writes nothing, so it wakes no blocked
+//! client, not even its own.
 
 use super::execution::Execution;
 use super::request::{decode_database, decode_list, encode_list};
@@ -12,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, Reader, Writer};
 use std::time::Duration;
 
-/// Begins a result that is no reply. No reply begins with it.
+/// The first byte of an attempt's result that is not a reply. No RESP reply begins with it.
 const NO_REPLY: u8 = b'?';
 
 /// A blocking command, to be run once without waiting.
@@ -22,7 +23,8 @@ pub struct Attempt {
     pub database: Database,
     /// The name and the arguments of the command.
     pub arguments: Vec<Bytes>,
-    /// False while others have waited longer: it only checks its arguments, and whether there is anything.
+    /// False while other clients have waited longer. The attempt then only validates its arguments
+    /// and checks whether data is available.
     pub may_take: bool,
 }
 
@@ -31,9 +33,9 @@ pub struct Attempt {
 pub enum AttemptResult {
     /// The command has ended with this reply.
     Replied(Bytes),
-    /// It has to wait: the fields are those of [`Blocking`].
+    /// The command found no data, so its client must wait. The fields are those of [`Blocking`].
     FoundNothing { timeout: Option<Duration>, arguments: Option<Vec<Bytes>> },
-    /// It has found something, and may not take it.
+    /// The command found data, but must leave it to clients that have waited longer.
     LeftToOthers,
 }
 
@@ -76,7 +78,7 @@ impl Attempt {
 }
 
 impl AttemptResult {
-    /// Reads what the leader has answered.
+    /// Decodes the leader's answer to an attempt.
     ///
     /// # Errors
     ///

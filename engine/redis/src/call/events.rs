@@ -14,7 +14,8 @@ use flotilla_shard::machine::{Overlay, OverlayError};
 use flotilla_shard::{Expiry, Step, StepOutcome, Write, WriteOutcome};
 use std::collections::BTreeSet;
 
-/// Further events of a call are dropped: they are logged with its reply.
+/// Maximum bytes of keyspace events per call; further events are dropped. Events are written to the
+/// Raft log with the call's reply.
 const BYTES_MAX: usize = 2 << 20;
 
 /// A change of a key, as keyspace notifications name it.
@@ -23,23 +24,23 @@ pub struct Event {
     /// The letter of `notify-keyspace-events` that selects it.
     pub class: u8,
     pub name: &'static str,
-    /// In its stored form.
+    /// The key in its stored form.
     pub key: Bytes,
 }
 
-/// The events of one call.
+/// Turns the keyspace events of one call into Pub/Sub messages.
 #[derive(Debug, Default)]
 pub struct Notifier {
-    /// Those that are wanted.
+    /// The enabled classes of events.
     pub classes: Classes,
-    /// The keys that the present command would create, or misses.
+    /// The current command's keys that were absent before it ran, for `new` and `keymiss` events.
     absent: Vec<Bytes>,
     is_write: bool,
     bytes: usize,
 }
 
 impl Notifier {
-    /// Called before a command is executed.
+    /// Records which keys of a command are absent. Call before the command is executed.
     ///
     /// # Errors
     ///
@@ -66,7 +67,7 @@ impl Notifier {
         Ok(())
     }
 
-    /// The messages for the `events` of a command that has succeeded, which are taken out.
+    /// Drains the `events` of a successful command and returns their Pub/Sub messages.
     pub fn end(&mut self, events: &mut Vec<Event>) -> Vec<Message> {
         let mut messages = Vec::new();
         if !self.classes.is_on() {
@@ -82,7 +83,8 @@ impl Notifier {
         if !self.is_write {
             self.absent.iter().for_each(|key| add(b'm', "keymiss", key));
         }
-        // In Redis the target of such a command is new even if it is replaced.
+        // Redis reports `new` for the destination of a rename, move or copy even if that key
+        // existed.
         let target = events.last().filter(|event| event.name.ends_with("_to"));
         let mut absent: BTreeSet<&Bytes> = self.absent.iter().collect();
         if let Some(target) = target {
@@ -150,7 +152,8 @@ fn add_events(
             add(b'$', "set", key.clone());
             if matches!(expiry, Expiry::At(_) | Expiry::After(_)) {
                 add(b'g', "expire", key.clone());
-                // No row is written that a timer could be set for.
+                // A key whose expiry time has passed is not stored, so no timer would report its
+                // expiry.
                 if matches!(expiry, Expiry::At(_)) && trial.value(&key)?.is_none() {
                     add(b'x', "expired", key);
                 }

@@ -26,25 +26,25 @@ pub struct Execution<'a> {
     pub trial: &'a mut Overlay,
     /// Set for scripts that must not write.
     pub is_read_only: bool,
-    /// Whose rights count; `None`: the caller may do everything.
+    /// The user whose ACL rules apply; `None`: the caller may do everything.
     pub user: Option<Arc<User>>,
     /// The database of the next command's keys.
     pub database: Database,
-    /// What was published.
+    /// The Pub/Sub messages to publish once the call has taken effect.
     pub messages: Vec<Message>,
-    /// Their size, with those that were forgotten.
+    /// The total size of `messages`, including messages that `forget` has discarded.
     message_bytes: usize,
     /// Makes messages of keyspace events.
     pub notifier: Notifier,
-    /// What commands of collections have left.
+    /// The keyspace events and the request to block that collection commands have produced.
     pub effects: Effects,
-    /// A command that may write or publish was executed.
+    /// True once a command that may write or publish has been executed.
     pub may_have_effect: bool,
-    /// The next commands are those of a script.
+    /// True while the commands come from a script.
     pub is_in_script: bool,
-    /// The end of the call's time.
+    /// The deadline for executing the call.
     pub until: Instant,
-    /// Why the call must end.
+    /// Set once the call is aborted, with the reason.
     pub failed: Option<Abort>,
 }
 
@@ -75,7 +75,7 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// The size of the messages.
+    /// The total size of the Pub/Sub messages that the call has produced.
     pub fn message_bytes(&self) -> usize {
         self.message_bytes
     }
@@ -86,7 +86,7 @@ impl<'a> Execution<'a> {
         self.messages.push(message);
     }
 
-    /// The most bytes of a command.
+    /// The maximum size of a command in bytes.
     pub fn bytes_max(&self) -> usize {
         self.options.request_bytes_max
     }
@@ -95,7 +95,8 @@ impl<'a> Execution<'a> {
     ///
     /// # Errors
     ///
-    /// [`Abort`] if the call must end. So do all further commands.
+    /// [`Abort`] if the call is aborted. All further commands of the call then fail with the same
+    /// error.
     pub fn execute(
         &mut self,
         arguments: &Arguments,
@@ -136,7 +137,8 @@ impl<'a> Execution<'a> {
         self.trial.execute(step)
     }
 
-    /// See [`Overlay::insist_on_log`].
+    /// Makes the call's reply be written to the Raft log even if it writes nothing. See
+    /// [`Overlay::insist_on_log`].
     pub fn insist_on_log(&self) {
         self.trial.insist_on_log();
     }

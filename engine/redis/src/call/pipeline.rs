@@ -15,13 +15,16 @@ use flotilla_shard::request::{decode_result, encode_result};
 use flotilla_shard::{Answer, DecodeError, Operation, Reader, Step, StepOutcome, Writer};
 use std::time::{Duration, Instant};
 
-/// No further request is begun after this time: half of that for a batch of calls.
+/// Do not start another request of the pipeline after this time. It is half of the time limit for a
+/// batch of calls.
 const TIME_MAX: Duration = Duration::from_millis(10);
 
-/// Nor after results of this size. A read with a larger one is left to a call of its own, which is not logged.
+/// Do not start another request once the results exceed this size. A read with a larger result is
+/// left for a call of its own, which is not written to the Raft log.
 const RESULT_BYTES_MAX: usize = 16 << 10;
 
-/// Begins the results. A call that has failed as a whole has an error in their place.
+/// The first byte of a pipeline's results. A call that failed as a whole has an error reply
+/// instead.
 const RESULTS: u8 = b'*';
 
 /// One request of a pipeline.
@@ -33,8 +36,8 @@ pub enum PipelineEntry {
     Operation(Operation),
 }
 
-/// Executes the first of the `requests`, at least one, and writes their results. `may_write`: one of them may write,
-/// whether it is reached or not.
+/// Executes a prefix of `requests`, at least one, and writes their results. `may_write` is true if
+/// any of the requests may write, whether it is reached or not.
 pub fn execute_pipeline(
     requests: &[PipelineEntry],
     may_write: bool,
@@ -60,7 +63,8 @@ pub fn execute_pipeline(
             break;
         }
     }
-    // A late copy of this call may get further, while the client's node sends the rest again.
+    // Log the call, so that it is deduplicated: a delayed duplicate could execute more requests,
+    // while the client's node resends those too.
     if may_write {
         execution.may_have_effect = true;
         execution.insist_on_log();

@@ -16,22 +16,24 @@ use flotilla_shard::{DecodeError, Reader, Writer};
 pub struct CallRequest {
     /// The protocol of the reply.
     pub protocol: Protocol,
-    /// The reply is an array of this length: a transaction.
+    /// For a transaction, the length of its array reply; otherwise `None`.
     pub transaction: Option<usize>,
-    /// The rights of the user, as rules; `None`: all. Only clusters of [`FORMAT_WITH_USERS`] have other users.
+    /// The user's permissions as ACL rules; `None`: unrestricted. Restricted users exist only from
+    /// [`FORMAT_WITH_USERS`] on.
     ///
     /// [`FORMAT_WITH_USERS`]: flotilla_shard::FORMAT_WITH_USERS
     pub rights: Option<Bytes>,
-    /// The keyspace events that the answer brings. Set when the request is sent, and only from format 19 on.
+    /// The classes of keyspace events to return in the answer. Set when the request is sent, and
+    /// only from format 19 on.
     pub events: Classes,
-    /// The parts.
+    /// The parts, in the order of execution.
     pub parts: Vec<CallPart>,
 }
 
-/// Stands beside the protocol if the rights follow.
+/// Flag in the protocol byte: the user's ACL rules follow.
 const WITH_RIGHTS: u8 = 2;
 
-/// The same for the classes of events.
+/// Flag in the protocol byte: the classes of keyspace events follow.
 const WITH_EVENTS: u8 = 4;
 
 /// A part of a [`CallRequest`].
@@ -41,7 +43,7 @@ pub enum CallPart {
     Command {
         /// The database of its keys.
         database: Database,
-        /// Its name and arguments.
+        /// The command's name and arguments.
         arguments: Vec<Bytes>,
     },
     /// A script.
@@ -57,17 +59,17 @@ pub enum CallPart {
 /// A script and its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Script {
-    /// The database in which it begins.
+    /// The database that is selected when the script starts.
     pub database: Database,
     /// The SHA-1 of the source.
     pub digest: [u8; 20],
-    /// The source.
+    /// The Lua source.
     pub source: Bytes,
     /// `KEYS`.
     pub keys: Vec<Bytes>,
     /// `ARGV`.
     pub arguments: Vec<Bytes>,
-    /// It must not write.
+    /// True if the script must not write.
     pub is_read_only: bool,
 }
 
@@ -169,20 +171,21 @@ impl CallRequest {
     }
 }
 
-/// What the leader answers: the reply, after messages that the client's node sends.
+/// The leader's answer to a call: the reply, and the Pub/Sub messages that the client's node
+/// publishes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallAnswer {
-    /// Messages that were published.
+    /// The Pub/Sub messages that the call has produced.
     pub messages: Vec<Message>,
     /// The encoded reply.
     pub reply: Bytes,
 }
 
-/// Begins an answer with messages. No reply begins with it.
+/// The first byte of an answer that contains Pub/Sub messages. No RESP reply begins with it.
 const WITH_MESSAGES: u8 = 0;
 
 impl CallAnswer {
-    /// Its bytes: those of the reply, mostly.
+    /// Encodes the answer. Without messages, the encoding is just the reply.
     pub fn encode(self) -> Bytes {
         if self.messages.is_empty() {
             return self.reply;

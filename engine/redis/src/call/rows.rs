@@ -1,4 +1,5 @@
-//! The rows that a command works on, and the limits of its time and of what it reads.
+//! A collection command's access to rows, with limits on its run time and on the bytes that it
+//! reads.
 
 use crate::error::CommandError;
 use crate::limit::Limit;
@@ -11,24 +12,25 @@ use std::time::Instant;
 /// The most bytes of pages that one command reads: it may keep all of them in memory.
 const READ_BYTES_MAX: usize = 256 << 20;
 
-/// The clock is read once in so many steps.
+/// The deadline is checked once per this many steps.
 const STEPS: u32 = 64;
 
 /// Why a command ends early.
 #[derive(Debug)]
 pub enum RunError {
-    /// This is its reply, as in Redis. Other commands go on.
+    /// The command fails with this error reply, as in Redis. The call's other commands still run.
     Error(CommandError),
-    /// Its whole call ends.
+    /// The whole call is aborted.
     Abort(Abort),
 }
 
 /// Why a call ends without effect, whatever its commands and scripts do next.
 #[derive(Clone, Debug)]
 pub enum Abort {
-    /// It cannot go on here.
+    /// The call cannot continue on this overlay, for example because a key is locked or in another
+    /// shard, or the deadline has passed.
     Overlay(OverlayError),
-    /// Redis would have done what is refused with this error.
+    /// A command that Redis would have executed is refused with this error.
     Refused(CommandError),
     /// A script was ended by `SCRIPT KILL` or for its memory. This is the reply.
     Killed(&'static str),
@@ -36,7 +38,7 @@ pub enum Abort {
     Panicked,
 }
 
-/// The end of a command.
+/// The result of a command's handler. The reply is written separately.
 pub type RunResult = Result<(), RunError>;
 
 /// A collection that a command has opened.
@@ -70,7 +72,7 @@ impl From<OverlayError> for RunError {
     }
 }
 
-/// A trial that a command and its collections share.
+/// The call's overlay, shared by a command and the collections that it has opened.
 pub struct RowAccess<'a> {
     pub(super) trial: RefCell<&'a mut Overlay>,
     until: Instant,
@@ -79,7 +81,7 @@ pub struct RowAccess<'a> {
 }
 
 impl<'a> RowAccess<'a> {
-    /// For one command, whose time ends at `until`.
+    /// Creates the row access for one command, with the deadline `until`.
     pub fn new(trial: &'a mut Overlay, until: Instant) -> RowAccess<'a> {
         RowAccess {
             trial: RefCell::new(trial),
@@ -89,7 +91,7 @@ impl<'a> RowAccess<'a> {
         }
     }
 
-    /// Counts a little work.
+    /// Counts one small unit of work, and checks the deadline every `STEPS` units.
     pub(super) fn step(&self) -> RunResult {
         self.steps.set(self.steps.get().wrapping_add(1));
         if self.steps.get().is_multiple_of(STEPS) { self.check_time() } else { Ok(()) }

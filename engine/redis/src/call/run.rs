@@ -1,4 +1,4 @@
-//! What a command can do while the leader executes it.
+//! The interface that the handler of a collection command uses while the leader executes it.
 
 use super::events::Event;
 use super::rows::{Collection, RowAccess, RunError, RunResult};
@@ -17,11 +17,11 @@ pub enum StoredValue<'a> {
     Collection(Collection<'a>),
 }
 
-/// What commands leave besides rows and replies.
+/// The side effects of commands, besides rows and replies.
 #[derive(Debug, Default)]
 pub struct Effects {
     pub events: Vec<Event>,
-    /// Of the last command.
+    /// Set if the last command found no data and would block.
     pub blocking: Option<Blocking>,
 }
 
@@ -33,7 +33,7 @@ pub struct Run<'a> {
     pub(crate) access: &'a RowAccess<'a>,
     pub(crate) out: &'a mut BytesMut,
     pub(crate) effects: &'a mut Effects,
-    /// It may need more room on the disk.
+    /// True if the command may need more disk space.
     pub(crate) stores: bool,
     pub(crate) is_in_script: bool,
 }
@@ -86,7 +86,7 @@ impl<'a> Run<'a> {
         created
     }
 
-    /// Writes what has changed in a collection. The last item takes the key along.
+    /// Writes the changes of a collection. If it has become empty, its key is deleted.
     pub fn save(&mut self, collection: Collection<'a>) -> RunResult {
         let Some(saved) = collection.save() else { return Ok(()) };
         let mut trial = self.access.trial.borrow_mut();
@@ -136,7 +136,8 @@ impl<'a> Run<'a> {
         Replies::new(self.out, self.protocol)
     }
 
-    /// For loops that may be long: fails when the time is over, or the reply is too large.
+    /// Fails if the deadline has passed or the reply is too large. Call it in loops that may run
+    /// long.
     pub fn check(&self) -> RunResult {
         let bytes_max = self.scope.options.reply_bytes_max;
         if self.out.len() > bytes_max {
@@ -150,22 +151,25 @@ impl<'a> Run<'a> {
         self.access.trial.borrow().now_ms()
     }
 
-    /// For loops whose single steps may be long: fails when the time is over. It reads the clock each time.
+    /// Fails if the deadline has passed. Reads the clock each time, for loops whose single
+    /// iterations may be slow.
     pub fn check_time(&self) -> RunResult {
         self.access.check_time()
     }
 
-    /// A new number for random choices within the first key. It is the same if the command runs again for a missing row.
+    /// A new seed for random choices within the command's first key. The seed is the same if the
+    /// command is rerun to get a missing row.
     pub fn seed(&self) -> u64 {
         self.access.trial.borrow().seed(self.arguments.get(1))
     }
 
-    /// Reports a change of `key`, which counts once the command has taken effect.
+    /// Records a keyspace event for `key`. It is published once the command has taken effect.
     pub fn notify(&mut self, class: u8, event: &'static str, key: &Bytes) {
         self.effects.events.push(Event { class, name: event, key: key.clone() });
     }
 
-    /// The command has found nothing. If it stands alone, its client waits instead of getting the reply.
+    /// Reports that a blocking command found no data. Outside a transaction or script, its client
+    /// then waits instead of getting the reply.
     pub fn block(&mut self, blocking: Blocking) {
         self.effects.blocking = Some(blocking);
     }
@@ -179,7 +183,7 @@ impl<'a> Run<'a> {
 /// A blocking command has found nothing, and its client's node is to wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Blocking {
-    /// `None`: for ever.
+    /// How long the client waits; `None`: forever.
     pub timeout: Option<Duration>,
     /// The request for later attempts, if it differs.
     pub arguments: Option<Vec<Bytes>>,

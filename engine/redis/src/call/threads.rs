@@ -7,10 +7,11 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-/// The most threads. Later work waits.
+/// Maximum number of threads in the pool. Further work is queued.
 const THREADS_MAX: usize = 64;
 
-/// Lua's pattern matching and the encoding of nested tables recurse deeply.
+/// Stack size of each thread. Lua's pattern matching and the encoding of nested tables recurse
+/// deeply.
 const STACK_BYTES: usize = 32 << 20;
 
 /// A thread without work ends after this time.
@@ -18,7 +19,7 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// Threads that start when they are needed.
+/// A thread pool that starts its threads on demand.
 #[derive(Debug)]
 pub struct Threads {
     work: Sender<Work>,
@@ -29,7 +30,7 @@ pub struct Threads {
 #[derive(Debug, Default)]
 struct Counts {
     threads: AtomicUsize,
-    /// Work that waits or is being done.
+    /// The number of jobs that are queued or running.
     work: AtomicUsize,
 }
 
@@ -44,8 +45,9 @@ impl Threads {
     /// Does `work` on some thread.
     pub fn spawn(&self, work: Work) {
         let busy = self.counts.work.fetch_add(1, SeqCst);
-        // Sent before threads are counted: one that ends looks for work after it has left the count. Never fails, since
-        // `waiting` is kept here.
+        // Send before reading the thread count: an exiting thread checks the queue after it has
+        // decremented the count, so the job is not lost. Sending never fails, since `self` holds
+        // the receiver.
         let _ = self.work.send(work);
         let threads = self.counts.threads.load(SeqCst);
         if busy < threads || threads >= THREADS_MAX {
@@ -72,7 +74,7 @@ impl Threads {
 
 impl Counts {
     fn run(&self, work: Work) {
-        // The replica gives up a batch that brings no result.
+        // The replica abandons a batch of calls that returns no result.
         if catch_unwind(AssertUnwindSafe(work)).is_err() {
             tracing::error!("a thread for scripts has panicked");
         }

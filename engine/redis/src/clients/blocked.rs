@@ -4,24 +4,26 @@ use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
-/// Why a wait ends without an element. A later variant replaces an earlier one.
+/// Why a blocked client stops waiting without getting an element. A later variant overrides an
+/// earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Interrupt {
-    /// `CLIENT UNBLOCK`, as if the time were over.
+    /// `CLIENT UNBLOCK`: reply as if the timeout had expired.
     Timeout,
     /// `CLIENT UNBLOCK` with `ERROR`.
     Error,
-    /// The user may no longer send this request.
+    /// The user has lost the permission for this request.
     Denied,
-    /// The server stops.
+    /// The server is shutting down.
     Stopping,
-    /// The connection is closed without a reply, unless an attempt under way has one.
+    /// The connection is being closed. The client gets no reply, unless an attempt in flight yields
+    /// one.
     Dismissed,
-    /// The client has closed its end.
+    /// The client has closed its end of the connection.
     Gone,
 }
 
-/// See the module's documentation.
+/// Whether a client waits in a blocking command, and any interrupt that ends the wait early.
 #[derive(Debug, Default)]
 pub struct BlockState(Mutex<State>);
 
@@ -34,23 +36,24 @@ struct State {
 }
 
 impl BlockState {
-    /// True while the client waits in its queues.
+    /// True while the client is in its wait queues and has not been interrupted.
     pub fn is_waiting(&self) -> bool {
         let state = self.0.lock();
         state.is_queued && state.interrupt.is_none()
     }
 
-    /// Records that it does so from now on.
+    /// Records that the client has joined its wait queues.
     pub fn note_waiting(&self) {
         self.0.lock().is_queued = true;
     }
 
-    /// Records that its command ends without a reply.
+    /// Records that the client's blocking command ends without a reply.
     pub fn note_abandoned(&self) {
         self.0.lock().is_abandoned = true;
     }
 
-    /// Ends the wait on behalf of another client. False if this one does not wait.
+    /// Ends this client's wait on behalf of another client. Returns false if this client is not
+    /// waiting.
     pub fn unblock(&self, interrupt: Interrupt) -> bool {
         let mut state = self.0.lock();
         let is_waiting = state.is_queued && state.interrupt.is_none();
@@ -60,12 +63,13 @@ impl BlockState {
         is_waiting
     }
 
-    /// Ends the wait of the present command, also if it has not begun yet.
+    /// Ends the wait of the current blocking command, even if the wait has not begun yet.
     pub fn interrupt(&self, interrupt: Interrupt) {
         self.0.lock().interrupt(interrupt);
     }
 
-    /// Waits for an interrupt that is at least `least`. Only the task of the connection may call it.
+    /// Waits for the interrupt `least` or a later variant. Only the connection's task may call
+    /// this, since one waker is stored.
     pub async fn interrupted(&self, least: Interrupt) -> Interrupt {
         poll_fn(|context| {
             let mut state = self.0.lock();
@@ -75,7 +79,8 @@ impl BlockState {
         .await
     }
 
-    /// The command has ended. True if that was without a reply.
+    /// Resets the state when a blocking command has ended. Returns true if it ended without a
+    /// reply.
     pub fn end(&self) -> bool {
         std::mem::take(&mut *self.0.lock()).is_abandoned
     }

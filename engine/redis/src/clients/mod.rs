@@ -34,7 +34,8 @@ use std::sync::atomic::{
 use std::time::Instant;
 use tokio::sync::Notify;
 
-/// The distance between the first ids of two nodes, and the number of nodes whose ids any client can hold as numbers.
+/// Each node issues client ids from its own range of this size. With `NODES_APART` ranges, all ids
+/// stay small enough for any client to hold them as numbers.
 const IDS_OF_NODE: u64 = 1_000_000_000;
 const NODES_APART: u64 = 1_000_000;
 
@@ -45,44 +46,46 @@ pub struct Clients {
     last_id: AtomicU64,
 }
 
-/// One connection.
+/// A connection's entry in the client list, shared with other connections.
 #[derive(Debug)]
 pub struct Client {
-    /// Unique within the server's run, counted from 1 at node 1: see [`Clients::count_for`].
+    /// The client id, unique within this run of the server. On node 1 ids start at 1; see
+    /// [`Clients::count_for`].
     pub id: u64,
     /// The address of the client.
     pub address: SocketAddr,
     /// The address of the server.
     pub local_address: SocketAddr,
-    /// Whether it waits in a blocking command.
+    /// Whether the client waits in a blocking command.
     pub blocked: BlockState,
     connected: Instant,
     /// Time of the last activity, in milliseconds after `connected`.
     active_ms: AtomicU64,
     /// The [`CommandId`] of the last command; out of range before the first one.
     last_command: AtomicU16,
-    /// The number of its commands.
+    /// The number of commands that the client has sent.
     commands: AtomicU64,
     protocol: AtomicU8,
     /// The number of the database; -1 after a refused `SELECT`.
     database: AtomicI8,
-    /// The numbers of channels and patterns that it listens to.
+    /// The numbers of channels and of patterns that the client subscribes to.
     interests: [AtomicU32; 2],
     /// Number of commands in an open transaction; -1 without one.
     queued: AtomicI64,
-    /// Notified when the connection has to look at its state.
+    /// Wakes the connection's task to recheck its state, for example after a kill or a change of
+    /// users.
     called: Notify,
     /// The connection is to be closed.
     is_killed: AtomicBool,
     labels: Mutex<Labels>,
-    /// Invalidations that other connections have redirected to it.
+    /// Client tracking invalidations that other connections have redirected to this one.
     pub redirected: Inbox,
 }
 
-/// Names that a client has given to itself.
+/// A client's names and tracking mode, as `CLIENT LIST` shows them.
 #[derive(Clone, Debug, Default)]
 pub struct Labels {
-    /// The name of its user.
+    /// The name of the client's ACL user.
     pub user: Bytes,
     /// Set by `CLIENT SETNAME`.
     pub name: Bytes,
@@ -94,19 +97,19 @@ pub struct Labels {
     pub tracking: Option<(Mode, Option<u64>)>,
 }
 
-/// A connection, and how much it has asked.
+/// A connection and the number of commands that it has sent.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ClientCount {
-    /// As in `CLIENT LIST`.
+    /// The client id, as in `CLIENT LIST`.
     pub id: u64,
     /// The address of the client.
     pub address: SocketAddr,
-    /// The name that it has given to itself; may be empty.
+    /// The name set by `CLIENT SETNAME`; may be empty.
     pub name: String,
-    /// The name of its user.
+    /// The name of the client's ACL user.
     pub user: String,
-    /// The number of its commands so far.
+    /// The number of commands that the client has sent so far.
     pub commands: u64,
 }
 
@@ -116,7 +119,8 @@ impl Clients {
         let clients: Vec<Arc<Client>> = self.by_id.lock().values().cloned().collect();
         let count = |client: &Arc<Client>| {
             let labels = client.labels();
-            // A name may have any length, and that of a user any bytes. Terminals will show them.
+            // Truncate and escape for terminals: a client name may have any length, and a user name
+            // any bytes.
             let text = |it: &Bytes| it[..it.len().min(64)].escape_ascii().to_string();
             let (name, user) = (text(&labels.name), text(&labels.user));
             let commands = client.commands.load(Ordering::Relaxed);
@@ -125,8 +129,9 @@ impl Clients {
         clients.iter().map(count).filter(|client| client.commands > 0).collect()
     }
 
-    /// Has ids differ from those of other nodes. Behind one address a client may name a connection that it has to another
-    /// node, and must not get a stranger's.
+    /// Makes client ids start in the range of `node`, so that they differ from those of other
+    /// nodes. Behind a load balancer a client may pass the id of its connection to another node,
+    /// which must not match an unrelated connection here.
     pub fn count_for(&self, node: NodeId) {
         let first = node.0.saturating_sub(1) % NODES_APART * IDS_OF_NODE;
         self.last_id.fetch_max(first, Ordering::Relaxed);
@@ -182,7 +187,8 @@ impl Clients {
         self.by_id.lock().values().filter(|client| client.blocked.is_waiting()).count()
     }
 
-    /// Ends the wait of a client. False if there is none with this id that waits.
+    /// Unblocks the client with this id. Returns false if there is no such client, or it is not
+    /// blocked.
     pub fn unblock(&self, id: u64, interrupt: Interrupt) -> bool {
         self.by_id.lock().get(&id).is_some_and(|client| client.blocked.unblock(interrupt))
     }
@@ -194,13 +200,13 @@ impl Clients {
         is_selected.inspect(|client| client.kill()).count()
     }
 
-    /// Has all connections look at the users: theirs may have changed.
+    /// Wakes all connections to recheck their ACL user, which may have changed.
     pub fn call_all(&self) {
         self.by_id.lock().values().for_each(|client| client.called.notify_one());
     }
 
-    /// One line for each connection for which `wanted` is true, in the order they were accepted. `name_of` has the
-    /// names of commands.
+    /// The `CLIENT LIST` lines of the connections for which `wanted` is true, in the order they
+    /// were accepted. `name_of` maps a command id to its name.
     pub fn describe(
         &self,
         name_of: impl Fn(CommandId) -> Option<&'static str>,
@@ -220,7 +226,7 @@ impl Client {
     /// Records `command` as the last one.
     pub fn note_command(&self, command: CommandId) {
         self.last_command.store(command.0, Ordering::Relaxed);
-        // Only its connection counts.
+        // No atomic increment is needed: only the client's own connection writes the counter.
         self.commands.store(self.commands.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 
@@ -245,14 +251,14 @@ impl Client {
         self.database.store(number, Ordering::Relaxed);
     }
 
-    /// Records the numbers of channels and patterns that it listens to.
+    /// Records the numbers of channels and of patterns that the client subscribes to.
     pub fn note_interests(&self, counts: [usize; 2]) {
         for (known, count) in self.interests.iter().zip(counts) {
             known.store(count as u32, Ordering::Relaxed);
         }
     }
 
-    /// True if it listens to anything.
+    /// True if the client subscribes to any channel or pattern.
     pub fn is_subscriber(&self) -> bool {
         self.interests.iter().any(|count| count.load(Ordering::Relaxed) > 0)
     }
@@ -262,19 +268,19 @@ impl Client {
         self.queued.store(commands.map_or(-1, |count| count as i64), Ordering::Relaxed);
     }
 
-    /// Has the connection look at its state.
+    /// Wakes the connection's task to recheck its state.
     pub fn call(&self) {
         self.called.notify_one();
     }
 
-    /// Has the connection closed.
+    /// Tells the connection's task to close the connection.
     pub fn kill(&self) {
         self.is_killed.store(true, Ordering::Release);
         self.called.notify_one();
     }
 
-    /// Waits until the connection has to look at its state. True if it is to be closed, on request of another client or
-    /// the server.
+    /// Waits until the connection is woken to recheck its state. Returns true if another client or
+    /// the server has asked to close it.
     pub async fn called(&self) -> bool {
         self.called.notified().await;
         self.is_killed()
@@ -290,18 +296,18 @@ impl Client {
         while !self.called().await {}
     }
 
-    /// The names that the client has given to itself.
+    /// A copy of the client's names and tracking mode.
     pub fn labels(&self) -> Labels {
         self.labels.lock().clone()
     }
 
-    /// Changes these names.
+    /// Changes the client's names or tracking mode.
     pub fn change_labels(&self, change: impl FnOnce(&mut Labels)) {
         change(&mut self.labels.lock());
     }
 
-    /// Writes the client's line, without a line end. It has only those of Redis's fields that have
-    /// a meaning here, and at most `label_bytes_max` bytes of each name.
+    /// Writes the client's line of `CLIENT LIST`, without a line end. Each name is truncated to
+    /// `label_bytes_max` bytes. Fields that have no meaning here are left out or constant.
     pub fn describe(
         &self,
         name_of: impl Fn(CommandId) -> Option<&'static str>,

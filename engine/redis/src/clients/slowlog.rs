@@ -13,25 +13,27 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
-/// So many are kept, as in Redis.
+/// Maximum number of entries in the slow log, as in Redis.
 pub const SLOW_COMMANDS_MAX: usize = 128;
 
-/// Every request in flight has room for so many bytes of its key.
+/// How many bytes of a key the slow log keeps. Every request in flight has a buffer of this size.
 const KEY_BYTES: usize = 46;
 
-/// What is kept of a command while it runs. Copied, since a slice would keep all of the request in memory.
+/// What the slow log needs of a running command. The key is copied, since a slice would keep the
+/// whole request in memory.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandSummary {
     pub command: CommandId,
     /// The length of the key; `None` without one.
     key_length: Option<u32>,
     key: [u8; KEY_BYTES],
-    /// The number of its other arguments.
+    /// The number of arguments besides the command's name and the key.
     pub others: u32,
 }
 
 impl CommandSummary {
-    /// A command with so many `arguments` behind its name, of which one may be its first `key`.
+    /// Summarizes a command that has `arguments` arguments after its name, including its first
+    /// `key`, if any.
     pub fn new(command: CommandId, key: Option<&[u8]>, arguments: usize) -> CommandSummary {
         let (mut kept, whole) = ([0; KEY_BYTES], key.unwrap_or_default());
         let length = whole.len().min(KEY_BYTES);
@@ -56,36 +58,36 @@ impl CommandSummary {
     }
 }
 
-/// A command that was slow.
+/// An entry of the slow log.
 #[derive(Clone, Debug)]
 pub struct SlowCommand {
-    /// Counts them from 0.
+    /// The entry's sequence number, from 0.
     pub id: u64,
-    /// Its end.
+    /// When the command finished.
     pub at: SystemTime,
     pub took: Duration,
     pub summary: CommandSummary,
     pub address: SocketAddr,
-    /// The name that its client has given to itself.
+    /// The client's name, set by `CLIENT SETNAME`.
     pub name: Bytes,
 }
 
 /// The slow commands of a server.
 #[derive(Debug)]
 pub struct SlowCommands {
-    /// Says which times are slow.
+    /// Holds the threshold above which a command is slow.
     pub diagnosis: Arc<Diagnosis>,
     pub latest: RingBuffer<SlowCommand, SLOW_COMMANDS_MAX>,
     count: AtomicU64,
 }
 
 impl SlowCommands {
-    /// None yet.
+    /// An empty slow log.
     pub fn new(diagnosis: Arc<Diagnosis>) -> SlowCommands {
         SlowCommands { diagnosis, latest: RingBuffer::default(), count: AtomicU64::new(0) }
     }
 
-    /// A command of `client` has ended.
+    /// Records the duration of a finished command of `client`, and logs the command if it was slow.
     pub fn note(&self, summary: &CommandSummary, took: Duration, client: &Client) {
         self.diagnosis.spikes.note("command", took);
         if self.diagnosis.slow.is_slow(took) {

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use flotilla_router::transport::lobby::Seat;
 use std::sync::{Arc, LazyLock};
 
-/// The user of a connection while the users are not known.
+/// A placeholder without permissions, used until the user list is available.
 static NOT_KNOWN: LazyLock<Arc<User>> = LazyLock::new(|| Arc::new(User::new(DEFAULT)));
 
-/// Who administers the node on its machine.
+/// The unrestricted user of an operator who connects locally on the node's machine.
 static LOCAL: LazyLock<Arc<User>> = LazyLock::new(|| Arc::new(User::free(b"local")));
 
 /// The state of one connection.
@@ -24,7 +24,7 @@ pub struct ConnectionState {
     pub client: Arc<Client>,
     /// The protocol version of the replies.
     pub protocol: Protocol,
-    /// The selected one; `None` after a refused `SELECT`: then commands on data are refused.
+    /// The selected database. `None` after a refused `SELECT`: commands on data are then refused.
     pub database: Option<Database>,
     /// The database before a transaction with `SELECT`, while it is unknown whether that took effect.
     before_exec: Option<Option<Database>>,
@@ -32,31 +32,33 @@ pub struct ConnectionState {
     pub quit: bool,
     /// Which replies are sent.
     pub replies: ReplyMode,
-    /// The current request turned replies on, including its own.
+    /// True if the current request has turned replies back on, including its own reply.
     pub unmuted: bool,
     /// Set by `MULTI`.
     pub transaction: Option<Transaction>,
     /// The keys of `WATCH`.
     pub watched: WatchedKeys,
-    /// Whose rights the client has.
+    /// The ACL user whose permissions the client has.
     pub user: Arc<User>,
-    /// The serial number of the users that were looked at; 0: none yet.
+    /// The serial number of the user list that `user` was taken from; 0: none yet.
     users_serial: u64,
-    /// See [`Users::jumps`](flotilla_router::cluster::users::Users::jumps).
+    /// The count of missed user list changes when `user` was last refreshed. See
+    /// [`Users::jumps`](flotilla_router::cluster::users::Users::jumps).
     users_jumps: u64,
-    /// The client has shown a password.
+    /// True if the client has authenticated with a password.
     has_logged_in: bool,
-    /// Set while it has shown neither that nor a certificate.
+    /// Counts the client as anonymous while it has authenticated with neither a password nor a
+    /// certificate.
     anonymous: Option<AnonymousGuard>,
-    /// The user whose certificate the client has shown.
+    /// The user named by the client's TLS certificate.
     certified: Option<Bytes>,
-    /// The client administers the node on its machine, and needs no login.
+    /// True for an operator who connects locally on the node's machine and needs no login.
     pub is_local: bool,
-    /// The client has not logged in yet, and may do nothing else.
+    /// True while the client must log in before it may do anything else.
     pub needs_login: bool,
-    /// Its place among such clients.
+    /// The connection's slot in the lobby, which limits the number of unauthenticated connections.
     pub lobby_seat: Option<Seat>,
-    /// Set while the client listens to channels.
+    /// Set while the client has Pub/Sub subscriptions.
     pub subscriber: Option<Subscriber>,
     /// Set while the client tracks keys.
     pub tracker: Option<Box<Tracker>>,
@@ -65,12 +67,12 @@ pub struct ConnectionState {
 /// Which replies a connection gets; set by `CLIENT REPLY`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMode {
-    /// All.
+    /// All replies are sent.
     #[default]
     On,
-    /// None.
+    /// No replies are sent.
     Off,
-    /// None to the next request, then all.
+    /// The reply to the next request is skipped; later replies are sent.
     SkipNext,
 }
 
@@ -106,8 +108,9 @@ impl ConnectionState {
         access.serial() == self.users_serial || self.is_local
     }
 
-    /// Takes up changes of the users. False: the connection must end, because its user is gone, or may no longer listen
-    /// to what it listens to or track keys. It gets no further message then.
+    /// Applies changes of the user list to this connection. Returns false if the connection must
+    /// close, because its user was deleted or has lost the permission for its subscriptions or key
+    /// tracking. It then gets no further messages.
     pub fn take_users(&mut self, access: &AccessControl) -> bool {
         let goes_on = self.knows_users(access) || self.take_user(access) && self.may_listen();
         if !goes_on {
@@ -117,10 +120,12 @@ impl ConnectionState {
         goes_on
     }
 
-    /// False if the user is gone.
+    /// Refreshes the connection's user from the current list. Returns false if the user is gone or
+    /// the login is no longer valid.
     fn take_user(&mut self, access: &AccessControl) -> bool {
         let serial = access.serial();
-        // Read before the list, which may only be newer: then they are compared again.
+        // Read before the list, so that the list can only be newer. In that case the users are
+        // compared again next time.
         let jumps = access.jumps();
         let Some(users) = access.users() else { return true };
         let was_known = self.users_serial != 0 && self.users_jumps == jumps;
@@ -131,7 +136,8 @@ impl ConnectionState {
         }
         let Some(user) = users.get(&self.user.name) else { return false };
         if !was_known && !user.has_same_login(&self.user) {
-            // It has logged in by an old list.
+            // The client logged in against a stale user list, and the user's credentials have
+            // changed since.
             return false;
         }
         self.user = user.clone();
@@ -142,7 +148,7 @@ impl ConnectionState {
         true
     }
 
-    /// True if the user could begin the subscriptions and the tracking that the connection has.
+    /// True if the user is still permitted the connection's subscriptions and key tracking.
     fn may_listen(&self) -> bool {
         let user = (!self.needs_login).then_some(&self.user);
         if user.is_some_and(|user| user.is_free()) {
@@ -157,23 +163,25 @@ impl ConnectionState {
             && (self.tracker.is_none() || user.is_some_and(|it| it.may_track()))
     }
 
-    /// The client has shown the certificate of a user who is not known here.
+    /// True if the client must still log in although it has a certificate: the certificate's user
+    /// is unknown here.
     pub fn is_unknown(&self) -> bool {
         self.needs_login && self.certified.is_some()
     }
 
-    /// The connection continues at another server, which knows the users better.
+    /// Makes the connection reload its user, as when it is handed over to a server with a newer
+    /// user list.
     pub fn forget_users(&mut self) {
         self.users_serial = 0;
     }
 
-    /// The client has shown the certificate of a user.
+    /// Records the user named by the client's TLS certificate.
     pub fn certify(&mut self, user: &str) {
         self.certified = Some(Bytes::copy_from_slice(user.as_bytes()));
         self.forget_users();
     }
 
-    /// The state of a client that has not logged in.
+    /// Resets the login: the client becomes the user of its certificate, or else `default`.
     fn become_default(&mut self, users: &UserSet, access: &AccessControl) {
         let certified = self.certified.as_ref().and_then(|name| users.get(name));
         let certified = certified.filter(|user| user.is_on).cloned();
@@ -191,13 +199,13 @@ impl ConnectionState {
         self.user = user;
     }
 
-    /// The client administers the node on its machine: it may do everything.
+    /// Gives all permissions to an operator who connects locally on the node's machine.
     pub fn become_local(&mut self) {
         self.log_in(LOCAL.clone());
         self.is_local = true;
     }
 
-    /// The client has shown the password of `user`.
+    /// Logs the client in as `user`, after the caller has checked the password.
     pub fn log_in(&mut self, user: Arc<User>) {
         self.become_user(user);
         self.has_logged_in = true;
@@ -241,7 +249,8 @@ impl ConnectionState {
         self.client.note_database(database);
     }
 
-    /// True if later requests depend on the outcome of the last one.
+    /// True while a transaction with `SELECT` is in flight. The database of later requests depends
+    /// on its outcome.
     pub fn is_undecided(&self) -> bool {
         self.before_exec.is_some()
     }
@@ -274,7 +283,7 @@ impl ConnectionState {
         self.client.note_queued(None);
     }
 
-    /// `RESET`: the state of a new connection.
+    /// Resets the connection to its initial state, for `RESET`.
     pub fn reset(&mut self, access: &AccessControl) {
         self.end_transaction();
         if let Some(users) = access.users().filter(|_| !self.is_local) {

@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// Approximate memory of a queued command besides its bytes.
 const COMMAND_OVERHEAD_BYTES: usize = 128;
 
-/// Shorter requests are copied, so that they do not keep the receive buffer alive.
+/// Queued requests up to this size are copied, so that they do not keep the receive buffer alive.
 const COPIED_BYTES_MAX: usize = 16 * 1024;
 
 /// A key with the version that it had at the `WATCH`, or the version since which it has been
@@ -50,7 +50,8 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// If there is no room for it. The transaction has failed then.
+    /// If the transaction's or the server's memory limit for queued commands is exceeded. The
+    /// transaction is then marked as failed.
     pub fn queue(
         &mut self,
         command: CommandId,
@@ -113,19 +114,20 @@ impl WatchedKeys {
     }
 }
 
-/// Room is taken in pieces of this size, and the first one is free.
+/// Memory for queued commands is reserved in pieces of this size. A transaction's first piece needs
+/// no reservation.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// The room for the queued commands of a server: as much as its node has for requests, and enough for one
-/// transaction.
+/// The memory limit for the queued commands of all open transactions. It equals the node's budget
+/// for requests, but is at least enough for one transaction.
 #[derive(Debug)]
 pub struct QueueMemory {
-    /// One permit for each piece.
+    /// One permit for each free piece of `PIECE_BYTES`.
     free: Arc<Semaphore>,
 }
 
 impl QueueMemory {
-    /// On a node with `budget`.
+    /// Derives the limit from the node's request `budget`.
     pub fn new(budget: &Budget, options: &RespOptions) -> QueueMemory {
         let bytes_max = usize::try_from(budget.bytes_max()).unwrap_or(usize::MAX);
         let pieces = bytes_max.max(options.transaction_bytes_max) / PIECE_BYTES;
@@ -133,7 +135,7 @@ impl QueueMemory {
     }
 }
 
-/// The room that one transaction has taken. Dropping it returns the room.
+/// The queue memory that one transaction has reserved. Dropping it releases the memory.
 #[derive(Debug, Default)]
 pub struct QueueReservation {
     taken: Vec<OwnedSemaphorePermit>,
@@ -141,7 +143,8 @@ pub struct QueueReservation {
 }
 
 impl QueueReservation {
-    /// Takes room for a transaction that has grown to `bytes`. False if others have it.
+    /// Extends the reservation for a transaction that has grown to `bytes`. Returns false if not
+    /// enough memory is free.
     pub fn grow(&mut self, all: &QueueMemory, bytes: usize) -> bool {
         let pieces = bytes / PIECE_BYTES;
         if pieces <= self.pieces {

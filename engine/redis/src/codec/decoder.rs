@@ -8,29 +8,31 @@
 //! Invariants:
 //!
 //! * The first `position` bytes of the input are already parsed and belong to the unfinished
-//!   request; between calls the caller only appends to the input.
+//!   request. Between two invocations of `decode` the caller only appends to the input.
 //! * No bytes of a request that is too large remain in the input.
 
 use super::{Arguments, Span, inline, parse_integer};
 use bytes::{Buf, BytesMut};
 
-/// No command name is longer.
+/// An upper bound on the length of a command name.
 const NAME_BYTES_MAX: usize = 32;
 
 /// Limits of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct DecoderLimits {
-    /// A larger announced length of one argument is a protocol error. Redis calls it
-    /// `proto-max-bulk-len`; 512 MiB by default.
+    /// The maximum announced length of one argument; more is a protocol error. Redis calls it
+    /// `proto-max-bulk-len`. 512 MiB by default.
     pub bulk_bytes_max: u64,
-    /// A longer argument is dropped and its request reported as too large. Default: 8 MiB, as for
-    /// values.
+    /// The maximum length of an argument. A longer one is dropped and its request reported as too
+    /// large. 8 MiB by default, as for values.
     pub argument_bytes_max: usize,
-    /// A longer request is dropped and reported as too large. 32 MiB by default.
+    /// The maximum length of a request. A longer one is dropped and reported as too large. 32 MiB
+    /// by default.
     pub request_bytes_max: usize,
-    /// More arguments are a protocol error. 1,048,576 by default.
+    /// The maximum number of arguments; more are a protocol error. 1,048,576 by default.
     pub arguments_max: usize,
-    /// A longer inline request or length header is a protocol error. 64 KiB by default, as in Redis.
+    /// The maximum length of an inline request or a length header; more is a protocol error. 64 KiB
+    /// by default, as in Redis.
     pub line_bytes_max: usize,
 }
 
@@ -164,8 +166,8 @@ impl Decoder {
         }
     }
 
-    /// A decoder with other `limits` for the same stream. Give it the input of this one from its
-    /// start.
+    /// Creates a second decoder with other `limits` for the same stream. Pass it this decoder's
+    /// input from the start of the buffer.
     pub fn fork(&self, limits: DecoderLimits) -> Self {
         let fork = Decoder::new(limits);
         if self.too_large.is_none() {

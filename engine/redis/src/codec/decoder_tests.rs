@@ -213,7 +213,8 @@ proptest! {
         }
     }
 
-    /// With smaller limits it keeps less of each request, but finds the same requests.
+    /// A forked decoder with smaller limits keeps less of each request, but finds the same request
+    /// boundaries.
     #[test]
     fn a_fork_finds_the_same_ends(fragments in prop::collection::vec(fragment(), 0..8)) {
         let stream = fragments.concat();

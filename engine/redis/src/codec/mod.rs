@@ -45,7 +45,7 @@ impl Arguments {
     ///
     /// # Panics
     ///
-    /// If they are longer than 4 GiB together.
+    /// If the arguments total more than 4 GiB.
     pub fn of(arguments: &[impl AsRef<[u8]>]) -> Arguments {
         let mut frame = Vec::with_capacity(arguments.iter().map(|it| it.as_ref().len()).sum());
         let mut spans = Vec::with_capacity(arguments.len());
@@ -72,7 +72,7 @@ impl Arguments {
     ///
     /// # Panics
     ///
-    /// If there is none: the caller must have checked the command's arity.
+    /// If there is no argument at `index`: the caller must have checked the command's arity.
     pub fn get(&self, index: usize) -> &[u8] {
         let span = self.spans[index];
         &self.frame[span.start as usize..span.end as usize]
@@ -82,7 +82,7 @@ impl Arguments {
     ///
     /// # Panics
     ///
-    /// If there is none: the caller must have checked the command's arity.
+    /// If there is no argument at `index`: the caller must have checked the command's arity.
     pub fn share(&self, index: usize) -> Bytes {
         let span = self.spans[index];
         self.frame.slice(span.start as usize..span.end as usize)
@@ -122,8 +122,9 @@ impl Arguments {
     }
 }
 
-/// True for words at the start of an HTTP request: a web page can make a browser send one, with
-/// commands in its body, to a server that only the browser's machine can reach.
+/// True if `name` looks like part of an HTTP request. This guards against cross-protocol scripting:
+/// a web page can make a browser send commands in a request body to a server that only the
+/// browser's machine can reach.
 pub fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }

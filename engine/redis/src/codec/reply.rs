@@ -1,8 +1,8 @@
 //! Encoding of replies in both versions of the protocol.
 //!
-//! Version 3 has its own null, maps, sets, doubles and texts with a format; in version 2 they are
-//! encoded as Redis does there. This module does not check that an array gets as many elements as
-//! announced: the tests of the commands do.
+//! RESP3 has its own null, maps, sets, doubles and verbatim strings; for RESP2 they are encoded as
+//! Redis does. This module does not check that an array gets as many elements as announced: the
+//! tests of the commands do.
 
 use super::parse_integer;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -30,7 +30,7 @@ impl<'a> Replies<'a> {
         Replies { out, protocol }
     }
 
-    /// The length of the buffer.
+    /// The number of bytes in the output buffer.
     pub fn written(&self) -> usize {
         self.out.len()
     }
@@ -51,7 +51,7 @@ impl<'a> Replies<'a> {
         self.line_of(b'-', text);
     }
 
-    /// A line of text that may have line ends, which become spaces.
+    /// Writes a line of type `kind`. Line ends within `text` become spaces.
     fn line_of(&mut self, kind: u8, text: &[u8]) {
         self.out.reserve(text.len() + 3);
         self.out.put_u8(kind);
@@ -65,7 +65,7 @@ impl<'a> Replies<'a> {
         self.out.put_slice(b"\r\n");
     }
 
-    /// A number.
+    /// Writes an integer reply.
     pub fn integer(&mut self, value: i64) {
         self.out.put_u8(b':');
         if value < 0 {
@@ -74,7 +74,7 @@ impl<'a> Replies<'a> {
         self.digits(value.unsigned_abs());
     }
 
-    /// A string of bytes.
+    /// Writes a bulk string.
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.out.reserve(bytes.len() + 16);
         self.header(b'$', bytes.len());
@@ -119,7 +119,7 @@ impl<'a> Replies<'a> {
         }
     }
 
-    /// The start of a message, which is no reply to a request: `length` parts follow.
+    /// The start of a push message, which is not a reply to a request: `length` parts follow.
     pub fn push(&mut self, length: usize) {
         match self.protocol {
             Protocol::Resp2 => self.header(b'*', length),
@@ -127,12 +127,14 @@ impl<'a> Replies<'a> {
         }
     }
 
-    /// Text for people; Redis marks few replies as such, `INFO` among them.
+    /// Writes human-readable text as a verbatim string. Redis does so for a few replies, such as
+    /// `INFO`.
     pub fn text(&mut self, text: &str) {
         self.verbatim(b"txt", text.as_bytes());
     }
 
-    /// Text in a format, whose name has three letters: shorter ones are filled up, longer ones cut.
+    /// Writes a verbatim string. The name of its `format` is padded or truncated to three
+    /// characters.
     pub fn verbatim(&mut self, format: &[u8], text: &[u8]) {
         match self.protocol {
             Protocol::Resp2 => self.bulk(text),
@@ -148,7 +150,7 @@ impl<'a> Replies<'a> {
         }
     }
 
-    /// A number with a fraction, as text.
+    /// Writes a floating-point number that is already formatted as text.
     pub fn double(&mut self, digits: &str) {
         match self.protocol {
             Protocol::Resp2 => self.bulk(digits.as_bytes()),
@@ -156,7 +158,8 @@ impl<'a> Replies<'a> {
         }
     }
 
-    /// A whole number of any length. Line ends, which may come from a client's input, become spaces.
+    /// Writes an integer of any length (a RESP3 big number). Line ends, which may come from a
+    /// client's input, become spaces.
     pub fn big_number(&mut self, digits: &[u8]) {
         match self.protocol {
             Protocol::Resp2 => self.bulk(digits),
@@ -164,7 +167,7 @@ impl<'a> Replies<'a> {
         }
     }
 
-    /// Replies that are already encoded in the same version.
+    /// Appends replies that are already encoded in the same protocol version.
     pub fn encoded(&mut self, bytes: &[u8]) {
         self.out.put_slice(bytes);
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flotilla_shard::{Answer, Entry, KeyRange};
 use std::pin::Pin;
 
-/// The future of a result.
+/// The future of a compound request's result.
 pub type CompoundFuture =
     Pin<Box<dyn Future<Output = Result<CompoundAnswer, CommandError>> + Send>>;
 
@@ -20,21 +20,22 @@ pub enum CompoundAnswer {
     Values(Vec<Option<Entry>>),
     /// A count.
     Number(u64),
-    /// How many of the keys exist, which is the reply, and how many do not.
+    /// The numbers of keys that exist and that do not. Only `found` is in the reply.
     Existing { found: u64, missing: u64 },
-    /// Keys, and the cursor of the next call; 0 at the end.
+    /// A page of `SCAN`: keys, and the cursor for the next request; 0 at the end.
     ScannedKeys { cursor: u64, keys: Vec<Bytes> },
-    /// Rows, the start of the next range, which is `None` at the end, and a shard that was left out.
+    /// A page of a range read: the rows, the start of the next page (`None` at the end), and the
+    /// range of a shard that was skipped, if any.
     Rows { next: Option<Bytes>, rows: Vec<(Bytes, Entry)>, missing: Option<KeyRange> },
-    /// A count, and the shards that were left out.
+    /// A count of keys, and the ranges of the shards that were skipped.
     Counted { keys: u64, missing: Vec<KeyRange> },
-    /// Keys.
+    /// An array of keys.
     Keys(Vec<Bytes>),
     /// A key, or null.
     Key(Option<Bytes>),
     /// The longest common subsequence of two values.
     Lcs(LcsAnswer),
-    /// Text for people.
+    /// Human-readable text.
     Text(String),
     /// `OK`.
     Done,
@@ -56,7 +57,8 @@ pub enum StepAnswer {
 }
 
 impl CompoundAnswer {
-    /// True for a transaction without effect: a watched key had changed, or a script was ended.
+    /// True for a transaction that had no effect: a watched key had changed, or its call was
+    /// aborted.
     pub fn is_void(&self) -> bool {
         match self {
             CompoundAnswer::Transaction(answers) => answers.is_none(),
@@ -67,7 +69,7 @@ impl CompoundAnswer {
         }
     }
 
-    /// How many keys a read has found, and how many not.
+    /// The numbers of keys that a read has found and has missed.
     pub fn looked_up(&self) -> (u64, u64) {
         match self {
             CompoundAnswer::Values(values) => {

@@ -37,7 +37,8 @@ pub fn integer(arguments: &Arguments, index: usize) -> Result<i64, CommandError>
     parse_integer(arguments.get(index)).ok_or(CommandError::NOT_AN_INTEGER)
 }
 
-/// Commands that read the value of their first argument, or a property of it.
+/// Plans a command that reads the value of the key in its first argument, or a property of that
+/// value.
 pub fn read(
     scope: Scope<'_>,
     arguments: &Arguments,

@@ -28,7 +28,7 @@ use std::time::Instant;
 /// A call that is ready to be sent, and what this node needs to know to order and to finish it.
 #[derive(Clone, Debug)]
 pub struct CallPlan {
-    /// What the leader gets.
+    /// The request that is sent to the leader.
     pub request: CallRequest,
     /// The keys that are watched, read or written, as far as they are known. They select the shard.
     pub keys: Vec<Bytes>,
@@ -103,7 +103,7 @@ impl CallPlan {
             "each command of a transaction is one part"
         );
         if keys.is_empty() {
-            // It is sent where some key of its database would be.
+            // A call without keys is routed by an arbitrary key of its database.
             keys.push(self.database.stored(Bytes::from_static(b"0")));
         }
         let (guards, body) = (self.guards.clone(), self.request.encode());
@@ -123,7 +123,8 @@ pub fn plan_call(request: &Request<'_>) -> Result<Plan, CommandError> {
         .key_places()
         .map(|at| scope.key(arguments.share(at)))
         .collect::<Result<_, _>>()?;
-    // `SORT` derives keys from patterns, so the leader has to check them. The rights to all others are checked already.
+    // `SORT` derives keys from patterns, so the leader has to check the permissions for them. All
+    // other keys are already checked.
     let is_sort = request.command.name.starts_with("sort");
     let user = is_sort.then_some(&*request.connection.user);
     let mut call = CallPlan::new(request, user, vec![command_part(request)], keys);
@@ -161,8 +162,9 @@ pub fn run_call<B: Backend>(
         let mut undeclared = Vec::new();
         loop {
             let pending = started.take().unwrap_or_else(|| {
-                // A script that needs a key of another shard has written nothing, and begins again: first in that shard,
-                // where all that it uses may lie, and then as if it had declared these keys too.
+                // A script that needs a key of another shard has written nothing, and is restarted:
+                // first in that shard, which may hold all its keys, and then as if it had declared
+                // these keys too.
                 let moves = undeclared.len() == 1 && call.guards.is_empty();
                 let declared = if moves { &[] } else { &call.keys[..] };
                 context.backend.start(call.operation([declared, &undeclared].concat()), deadline)
@@ -179,7 +181,8 @@ pub fn run_call<B: Backend>(
     if may_publish { detached(done) } else { Box::pin(done) }
 }
 
-/// Decodes the leader's answer and publishes its messages. Waits for these only to fill in the replies at `counted`.
+/// Decodes the leader's answer and publishes its messages. Waits for their delivery only to fill in
+/// the subscriber counts of the replies at `counted`.
 async fn answer<B: Backend>(
     context: &ServerContext<B>,
     reply: Bytes,
@@ -201,7 +204,8 @@ async fn answer<B: Backend>(
     Ok(CompoundAnswer::Transaction(Some(answers)))
 }
 
-/// The plan of a request that stands alone, as a call if it needs one.
+/// Replaces the plan of a request outside a transaction by a call, if the request may cause an
+/// enabled keyspace event.
 ///
 /// # Errors
 ///

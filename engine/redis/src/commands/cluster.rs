@@ -1,10 +1,10 @@
-//! `CLUSTER`, `READONLY` and `READWRITE`, for clients that take the addresses of several nodes.
+//! `CLUSTER`, `READONLY` and `READWRITE`, for Redis Cluster clients.
 //!
-//! Such clients send each command to the node that a table of slots names for its key. Here every node executes every
-//! command, so the slots are dealt to the nodes that are up, and no client is ever redirected. When a node is lost,
-//! clients ask another one and get a table without it.
+//! Such clients send each command to the node that the slot table names for its key. Here every
+//! node executes every command, so the slots are divided among the nodes that are up, and no client
+//! is ever redirected. When a node is lost, clients ask another one and get a table without it.
 //!
-//! What is absent: slots with keys of their own. Shards are ranges of keys.
+//! What is absent: a relation between slots and data placement. Shards are ranges of keys.
 
 use super::answer::CompoundAnswer;
 use super::arguments::{Subcommand, check_subcommand, help, subcommand};
@@ -102,13 +102,14 @@ fn cluster(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     Ok(Plan::Replied)
 }
 
-/// `READONLY` and `READWRITE`: every node reads and writes.
+/// `READONLY` and `READWRITE`. They have no effect, since every node serves reads and writes.
 fn set_reads(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     request.server.endpoint.get().ok_or(NO_CLUSTER)?;
     request.ok()
 }
 
-/// Asks the other nodes where clients reach them, and deals the slots to those that answer.
+/// Asks the other nodes for their client addresses, and divides the slots among this node and those
+/// that answer.
 pub async fn ask<B: Backend>(
     context: Arc<ServerContext<B>>,
     request: ClusterRequest,
@@ -139,7 +140,7 @@ pub async fn ask<B: Backend>(
     CompoundAnswer::Encoded(out.freeze())
 }
 
-/// The slots of the node at `place` of `count`.
+/// The slots assigned to the node at index `place` among `count` nodes.
 fn slots(place: usize, count: usize) -> RangeInclusive<usize> {
     place * SLOTS / count..=(place + 1) * SLOTS / count - 1
 }
@@ -206,7 +207,7 @@ fn id_of(endpoint: &Endpoint) -> String {
     format!("{:040x}", endpoint.node)
 }
 
-/// The slot of a key: that of the text between its first braces, if there is any.
+/// The hash slot of a key. If the key has a hash tag in braces, only the tag is hashed.
 fn slot_of(key: &[u8]) -> u16 {
     let tag = key.iter().position(|byte| *byte == b'{').and_then(|open| {
         let rest = &key[open + 1..];

@@ -70,19 +70,20 @@ pub const AFTER_OPERATION: KeyPositions = KeyPositions { first: 2, last: -1, ste
 pub const ONE_WRITE: &str = "O(1): one round of the key's group";
 pub const ONE_READ: &str = "O(1): one read of the key's group";
 
-/// A command.
+/// A row of the command table: a command's metadata and its handler.
 #[derive(Clone, Copy)]
 pub struct Command {
-    /// Its place in the table of all commands, which assigns it.
+    /// The command's index in the table of all commands, assigned when that table is built.
     pub id: CommandId,
-    /// Its name in lower case.
+    /// The command's name in lower case.
     pub name: &'static str,
     /// The number of arguments, the name included; if negative, the minimum.
     pub arity: i32,
-    /// Redis's flags.
+    /// The command's flags, as in Redis's `COMMAND INFO`.
     pub flags: &'static [&'static str],
     pub keys: KeyPositions,
-    /// The keys that these positions do not describe.
+    /// The keys whose positions depend on other arguments, and which `keys` therefore does not
+    /// describe.
     pub movable_keys: MovableKeys,
     pub docs: Docs,
     pub planner: Planner,
@@ -111,7 +112,8 @@ pub struct Docs {
 pub enum Planner {
     /// Plans the command from its arguments alone. Scripts may use it, and `FLOTILLA.ONCE` can wrap it.
     Data(fn(Scope<'_>, &Arguments) -> Result<Plan, CommandError>),
-    /// Plans it with the state of the connection and of the server, which it may change. Refused in scripts by default.
+    /// Plans the command with access to the state of the connection and the server, which it may
+    /// change. Refused in scripts by default.
     Stateful(fn(&mut Request<'_>) -> Result<Plan, CommandError>),
     /// The command is sent as a [call](crate::call), and the shard's leader runs this function. Scripts may use it.
     Call(fn(&mut Run<'_>) -> RunResult),
@@ -120,23 +122,23 @@ pub enum Planner {
 /// What happens to a command after `MULTI`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum InTransactions {
-    /// It is queued, and planned by `EXEC`.
+    /// The command is queued, and planned by `EXEC`.
     Queued,
-    /// It is executed immediately.
+    /// The command is executed immediately.
     AtOnce,
-    /// It is refused, and the transaction fails.
+    /// The command is refused, and the transaction fails.
     Refused,
-    /// As `Refused`, because it may touch any shard.
+    /// As `Refused`, because the command may touch any shard.
     OfAllShards,
 }
 
 /// What happens to a command that a script sends.
 #[derive(Clone, Copy)]
 pub enum InScripts {
-    /// Its plan is executed on the rows of the script.
+    /// The command's normal plan is executed on the script's overlay.
     Planned,
     Refused,
-    /// It is planned in a way of its own.
+    /// In scripts the command is planned by this function instead.
     Own(fn(Scope<'_>, &Arguments) -> Result<CallAction, CommandError>),
 }
 
@@ -172,27 +174,27 @@ impl Command {
         }
     }
 
-    /// It has keys whose positions depend on its other arguments.
+    /// Declares keys whose positions depend on the command's other arguments.
     pub const fn with_keys(self, movable_keys: MovableKeys) -> Command {
         Command { movable_keys, ..self }
     }
 
-    /// It is executed immediately after `MULTI` too.
+    /// Marks the command as executed immediately even after `MULTI`.
     pub const fn at_once(self) -> Command {
         Command { in_transactions: InTransactions::AtOnce, ..self }
     }
 
-    /// It cannot be part of a transaction.
+    /// Marks the command as refused in transactions.
     pub const fn not_in_transactions(self) -> Command {
         Command { in_transactions: InTransactions::Refused, ..self }
     }
 
-    /// It may touch any shard, and therefore cannot be part of a transaction.
+    /// Marks the command as one that may touch any shard, and is therefore refused in transactions.
     pub const fn of_all_shards(self) -> Command {
         Command { in_transactions: InTransactions::OfAllShards, ..self }
     }
 
-    /// Scripts use it in a way of its own.
+    /// Gives the command a separate planner for use in scripts.
     pub const fn in_scripts(
         self,
         plan: fn(Scope<'_>, &Arguments) -> Result<CallAction, CommandError>,
@@ -200,12 +202,13 @@ impl Command {
         Command { in_scripts: InScripts::Own(plan), ..self }
     }
 
-    /// Scripts cannot use it.
+    /// Marks the command as refused in scripts.
     pub const fn not_in_scripts(self) -> Command {
         Command { in_scripts: InScripts::Refused, ..self }
     }
 
-    /// It has subcommands, which are checked before it is queued.
+    /// Declares that the command has subcommands. `check` validates them before the command is
+    /// queued.
     pub const fn with_subcommands(
         self,
         check: fn(&Arguments) -> Result<(), CommandError>,
@@ -213,17 +216,20 @@ impl Command {
         Command { check_subcommand: Some(check), ..self }
     }
 
-    /// While `when` holds, its plan may meet a limit that depends on the rows of one shard, and the later steps would go on.
+    /// Declares that, while `when` is true, the command may hit a limit that depends on a shard's
+    /// rows. A transaction with such a command is sent as a call, because as plain steps its later
+    /// commands would still run.
     pub const fn limited_by_rows(self, when: fn(&ServerState) -> bool) -> Command {
         Command { is_limited_by_rows: when, ..self }
     }
 
-    /// It may read or write keys, although neither its flags nor its key positions say so.
+    /// Declares that the command may read or write keys, although neither its flags nor its key
+    /// positions say so.
     pub const fn on_data(self) -> Command {
         Command { is_on_data: true, ..self }
     }
 
-    /// It works while the node is not ready, although its flags do not say so.
+    /// Declares that the command works before the node is ready, although its flags do not say so.
     pub const fn while_loading(self) -> Command {
         Command { works_while_loading: true, ..self }
     }
@@ -238,12 +244,12 @@ impl Command {
         self.flags.contains(&flag)
     }
 
-    /// Its ACL categories, in Redis's order and without the `@`.
+    /// The command's ACL categories, in Redis's order and without the `@`.
     pub fn categories(&self) -> impl Iterator<Item = &'static str> {
         NAMES.get(NAMES.of(self.name, None)).categories()
     }
 
-    /// True if it may read or write keys.
+    /// True if the command may read or write keys.
     pub fn is_on_data(&self) -> bool {
         self.is_on_data
             || self.keys.first != 0
@@ -251,46 +257,50 @@ impl Command {
             || self.has_flag("write")
     }
 
-    /// True if it works while the node is not ready.
+    /// True if the command works before the node is ready.
     pub fn works_while_loading(&self) -> bool {
-        // Messages come from the other nodes, to which there may be no connection yet.
+        // Pub/Sub is excluded: messages come from other nodes, which may not be connected yet.
         self.works_while_loading || (self.has_flag("loading") && self.docs.group != "pubsub")
     }
 
-    /// True if it has an effect that read-only scripts must not have.
+    /// True if the command writes or publishes, which read-only scripts must not do.
     pub fn has_effect(&self) -> bool {
         self.has_flag("write") || self.name == "publish"
     }
 
-    /// What the rules of users need to know of it.
+    /// The properties of the command that ACL checks need.
     pub fn shape(&self) -> CommandShape {
         let (movable_keys, needs_no_right) = (self.movable_keys, self.has_flag("no_auth"));
         CommandShape { name: self.name, keys: self.keys, movable_keys, needs_no_right }
     }
 
-    /// True if it runs a script: the number of keys is one of its arguments.
+    /// True if the command runs a Lua script, like `EVAL`. The number of keys is one of its
+    /// arguments.
     pub fn runs_script(&self) -> bool {
         self.has_flag("no_mandatory_keys")
     }
 
-    /// True if the leader of its keys executes it, or its script.
+    /// True if the command is always executed as a call by the leader of its keys: a collection
+    /// command or a script.
     pub fn is_call(&self) -> bool {
         matches!(self.planner, Planner::Call(_)) || self.runs_script()
     }
 
-    /// True if it may create a collection. Bitmaps and HyperLogLogs are strings.
+    /// True if the command may create a collection. Bitmaps and HyperLogLogs are strings, so they
+    /// do not count.
     pub fn may_create_collection(&self) -> bool {
         matches!(self.planner, Planner::Call(_))
             && self.has_flag("denyoom")
             && !self.categories().any(|it| matches!(it, "bitmap" | "hyperloglog"))
     }
 
-    /// See [`Command::limited_by_rows`].
+    /// True if the command may currently hit a limit that depends on rows. See
+    /// [`Command::limited_by_rows`].
     pub fn is_limited_by_rows(&self, server: &ServerState) -> bool {
         (self.is_limited_by_rows)(server)
     }
 
-    /// True if it changes what the client listens to.
+    /// True if the command changes the client's Pub/Sub subscriptions.
     pub fn is_subscription(&self) -> bool {
         self.has_flag("pubsub") && self.has_flag("noscript")
     }
@@ -302,7 +312,7 @@ pub struct Request<'a> {
     pub arguments: &'a Arguments,
     pub server: &'a ServerState,
     pub connection: &'a mut ConnectionState,
-    /// Gets replies that need no data.
+    /// The buffer for replies that need no data from a shard.
     pub out: &'a mut BytesMut,
 }
 
@@ -326,7 +336,7 @@ impl Request<'_> {
         }
     }
 
-    /// Notes its keys for a client that tracks them. Those of a script count as read.
+    /// Records the command's keys for client tracking. The keys of a script count as read.
     fn track(&mut self) {
         let acl_request = AclRequest::new(self.command.shape(), 0, self.arguments);
         let keys = acl_request.key_places().map(|at| self.arguments.get(at));
@@ -337,7 +347,7 @@ impl Request<'_> {
         }
     }
 
-    /// What the arguments are read with.
+    /// The context for parsing arguments: the limits, the selected database and the user.
     pub fn scope(&self) -> Scope<'_> {
         let database = self.connection.database.unwrap_or_default();
         let user = &self.connection.user;

@@ -1,7 +1,8 @@
-//! Which scripts can only use the keys that they declare.
+//! A conservative static check of whether a Lua script uses only the keys that it declares.
 //!
-//! Other requests of the connection need not wait for such a script, unless they use its keys. Most locks and rate
-//! limiters write `KEYS[1]` and the like in each command, and are recognized. For all others the answer is no.
+//! Other requests of the connection need not wait for such a script, unless they use its keys. Most
+//! locks and rate limiters write `KEYS[1]` and the like in each command, and are recognized. Any
+//! other script is assumed to use undeclared keys.
 
 use super::table;
 use crate::acl::KeyPositions;
@@ -9,12 +10,13 @@ use crate::acl::KeyPositions;
 /// Names by which a script can reach commands or keys in other ways.
 const WAYS_AROUND: [&str; 5] = ["_G", "load", "loadstring", "server", "setfenv"];
 
-/// Functions of `redis` without keys.
+/// Functions of the Lua table `redis` that touch no keys.
 const WITHOUT_KEYS: [&str; 6] =
     ["error_reply", "log", "replicate_commands", "set_repl", "sha1hex", "status_reply"];
 
-/// True if each command has `KEYS[n]` as its only key, and `KEYS` is used for nothing else. Texts and comments are
-/// read as if they were code: then the answer may be no without need.
+/// True if each command of the script has only keys of the form `KEYS[n]`, and `KEYS` is used for
+/// nothing else. Strings and comments are read as if they were code, which can only cause false
+/// negatives.
 pub fn uses_only_declared_keys(source: &[u8]) -> bool {
     let Ok(mut rest) = std::str::from_utf8(source) else { return false };
     while let Some(start) = rest.find(|letter: char| letter.is_ascii_alphabetic() || letter == '_')
@@ -40,7 +42,8 @@ fn take_word<'a>(rest: &mut &'a str) -> &'a str {
     word
 }
 
-/// What follows `redis`: a function without keys, or a command with one.
+/// Consumes what follows the word `redis`. `None` unless it is a function that touches no keys, or
+/// a command whose keys are all `KEYS[n]`.
 fn take_use(rest: &mut &str) -> Option<()> {
     take(rest, ".")?;
     *rest = skip(rest);
@@ -53,7 +56,8 @@ fn take_use(rest: &mut &str) -> Option<()> {
     let quote = if take(rest, "'").is_some() { "'" } else { take(rest, "\"").map(|()| "\"")? };
     let command = table::find(take_word(rest).as_bytes())?;
     rest.strip_prefix(quote).map(|after| *rest = after)?;
-    // Other databases have other keys, and messages keep their order among all requests.
+    // `MOVE` and `SELECT` reach the keys of other databases, and `PUBLISH` must keep its order
+    // among all requests.
     if matches!(command.name, "move" | "publish" | "select") {
         return None;
     }
@@ -64,14 +68,14 @@ fn take_use(rest: &mut &str) -> Option<()> {
     if first != 1 || step != 1 {
         return None;
     }
-    // The others are arguments, if there is only one key.
+    // Check each key. If the command has only one, the remaining arguments are not keys.
     loop {
         for expected in [",", "KEYS", "["] {
             take(rest, expected)?;
         }
         *rest = skip(rest).trim_start_matches(|digit: char| digit.is_ascii_digit());
         take(rest, "]")?;
-        // No longer expression, such as `KEYS[1] .. ARGV[1]`.
+        // Reject a longer expression, such as `KEYS[1] .. ARGV[1]`.
         match skip(rest).chars().next()? {
             ')' => return Some(()),
             ',' if last == 1 => return Some(()),
@@ -81,12 +85,13 @@ fn take_use(rest: &mut &str) -> Option<()> {
     }
 }
 
-/// Without spaces. A line end may end a comment: there begins other code.
+/// Skips spaces and tabs, but not line ends: a line end may close a comment, and other code begins
+/// there.
 fn skip(text: &str) -> &str {
     text.trim_start_matches([' ', '\t'])
 }
 
-/// Takes `expected`, after spaces.
+/// Consumes `expected`, after optional spaces.
 fn take(rest: &mut &str, expected: &str) -> Option<()> {
     *rest = skip(rest).strip_prefix(expected)?;
     Some(())

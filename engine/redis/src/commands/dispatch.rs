@@ -17,7 +17,7 @@ use crate::limit::Limit;
 use crate::lua::limits;
 use bytes::{Bytes, BytesMut};
 
-/// From this many keys `RANDOMKEY` chooses one.
+/// Within a call, `RANDOMKEY` chooses among up to this many keys.
 const RANDOM_KEYS: usize = 128;
 
 /// Looks a command up, checks it, and executes it on the rows of the call. This is the [`Dispatch`](crate::call::Dispatch)
@@ -93,7 +93,8 @@ fn perform(
             replies.ok();
         }
         CallAction::Publish(message) => {
-            // Those at other nodes are not known here.
+            // The reply counts only this node's subscribers: those of other nodes are not known
+            // here.
             replies.integer(execution.subscriptions.count(&message.channel) as i64);
             execution.publish(message);
             if execution.message_bytes()
@@ -172,7 +173,8 @@ fn reply_keys(
 ///
 /// # Errors
 ///
-/// [`CommandError`] if there is no such command, it has other arguments, or may not be used here.
+/// [`CommandError`] if the command is unknown, has the wrong number of arguments, or may not be
+/// used here.
 fn find(
     scope: Scope<'_>,
     arguments: &Arguments,
@@ -208,7 +210,7 @@ fn find(
             }
         }));
     }
-    // Of a command with subcommands only these are known to write.
+    // For a command with subcommands, only the subcommand's ACL category says whether it writes.
     let has_effect = command.has_effect()
         || command.check_subcommand.is_some()
             && AclRequest::new(command.shape(), 0, arguments).writes();

@@ -100,7 +100,7 @@ fn change(key: Bytes, expiry: Expiry, condition: ExpireCondition) -> Plan {
     Plan::write(write, ReplyWriter::Write(has_changed))
 }
 
-/// 1 if the key was changed, else 0.
+/// Replies 1 if the key's expiry was changed, else 0.
 fn has_changed(result: WriteResult, replies: &mut Replies<'_>) -> Result<(), CommandError> {
     match outcome(result)? {
         WriteOutcome::Expired { changed, .. } => replies.integer(i64::from(changed)),
@@ -115,7 +115,7 @@ fn time_left<const UNIT: u64>(
     replies: &mut Replies<'_>,
 ) -> Result<(), CommandError> {
     replies.integer(row.map_or(-2, |row| {
-        // Leaders of earlier releases do not send it.
+        // Leaders of earlier releases do not send `left_ms`, so fall back to this node's clock.
         let left_ms = |at: u64| row.left_ms.unwrap_or_else(|| at.saturating_sub(now_ms()));
         row.expires_at_ms.map_or(-1, |at| in_units(left_ms(at), UNIT))
     }));
@@ -132,7 +132,7 @@ fn expires_at<const UNIT: u64>(
     Ok(())
 }
 
-/// Formats a time as Redis does: seconds are rounded to the nearest.
+/// Converts milliseconds to `unit`, rounding to the nearest as Redis does.
 fn in_units(ms: u64, unit: u64) -> i64 {
     i64::try_from(ms.saturating_add(unit / 2) / unit).unwrap_or(i64::MAX)
 }

@@ -1,12 +1,13 @@
-//! Reads keys in order for a user who may know only some of them.
+//! Ordered key scans for a user whose ACL key patterns hide some keys.
 //!
 //! Invariants:
 //!
-//! * Foreign keys count against no limit, and the position to continue from is derived from the user's own keys and
-//!   patterns. So a reply is the same with and without foreign keys.
-//! * The exception is a read that runs out of time within a long run of foreign keys. Its position is the prefix that
-//!   at least [`RUN_MIN`] of them share, and one more byte. Likewise after [`PAGES_MIN`] pages without progress, as over
-//!   many empty shards: the position then differs from the start in its last byte only.
+//! * Hidden keys count against no limit, and the position to continue from is derived from the
+//!   user's visible keys and patterns. So a reply is the same with and without hidden keys.
+//! * The exception is a read that runs out of time within a long run of hidden keys. Its position
+//!   is the prefix that at least [`RUN_MIN`] of them share, plus one byte. Likewise after
+//!   [`PAGES_MIN`] pages without progress, as over many empty shards: the position then differs
+//!   from the start in its last byte only.
 //!
 //! What is absent: the commands (`keyspace`, `range`).
 
@@ -19,21 +20,22 @@ use flotilla_router::{PageOptions, RouteError};
 use flotilla_shard::{Entry, KeyRange};
 use std::time::Instant;
 
-/// The fewest consecutive foreign keys within which a read may stop.
+/// A read may stop within a run of hidden keys only if the run is at least this long, so that the
+/// position reveals little about them.
 const RUN_MIN: u32 = 10_000;
 
-/// The fewest pages after which a read may stop although it has found nothing to continue from.
+/// A read that has found no position to continue from may stop only after this many pages.
 const PAGES_MIN: u32 = 64;
 
-/// A page is enlarged by the number of foreign keys seen so far, but by no more than this.
+/// A page requests one extra row for each hidden key seen so far, up to this many.
 const EXTRA_ROWS_MAX: u32 = 4096;
 
-/// The user, if there may be keys whose names it must not learn.
+/// The user, if its ACL rules may hide the names of some keys; otherwise `None`.
 pub fn restricted_user(viewer: &Viewer) -> Option<&User> {
     viewer.as_deref().filter(|user| !user.may_know_all())
 }
 
-/// The parts in which keys of the user can lie.
+/// Narrows `ranges` to the prefixes of the user's key patterns. Without a user they are unchanged.
 pub fn restrict_ranges(ranges: KeyRanges, database: Database, user: Option<&User>) -> KeyRanges {
     let Some(user) = user else { return ranges };
     let range = |prefix: Vec<u8>| KeyRange::prefix(database.stored(prefix.into()));
@@ -42,7 +44,7 @@ pub fn restrict_ranges(ranges: KeyRanges, database: Database, user: Option<&User
 
 /// The result of [`read_filtered`].
 pub struct FilteredPage {
-    /// With the keys as clients see them.
+    /// The rows, with their keys as clients see them.
     pub rows: Vec<(Bytes, Entry)>,
     /// The stored key to continue from; `None` at the end.
     pub next: Option<Bytes>,
@@ -53,13 +55,13 @@ pub struct FilteredPage {
 /// A page that could not be read.
 pub struct PageFailure {
     pub error: RouteError,
-    /// What was asked for. Its start may be a foreign key.
+    /// The range that was requested. Its start may be a key that is hidden from the user.
     pub range: KeyRange,
-    /// Earlier pages had used most of the time, so the shard may be healthy.
+    /// True if earlier pages had used up most of the time, so the shard may be healthy.
     pub was_late: bool,
 }
 
-/// Consecutive foreign keys.
+/// A run of consecutive keys that are hidden from the user.
 #[derive(Default)]
 struct HiddenKeys {
     first: Bytes,
@@ -75,7 +77,8 @@ impl HiddenKeys {
         (self.last, self.count) = (key, self.count.saturating_add(1));
     }
 
-    /// The shortest position behind the first key that is not behind the last one, if the run is long enough.
+    /// A position to continue from within the run: the shortest key after its first key and not
+    /// after its last. `None` if the run is too short.
     fn position(&self) -> Option<Bytes> {
         (self.count >= RUN_MIN).then(|| shortest_between(&self.first, &self.last))?
     }
@@ -91,7 +94,7 @@ fn halfway_to(deadline: Instant) -> Instant {
     Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2
 }
 
-/// Reads the first rows of `ranges` that the user may know, up to the limits of `options`.
+/// Reads the first rows of `ranges` that are visible to the user, up to the limits of `options`.
 pub async fn read_filtered(
     backend: &impl Backend,
     database: Database,
@@ -103,7 +106,7 @@ pub async fn read_filtered(
     let (late, start) = (halfway_to(deadline), ranges.start().cloned());
     let mut read = FilteredPage { rows: Vec::new(), next: start.clone(), failure: None };
     let (mut run, mut extra_rows, mut bytes, mut pages) = (HiddenKeys::default(), 0, 0, 0);
-    // After a page of foreign rows, values are not read until the next key of the user is found.
+    // After a page of only hidden rows, values are not read until the next visible key is found.
     let mut is_seeking = false;
     while let Some(range) = ranges.take(false) {
         let was_late = Instant::now() > late;

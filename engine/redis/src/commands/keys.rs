@@ -1,4 +1,4 @@
-//! Commands on keys that the client names, whatever their values are.
+//! Commands on named keys of any type: `DEL`, `EXISTS`, `RENAME`, `COPY` and the like.
 
 use super::arguments::{key, keys_from, read};
 use super::command::{ALL_KEYS, Command, ONE_KEY, ONE_READ, ONE_WRITE, TWO_KEYS, commands};
@@ -81,7 +81,7 @@ fn copy(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> {
     Ok(Plan::write(Write::Copy { from, to, replace }, ReplyWriter::Write(has_moved)))
 }
 
-/// `MOVE`: gives a key to another database.
+/// `MOVE`: moves a key to another database.
 fn move_to(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> {
     let target = Scope { database: Database::parse(arguments, 2)?, ..scope };
     let (from, to) = (key(scope, arguments, 1)?, key(target, arguments, 1)?);
@@ -118,7 +118,7 @@ fn has_same_name(row: Option<Entry>, replies: &mut Replies<'_>) -> Result<(), Co
     Ok(())
 }
 
-/// The outcome of a write that gives a value another key.
+/// The outcome of a write that renames or copies a key.
 fn moved(result: WriteResult) -> Result<WriteOutcome, CommandError> {
     match result {
         Ok(WriteOutcome::Failed(CommandFailure::TooLarge)) => Err(Limit::Copy.into()),
@@ -144,14 +144,14 @@ fn has_moved(result: WriteResult, replies: &mut Replies<'_>) -> Result<(), Comma
     Ok(())
 }
 
-/// As [`has_moved`], but 0 without such a key.
+/// As [`has_moved`], but replies 0 if the source key does not exist.
 fn has_moved_if_there(result: WriteResult, replies: &mut Replies<'_>) -> Result<(), CommandError> {
     match result {
         Ok(WriteOutcome::Failed(CommandFailure::NoSuchKey)) => {
             replies.integer(0);
             Ok(())
         }
-        // Only until an upgrade is complete.
+        // This error occurs only until a rolling upgrade is complete.
         Err(RouteError::CrossShard) => Err(CommandError::fixed(
             "CROSSSLOT the key lies in another shard in that database: read it and write it there",
         )),

@@ -21,13 +21,13 @@ use flotilla_shard::KeyRange;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Maximum number of keys that one call of `SCAN` reads, regardless of its `COUNT`.
+/// Maximum number of keys that one `SCAN` request reads, regardless of its `COUNT`.
 const SCAN_KEYS_MAX: i64 = 10_000;
 
 /// Approximate size of the keys in one page of a scan.
 const SCAN_PAGE_BYTES: u64 = 1 << 20;
 
-/// Maximum number of pages for one call of `SCAN`, so that it ends soon even over many empty
+/// Maximum number of pages for one `SCAN` request, so that it ends soon even over many empty
 /// shards.
 const SCAN_PAGES_MAX: u32 = 64;
 
@@ -40,7 +40,8 @@ const MATCHING_TURN: Duration = Duration::from_millis(1);
 /// Up to this number of keys, `RANDOMKEY` chooses uniformly.
 const RANDOM_KEYS: u32 = 128;
 
-/// So often `RANDOMKEY` chooses a key before it looks for one that the user may know.
+/// How many random picks `RANDOMKEY` makes before it scans for the first key that is visible to the
+/// user.
 const RANDOM_TRIES: u32 = 16;
 
 /// Maximum number of refinements of `RANDOMKEY`, each by one more byte of the keys.
@@ -153,7 +154,8 @@ pub async fn run_scan<B: Backend>(
 ) -> Result<CompoundAnswer, CommandError> {
     let Scan { database, cursor, pattern, kind, rows_max, viewer } = scan;
     let user = restricted_user(&viewer);
-    // Nodes of earlier releases would take the owner for a part of the position.
+    // Tag the cursor with its owner only once all nodes are upgraded: earlier releases would read
+    // the tag as part of the position.
     let owner =
         user.filter(|_| matches!(context.server.info.user_scoping(), UserScoping::On { .. }));
     let prefix = pattern.as_ref().map(Glob::literal_prefix).unwrap_or_default();
@@ -187,7 +189,7 @@ pub async fn run_scan<B: Backend>(
     Ok(CompoundAnswer::ScannedKeys { cursor, keys })
 }
 
-/// The next rows of a scan, for a user who may know all keys.
+/// The next rows of a scan, for a user who may see all keys.
 async fn read_all<B: Backend>(
     context: &ServerContext<B>,
     database: Database,
@@ -209,7 +211,8 @@ async fn read_all<B: Backend>(
     Ok(FilteredPage { rows, next: ranges.start().cloned(), failure: None })
 }
 
-/// The next key of a scan, which may have begun at another node. With an `owner`, the cursors of others are unknown.
+/// Resolves a `SCAN` cursor, which another node may have issued, to the next key. If `owner` is
+/// set, the cursors of other users count as unknown.
 async fn position<B: Backend>(
     context: &ServerContext<B>,
     cursor: u64,
@@ -260,7 +263,7 @@ pub async fn run_keys<B: Backend>(
     Ok(CompoundAnswer::Keys(keys))
 }
 
-/// The matching ones of `keys`. Long keys may take milliseconds each, so the task yields in
+/// The `keys` that match `pattern`. Long keys may take milliseconds each, so the task yields in
 /// between.
 async fn matching(
     keys: impl IntoIterator<Item = Bytes>,
@@ -304,7 +307,8 @@ fn page_options(rows_max: u32, reverse: bool) -> PageOptions {
     PageOptions { rows_max, bytes_max: SCAN_PAGE_BYTES, reverse, keys_only: true }
 }
 
-/// Without their values. The `user` is one who may know only some keys, but all are returned.
+/// Reads one page of rows without their values, and returns the rest of the range. The rows are not
+/// filtered: a restricted `user` only keeps shard boundaries out of the error.
 async fn page_of_rows<B: Backend>(
     context: &ServerContext<B>,
     range: KeyRange,
@@ -324,7 +328,8 @@ async fn page_of_rows<B: Backend>(
     Ok((page.rows, page.rest))
 }
 
-/// The first keys there, or the last ones if `reverse`, and whether these are all.
+/// Up to `keys_max` keys from the start of `ranges`, or from the end if `reverse`, and whether
+/// these are all.
 async fn some_keys<B: Backend>(
     context: &ServerContext<B>,
     mut ranges: KeyRanges,
@@ -389,7 +394,7 @@ async fn random_key<B: Backend>(
     Ok(CompoundAnswer::Key(chosen.map(|key| database.shown(key))))
 }
 
-/// A random key that the user may know. If few are, it is not chosen evenly.
+/// A random key that is visible to the user. If few keys are, the choice is not uniform.
 pub async fn random_visible_key<B: Backend>(
     context: Arc<ServerContext<B>>,
     database: Database,

@@ -9,23 +9,23 @@ use crate::codec::{Arguments, Replies, parse_integer};
 use crate::error::CommandError;
 use crate::limit::Limit;
 
-/// A key has a collection.
+/// The error of `LCS` if a key holds a collection.
 pub const NO_STRINGS: CommandError =
     CommandError::fixed("ERR The specified keys must contain string values");
 
-/// Maximum number of cells; each has four bytes.
+/// Maximum number of cells in the dynamic programming table; each has four bytes.
 const CELLS_MAX: usize = 16 << 20;
 
-/// The format of the reply.
+/// The options of `LCS`, which select the format of the reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LcsOptions {
-    /// Only the length.
+    /// `LEN`: reply with only the length.
     length_only: bool,
-    /// The positions of its parts in both values.
+    /// `IDX`: reply with the positions of the matches in both values.
     positions: bool,
-    /// Omit shorter parts.
+    /// `MINMATCHLEN`: omit shorter matches.
     part_bytes_min: i64,
-    /// Include the length of each part.
+    /// `WITHMATCHLEN`: include the length of each match.
     part_lengths: bool,
 }
 
@@ -34,7 +34,7 @@ pub struct LcsOptions {
 pub struct LcsAnswer {
     options: LcsOptions,
     sequence: Vec<u8>,
-    /// In reverse order.
+    /// The contiguous matches, in reverse order.
     parts: Vec<Match>,
 }
 
@@ -51,7 +51,7 @@ impl LcsOptions {
     ///
     /// # Errors
     ///
-    /// If they are unknown or contradict each other.
+    /// If an option is unknown, or options contradict each other.
     pub fn read(arguments: &Arguments, mut index: usize) -> Result<LcsOptions, CommandError> {
         let mut asked = LcsOptions::default();
         while index < arguments.len() {
@@ -165,7 +165,7 @@ mod tests {
         part.iter().all(|byte| rest.any(|other| other == byte))
     }
 
-    /// By brute force over all subsets of `a`.
+    /// The length of the longest common subsequence, by brute force over all subsets of `a`.
     fn longest(a: &[u8], b: &[u8]) -> usize {
         (0u32..1 << a.len())
             .filter_map(|chosen| {

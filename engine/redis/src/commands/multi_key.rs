@@ -2,11 +2,13 @@
 //!
 //! Invariants:
 //!
-//! * The keys of one shard are read at one moment: one request asks for all of them. If their values are too much
-//!   for one message between nodes, they come in parts, and those that change before all are there are read again.
-//! * The values of a reply are bounded. A shard refuses to collect more.
+//! * The keys of one shard are read from one snapshot, by a single request. If their values are too
+//!   large for one message between nodes, they are read in chunks, and any that change before all
+//!   have arrived are read again.
+//! * The total size of the values in a reply is bounded. A shard refuses to collect more.
 //!
-//! What is absent: one moment over several shards. The router only sees to it that no write is seen in part.
+//! What is absent: a single snapshot over several shards. The router only ensures that no write is
+//! seen partially.
 
 use super::answer::CompoundAnswer;
 use crate::backend::Backend;
@@ -19,10 +21,10 @@ use flotilla_shard::{Entry, Guard};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Keys in the first part of a read, while the size of the values is unknown.
+/// Number of keys in the first chunk of a read, while the size of the values is unknown.
 const FIRST_PART_KEYS: usize = 128;
 
-/// Maximum number of keys in one part of a read.
+/// Maximum number of keys in one chunk of a read.
 const PART_KEYS_MAX: usize = 4096;
 
 /// `MGET`.
@@ -72,7 +74,8 @@ fn without_value(entry: Option<Entry>) -> Option<Entry> {
     entry.map(|entry| Entry { value: Bytes::new(), ..entry })
 }
 
-/// `WATCH`: the versions of `keys`. Each is checked by itself later, so they may be of different moments.
+/// `WATCH`: reads the versions of `keys`. Each is checked separately later, so they need not come
+/// from one snapshot.
 pub async fn watch<B: Backend>(
     context: Arc<ServerContext<B>>,
     keys: Vec<Bytes>,
@@ -104,8 +107,8 @@ fn check_size(values: &[Option<Entry>], bytes_max: usize) -> Result<(), CommandE
     }
 }
 
-/// Reads values that are too much for one message. All are of one moment: that at which the last versions were
-/// read, since no value has changed between its own read and that.
+/// Reads values that are too large for one message, in chunks. The result is still a snapshot as of
+/// the final read of the versions, since no value has changed between its own read and that one.
 async fn read_in_chunks<B: Backend>(
     context: &ServerContext<B>,
     keys: &[Bytes],
@@ -139,19 +142,20 @@ async fn read_in_chunks<B: Backend>(
     Ok(values)
 }
 
-/// The version of a row, also of one that was read to watch it; `None`: it is absent.
+/// The version of a row, which may have been read for `WATCH`; `None` if the key is absent.
 fn version_of(entry: &Option<Entry>) -> Option<u64> {
     let version = entry.as_ref()?.version;
     let is_absent = Guard { key: Bytes::new(), version }.absent_at().is_some();
     (!is_absent).then_some(version)
 }
 
-/// Determines the size of the next part from the largest value so far.
+/// Reads keys in chunks, and sizes each chunk by the largest value seen so far.
 struct ChunkReader {
-    /// Only versions for guards are needed.
+    /// True if only the versions are needed, for `WATCH`.
     watches: bool,
     value_bytes_seen: Option<usize>,
-    /// Larger parts exceeded the limit on messages between nodes.
+    /// Maximum number of keys in a chunk. Lowered when a chunk exceeds the limit on messages
+    /// between nodes.
     keys_max: usize,
 }
 
@@ -160,7 +164,7 @@ impl ChunkReader {
         ChunkReader { watches, value_bytes_seen: None, keys_max: PART_KEYS_MAX }
     }
 
-    /// Reads a first part of `keys`: at least one key, if there are any.
+    /// Reads the first chunk of `keys`: at least one key, if there are any.
     async fn fetch<B: Backend>(
         &mut self,
         context: &ServerContext<B>,

@@ -1,6 +1,7 @@
-//! Numbers with fractions, read and written as Redis does it with the C library.
+//! Floating-point numbers, parsed and formatted as Redis does with the C library.
 
-/// As `strtod` reads the whole of `text`. `None` also for spaces before it, NaN, and numbers beyond the range.
+/// Parses all of `text` as C's `strtod` does. Also `None` for leading spaces, NaN, and numbers that
+/// overflow or underflow.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
@@ -28,7 +29,7 @@ fn parse_hexadecimal(text: &str) -> Option<f64> {
     Some(number * 2_f64.powi(exponent.parse::<i32>().ok()?.checked_sub(shift)?))
 }
 
-/// As `%.17g` writes it.
+/// Formats `number` as C's `%.17g` does.
 pub fn double_text(number: f64) -> String {
     if !number.is_finite() || number == number.trunc() && number.abs() < 1e17 {
         return format!("{number:.0}").to_ascii_lowercase();

@@ -56,7 +56,7 @@ fn object_in_script(scope: Scope<'_>, arguments: &Arguments) -> Result<CallActio
     })
 }
 
-/// `None`: the client asks for help.
+/// Plans an `OBJECT` subcommand; `None` for `HELP`.
 fn plan(scope: Scope<'_>, arguments: &Arguments) -> Result<Option<Plan>, CommandError> {
     let Some(reply) = subcommand("object", &SUBCOMMANDS, arguments)? else { return Ok(None) };
     let operation = Operation::Get { key: key(scope, arguments, 2)? };
@@ -71,7 +71,7 @@ fn write_encoding(row: Option<Entry>, replies: &mut Replies<'_>) -> Result<(), C
     Ok(())
 }
 
-/// How often the value is shared.
+/// `OBJECT REFCOUNT`: always 1, since values are not shared.
 fn write_references(row: Option<Entry>, replies: &mut Replies<'_>) -> Result<(), CommandError> {
     match row {
         Some(_) => replies.integer(1),
@@ -80,12 +80,12 @@ fn write_references(row: Option<Entry>, replies: &mut Replies<'_>) -> Result<(),
     Ok(())
 }
 
-/// The time of the last access is not recorded.
+/// Refuses `OBJECT IDLETIME`: the time of the last access is not recorded.
 fn refuse_idle_time(row: Option<Entry>, replies: &mut Replies<'_>) -> Result<(), CommandError> {
     refuse(row, CommandError::fixed("ERR accesses to keys are not timed here"), replies)
 }
 
-/// Accesses are not counted.
+/// Refuses `OBJECT FREQ`: accesses are not counted.
 fn refuse_frequency(row: Option<Entry>, replies: &mut Replies<'_>) -> Result<(), CommandError> {
     refuse(row, CommandError::NO_FREQUENCIES, replies)
 }
@@ -104,7 +104,7 @@ fn refuse(
     }
 }
 
-/// The encoding that Redis would report; for a string, if it were new.
+/// The encoding that Redis would report. For a string, this is the encoding of a freshly set value.
 fn encoding(Entry { value, kind, .. }: &Entry) -> &'static str {
     let is_compact = Kind::encoding_in(value) == 0;
     match kind {

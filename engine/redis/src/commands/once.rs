@@ -1,8 +1,9 @@
-//! `FLOTILLA.ONCE`: a write with an id from the client, which can be retried over another
-//! connection or by another process and takes effect at most once.
+//! `FLOTILLA.ONCE`: an idempotent write with a request id from the client. It can be retried over
+//! another connection or by another process, and takes effect at most once.
 //!
-//! Shards know sessions by their numbers alone. So the number of a named user's session is replaced by a hash of name
-//! and number. The user `default` keeps its numbers, which are those of earlier releases and of embedding programs.
+//! Shards identify sessions by number alone. To keep users apart, the number of a named user's
+//! session is replaced by a hash of user name and number. The user `default` keeps its numbers,
+//! which it shares with earlier releases and embedding programs.
 
 use super::arguments::integer;
 use super::command::{Command, NO_KEYS, ONE_WRITE, Planner, Request, commands};
@@ -25,10 +26,11 @@ pub const COMMANDS: &[Command] = commands! {
 /// Index of the wrapped command's name.
 pub const COMMAND_INDEX: usize = 5;
 
-/// Set in the sessions of named users. Clients can name only numbers without it.
+/// This bit is set in the session numbers of named users. Clients can only send numbers without it.
 const SCOPED_BIT: u64 = 1 << 63;
 
-/// The name under which shards know the write of this connection's user.
+/// The request id that shards see for a write: `origin`, with its session scoped to the
+/// connection's user.
 fn scoped(request: &Request<'_>, origin: Origin) -> Result<Origin, CommandError> {
     let name = &request.connection.user.name;
     if name == DEFAULT || request.connection.is_local {
@@ -42,7 +44,8 @@ fn scoped(request: &Request<'_>, origin: Origin) -> Result<Origin, CommandError>
                 .as_slice()
                 .into(),
         }),
-        // It may have written under its shared number, and would write again under the new one.
+        // A session older than the upgrade may have written under its unscoped number, and a retry
+        // under the scoped one would not be deduplicated.
         UserScoping::On { since_ms: watermark_ms } if origin.session_born_ms <= watermark_ms => {
             Err(CommandError::of_failure(CommandFailure::SessionExpired { watermark_ms }))
         }
@@ -52,7 +55,7 @@ fn scoped(request: &Request<'_>, origin: Origin) -> Result<Origin, CommandError>
     }
 }
 
-/// Shards store the result, so it must never change.
+/// The scoped session number for `user`. Shards store it, so this function must never change.
 fn session_of(user: &[u8], session: u64) -> u64 {
     let digest = hash(&[&session.to_le_bytes(), user].concat());
     u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes")) | SCOPED_BIT

@@ -16,10 +16,10 @@ use futures_util::future::{FutureExt, join_all};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// An error names so many ranges at most.
+/// Maximum number of key ranges that an error names.
 const NAMED_MAX: usize = 8;
 
-/// The keys of the shard that holds `key`, if `error` says that it does not respond.
+/// The key range of the shard that holds `key`, if `error` says that the shard does not respond.
 pub fn unavailable_shard(
     backend: &impl Backend,
     key: &[u8],
@@ -29,8 +29,9 @@ pub fn unavailable_shard(
     is_silent.then(|| backend.shard_range(key)).flatten()
 }
 
-/// The `error` of a read that needs these shards, with what can be done without them. The borders of shards are
-/// names of keys, so a `restricted_user` user is not told them.
+/// The error of a read that needs the unavailable `shards`: it names their ranges and suggests
+/// `PARTIAL`. Shard boundaries reveal key names, so a `restricted_user` gets only the plain
+/// `error`.
 pub fn missing_shards_error(
     error: &RouteError,
     shards: &[KeyRange],
@@ -56,7 +57,8 @@ pub fn missing_shards_error(
     error
 }
 
-/// Counts the keys of all shards at once. If `is_partial`, those that do not respond are left out, and named.
+/// Counts the keys of all shards concurrently. If `is_partial`, shards that do not respond are
+/// skipped and listed in the result.
 pub fn count<B: Backend>(
     context: Arc<ServerContext<B>>,
     mut ranges: KeyRanges,
@@ -86,7 +88,7 @@ pub fn count<B: Backend>(
                 }
             }
         }
-        // A database may have several parts in one shard.
+        // Several key ranges of a database may lie in one shard.
         missing.dedup();
         match failure {
             _ if is_partial => Ok(CompoundAnswer::Counted { keys, missing }),

@@ -22,7 +22,7 @@ use std::sync::Arc;
 /// The remaining steps of a command.
 #[derive(Debug)]
 pub enum Plan {
-    /// None: the reply is written.
+    /// Nothing remains to do: the reply is already written.
     Replied,
     /// One operation.
     Single { operation: Operation, reply: ReplyWriter },
@@ -30,7 +30,7 @@ pub enum Plan {
     Call(Box<CallPlan>),
     /// A request that needs more than a single operation.
     Compound(Compound),
-    /// A change of what the client listens to, after all earlier requests.
+    /// A change of the client's subscriptions, made after all its earlier requests.
     Subscription(Subscription),
     /// One write with an id from the client, so that it can be retried safely.
     Once { origin: Origin, operation: Operation, reply: ReplyWriter },
@@ -43,7 +43,7 @@ impl Plan {
     }
 }
 
-/// The user whose rights limit which keys are shown; `None`: all are.
+/// The user whose ACL rules limit which keys are shown; `None`: all keys are shown.
 pub type Viewer = Option<Arc<User>>;
 
 /// A request that needs more than a single operation.
@@ -55,9 +55,9 @@ pub enum Compound {
     CountExisting(Vec<Bytes>),
     /// Removes keys and returns how many existed.
     Delete(Vec<Bytes>),
-    /// Some keys, in order.
+    /// One page of `SCAN`.
     Scan(Scan),
-    /// Some rows, in order.
+    /// One page of `FLOTILLA.RANGE`.
     Range(RangeRead),
     /// All keys that match a pattern.
     Keys { database: Database, pattern: Glob, viewer: Viewer },
@@ -73,19 +73,19 @@ pub enum Compound {
     Wait(u64),
     /// The number of keys.
     Count(KeyRanges, Viewer),
-    /// The same without the shards that do not respond.
+    /// The number of keys, skipping shards that do not respond.
     CountPartial(KeyRanges),
-    /// Removes all keys there.
+    /// Removes all keys in these ranges.
     Clear(KeyRanges),
     /// The text of `INFO`.
     Info(InfoText),
-    /// A change of the scripts that the nodes know, or a question about them.
+    /// A change or a query of the cluster's loaded scripts.
     KnownScripts(KnownScriptsRequest),
     /// A message to subscribers.
     Publish(Message),
-    /// Where the nodes of the cluster are.
+    /// A query of the cluster's nodes and their addresses.
     Cluster(ClusterRequest),
-    /// A question about subscribers, to all nodes.
+    /// A `PUBSUB` query, sent to all nodes.
     Pubsub(Question, Viewer),
     /// A change of the cluster's users.
     Users(UsersChange),
@@ -93,12 +93,13 @@ pub enum Compound {
     Notifications(NotificationsRequest),
 }
 
-/// What needs the changes of all keys from now on.
+/// A request that needs the feed of key changes to be running.
 #[derive(Clone, Copy, Debug)]
 pub enum NotificationsRequest {
-    /// These events are published. `is_same`: as far as this node knows they are already.
+    /// Sets the classes of keyspace events to publish. `is_same`: this node's copy of the setting
+    /// already has that value.
     Set { classes: Classes, is_same: bool },
-    /// A client tracks keys.
+    /// A client turns key tracking on.
     Track,
 }
 
@@ -106,9 +107,9 @@ pub enum NotificationsRequest {
 #[derive(Debug)]
 pub struct UsersChange {
     pub edit: UsersEdit,
-    /// All lists are lost: a new one begins.
+    /// True if every copy of the user list is lost, and this change starts a new one.
     pub begins: bool,
-    /// Who orders it, and from where.
+    /// The user name and the address of the client that requests the change.
     pub by: (Bytes, SocketAddr),
 }
 
@@ -120,7 +121,7 @@ pub enum UsersEdit {
     Remove(Vec<Bytes>),
 }
 
-/// Rows to read, in order.
+/// The arguments of a `FLOTILLA.RANGE` read.
 #[derive(Debug)]
 pub struct RangeRead {
     pub database: Database,
@@ -131,63 +132,63 @@ pub struct RangeRead {
     pub viewer: Viewer,
 }
 
-/// One call of `SCAN`.
+/// The arguments of one `SCAN` request.
 #[derive(Debug)]
 pub struct Scan {
     pub database: Database,
-    /// The cursor of the previous call; 0 starts a scan.
+    /// The cursor that the previous request returned; 0 starts a scan.
     pub cursor: u64,
     pub pattern: Option<Glob>,
-    /// The name of the type that is wanted.
+    /// `TYPE`: only keys of the type with this name are returned.
     pub kind: Option<Bytes>,
     /// Maximum number of keys to read.
     pub rows_max: u32,
     pub viewer: Viewer,
 }
 
-/// A change of what a client listens to, in the order of the arguments.
+/// A request to subscribe or unsubscribe, applied in the order of its arguments.
 #[derive(Debug)]
 pub struct Subscription {
-    /// False: the client listens no longer.
+    /// True to subscribe, false to unsubscribe.
     pub begins: bool,
     pub is_pattern: bool,
-    /// Channels or patterns; none: all that the client listens to.
+    /// The channels or patterns. If empty, all that the client subscribes to.
     pub names: Vec<Bytes>,
 }
 
-/// A text whose last lines need a count of the keys.
+/// The text of `INFO`, whose last lines need a count of the keys.
 #[derive(Debug)]
 pub struct InfoText {
-    /// The text before those lines.
+    /// The text before the lines with key counts.
     pub text: String,
     /// Estimated number of keys.
     pub keys_estimate: u64,
-    /// The last lines if there is no time to count.
+    /// The lines to use if there is no time to count the keys.
     pub lines_now: String,
 }
 
-/// What `SCRIPT` does beyond this node.
+/// The `SCRIPT` subcommands that involve the cluster's loaded scripts.
 #[derive(Debug)]
 pub enum KnownScriptsRequest {
     /// Makes a script known to all nodes.
     Load { digest: Digest, source: Bytes },
-    /// Whether scripts are known.
+    /// Checks which of these scripts are loaded. `None` stands for an invalid digest.
     Exist(Vec<Option<Digest>>),
     /// Forgets all scripts.
     Flush,
 }
 
-/// A question about the nodes of the cluster.
+/// A `CLUSTER` request that lists the nodes.
 #[derive(Debug)]
 pub struct ClusterRequest {
     pub view: ClusterView,
-    /// This node, as the client reaches it.
+    /// This node's address, as the client reaches it.
     pub own: Endpoint,
     /// The version of the protocol for the reply.
     pub protocol: Protocol,
 }
 
-/// The forms in which clients ask for the nodes.
+/// The `CLUSTER` subcommands that describe the nodes.
 #[derive(Clone, Copy, Debug)]
 pub enum ClusterView {
     Info,
@@ -197,12 +198,12 @@ pub enum ClusterView {
 }
 
 impl Compound {
-    /// True if it may change data.
+    /// True if the request may change data.
     pub fn is_write(&self) -> bool {
         matches!(self, Compound::Delete(_) | Compound::Clear(_) | Compound::Transaction(_))
     }
 
-    /// The keys that it touches; `None` if it may touch any.
+    /// The keys that the request touches; `None` if it may touch any.
     pub fn keys(&self) -> Option<&[Bytes]> {
         match self {
             Compound::GetMany(keys)
@@ -210,7 +211,8 @@ impl Compound {
             | Compound::Delete(keys)
             | Compound::Watch(keys)
             | Compound::Lcs { keys, .. } => Some(keys),
-            // Messages keep their order among all requests.
+            // A transaction that publishes conflicts with all requests, so that messages keep their
+            // order.
             Compound::Transaction(plan) => plan.steps.messages.is_empty().then_some(&plan.keys),
             Compound::KnownScripts(_) | Compound::Pubsub(..) | Compound::Cluster(_) => Some(&[]),
             Compound::Scan(_)
@@ -233,15 +235,15 @@ impl Compound {
 pub enum CallAction {
     /// Nothing: this is the reply.
     Reply(Bytes),
-    /// The execution of a plan.
+    /// Execute this plan on the call's overlay.
     Plan(Plan),
-    /// The keys that match, and have the type with this name.
+    /// List the keys that match `pattern` and have the type named `kind`.
     Keys { pattern: Option<Glob>, kind: Option<Bytes>, form: KeysForm },
-    /// Another database for the rest of the script.
+    /// Select another database for the rest of the script.
     Database(Database),
-    /// A message to subscribers, when the script has taken effect.
+    /// Publish a message once the call has taken effect.
     Publish(Message),
-    /// The shard's time.
+    /// Reply with the shard's clock.
     Time,
 }
 
@@ -254,13 +256,13 @@ impl CallAction {
     }
 }
 
-/// The reply with keys.
+/// The form of the reply to a command that lists keys within a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeysForm {
     List,
-    /// With a cursor, which is always at the end.
+    /// As a `SCAN` reply, whose cursor is always 0.
     Scanned,
     Count,
-    /// One of them.
+    /// One random key.
     Random,
 }

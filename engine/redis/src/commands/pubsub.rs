@@ -1,6 +1,6 @@
 //! `SUBSCRIBE` and its relatives, `PUBLISH` and `PUBSUB`.
 //!
-//! What is absent: the way of the messages (`pubsub`).
+//! What is absent: the delivery of messages (`pubsub`).
 
 use super::answer::CompoundAnswer;
 use super::arguments::{Subcommand, check_subcommand, help, subcommand, value};
@@ -23,13 +23,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The most channels and patterns of one client.
+/// Maximum number of channels and patterns that one client subscribes to.
 const INTERESTS_MAX: usize = 100_000;
 
-/// The most bytes of their names, as [`name_bytes`] counts them.
+/// Maximum total size of the names that one client subscribes to, as [`name_bytes`] counts them.
 const NAMES_BYTES_MAX: usize = 8 << 20;
 
-/// The kinds of `PUBSUB` that ask all nodes.
+/// The subcommands of `PUBSUB`.
 #[derive(Clone, Copy, Debug)]
 enum PubsubSubcommand {
     Channels,
@@ -74,7 +74,7 @@ pub const COMMANDS: &[Command] = commands! {
     }
 };
 
-/// Refuses commands that a subscribed client of protocol 2 could not tell from messages.
+/// Refuses commands whose replies a subscribed RESP2 client could not tell from messages.
 pub fn check(connection: &ConnectionState, command: &Command) -> Result<(), CommandError> {
     let is_allowed = connection.subscriber.is_none()
         || connection.protocol == Protocol::Resp3
@@ -110,7 +110,7 @@ fn subscription(
         )));
     }
     arguments.iter_from(1).try_for_each(|name| check_name(&request.server.options, name))?;
-    // Copied, because they must not keep the receive buffer alive.
+    // Copy the names, so that they do not keep the receive buffer alive.
     let names = arguments.iter_from(1).map(Bytes::copy_from_slice).collect();
     Ok(Plan::Subscription(Subscription { begins, is_pattern, names }))
 }
@@ -123,7 +123,7 @@ fn check_name(options: &RespOptions, name: &[u8]) -> Result<(), CommandError> {
     }
 }
 
-/// Changes what a client listens to, and confirms each change.
+/// Changes a client's subscriptions, and confirms each change.
 pub fn subscribe(
     server: &ServerState,
     connection: &mut ConnectionState,
@@ -172,7 +172,8 @@ fn name_of(interest: &Interest, is_pattern: bool) -> Option<Bytes> {
     }
 }
 
-/// Writes a message to a subscriber, unless it is a notification about a key that its user may not know.
+/// Writes a message to a subscriber, unless it is a keyspace notification about a key that is
+/// hidden from its user.
 pub fn write_message(
     user: &User,
     pattern: Option<&Bytes>,
@@ -205,7 +206,8 @@ fn message(scope: Scope<'_>, arguments: &Arguments) -> Result<Message, CommandEr
     Ok(Message { channel: Bytes::copy_from_slice(arguments.get(1)), payload })
 }
 
-/// Sends a message to the subscribers at all nodes, before this returns. The result is how many there are.
+/// Sends a message to the subscribers on all nodes before this returns. The future yields the
+/// number of subscribers.
 pub fn publish<B: Backend>(
     context: &ServerContext<B>,
     message: Message,
@@ -253,7 +255,7 @@ pub async fn ask<B: Backend>(
     };
     let mut out = BytesMut::new();
     let mut replies = Replies::new(&mut out, Protocol::Resp2);
-    // Clients that know the cluster's nodes add the listeners up themselves.
+    // In cluster mode, clients add up the subscriber counts of the nodes themselves.
     let is_local =
         matches!(question, Question::Listeners(_)) && context.server.endpoint.mode.is_some();
     let mut answers = match is_local {

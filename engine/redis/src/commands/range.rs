@@ -2,11 +2,13 @@
 //!
 //! Invariants:
 //!
-//! * A reply contains all rows between the requested start and the returned next key that the user may read. It may
-//!   contain fewer rows than requested, even none, although more follow.
+//! * A reply contains all rows between the requested start and the returned next key that the user
+//!   may read. It may contain fewer rows than requested, even none, although more follow.
 //! * Each page is a linearizable read of one shard; the pages of a reply are not one snapshot.
-//! * Keys are left out only if the client permits it, and only those of a whole shard, which the reply names.
-//! * A user learns no key that it may not know: neither as the next key, nor as the border of a shard.
+//! * Keys are left out only if the client permits it, and only those of a whole shard, which the
+//!   reply names.
+//! * A key that is hidden from the user is never revealed, neither as the next key nor as a shard
+//!   boundary.
 //!
 //! What is absent: cursors in the server's memory. The next position is a key, which is valid at
 //! any node and at any time.
@@ -78,7 +80,7 @@ fn range(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> 
     match (counts, rows, scope.viewer) {
         (false, ..) => {}
         (true, Some(_), _) => return Err(CommandError::SYNTAX),
-        // Counts of small ranges would tell which keys there are.
+        // Counts of small ranges would reveal hidden keys.
         (true, _, Some(_)) => {
             return Err(CommandError::fixed(
                 "NOPERM COUNT is only for users who may know all keys",
@@ -126,7 +128,8 @@ pub async fn run_range<B: Backend>(
         let options = PageOptions { rows_max, bytes_max, reverse: false, keys_only: false };
         let page = match context.backend.page(range.clone(), options, deadline).await {
             Ok(page) => page,
-            // The pages before may have used up the time: the next reply decides.
+            // Earlier pages may have used up the time, so leave it to the next request to find out
+            // whether the shard is unavailable.
             Err(_) if is_partial && pages > 0 => {
                 ranges.put_back(Some(range), false);
                 break;
@@ -158,7 +161,7 @@ pub async fn run_range<B: Backend>(
     Ok(CompoundAnswer::Rows { next, rows, missing })
 }
 
-/// The same for a user who may know only some keys.
+/// As `run_range`, for a user whose ACL rules hide some keys.
 async fn run_limited(
     backend: &impl Backend,
     read: &RangeRead,
@@ -172,7 +175,8 @@ async fn run_limited(
     let FilteredPage { mut rows, mut next, failure } =
         read_filtered(backend, database, user, ranges.clone(), options, deadline).await;
     let mut missing = None;
-    // After some rows the next reply decides, as for other users.
+    // If some rows were read, return them, and leave it to the next request to find out whether the
+    // shard is unavailable.
     if let Some(PageFailure { error, range, was_late }) =
         failure.filter(|_| !is_partial || rows.is_empty())
     {

@@ -6,9 +6,10 @@ use crate::limit::Limit;
 use flotilla_router::RouteError;
 use flotilla_shard::{Answer, CommandFailure, Entry, Kind, WriteOutcome};
 
-/// How the result of one operation becomes a reply. The functions are those of the command's family.
+/// Converts the result of one operation into a reply. The functions are defined by the command's
+/// family.
 ///
-/// They return an error instead of writing it, so that the caller can count it.
+/// The functions return an error instead of writing it, so that the caller can count it.
 #[derive(Clone, Copy, Debug)]
 pub enum ReplyWriter {
     /// A read: the value, or null.
@@ -67,7 +68,7 @@ impl ReplyWriter {
 ///
 /// # Errors
 ///
-/// Why it was not.
+/// The reason why the write failed.
 pub fn outcome(result: WriteResult) -> Result<WriteOutcome, CommandError> {
     match result {
         Ok(WriteOutcome::Failed(failure)) => Err(CommandError::of_failure(failure)),
@@ -80,7 +81,7 @@ pub fn outcome(result: WriteResult) -> Result<WriteOutcome, CommandError> {
 ///
 /// # Errors
 ///
-/// Why it failed as a whole.
+/// The reason why the transaction or call failed as a whole.
 pub fn atomic_outcome(
     result: Result<Answer, RouteError>,
     is_write: bool,
@@ -102,7 +103,7 @@ pub fn atomic_outcome(
 ///
 /// # Errors
 ///
-/// If it has a collection.
+/// `WRONGTYPE` if the row holds a collection.
 pub fn string(row: Option<Entry>) -> Result<Option<Entry>, CommandError> {
     if row.as_ref().is_some_and(|row| row.kind != Kind::String) {
         Err(CommandError::WRONG_TYPE)
@@ -111,7 +112,7 @@ pub fn string(row: Option<Entry>) -> Result<Option<Entry>, CommandError> {
     }
 }
 
-/// A string, or null.
+/// Writes the row's string value, or null if the row is absent or holds a collection.
 pub fn optional(row: Option<Entry>, replies: &mut Replies<'_>) {
     match row.filter(|row| row.kind == Kind::String) {
         Some(row) => replies.bulk(&row.value),

@@ -108,13 +108,14 @@ async fn run_lcs<B: Backend>(
     blocking(context.server.slow_requests.clone(), find).await?.map(CompoundAnswer::Lcs)
 }
 
-/// Runs slow work on a blocking thread, one request at a time. It ends by itself: a connection whose client
-/// reads no replies may not poll this, and must not keep its turn from others.
+/// Runs slow work on a blocking thread, one request at a time. The work runs in its own task: a
+/// connection whose client reads no replies may stop polling this future, and must not hold the
+/// permit meanwhile.
 pub async fn blocking<T: Send + 'static>(
     slow_requests: Arc<Semaphore>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, CommandError> {
-    // If this is dropped before its turn, nothing is done.
+    // Dropping the future before the permit is acquired cancels the work.
     let mut done = JoinSet::new();
     done.spawn(async move {
         let turn = slow_requests.acquire_owned().await.expect("the semaphore is never closed");
@@ -130,7 +131,7 @@ pub async fn blocking<T: Send + 'static>(
     }
 }
 
-/// Runs a request to its end, also if its client is gone.
+/// Runs a request to completion in its own task, even if its client disconnects.
 pub fn detached(
     work: impl Future<Output = Result<CompoundAnswer, CommandError>> + Send + 'static,
 ) -> CompoundFuture {

@@ -29,13 +29,13 @@ const A_SCRIPT: &str = "That of the script, and one round of the keys' group";
 /// Where a script is taken from.
 #[derive(Clone, Copy)]
 enum Source {
-    /// The first argument.
+    /// The first argument is the script's source.
     Given,
-    /// The first argument is its SHA-1.
+    /// The first argument is the script's SHA-1.
     Digest,
 }
 
-/// A subcommand.
+/// The subcommands of `SCRIPT`.
 #[derive(Clone, Copy)]
 enum ScriptSubcommand {
     Exists,
@@ -202,7 +202,7 @@ fn flush(server: &ServerState) -> Plan {
     Plan::Compound(Compound::KnownScripts(KnownScriptsRequest::Flush))
 }
 
-/// The reply within a transaction, which is about this node only.
+/// The reply to a `SCRIPT` subcommand within a transaction, where it involves only this node.
 pub fn reply_here(request: &KnownScriptsRequest, server: &ServerState) -> CompoundAnswer {
     match request {
         KnownScriptsRequest::Load { digest, .. } => loaded(digest),
@@ -216,7 +216,7 @@ pub fn reply_here(request: &KnownScriptsRequest, server: &ServerState) -> Compou
     }
 }
 
-/// Asks or changes all nodes.
+/// Executes `SCRIPT LOAD`, `EXISTS` or `FLUSH` on the cluster's loaded scripts.
 pub async fn run_known_scripts<B: Backend>(
     context: Arc<ServerContext<B>>,
     request: KnownScriptsRequest,

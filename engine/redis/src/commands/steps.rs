@@ -19,7 +19,8 @@ use std::collections::VecDeque;
 pub struct Steps {
     pub steps: Vec<Step>,
     pub replies: Vec<StepReply>,
-    /// Messages that leave when the steps have taken effect, with the places of their replies.
+    /// Pub/Sub messages to publish once the steps have taken effect, each with the index of its
+    /// reply.
     pub messages: Vec<(usize, Message)>,
     /// The keys of the steps.
     pub keys: Vec<Bytes>,
@@ -28,13 +29,13 @@ pub struct Steps {
 /// How the reply of one command is created.
 #[derive(Debug)]
 pub enum StepReply {
-    /// Encoded already.
+    /// A reply that is already encoded.
     Encoded(Bytes),
     /// An error.
     Failed(CommandError),
-    /// Known already, as text.
+    /// A text reply that is already known.
     Text(String),
-    /// From the result of one step.
+    /// The reply is made from the result of one step.
     Single(ReplyWriter),
     /// The values of this many reads.
     Values(usize),
@@ -52,7 +53,7 @@ impl Steps {
         steps
     }
 
-    /// Adds a command that is not replied yet.
+    /// Adds the plan of a command that has no reply yet.
     pub fn add(&mut self, planned: Plan) {
         let reply = match planned {
             Plan::Single { operation, reply } => {
@@ -155,8 +156,8 @@ impl Steps {
         self.replies.iter().any(|reply| matches!(reply, StepReply::Lcs(_)))
     }
 
-    /// The results of the commands, whose steps had these outcomes. Their values have `reply_bytes_max` bytes
-    /// together at most.
+    /// Converts the `outcomes` of the steps into the results of the commands. Values beyond a total
+    /// of `reply_bytes_max` bytes are replaced by errors.
     ///
     /// # Errors
     ///

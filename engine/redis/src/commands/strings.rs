@@ -1,4 +1,4 @@
-//! Commands on values, `GET` and `SET` foremost.
+//! Commands on string values, such as `GET` and `SET`.
 
 use super::arguments::{integer, key, keys_from, read, value};
 use super::command::{
@@ -55,10 +55,10 @@ pub const COMMANDS: &[Command] = commands! {
     }
 };
 
-/// Longer strings are not numbers.
+/// Maximum length of the text of a floating-point number; longer strings are not numbers.
 const NUMBER_BYTES_MAX: usize = 5 * 1024;
 
-/// The longest value of Redis.
+/// The maximum length of a string in Redis.
 const REDIS_VALUE_BYTES_MAX: u64 = 512 << 20;
 
 fn get_range(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> {
@@ -164,7 +164,7 @@ fn set_range(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandErr
         .map_err(|_| CommandError::fixed("ERR offset is out of range"))?;
     let (key, value) = (key(scope, arguments, 1)?, value(scope, arguments, 3)?);
     if value.is_empty() {
-        // Changes nothing, not even the length.
+        // An empty value changes nothing, so only read the length.
         return Ok(Plan::Single { operation: Operation::Get { key }, reply: LENGTH });
     }
     let end = offset.saturating_add(value.len() as u64);
@@ -204,13 +204,13 @@ fn longest_subsequence(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, 
     Ok(Plan::Compound(Compound::Lcs { keys, options }))
 }
 
-/// The length of the value, or 0.
+/// Replies with the length of the value, or 0 if the key is absent.
 const LENGTH: ReplyWriter = ReplyWriter::Row(|row, replies| {
     replies.integer(super::reply::string(row)?.map_or(0, |row| row.value.len() as i64));
     Ok(())
 });
 
-/// The value that was there before, or null.
+/// Replies with the key's previous value, or null.
 const PREVIOUS: ReplyWriter = ReplyWriter::Write(|result, replies| {
     match outcome(result)? {
         WriteOutcome::Put { previous, .. } => optional(previous, replies),
@@ -243,7 +243,7 @@ fn is_stored(result: WriteResult, replies: &mut Replies<'_>) -> Result<(), Comma
     Ok(())
 }
 
-/// `OK`.
+/// Replies `OK` to `MSET`.
 fn all_stored(result: WriteResult, replies: &mut Replies<'_>) -> Result<(), CommandError> {
     match outcome(result)? {
         WriteOutcome::Batch { .. } => replies.ok(),

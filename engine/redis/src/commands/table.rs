@@ -78,7 +78,8 @@ fn find_long(name: &[u8]) -> Option<&'static Command> {
     SORTED.iter().find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Stands for names that cannot be packed. No name is packed to it, since it ends in a zero byte.
+/// The placeholder for names that cannot be packed. No name packs to this value, since it ends in a
+/// zero byte.
 const TOO_LONG: u128 = 1 << 8;
 
 /// Packs up to sixteen bytes into an integer, with letters in lower case.

@@ -1,7 +1,8 @@
 //! Expiry times in arguments.
 //!
-//! Relative times are resolved by the shard's leader, whose timestamp on the command is the "now"
-//! of every replica. This node's clock only serves to check that a time can be represented.
+//! Relative times are resolved by the shard's leader: every replica uses the leader's timestamp on
+//! the command as the current time. This node's clock only serves to check that a time can be
+//! represented.
 
 use crate::codec::{Arguments, parse_integer};
 use crate::error::CommandError;
@@ -22,7 +23,7 @@ pub enum Unit {
 pub struct TimeFormat {
     /// The unit of the number.
     pub unit: Unit,
-    /// True: since the Unix epoch. False: from now.
+    /// True if the time counts from the Unix epoch, false if from now.
     pub absolute: bool,
 }
 

@@ -11,8 +11,9 @@
 //! * A transaction has an effect only if every watched key still has the version that it had at the
 //!   `WATCH`, or is still absent.
 //! * No command of a failed transaction is executed.
-//! * A [`Limit`] of one command fails the transaction. Shards below format 20 go on after such a step, and `LCS` is computed
-//!   after the steps, so the leader executes these transactions too.
+//! * A command that hits a [`Limit`] fails the whole transaction. Shards below format 20 continue
+//!   after such a step, and `LCS` is computed after the steps, so transactions that are affected by
+//!   this are sent as calls too.
 
 use super::answer::{CompoundAnswer, CompoundFuture, StepAnswer};
 use super::arguments::keys_from;
@@ -70,7 +71,7 @@ pub struct TransactionPlan {
 ///
 /// # Errors
 ///
-/// If it cannot be part of a transaction, which fails then.
+/// If the command cannot be part of a transaction. The transaction then fails.
 pub fn queue(request: &mut Request<'_>) -> Result<bool, CommandError> {
     let (command, server) = (request.command, request.server);
     let Some(transaction) = request.connection.transaction.as_mut() else { return Ok(false) };
@@ -168,15 +169,17 @@ fn exec(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     })
 }
 
-/// True if only the leader can execute the commands.
+/// True if the queued commands must be sent as a call, because only the leader can execute them.
 ///
 /// # Errors
 ///
-/// If it may be of a release that would refuse some of them, and execute the others.
+/// If the leader may run an earlier release that would refuse some of the commands and execute the
+/// others.
 fn needs_call(server: &ServerState, queued: &[(&Command, Arguments)]) -> Result<bool, Limit> {
     let has = |is_such: &dyn Fn(&Command) -> bool| queued.iter().any(|(it, _)| is_such(it));
     let info = &server.info;
-    // Until the shard has collections, the first release that knows them refuses only the command that creates one.
+    // While a shard's format has no collections, the first release that supports them refuses only
+    // the command that creates one.
     if has(&|it| matches!(it.planner, Planner::Call(_)))
         && !info.leaders_read(FORMAT_20)
         && (!info.leaders_read(FORMAT_19)
@@ -188,7 +191,8 @@ fn needs_call(server: &ServerState, queued: &[(&Command, Arguments)]) -> Result<
     Ok(has(&|it| it.is_call() || classes.is_on() && may_cause_events(it, classes)))
 }
 
-/// True if the steps of the commands would go on after one has met a limit, which a call does not.
+/// True if the transaction should be a call because, as plain steps, it would continue after a
+/// command hits a limit. A call aborts instead.
 fn is_safer_as_call(server: &ServerState, queued: &[(&Command, Arguments)]) -> bool {
     queued.len() > 1
         && queued.iter().any(|(it, _)| it.is_limited_by_rows(server))
@@ -199,7 +203,7 @@ fn is_safer_as_call(server: &ServerState, queued: &[(&Command, Arguments)]) -> b
 ///
 /// # Errors
 ///
-/// The first error of a command that fails all of them.
+/// The first error that fails the whole transaction rather than a single command.
 fn plan_transaction(
     request: &mut Request<'_>,
     queued: Vec<(&'static Command, Arguments)>,
@@ -321,7 +325,7 @@ pub fn run_transaction<B: Backend>(
     if is_detached { detached(done) } else { Box::pin(done) }
 }
 
-/// The results of a transaction that has taken effect. Then its messages are sent.
+/// Builds the results of a transaction that has taken effect, and publishes its messages.
 async fn answer_steps<B: Backend>(
     context: &ServerContext<B>,
     mut steps: Steps,

@@ -13,7 +13,7 @@
 use bytes::BytesMut;
 use std::collections::VecDeque;
 
-/// A larger buffer is released when it is empty.
+/// An empty output buffer is freed if its capacity exceeds this.
 const KEPT_BYTES_MAX: usize = 256 * 1024;
 
 /// Reply bytes, and the number of those already written to the socket.
@@ -45,7 +45,7 @@ impl Output {
                 self.bytes = BytesMut::new();
             }
         } else if self.written >= KEPT_BYTES_MAX.max(self.bytes.len() / 2) {
-            // At least half of the bytes are dropped, so that few are copied.
+            // Compact only when at least half of the buffer is sent, so that few bytes are copied.
             self.bytes = BytesMut::from(self.unsent());
             self.written = 0;
         }
@@ -67,7 +67,7 @@ impl ReadAhead {
         self.bytes
     }
 
-    /// The memory that they occupy.
+    /// The memory that the chunks occupy.
     pub(super) fn held_bytes(&self) -> usize {
         self.held_bytes
     }

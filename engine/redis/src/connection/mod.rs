@@ -87,7 +87,8 @@ const TURN_REQUESTS: usize = 64;
 /// Bytes that a connection reads before it yields.
 const TURN_BYTES: usize = 256 * 1024;
 
-/// Requests that a client without a login gets in one turn: guessing passwords must not slow others down.
+/// Requests per turn for a client that has not logged in, so that password guessing cannot slow
+/// other clients down.
 const UNAUTHENTICATED_TURN_REQUESTS: usize = 2;
 
 /// How long a client may read none of its replies while unread replies use up the memory that other
@@ -100,17 +101,20 @@ const READ_BYTES_MAX: usize = 64 * 1024;
 /// After this many received bytes of a request, the buffer is sized by the announced length.
 const BELIEVED_BYTES: usize = 1 << 20;
 
-/// After this time without progress the client may just be a slow reader: see
-/// [`Socket::write_now`].
+/// After writes have been blocked for this long, try writing directly: the client may just be a
+/// slow reader. See [`Socket::write_now`].
 const POLLED_FOR: Duration = Duration::from_millis(500);
 
-/// Requests that a connection has in flight while requests wait for the node.
+/// Maximum number of requests that a connection has in flight while requests wait in the node's
+/// admission queue.
 const CROWDED_REQUESTS_MAX: usize = 16;
 
-/// Replies of at least this size are counted over all connections before they arrive.
+/// Expected replies of at least this size are accounted for across all connections before they
+/// arrive.
 const LARGE_REPLY_BYTES: usize = 64 * 1024;
 
-/// Bytes that are searched per turn: for small requests some tenths of a millisecond of work.
+/// Bytes per turn that load shedding scans for request boundaries: some tenths of a millisecond of
+/// work for small requests.
 const PIECE_BYTES: usize = 64 * 1024;
 
 /// Bytes that a client may have sent before it began to read: the capacity of the socket buffers on
@@ -120,7 +124,7 @@ const IN_TRANSIT_BYTES_MAX: usize = 16 << 20;
 /// Number of replies to dropped requests that count as one request of a turn.
 const REPLIES_PER_REQUEST: u64 = 64;
 
-/// Where a client of protocol 2 gets them.
+/// The Pub/Sub channel on which RESP2 clients get tracking invalidations.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// How long a client may take to read its last replies and to close its end.
@@ -141,18 +145,21 @@ pub struct Connection<B: Backend, S> {
     decoder: Decoder,
     arguments: Arguments,
     pipeline: Pipeline<B>,
-    /// The next request, while it waits for earlier ones.
+    /// The next request, if it is planned but must wait for earlier ones before it enters the
+    /// pipeline.
     stalled: Option<PlannedRequest>,
-    /// Why no request is accepted before the last one has its reply.
+    /// If set, no further request is accepted until the last one has its reply.
     barrier: Barrier,
-    /// The blocking command that is awaited, for checking its rights again.
+    /// The arguments of the blocking command in progress, kept to recheck its permissions when the
+    /// users change.
     blocking_request: Vec<Bytes>,
     /// Operations of the pipeline that are not started yet.
     batch: Vec<Operation>,
-    /// A later request waits, perhaps for one of these.
+    /// True if a later request is waiting, perhaps for an operation in `batch`. The batch is then
+    /// merged with the waiting requests before it starts.
     has_repeated: bool,
     output: Output,
-    /// The stream may hold bytes of replies itself.
+    /// True if the stream may still buffer reply bytes itself and needs a flush.
     is_unflushed: bool,
     /// Buffer for replies that must wait for earlier ones.
     scratch: BytesMut,
@@ -164,7 +171,7 @@ pub struct Connection<B: Backend, S> {
     closing: bool,
     /// The client gets time to read the reason before the connection is closed.
     linger: bool,
-    /// The server's state.
+    /// The server's shutdown phase, as this connection last saw it.
     stop: Shutdown,
     /// The client has recently sent requests without waiting for replies.
     is_pipelining: bool,
@@ -188,7 +195,8 @@ enum Barrier {
     Watch,
     /// A transaction that selects a database if it takes effect.
     Exec,
-    /// A change of the users, which may change the rights of this one; or of what is notified.
+    /// A change of the users, which may affect this client's permissions, or a change of keyspace
+    /// notifications or tracking.
     Users,
     /// A command that may wait for elements.
     Blocking,
@@ -241,20 +249,21 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         }
     }
 
-    /// Keeps a place among the clients that have not logged in until this one has.
+    /// Holds `lobby_seat`, a slot among the limited unauthenticated connections, until the client
+    /// has logged in.
     pub fn with_lobby_seat(mut self, lobby_seat: Option<Seat>) -> Self {
         self.state.lobby_seat = lobby_seat.filter(|_| self.state.needs_login);
         self
     }
 
-    /// The client may do everything.
+    /// Gives the client all permissions, as a local operator.
     pub fn of_administrator(mut self) -> Self {
         self.state.become_local();
         self.decoder.limit(self.context.server.options.decoder_limits(false));
         self
     }
 
-    /// The client has shown the certificate of this user, and needs no password.
+    /// Logs the client in as the user named by its TLS certificate, if any, without a password.
     pub fn of_user(mut self, user: Option<String>) -> Self {
         if let Some(user) = user {
             self.state.certify(&user);
@@ -273,7 +282,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         connection
     }
 
-    /// True if the client has yet to log in. While the node starts, that may only be because it does not know its users.
+    /// True if the client has yet to log in. Always false while the node starts, when the login may
+    /// only be pending because the users are not loaded.
     fn is_unauthenticated(&self) -> bool {
         self.state.needs_login && self.context.server.loading.is_none()
     }
@@ -302,15 +312,15 @@ impl<B> Drop for Registration<B> {
 /// Whether and how the server ends its connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shutdown {
-    /// Serve normally.
+    /// No shutdown: serve normally.
     Not,
     /// Continue at another server, as [`MovedConnection`].
     Move,
-    /// Execute requests as before: the server ends soon.
+    /// The server stops soon, but requests are still executed.
     Soon,
     /// Answer requests with an error, so that clients turn to another node.
     Late,
-    /// As `Late`, and close when no more arrive.
+    /// As `Late`, and close the connection when no more requests arrive.
     Closing,
     /// Accept no more requests; complete those in flight, and close.
     Last,
@@ -356,7 +366,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let requests = if may_take { share } else { 0 };
         self.turn = Turn { requests, bytes: TURN_BYTES };
         loop {
-            // The call that announces a change may come after a message or an element that followed it.
+            // Check for changed users here: the wake-up that announces the change may arrive after
+            // a message or an element that followed the change.
             if self.is_listening() {
                 self.take_users();
             }
@@ -370,7 +381,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 Err(SlowSubscriber) => return Poll::Ready(()),
             }
             if self.pipeline.is_waiting() {
-                // Those that have ended meanwhile keep no others waiting.
+                // Poll all requests first, so that those that have finished no longer hold back the
+                // waiting ones.
                 self.pipeline.poll_all(context);
                 self.start_waiting();
                 progressed = true;
@@ -414,8 +426,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         }
     }
 
-    /// Updates memory accounting, releases unused buffers, and detects a client that does not read
-    /// its replies: then it is ready, and the connection is closed.
+    /// Updates memory accounting and releases unused buffers. Returns `Ready`, which closes the
+    /// connection, if the client has not read its replies for too long.
     fn poll_housekeeping(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let unsent = self.unsent();
         let idle = self.pipeline.len() == usize::from(self.is_blocked()) && unsent == 0;
@@ -554,8 +566,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         Ok(wrote)
     }
 
-    /// Reads if there is room for more requests, or stores them undecoded if the client reads no
-    /// replies. Returns true if bytes or the end of the stream arrived.
+    /// Reads from the socket if more requests may be accepted, or stores them undecoded if the
+    /// client reads no replies. Returns true if bytes or the end of the stream arrived.
     fn poll_read(&mut self, context: &mut Context<'_>) -> std::io::Result<bool> {
         if self.turn.requests == 0 || self.turn.bytes == 0 || self.closing {
             return Ok(false);
@@ -567,7 +579,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             return self.poll_read_ahead(context);
         }
         if self.read_ahead.bytes() > 0 {
-            // The stored bytes come first, and there is room for them now.
+            // The stored bytes come first, and can be decoded now.
             return Ok(true);
         }
         if self.ended {
@@ -581,9 +593,9 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let wanted = wanted_bytes(missing, self.input.len(), self.read_bytes);
         if self.input.capacity() - self.input.len() < wanted.min(READ_BYTES_MIN) {
             if self.throttle.is_refused() {
-                // An admitted request keeps the buffer alive that it was read into, with all
-                // the requests that were refused with it. Growing the buffer would keep the capacity of the
-                // largest one before.
+                // Allocate a new, small buffer. An admitted request keeps its receive buffer alive,
+                // including all refused requests in it, and growing the old buffer would keep its
+                // largest earlier capacity.
                 let mut input = BytesMut::with_capacity(self.input.len() + wanted);
                 input.extend_from_slice(&self.input);
                 self.input = input;
@@ -606,12 +618,12 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     /// Receives and stores requests of a client that reads no replies. This does not count as
     /// progress of the connection.
     fn poll_read_ahead(&mut self, context: &mut Context<'_>) -> std::io::Result<bool> {
-        // Replies were written just now: the remaining ones are those that the client does not
-        // read.
+        // A write was just attempted, so any unsent replies are ones that the client is not
+        // reading.
         if self.ended || self.unsent() == 0 {
             return Ok(false);
         }
-        // The memory for this is that of clients with a login.
+        // Read-ahead memory is reserved for clients that have logged in.
         if self.is_unauthenticated() {
             return Ok(false);
         }
@@ -727,7 +739,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
     /// Decodes the next request from the input.
     fn decode(&mut self) -> Result<Decoded, ProtocolError> {
-        // The search starts over if the client stops reading replies again.
+        // Abandon load shedding's search for request boundaries. It starts over if the client stops
+        // reading replies again.
         self.shedding.take_if(|shedding| shedding.is_searching());
         let decoded = self.decoder.decode(&mut self.input, &mut self.arguments)?;
         if decoded != Decoded::Incomplete
@@ -802,7 +815,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 self.start_or_wait(request, deadline);
             }
             Err(error) => {
-                // Some libraries do not read this error, and would wait for messages for ever.
+                // Close the connection: some client libraries ignore this error and would wait for
+                // messages forever.
                 self.closing |= self.context.server.loading.is_some() && command.is_subscription();
                 self.refuse(error, format);
             }
@@ -831,7 +845,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     fn refuse_unplanned(&mut self, error: CommandError) {
         self.arguments.clear();
         self.state.note_refused();
-        // `CLIENT CACHING` was about this request.
+        // A preceding `CLIENT CACHING` applied to this request and is used up, except within a
+        // transaction.
         let is_queued = self.state.transaction.is_some();
         self.state.tracker.iter_mut().for_each(|tracker| tracker.has_opted &= is_queued);
         let format = self.format();
@@ -857,7 +872,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     }
 }
 
-/// What is kept of a request in case that it is slow.
+/// The summary of a request that the slow log needs, in case it turns out slow.
 fn summary(command: &Command, arguments: &Arguments) -> CommandSummary {
     let first =
         usize::try_from(command.keys.first).ok().filter(|at| (1..arguments.len()).contains(at));
@@ -883,7 +898,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         debug_assert_eq!(self.barrier, Barrier::Nothing, "no request starts behind a barrier");
         let PlannedRequest { plan, access, format, request_bytes, summary } = request;
         if let Plan::Subscription(change) = plan {
-            // All earlier replies are written.
+            // A subscription is admitted only into an empty pipeline, so all earlier replies are
+            // already written.
             self.write_messages();
             let mut replies = Replies::new(self.output.buffer(), format.protocol);
             return subscribe(&self.context.server, &mut self.state, change, &mut replies);
@@ -924,7 +940,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 unreachable!("a request with a reply is not started")
             }
         };
-        // A wait for elements is no slowness.
+        // Blocking commands are not timed for the slow log.
         let timed = (!self.is_blocked()).then_some((summary, deadline - timeout));
         self.pipeline.push(work, access, read_retry, format, request_bytes, timed);
         self.account_expected_replies();
@@ -976,8 +992,9 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
 /// Backpressure: how far the connection may read ahead.
 ///
-/// While the node's admission queue is long, each connection has only a few requests in flight and its socket is not read
-/// further, so the requests of a long pipeline take turns with those of other clients.
+/// While requests wait in the node's admission queue, each connection has only a few requests in
+/// flight and its socket is not read further, so the requests of a long pipeline take turns with
+/// those of other clients.
 impl<B: Backend, S: Socket> Connection<B, S> {
     /// True if another request may be accepted. Requests in flight count with the expected size of
     /// their replies.
@@ -996,7 +1013,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 return false;
             }
         }
-        // A refused connection does not read ahead: its errors wait for earlier replies anyway.
+        // A connection with refused requests keeps few in flight: its errors wait for earlier
+        // replies anyway.
         let requests_max = match self.throttle.is_refused() {
             true => options.pipeline_requests_max.min(TURN_REQUESTS),
             false => options.pipeline_requests_max,
@@ -1010,7 +1028,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             && unsent < self.unread_bytes_max()
     }
 
-    /// Polls requests that are not answered yet, so that they make progress: all of them while some may wait for the node.
+    /// Polls unanswered requests so that they make progress. While requests wait for admission, all
+    /// are polled, since any may be among them.
     fn poll_behind(&mut self, context: &mut Context<'_>) {
         let is_crowded = self.context.server.budget.is_crowded();
         match is_crowded {
@@ -1174,15 +1193,17 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
 /// Blocking commands.
 ///
-/// No later request is accepted before the reply to a blocking command. The socket is read all the same: the end of the
-/// stream comes behind those requests, and no element may be taken for a client that has left.
+/// No later request is accepted before the reply to a blocking command. The socket is still read:
+/// the end of the stream comes after those requests, and no element may be taken for a client that
+/// has disconnected.
 impl<B: Backend, S: Socket> Connection<B, S> {
     /// True while the last request is a blocking command without a reply.
     fn is_blocked(&self) -> bool {
         self.barrier == Barrier::Blocking
     }
 
-    /// Interrupts the command if its client has left or the server stops. To be called before the command is polled.
+    /// Interrupts the blocking command if its client has disconnected or the server stops. Call
+    /// this before polling the command.
     fn poll_blocked(&mut self, context: &mut Context<'_>) -> std::io::Result<()> {
         while !self.ended
             && self.shedding.is_none()
@@ -1201,20 +1222,22 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         Ok(())
     }
 
-    /// True if more bytes may be stored behind the command. A client that has sent none is always read.
+    /// True if more bytes may be buffered behind the blocking command. Always true while none are,
+    /// so that a disconnect is noticed.
     fn may_buffer_behind(&self) -> bool {
         let bytes = self.read_ahead.bytes();
         bytes == 0 || bytes < self.pipeline_bytes_max() && self.accounting.may_read_ahead()
     }
 }
 
-/// Changes of users, which end what the connection has begun and may no longer do.
+/// Changes of users: ending what the connection has started but is no longer permitted to do.
 ///
 /// A blocking command makes no new attempt once its rights are gone. An attempt in flight is awaited and answered, because it
 /// may have taken an element. A subscription or blocking command that waits for earlier requests is checked again. Running
 /// subscriptions are checked by [`ConnectionState::take_users`], and queued commands by `EXEC`.
 impl<B: Backend, S: Socket> Connection<B, S> {
-    /// Takes up changes of the users.
+    /// Applies changes of the user list to the connection, its blocking command and its stalled
+    /// request.
     fn take_users(&mut self) {
         let server = &self.context.server;
         if self.state.knows_users(&server.access) {
@@ -1242,7 +1265,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     }
 }
 
-/// False for a subscription or a blocking command that the user may not begin. `None` has no rights.
+/// False for a subscription or a blocking command that `user` is not permitted to start. `None` is
+/// a user without permissions.
 fn may_start(user: Option<&User>, plan: &Plan) -> bool {
     match plan {
         Plan::Subscription(change) if change.begins => user.is_some_and(|user| {
@@ -1275,7 +1299,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         }
     }
 
-    /// Writes messages to the output buffer while there is room; true if there were any.
+    /// Writes Pub/Sub messages until the output buffer is full enough to send; true if there were
+    /// any.
     fn poll_messages(&mut self, context: &mut Context<'_>) -> Result<bool, SlowSubscriber> {
         let mut progressed = false;
         let Some(subscriber) = &self.state.subscriber else { return Ok(progressed) };
@@ -1286,7 +1311,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             write_message(&self.state.user, pattern.as_ref(), &message, &mut replies);
             progressed = true;
         }
-        // All connections together may hold only so much.
+        // The limit is lower while all connections together hold too much unread output.
         let bytes_max = if self.accounting.is_scarce() { WRITE_BYTES } else { UNREAD_BYTES_MAX };
         match subscriber.unread_bytes() {
             Some(bytes) if bytes <= bytes_max => Ok(progressed),
@@ -1304,7 +1329,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
 /// Invalidations for `CLIENT TRACKING`, which are written between replies.
 impl<B: Backend, S: Socket> Connection<B, S> {
-    /// Called when a request is planned. `is_in_flight`: it is about to enter the pipeline.
+    /// Updates client tracking after a request is planned. `is_in_flight`: the request is about to
+    /// enter the pipeline.
     fn note_tracked(&mut self, command: &Command, is_in_flight: bool) {
         let Some(tracker) = &mut self.state.tracker else { return };
         let earlier = self.pipeline.replied() + self.pipeline.len() as u64;
@@ -1312,7 +1338,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         tracker.has_opted &= command.name == "client" || self.state.transaction.is_some();
     }
 
-    /// Writes invalidations to the output buffer if there is room; true if there were any.
+    /// Writes invalidations to the output buffer unless it is full; true if there were any.
     fn poll_invalidations(&mut self, context: &Context<'_>) -> bool {
         let has_any = self.state.tracker.is_some() || self.state.client.redirected.is_filled();
         if !has_any || self.unsent() >= self.unread_bytes_max() {
@@ -1324,7 +1350,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         }
         if let Some(tracker) = &mut self.state.tracker {
             let mut invalid = tracker.take_due(self.pipeline.replied(), context.waker());
-            // Keys that the client has not named are shown as `KEYS` would.
+            // In broadcast mode, leave out keys that are hidden from the user, as `KEYS` does.
             if invalid.is_broadcast {
                 invalid.keys.retain(|key| self.state.user.may_know(key));
             }
@@ -1357,7 +1383,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
     fn write_invalid(&mut self, invalid: &Invalidations) {
         let protocol = self.state.protocol;
-        // Such a client would take them for replies.
+        // An unsubscribed RESP2 client would mistake invalidations for replies.
         if protocol == Protocol::Resp2 && self.state.subscriber.is_none() {
             return;
         }
@@ -1375,7 +1401,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     }
 }
 
-/// Invalidates everything instead of naming a key that the user may not know, or no longer: it may be cached.
+/// Replaces the invalidations by a full flush if they name a key that is hidden from the user. The
+/// client may have cached it before losing access.
 fn known_to(user: &User, mut invalid: Invalidations) -> Invalidations {
     if invalid.keys.iter().any(|key| !user.may_know(key)) {
         invalid.add_all();
@@ -1396,9 +1423,10 @@ fn write_head(protocol: Protocol, replies: &mut Replies<'_>) {
 
 /// Running the connection to its end: closing it, or moving it to another server.
 ///
-/// While the server stops, received requests are still answered: with their results, or after a while with an error that
-/// guarantees that they had no effect. Idle clients keep their connections for as long, because they would learn of the end
-/// only by their next request, and could not tell whether that was executed.
+/// While the server stops, received requests are still answered: with their results, or after a
+/// while with an error that guarantees that they had no effect. Idle clients keep their connections
+/// just as long. Otherwise they would notice the close only with their next request, and could not
+/// tell whether it was executed.
 ///
 /// Closing a socket with unread bytes makes the kernel drop replies that the client has not read. So if the client may still
 /// be sending, the connection is first shut down for writing only.
@@ -1441,7 +1469,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 let Connection { stream, state, decoder, input, .. } = self;
                 return Some(MovedConnection { stream, state, decoder, input });
             }
-            // Of an idle client nothing is under way.
+            // An idle client has no bytes in transit, so it needs no lingering close.
             Shutdown::Soon | Shutdown::Late | Shutdown::Closing => {
                 self.linger |= self.is_pipelining || !self.input.is_empty();
             }
@@ -1464,7 +1492,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         None
     }
 
-    /// A displaced client must not log in and start writes whose replies it would never get.
+    /// Polls the connection unless it was evicted before logging in. An evicted client must not log
+    /// in and start writes whose replies it would never get.
     fn poll_unless_displaced(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let is_displaced = self.state.needs_login && self.state.client.is_killed();
         if is_displaced { Poll::Pending } else { self.poll(context) }
@@ -1490,7 +1519,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             && !self.is_unflushed
     }
 
-    /// Called when no more bytes are available. Returns true if the connection ends therefore.
+    /// Called when no more bytes are available to read. Returns true if the connection closes as a
+    /// result, during shutdown.
     fn note_drained(&mut self) -> bool {
         self.closing = self.stop == Shutdown::Closing && self.has_answered();
         self.closing

@@ -1,9 +1,9 @@
 //! Load shedding for a client that sends without reading its replies.
 //!
-//! Once the room for stored requests is used up, the client would block in its send, and both sides
-//! would wait for each other. So the connection continues to read, but only finds the ends of
-//! requests, drops and counts them. When the client reads again, it gets the replies to the stored
-//! requests, then one `BUSY` for each dropped request.
+//! Once the read-ahead buffer is full, the client would block in its send, and both sides would
+//! deadlock. So the connection keeps reading, but only finds the ends of requests, and drops and
+//! counts them. When the client reads again, it gets the replies to the stored requests, then one
+//! `BUSY` for each dropped request.
 //!
 //! Invariants:
 //!
@@ -24,7 +24,7 @@ use bytes::BytesMut;
 /// Longer arguments of a dropped request are not buffered.
 const ARGUMENT_BYTES_MAX: usize = 256;
 
-/// Longer requests are not buffered.
+/// Dropped requests longer than this are not buffered.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
 
 /// The dropped requests of one connection.

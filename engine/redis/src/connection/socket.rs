@@ -17,7 +17,8 @@ pub trait Socket: AsyncRead + AsyncWrite + Unpin {
     /// The error of the system call; [`io::ErrorKind::WouldBlock`] if the kernel accepts no bytes.
     fn write_now(&mut self, bytes: &[u8]) -> io::Result<usize>;
 
-    /// True if the other side takes an end without a farewell for an attack.
+    /// True if the stream must be shut down explicitly: a TLS peer treats a close without
+    /// `close_notify` as a truncation attack.
     fn needs_farewell(&self) -> bool {
         false
     }
@@ -31,7 +32,7 @@ impl Socket for Stream {
             Stream::Plain(stream) => {
                 Ok(send(&*stream, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?)
             }
-            // The session has a part of them already.
+            // Bypassing TLS is impossible: its session has already buffered some of the bytes.
             Stream::Encrypted(_) => Err(io::ErrorKind::WouldBlock.into()),
         }
     }

@@ -13,13 +13,16 @@ use tokio::time::Sleep;
 /// Interval of the timer.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Unread replies of all connections hold too much memory beyond this fraction of the budget.
+/// Memory counts as scarce once the unread replies of all connections exceed the node's budget
+/// divided by this.
 const SCARCE_DIVISOR: u64 = 4;
 
-/// Requests are stored for clients that read no replies while both hold less than this fraction.
+/// Read-ahead is allowed while unread replies and stored requests together hold less than the
+/// node's budget divided by this.
 const AHEAD_DIVISOR: u64 = 8;
 
-/// Unread replies, and results that will become replies, may hold at most this fraction.
+/// Unread replies, and results that will become replies, may hold at most the node's budget divided
+/// by this.
 const FULL_DIVISOR: u64 = 2;
 
 /// A slow reader counts as blocked after this many times its longest pause.
@@ -76,8 +79,8 @@ impl Accounting {
         count(&self.expected, &mut self.expected_bytes, bytes as u64);
     }
 
-    /// True if another read with a result of about `bytes` may be started: the results that all
-    /// connections hold or expect leave room for it.
+    /// True if another read with a result of about `bytes` may be started: it fits into the limit
+    /// on the results that all connections hold or expect.
     pub fn may_start_read(&self, bytes: usize) -> bool {
         let held = self.budget.part_bytes(Part::Reads) + self.expected.used_bytes();
         held + bytes as u64 <= self.budget.bytes_max() / SCARCE_DIVISOR
@@ -116,7 +119,7 @@ impl Accounting {
         self.blocked.get_or_insert_with(Instant::now).elapsed()
     }
 
-    /// Records that the client read replies, or even `all`.
+    /// Records that the client has read some replies, or `all` of them.
     pub fn note_taken(&mut self, all: bool) {
         if let Some(blocked) = self.blocked.take() {
             self.pause = self.pause.max(blocked.elapsed());
@@ -174,7 +177,7 @@ impl Drop for Accounting {
     }
 }
 
-/// Changes the part of `account` that is tracked in `counted` to `bytes`.
+/// Sets this connection's share of `account`, which is tracked in `counted`, to `bytes`.
 fn count(account: &Account, counted: &mut u64, bytes: u64) {
     if bytes > *counted {
         account.add(bytes - *counted);

@@ -1,14 +1,16 @@
-//! Room for large requests, from their first bytes until the node has admitted them.
+//! Memory permits for large requests, from their first bytes until the node has admitted them.
 //!
-//! If a thousand clients each send a megabyte, a gigabyte arrives before the node has served the first ones. So
-//! the rest of a large request is received only once it is the connection's turn. Until then it waits in the
-//! socket, where it takes no memory of the node, and its time does not run.
+//! If a thousand clients each send a megabyte, a gigabyte arrives before the node has served the
+//! first ones. So the rest of a large request is received only once the connection has its turn,
+//! that is, permits for the missing bytes. Until then the request waits in the socket, where it
+//! takes none of the node's memory, and its timeout has not started.
 //!
 //! Invariants:
 //!
-//! * The large requests of all connections that have their turn hold a part of the node's budget.
-//! * No connection keeps a turn for long: neither that of a client that sends slowly, nor one whose shard does
-//!   not answer. Without it a request goes on arriving only while few requests wait for the node.
+//! * The large requests that have a turn together hold a bounded part of the node's budget.
+//! * No connection keeps a turn for long, even if its client sends slowly or its shard does not
+//!   answer. After its turn has expired, a request is received further only while few requests wait
+//!   for admission.
 //!
 //! What is absent: small requests, which need no turn.
 
@@ -24,16 +26,16 @@ use tokio::time::Sleep;
 /// A request is large while at least this many of its bytes are missing.
 const MISSING_BYTES_MIN: usize = 16 << 10;
 
-/// The large requests that have their turn may hold this fraction of the budget.
+/// Large requests that have their turn may together hold the node's budget divided by this.
 const BUDGET_PART: u64 = 8;
 
-/// For how long a request has its turn while it arrives.
+/// How long a large request keeps its turn while it is still arriving.
 const ARRIVES_WITHIN: Duration = Duration::from_millis(250);
 
-/// For how long it has its turn in all.
+/// How long a large request keeps its turn in total, including the wait for admission.
 const ADMITTED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The room that all connections of a server share.
+/// The memory permits for large requests, shared by all connections of a server.
 #[derive(Debug)]
 pub struct LargeRequests {
     /// One permit for each KiB.
@@ -42,18 +44,18 @@ pub struct LargeRequests {
 }
 
 impl LargeRequests {
-    /// On a node with `budget`.
+    /// Derives the limit from the node's request `budget`.
     pub fn new(budget: &Budget) -> LargeRequests {
         let kib_max = (budget.bytes_max() / BUDGET_PART / 1024).clamp(1, 1 << 20) as u32;
         LargeRequests { permits: Arc::new(Semaphore::new(kib_max as usize)), kib_max }
     }
 }
 
-/// The turns of one connection.
+/// One connection's access to the permits for large requests.
 pub struct LargeRequestGate {
     all: Arc<LargeRequests>,
     queued: Option<Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>>,
-    /// Asked for a turn since the last [`LargeRequestGate::poll_end`].
+    /// True if the connection has asked for a turn since the last [`LargeRequestGate::poll_end`].
     is_asking: bool,
     turn: Option<Turn>,
     /// Missing bytes of a large request that has had its turn and is still arriving; else 0.
@@ -77,8 +79,9 @@ impl LargeRequestGate {
         }
     }
 
-    /// True if the present request may be received, of which `missing_bytes` have not arrived. Else the task is
-    /// woken when it is its turn. `is_packed`: many requests wait for the node.
+    /// True if the current request, of which `missing_bytes` have not arrived, may be received
+    /// further. Otherwise the task is woken when its turn comes. `is_packed`: many requests wait
+    /// for admission.
     pub fn poll_receive(
         &mut self,
         context: &mut Context<'_>,
@@ -90,7 +93,7 @@ impl LargeRequestGate {
             self.queued = None;
             return true;
         }
-        // A connection that waits holds nothing.
+        // Release any earlier permits before waiting for new ones.
         self.turn = None;
         self.is_asking = true;
         let kib = (missing_bytes / 1024).min(self.all.kib_max as usize) as u32;
@@ -116,11 +119,12 @@ impl LargeRequestGate {
         true
     }
 
-    /// Ends the turn if it has lasted for too long, or if the request has arrived and does not wait for the node.
-    /// To be called whenever the connection has done all that it can.
+    /// Ends the turn if it has lasted too long, or if the request has arrived and is not waiting
+    /// for admission. Call it whenever the connection has done all the work that it can.
     pub fn poll_end(&mut self, context: &mut Context<'_>, missing_bytes: usize, is_waiting: bool) {
-        // The room is given to those in the queue whether they are polled or not. A connection that does not
-        // ask, because its client reads no replies, would keep it from all others.
+        // The semaphore assigns permits to queued waiters even if they are not polled. A connection
+        // that has stopped asking, because its client reads no replies, must leave the queue, or it
+        // would block all others.
         if !std::mem::take(&mut self.is_asking) {
             self.queued = None;
         }
@@ -138,8 +142,8 @@ impl LargeRequestGate {
         }
     }
 
-    /// True if the request that has had its turn is the one of which `missing_bytes` have not arrived: 1 if
-    /// nothing is known of it.
+    /// True if the request that had the turn is still arriving, judging by `missing_bytes`. That is
+    /// 1 if nothing is known of the current request.
     fn is_arriving(&mut self, missing_bytes: usize) -> bool {
         let is_same = missing_bytes > 1 && missing_bytes <= self.missing_bytes;
         self.missing_bytes = if is_same { missing_bytes } else { 0 };
@@ -175,7 +179,7 @@ mod tests {
         assert!(receives(&mut gates[0], MIB) && receives(&mut gates[1], MIB));
         assert!(!receives(&mut gates[2], 8 * MIB) && !receives(&mut gates[3], MIB));
         assert!(receives(&mut gates[3], 10), "a small one");
-        // One has arrived and was admitted; one waits for the node.
+        // One request has arrived and was admitted; the other waits for admission.
         end(&mut gates[0], 1, false);
         end(&mut gates[1], 1, true);
         assert!(!receives(&mut gates[2], 8 * MIB), "it needs all there is");
@@ -192,7 +196,7 @@ mod tests {
         assert!(receives(&mut has, 2 * MIB) && !receives(&mut queued, 2 * MIB));
         end(&mut queued, 2 * MIB, false);
         assert!(!receives(&mut next, 2 * MIB), "it is behind the other");
-        // Its client reads no replies, so it receives nothing for now.
+        // The client of `queued` reads no replies, so that connection stops asking for a turn.
         end(&mut queued, 2 * MIB, false);
         drop(has);
         assert!(receives(&mut next, 2 * MIB));

@@ -5,22 +5,22 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 
-/// A node forgets all scripts when it knows this many bytes.
+/// The script cache is cleared when it would exceed this many bytes.
 const BYTES_MAX: usize = 32 << 20;
 
 /// Approximate memory of a script besides its source.
 const SCRIPT_OVERHEAD_BYTES: usize = 128;
 
-/// The scripts of a server's clients.
+/// A node's cache of Lua script sources, by digest.
 #[derive(Debug)]
 pub struct ScriptCache {
-    /// Whether a source uses only keys that it declares.
+    /// Checks whether a script's source uses only the keys that it declares.
     uses_only_declared_keys: fn(&[u8]) -> bool,
-    /// With their size.
+    /// The cached scripts, and their total size in bytes.
     known: Mutex<(HashMap<Digest, CachedScript>, usize)>,
 }
 
-/// The source of a script, and what is known of it.
+/// The source of a script, and whether it uses only its declared keys.
 #[derive(Clone, Debug)]
 pub struct CachedScript {
     pub source: Bytes,
@@ -28,7 +28,7 @@ pub struct CachedScript {
 }
 
 impl ScriptCache {
-    /// None yet. The function tells whether a source uses only keys that it declares.
+    /// An empty cache. The function checks whether a source uses only the keys that it declares.
     pub fn new(uses_only_declared_keys: fn(&[u8]) -> bool) -> ScriptCache {
         ScriptCache { uses_only_declared_keys, known: Mutex::default() }
     }
@@ -48,7 +48,7 @@ impl ScriptCache {
             *bytes = source.len() + SCRIPT_OVERHEAD_BYTES;
         }
         let script = CachedScript {
-            // A copy, because it must not keep the receive buffer alive.
+            // Copy the source, so that it does not keep the receive buffer alive.
             source: Bytes::copy_from_slice(source),
             uses_only_declared_keys: (self.uses_only_declared_keys)(source),
         };

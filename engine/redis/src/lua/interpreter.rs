@@ -1,7 +1,7 @@
 //! One interpreter: a Lua state with the compiled scripts that it has run.
 //!
-//! `prelude.lua` makes the world of a script. Here are the limits on time and memory, and the way from
-//! `redis.call` to [`Execution`].
+//! `prelude.lua` builds a script's sandbox. This file enforces the limits on time and memory, and
+//! connects `redis.call` to [`Execution`].
 
 use super::digest::hex;
 use super::limits::{self, MEMORY_MAX, RunningScripts, StopReason};
@@ -18,11 +18,12 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The limits are checked whenever so many instructions were executed, and before each call. Counting alone would not do:
-/// functions in C call each other, and each coroutine begins a new count.
+/// A script's limits are checked after this many Lua instructions, and before each function call.
+/// Counting alone would not suffice: C functions call each other, and each coroutine starts a new
+/// count.
 const INSTRUCTIONS: u32 = 100;
 
-/// More compiled scripts are forgotten, all at once.
+/// The cache of compiled scripts is cleared when it reaches this many.
 const SCRIPTS_MAX: usize = 1000;
 
 const KILLED: &str = "ERR Error running script: Script killed by user with SCRIPT KILL...";
@@ -37,11 +38,11 @@ pub struct Interpreter {
 }
 
 impl Interpreter {
-    /// A fresh one.
+    /// Creates an interpreter with a fresh Lua state.
     ///
     /// # Panics
     ///
-    /// If there is no memory for it.
+    /// If there is not enough memory for the Lua state.
     pub fn new(running: Arc<RunningScripts>) -> Interpreter {
         Interpreter::start(running).expect("the prelude runs within its limits")
     }
@@ -60,7 +61,8 @@ impl Interpreter {
         Ok(Interpreter { lua, run, compiled: HashMap::new(), running })
     }
 
-    /// Runs a script, and writes its reply. The script ends when the count of `SCRIPT KILL`s differs from `kills`.
+    /// Runs a script and writes its reply. The script is killed once the node's count of
+    /// `SCRIPT KILL` commands differs from `kills`.
     pub fn run(
         &mut self,
         script: &Script,
@@ -85,7 +87,7 @@ impl Interpreter {
             self.call(&function, script, &execution)
         });
         execution.is_read_only = false;
-        // The reply is a part of the script's work.
+        // Encoding the reply counts against the script's limits.
         let ended = ended.and_then(|(has_succeeded, value)| match has_succeeded {
             true => values::write(&value, &mut Replies::new(out, protocol), 0).map(|()| None),
             false => Ok(Some(value)),
@@ -110,14 +112,16 @@ impl Interpreter {
             }
             (StopReason::No, Ok(Some(raised))) => raised_text(script, &raised),
             (StopReason::No, Err(error @ mlua::Error::SyntaxError { .. })) => error_text(&error),
-            // Errors of the script itself are values.
+            // A script's own errors are returned as values, so this one is treated as lack of
+            // memory.
             (StopReason::No, Err(_)) => return Err(Abort::Killed(TOO_MUCH_MEMORY)),
         };
         Replies::new(out, protocol).error(text.as_bytes());
         Ok(())
     }
 
-    /// True if so much memory is used that a fresh one is better for the next script.
+    /// True if the Lua state uses so much memory that the next script should get a fresh
+    /// interpreter.
     pub fn is_worn(&self) -> bool {
         self.lua.used_memory() > MEMORY_MAX / 8
     }
@@ -165,7 +169,8 @@ impl Interpreter {
     }
 }
 
-/// The first line and the code of a script that may run.
+/// Splits a script into its shebang line and its code. Fails if the shebang is invalid, or allows
+/// writes in a read-only command.
 fn divided(script: &Script) -> Result<(Shebang, &[u8]), String> {
     let (shebang, code) = shebang::divide(&script.source)?;
     if script.is_read_only && shebang.exists && !shebang.has_no_writes {
@@ -175,7 +180,7 @@ fn divided(script: &Script) -> Result<(Shebang, &[u8]), String> {
     Ok((shebang, code))
 }
 
-/// `redis.call` and `redis.pcall`: whether it failed, and the reply.
+/// Implements `redis.call` and `redis.pcall`. Returns whether the command failed, and its reply.
 fn execute(
     lua: &Lua,
     execution: &mut Execution<'_>,
@@ -193,7 +198,7 @@ fn execute(
     if count == 0 {
         return failed("ERR Please specify at least one argument for this redis lib call");
     }
-    // One after the other: Lua values in Rust are limited in number.
+    // Convert one argument at a time: Rust code can hold only a limited number of Lua values.
     let (mut words, mut bytes) = (Vec::new(), 0);
     for place in 1..=count {
         let word = match arguments.raw_get(place)? {
@@ -213,7 +218,7 @@ fn execute(
     let mut out = BytesMut::new();
     let arguments = Arguments::of(&words);
     execution.execute(&arguments, Protocol::Resp2, &mut out).map_err(|_| {
-        // The reason is kept by `execution`.
+        // `execution` keeps the reason for the abort.
         mlua::Error::runtime("the script cannot go on")
     })?;
     let reply = values::read(lua, &mut &out[..])?;

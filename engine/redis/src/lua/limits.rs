@@ -1,7 +1,8 @@
-//! The limits of a script: its memory, and the time of the one that runs on this thread.
+//! The limits of a script: its memory, and the deadline of the script that runs on this thread.
 //!
-//! Lua checks it through a hook, functions in Rust by [`check`]. Once the time is over, or a [`Limit`] is met, the
-//! script has failed, even if it catches the error: it can call no further function.
+//! Lua code checks the deadline through a hook, and Rust functions by [`check`]. Once the deadline
+//! has passed or a [`Limit`] is hit, the script has failed, even if it catches the error: it can
+//! call no further function.
 
 use crate::limit::Limit;
 use std::cell::{Cell, RefCell};
@@ -13,19 +14,19 @@ use std::time::Instant;
 /// The most memory of all values of a script, in bytes.
 pub const MEMORY_MAX: usize = 64 << 20;
 
-/// How often functions in Rust look at the clock.
+/// Rust functions read the clock once per this many invocations of `check`.
 const CHECKS: u32 = 256;
 
 /// The scripts that run now, for `SCRIPT KILL`.
 #[derive(Debug, Default)]
 pub struct RunningScripts {
     pub count: AtomicUsize,
-    /// Grows with each `SCRIPT KILL`.
+    /// The number of `SCRIPT KILL` commands so far. A script stops when it changes.
     pub kills: AtomicU64,
 }
 
 impl RunningScripts {
-    /// Ends all scripts that run now. False if there is none.
+    /// Kills all running scripts. Returns false if there is none.
     pub fn kill(&self) -> bool {
         self.kills.fetch_add(1, Relaxed);
         self.count.load(Relaxed) > 0
@@ -35,7 +36,7 @@ impl RunningScripts {
 /// Why a script is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopReason {
-    /// It is not.
+    /// The script has not been stopped.
     No,
     TooLong,
     Killed,
@@ -43,19 +44,20 @@ pub enum StopReason {
 }
 
 thread_local! {
-    /// The end of the time, the number of kills at the beginning, and where they are counted.
+    /// The running script's deadline, the count of kills at its start, and the shared counter to
+    /// compare that with.
     static LIMIT: RefCell<Option<(Instant, u64, Arc<RunningScripts>)>> = const { RefCell::new(None) };
     static STOPPED: Cell<StopReason> = const { Cell::new(StopReason::No) };
     static COUNT: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Begins the time of a script.
+/// Arms the limits for a script on this thread, with the deadline `until`.
 pub fn begin(until: Instant, kills: u64, running: Arc<RunningScripts>) {
     STOPPED.set(StopReason::No);
     LIMIT.set(Some((until, kills, running)));
 }
 
-/// Ends it, and tells whether the script had to be stopped.
+/// Disarms the limits, and returns why the script was stopped, if it was.
 pub fn end() -> StopReason {
     LIMIT.set(None);
     STOPPED.get()
@@ -63,7 +65,8 @@ pub fn end() -> StopReason {
 
 /// True if the script must end.
 pub fn is_over() -> bool {
-    // An interpreter that is dropped with its thread calls its hook, when the limit may be gone already.
+    // An interpreter that is dropped at thread exit still calls its hook, when `LIMIT` may already
+    // be destroyed.
     let is_over = LIMIT.try_with(|limit| {
         let Some((until, kills, running)) = &*limit.borrow() else { return false };
         if STOPPED.get() != StopReason::No {
@@ -79,7 +82,7 @@ pub fn is_over() -> bool {
     is_over.unwrap_or(false)
 }
 
-/// For loops of functions in Rust.
+/// A cheap check of the script's limits, for loops in Rust functions.
 ///
 /// # Errors
 ///

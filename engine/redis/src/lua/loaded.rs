@@ -6,16 +6,17 @@ use flotilla_router::{RouteError, Router};
 use flotilla_shard::{Answer, Condition, Expiry, KeyRange, Operation, Write};
 use std::time::Instant;
 
-/// The beginning of the rows' keys.
+/// The key prefix of the rows that hold loaded scripts.
 const PREFIX: &str = "script/";
 
-/// The first key after all of them.
+/// The first key after all rows of loaded scripts.
 const END: &[u8] = b"script0";
 
-/// The most scripts. Clients that write values into their scripts instead of passing them would fill the disk.
+/// Maximum number of loaded scripts. Without it, clients that embed values in their scripts instead
+/// of passing them would fill the disk.
 pub const SCRIPTS_MAX: u64 = 10_000;
 
-/// The longest script that is kept.
+/// Maximum length of a script for `SCRIPT LOAD`.
 pub const SOURCE_BYTES_MAX: usize = 256 << 10;
 
 fn row(digest: [u8; 20]) -> Bytes {
@@ -26,7 +27,7 @@ fn all() -> KeyRange {
     KeyRange { start: Bytes::from_static(PREFIX.as_bytes()), end: Some(Bytes::from_static(END)) }
 }
 
-/// The source of a script; `None`: it is not known.
+/// The source of a loaded script; `None` if it is not loaded.
 pub async fn find(
     router: Router,
     digest: [u8; 20],
@@ -39,7 +40,7 @@ pub async fn find(
     })
 }
 
-/// Keeps a script. False: there are too many.
+/// Stores a script in the meta group. Returns false if too many are loaded.
 pub async fn keep(
     router: Router,
     digest: [u8; 20],

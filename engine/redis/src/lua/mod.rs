@@ -16,11 +16,13 @@
 //!
 //! Invariants:
 //!
-//! * A script reaches no file, process, network or clock but the shard's, and leaves nothing behind in its interpreter.
-//! * It ends at the deadline of its call, and uses no more than [`MEMORY_MAX`](limits::MEMORY_MAX). A script that meets one
-//!   of these or any other [`Limit`](crate::limit::Limit) has written nothing.
-//! * The time is checked before every function call, and each function in C returns soon. `tests` lists those that scripts
-//!   can reach, and why they are safe.
+//! * A script reaches no file, process or network, and no clock but the shard's. It leaves no state
+//!   behind in its interpreter.
+//! * A script ends at the deadline of its call, and uses no more than
+//!   [`MEMORY_MAX`](limits::MEMORY_MAX). If it hits one of these or any other
+//!   [`Limit`](crate::limit::Limit), it writes nothing.
+//! * The deadline is checked before every function call, and each C function returns soon. `tests`
+//!   lists the C functions that scripts can reach, and why they are safe.
 
 pub mod cache;
 pub mod digest;

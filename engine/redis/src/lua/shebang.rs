@@ -1,9 +1,9 @@
 //! The first line of a script, if it names the language and flags: `#!lua flags=no-writes`.
 
-/// What the first line says.
+/// The parsed shebang line of a script.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shebang {
-    /// There is one.
+    /// True if the script has a shebang line.
     pub exists: bool,
     /// The script promises to write nothing.
     pub has_no_writes: bool,
@@ -12,11 +12,12 @@ pub struct Shebang {
 /// Flags without a meaning here: nothing is stale or out of memory, and any node runs any script.
 const IGNORED: [&[u8]; 4] = [b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"];
 
-/// The first line of `source`, and the code after it, which begins with the line end so that lines keep their numbers.
+/// Splits `source` into its shebang and the code after it. The code begins with the line end, so
+/// that line numbers stay the same.
 ///
 /// # Errors
 ///
-/// The text for the client if the line cannot be understood.
+/// The error text for the client, if the shebang line is invalid.
 pub fn divide(source: &[u8]) -> Result<(Shebang, &[u8]), String> {
     let mut found = Shebang::default();
     if !source.starts_with(b"#!") {

@@ -1,4 +1,4 @@
-//! Lua's syntax: reading the code of a script without running it.
+//! Compiling a script's code without running it, also to check its syntax.
 
 use super::limits::{self, MEMORY_MAX, StopReason};
 use super::shebang;
@@ -10,21 +10,22 @@ use std::time::{Duration, Instant};
 /// What Lua raises when it gets no memory.
 pub const NO_MEMORY: &str = "not enough memory";
 
-/// The compiler takes quadratic time for some code, such as a long chain of `or`. It gets longer code in pieces of this
-/// size, between which it can be stopped.
+/// Longer code is fed to the Lua compiler in pieces of this size, between which it can be stopped.
+/// The compiler takes quadratic time for some code, such as a long chain of `or`.
 pub const PIECE_BYTES: usize = 1024;
 
-/// The longest time for a check, which holds up a lane.
+/// The time limit for a syntax check, which blocks a lane.
 const CHECK_TIME_MAX: Duration = Duration::from_millis(100);
 
-/// The first byte of compiled code.
+/// The first byte of precompiled Lua bytecode.
 const COMPILED: u8 = 27;
 
-/// Checks that Lua understands `source`, as far as it gets in a moment. Later mistakes are found when the script runs.
+/// Checks the syntax of `source`, as far as a short time limit allows. Later errors are found when
+/// the script runs.
 ///
 /// # Errors
 ///
-/// Why it does not.
+/// The error text for the client, if the script does not compile.
 pub fn check(source: &[u8]) -> Result<(), String> {
     let (_, code) = shebang::divide(source)?;
     limits::begin(Instant::now() + CHECK_TIME_MAX, 0, Arc::default());
@@ -40,10 +41,11 @@ pub fn check(source: &[u8]) -> Result<(), String> {
     }
 }
 
-/// The function that runs `code`.
+/// Compiles `code` into a Lua function.
 pub fn load(lua: &Lua, code: &[u8]) -> mlua::Result<Function> {
     const NAME: &str = "@user_script";
-    // Lua's `load` would accept compiled code.
+    // Bytecode must go through the text-only loader, which rejects it: Lua's `load` would accept
+    // it.
     if code.len() <= PIECE_BYTES || code[0] == COMPILED {
         return lua.load(code).set_name(NAME).set_mode(ChunkMode::Text).into_function();
     }
@@ -66,7 +68,7 @@ pub fn load(lua: &Lua, code: &[u8]) -> mlua::Result<Function> {
     }
 }
 
-/// An error of Lua for clients.
+/// Formats a Lua error as the text of an error reply.
 pub fn error_text(error: &mlua::Error) -> String {
     match error {
         mlua::Error::SyntaxError { message, .. } => {

@@ -1,4 +1,5 @@
-//! Everything that a script can reach: the functions in C among it were reviewed, and all survive extreme arguments.
+//! Tests of everything that a script can reach: each C function was reviewed, and all functions
+//! survive extreme arguments.
 
 use super::digest::digest_of;
 use super::interpreter::Interpreter;
@@ -43,7 +44,8 @@ const REVIEWED: [(&str, &str); 6] = [
     ("made only for searches that are quick", "made.gmatch"),
 ];
 
-/// The globals, and what calls return.
+/// Lua code that returns the starting points for finding reachable functions: the globals, and
+/// values that functions return.
 const ROOTS: &str = "return { _G, { made = {
     ipairs = ipairs({}), pairs = pairs({}), gmatch = ('a'):gmatch('a'), wrap = coroutine.wrap(function() end),
     metatable_of_strings = getmetatable(''), metatable_of_null = getmetatable(cjson.null) } } }";
@@ -120,7 +122,8 @@ fn run(scripts: &CallRunner, code: String, time: Duration) -> CallEnd {
     )
 }
 
-/// `RANDOM_SEED` and `RANDOM_REQUESTS` choose other calls, and more for each function.
+/// The environment variable `RANDOM_SEED` selects other arguments, and `RANDOM_REQUESTS` sets the
+/// number of invocations per function.
 #[test]
 fn every_function_survives_extreme_arguments() {
     let setting = |name, usual| std::env::var(name).map_or(usual, |it| it.parse().unwrap());
@@ -138,7 +141,7 @@ fn every_function_survives_extreme_arguments() {
                 "local cycle = {{}} cycle[1] = cycle local result = {call} \
                  return type(result) == 'function' and result() or result"
             );
-            // The time ends at any point of the script.
+            // Let the deadline fall at a random point of the script.
             let (begun, time) =
                 (Instant::now(), Duration::from_micros(random.random_range(0..5000)));
             let end = run(&scripts, code, time);
@@ -149,7 +152,7 @@ fn every_function_survives_extreme_arguments() {
         assert_eq!(end, CallEnd::Done(":0\r\n".into()));
     };
     let (sender, ended) = std::sync::mpsc::channel();
-    // With the stack of a thread for scripts.
+    // Run on the thread pool for calls, which has a larger stack.
     crate::call::Threads::default().spawn(Box::new(move || {
         test();
         sender.send(()).unwrap();

@@ -5,7 +5,7 @@ use crate::codec::Replies;
 use crate::limit::Limit;
 use mlua::{Lua, Result, Table, Value};
 
-/// Tables within tables beyond this depth end in an error.
+/// Maximum nesting depth of tables in a script's reply; deeper ones end the script.
 const DEPTH_MAX: usize = 64;
 
 /// Writes what a script has returned as the reply of the client.
@@ -21,7 +21,7 @@ pub fn write(value: &Value, replies: &mut Replies<'_>, depth: usize) -> Result<(
     match value {
         Value::String(text) => replies.bulk(&text.as_bytes()),
         Value::Integer(number) => replies.integer(*number),
-        // As in Redis: the part after the point is lost.
+        // As in Redis, the fraction is truncated.
         Value::Number(number) => replies.integer(*number as i64),
         Value::Boolean(true) => replies.integer(1),
         Value::Table(table) => return write_table(table, replies, depth),
@@ -45,7 +45,8 @@ fn write_table(table: &Table, replies: &mut Replies<'_>, depth: usize) -> Result
     if write_typed(table, replies, depth)? {
         return Ok(());
     }
-    // Counted first, because only some thousand Lua values can be held at once.
+    // Count the elements instead of collecting them: Rust code can hold only a few thousand Lua
+    // values.
     let mut count = 0;
     while table.raw_get::<Value>(count + 1)? != Value::Nil {
         limits::check()?;
@@ -55,7 +56,8 @@ fn write_table(table: &Table, replies: &mut Replies<'_>, depth: usize) -> Result
     (1..=count).try_for_each(|place| write(&table.raw_get(place)?, replies, depth + 1))
 }
 
-/// Writes a table with one of the fields that stand for a type of version 3 of the protocol. False: it has none.
+/// Writes a table that has a field denoting a RESP3 type, such as `double` or `map`. Returns false
+/// if it has none.
 fn write_typed(table: &Table, replies: &mut Replies<'_>, depth: usize) -> Result<bool> {
     match table.raw_get("double")? {
         Value::Number(number) => {
@@ -104,12 +106,11 @@ fn write_typed(table: &Table, replies: &mut Replies<'_>, depth: usize) -> Result
     Ok(false)
 }
 
-/// The Lua value of the reply at the beginning of `bytes`, which it takes away. Replies are of version 2 of the
-/// protocol.
+/// Consumes the RESP2 reply at the start of `bytes`, and converts it to a Lua value.
 ///
 /// # Errors
 ///
-/// [`mlua::Error`] if the memory for it is missing.
+/// [`mlua::Error`] if the script has no memory left for the value.
 pub fn read(lua: &Lua, bytes: &mut &[u8]) -> Result<Value> {
     let (kind, line) = take_line(bytes);
     let number = || std::str::from_utf8(line).ok().and_then(|text| text.parse::<i64>().ok());
@@ -136,7 +137,7 @@ pub fn read(lua: &Lua, bytes: &mut &[u8]) -> Result<Value> {
     })
 }
 
-/// The kind and the rest of the first line.
+/// Consumes the first line of a reply, and returns its type byte and its text.
 fn take_line<'a>(bytes: &mut &'a [u8]) -> (u8, &'a [u8]) {
     let whole: &'a [u8] = bytes;
     let end = whole.iter().position(|byte| *byte == b'\r').expect("replies consist of lines");
@@ -144,7 +145,8 @@ fn take_line<'a>(bytes: &mut &'a [u8]) -> (u8, &'a [u8]) {
     (whole[0], &whole[1..end])
 }
 
-/// A number as Redis gives it to commands: `%.17g`.
+/// Formats a number as C's `%g` does, with `digits` significant digits. Redis uses 17 for the
+/// arguments of commands.
 pub fn number_text(number: f64, digits: usize) -> String {
     if number == number.trunc() && number.abs() < 10f64.powi(digits.min(15) as i32) {
         return format!("{number:.0}");

@@ -1,4 +1,4 @@
-//! The golden bytes of the questions between the Redis servers of a cluster, and of their answers.
+//! The golden bytes of the RPCs between the Redis servers of a cluster, and of their responses.
 
 use super::{Endpoint, Question, counts, counts_of, names, names_of};
 use crate::notifications::classes::Classes;

@@ -4,17 +4,18 @@ use crate::database::split_stored_key;
 use crate::pubsub::Message;
 use bytes::Bytes;
 
-/// A bit for each, in the order in which Redis lists them. The bits are sent between nodes and stored.
+/// The letters of `notify-keyspace-events`, in the order in which Redis lists them. A letter's
+/// index is its bit, which is stored and sent between nodes.
 const LETTERS: &[u8] = b"g$lshzxetdnKEm";
 
 /// The classes that `A` stands for.
 const ALL: u32 = (1 << 10) - 1;
 
-/// The first letter that is listed beside `A`.
+/// The index of the first letter that is still listed when `A` is.
 const BESIDE_ALL: usize = 11;
 
-/// The key that a keyspace notification on `channel` is about; `None` for other channels. Where the key is the payload,
-/// there is none without one.
+/// The key that a keyspace notification on `channel` is about; `None` for other channels. On
+/// `__keyevent` channels the key is the `payload`, so the result is `None` without it.
 pub fn notified_key<'a>(channel: &'a [u8], payload: Option<&'a [u8]>) -> Option<&'a [u8]> {
     let rest = channel.strip_prefix(b"__key")?;
     if rest.starts_with(b"event@") {
@@ -30,7 +31,7 @@ pub fn notified_key<'a>(channel: &'a [u8], payload: Option<&'a [u8]>) -> Option<
 pub struct Classes(pub u32);
 
 impl Classes {
-    /// Reads letters; `None` if one is unknown.
+    /// Parses the letters of `notify-keyspace-events`; `None` if one is unknown.
     pub fn parse(letters: &[u8]) -> Option<Classes> {
         let bits = |letter: &u8| match letter {
             b'A' => Some(ALL),
@@ -50,7 +51,7 @@ impl Classes {
         LETTERS.iter().position(|known| *known == letter).is_some_and(|at| self.0 & 1 << at != 0)
     }
 
-    /// False if there is no channel to publish on.
+    /// True if notifications are on: `K` or `E` selects a channel to publish on.
     pub fn is_on(self) -> bool {
         self.0 != 0 && (self.has(b'K') || self.has(b'E'))
     }

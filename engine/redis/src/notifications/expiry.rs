@@ -1,7 +1,8 @@
-//! Finding out whether keys have expired whose timers are due.
+//! Checks whether keys whose timers are due have really expired.
 //!
-//! Expiry is no change, and replicas drop such rows silently. So the keys are read, which makes the log decide between
-//! expiry and a renewal under way. A key that is absent then, and has no change that the feed lacks, has expired.
+//! Expiry is not a change that a watch reports: replicas drop expired rows silently. So the keys
+//! are read, which makes the Raft log decide between expiry and a renewal in flight. A key has
+//! expired if it is then absent and has no change that the feed has yet to receive.
 
 use bytes::Bytes;
 use flotilla_router::Router;
@@ -10,24 +11,24 @@ use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-/// The most bytes of changes that are looked through.
+/// Maximum bytes of changes that are searched for the absent keys.
 const CHANGES_BYTES_MAX: u32 = 1 << 20;
 
-/// What has become of a key.
+/// The state of a key whose expiry timer is due.
 #[derive(Clone, Debug)]
 pub enum KeyStatus {
-    /// It has this row.
+    /// The key still exists, with this row.
     Present(Entry),
     Expired,
-    /// It is absent, and has a change that the feed will get.
+    /// The key is absent, and has a change that the feed will still receive.
     Changed,
-    /// It is absent; why is not known yet.
+    /// The key is absent, but the reason is not known yet.
     Absent,
-    /// Its shard did not answer.
+    /// The key's shard did not answer.
     Unknown,
 }
 
-/// The fates of `keys`, for a feed that has `seen` so much.
+/// The status of each of `keys`, for a feed that has received the changes up to `seen`.
 pub async fn statuses(
     router: &Router,
     mut keys: Vec<Bytes>,
@@ -43,7 +44,7 @@ pub async fn statuses(
     keys.iter().cloned().zip(statuses.into_iter().flatten()).collect()
 }
 
-/// The same for sorted keys of one shard.
+/// As `statuses`, for sorted keys of one shard.
 async fn in_shard(
     router: &Router,
     keys: &[Bytes],
@@ -66,7 +67,7 @@ async fn in_shard(
     keys.iter().zip(rows).map(status).collect()
 }
 
-/// Those of `keys` that have changes beyond `seen`; `None` if that cannot be found out now.
+/// The `keys` that have changes after `seen`; `None` if that cannot be determined now.
 async fn changed(
     router: &Router,
     keys: &[Bytes],

@@ -1,9 +1,11 @@
 //! The feed of a node: a watch of all keys, while `expired` events are wanted or clients track keys.
 //!
-//! One task reads changes, checks keys that are due, and scans for the times of keys that were written earlier, in turns.
-//! A change may be older than a row that was scanned or checked, but then the later changes follow.
+//! One task alternates between reading changes, checking keys whose timers are due, and scanning
+//! for the expiry times of keys that were written earlier. A change may be older than a row that
+//! was scanned or checked, but then the later changes follow.
 //!
-//! Invariant: whenever a change or an expiry may be missed, or is late by seconds, the caches of clients are emptied.
+//! Invariant: whenever a change or an expiry may be missed, or is late by seconds, the clients'
+//! caches are invalidated entirely.
 
 use super::expiry::{KeyStatus, statuses};
 use super::hub::Hub;
@@ -17,28 +19,30 @@ use std::future::poll_fn;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout_at};
 
-/// A shard that does not answer for so long counts as out of reach.
+/// A shard that does not answer within this time counts as unreachable.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// How often caches are emptied while the feed is incomplete, and how often it looks at its state without a cause.
+/// How often client caches are invalidated while the feed is incomplete, and the longest time that
+/// an idle feed sleeps.
 const TICK: Duration = Duration::from_secs(1);
 
-/// The feed outlasts its last use by this time, so that clients that reconnect cause no scan.
+/// The feed keeps running this long after its last use, so that clients that reconnect cause no new
+/// scan.
 const LINGER: Duration = Duration::from_secs(60);
 
 /// The pause between checks of keys, each of which may cost their shards an entry in the log.
 const CHECK_PAUSE: Duration = Duration::from_millis(10);
 
-/// A scan begins at least so long before the timers end.
+/// A scan for expiry times begins at least this long before the horizon of the timers.
 const SCAN_LEAD: Duration = Duration::from_secs(10);
 
-/// Longer times to live count as this one, which any clock can add.
+/// Times to live are capped at this value, so that adding them to a clock cannot overflow.
 const LEFT_MS_MAX: u64 = 10 * 365 * 86_400_000;
 
-/// The most changes, keys or rows of one turn.
+/// Maximum number of changes, keys or rows that one step of the feed handles.
 const TURN_KEYS: usize = 2048;
 
 const TIMERS_BYTES_MAX: usize = 64 << 20;
@@ -81,11 +85,11 @@ struct Feed<'a> {
     subscriptions: &'a Subscriptions,
     watcher: Watcher,
     timers: Timers,
-    /// No key is checked earlier.
+    /// The earliest time for the next check of due keys.
     check_at: Instant,
-    /// The keys that the present scan has not reached, and when it began.
+    /// The range that the current scan has not reached yet, and when the scan began.
     scan: Option<(KeyRange, Instant)>,
-    /// No scan begins earlier.
+    /// The earliest time for the next scan.
     scan_at: Instant,
     scan_lead: Duration,
 }
@@ -133,13 +137,14 @@ impl<'a> Feed<'a> {
         check_at.into_iter().chain(scan_at).fold(now + TICK, Instant::min)
     }
 
-    /// Nothing is missed, but it is not known for how long it will be late.
+    /// Invalidates all client caches and pauses, after a shard failed to answer. No change is lost,
+    /// but changes may be delayed indefinitely.
     async fn note_failure(&mut self) {
         self.hub.tracked.invalidate_all();
         sleep(RETRY_PAUSE).await;
     }
 
-    /// Handles the changes that are there, or the first that arrive in time.
+    /// Handles the available changes, waiting for the first one until `until`.
     async fn take_changes(&mut self, until: Instant) -> Result<(), WatchError> {
         let first = poll_fn(|context| self.watcher.poll_next(context));
         let mut next = timeout_at(until.into(), first).await.ok();
@@ -185,7 +190,7 @@ impl<'a> Feed<'a> {
                     self.timers.set(&key, due(&entry, now));
                     continue;
                 }
-                // Each node finds that out for its own subscribers.
+                // Deliver locally only: each node detects the expiry for its own subscribers.
                 KeyStatus::Expired => classes.messages(b'x', "expired", &key).for_each(|message| {
                     self.subscriptions.deliver(&message);
                 }),
@@ -198,7 +203,7 @@ impl<'a> Feed<'a> {
         self.hub.tracked.invalidate(&gone);
     }
 
-    /// Sets the timers of the next keys, if a scan is under way or due.
+    /// Scans one page of keys and sets their timers, if a scan is in progress or due.
     async fn scan_page(&mut self) {
         let now = Instant::now();
         let is_due = self.timers.horizon().is_some_and(|end| end <= now + self.scan_lead);
@@ -227,7 +232,7 @@ impl<'a> Feed<'a> {
     }
 }
 
-/// When a row that has arrived `now` will have expired.
+/// The time by which a row that was received `now` will have expired; `None` if it has no expiry.
 fn due(entry: &Entry, now: Instant) -> Option<Instant> {
     let left_ms = entry.expires_at_ms.map(|_| entry.left_ms.unwrap_or(0))?;
     Some(now + Duration::from_millis(left_ms.min(LEFT_MS_MAX) + 1))

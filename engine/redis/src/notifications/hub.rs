@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long a request that starts the feed waits for it. With many keys it takes longer to start.
+/// How long a request that starts the feed waits for it. With many keys, the start takes longer
+/// than this.
 const START_WAIT: Duration = Duration::from_secs(2);
 
-/// See the module's documentation.
+/// The state that a node's connections share with its feed of key changes.
 #[derive(Debug, Default)]
 pub struct Hub {
     pub setting: Setting,
@@ -25,7 +26,7 @@ impl Hub {
         self.setting.classes().wants(b'x') || self.tracked.has_clients()
     }
 
-    /// Returns when it has to.
+    /// Waits until the feed has to run.
     pub(super) async fn feed_needed(&self) {
         let mut setting = self.setting.subscribe();
         while !self.needs_feed() {
@@ -36,7 +37,8 @@ impl Hub {
         }
     }
 
-    /// Returns when the feed is complete, if it is needed; but after [`START_WAIT`] at the latest.
+    /// If the feed is needed, waits until it notices every change and expiry, but at most for
+    /// [`START_WAIT`].
     pub async fn feed_started(&self) {
         if self.needs_feed() {
             let mut is_complete = self.is_complete.subscribe();
@@ -48,7 +50,8 @@ impl Hub {
         *self.is_complete.borrow()
     }
 
-    /// Caches are emptied at both ends of a time in which changes may be missed.
+    /// Records whether the feed is complete. Client caches are invalidated at both ends of a period
+    /// in which changes may be missed.
     pub(super) fn set_complete(&self, is_complete: bool) {
         if is_complete != self.is_complete() {
             self.tracked.invalidate_all();

@@ -8,19 +8,20 @@
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `classes` | which events are wanted, and their messages |
+//! | `classes` | which events are enabled, and their messages |
 //! | `setting` | `notify-keyspace-events` of the cluster |
 //! | `hub` | what the connections of a node share with its feed |
 //! | `feed` | following the changes of all keys |
 //! | `timers` | when keys will expire |
-//! | `expiry` | finding out that they have |
+//! | `expiry` | checking whether keys with due timers have expired |
 //!
 //! Invariants:
 //!
 //! * An event is published at most once, and only after it has taken effect.
 //! * While no event is wanted and no client tracks keys, nothing here runs but the exchange of the setting.
 //!
-//! What is absent: the way of messages (`pubsub`), and the events of commands (`call::events`).
+//! What is absent: the delivery of messages (`pubsub`), and the events of commands
+//! (`call::events`).
 
 pub mod classes;
 mod expiry;

@@ -1,7 +1,7 @@
 //! `notify-keyspace-events`: a row of the cluster's meta group, of which each node has a copy.
 //!
-//! A node reads the row when it starts. It announces its copy to the others after a change, and then regularly, for those
-//! that were out of reach. While the setting was never changed nothing is sent.
+//! A node reads the row when it starts. It broadcasts its copy after a change, and then
+//! periodically, for nodes that were unreachable. Nothing is sent if the setting was never changed.
 
 use super::classes::Classes;
 use bytes::Bytes;
@@ -14,25 +14,26 @@ use tokio::time::sleep;
 
 const ROW: Bytes = Bytes::from_static(b"config/notify-keyspace-events");
 
-/// The time for reading the row, and the pauses after failures.
+/// The timeout for reading the row, and the shortest and longest backoff after a failure.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(2)];
 
 /// The setting as of a version of its row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Versioned {
-    /// 0: there is no row.
+    /// The version of the row in the meta group; 0 if there is no row.
     pub version: u64,
     pub classes: Classes,
 }
 
-/// The copy of a node.
+/// A node's copy of `notify-keyspace-events`.
 #[derive(Debug, Default)]
 pub struct Setting {
     copy: watch::Sender<Versioned>,
-    /// The same classes, for every request.
+    /// The classes of `copy` again, in an atomic that every request can read cheaply.
     classes: AtomicU32,
-    /// Notified when another node has announced a lower version.
+    /// Notified when the copy is in doubt and the row must be read again, as after another node has
+    /// announced a lower version.
     disputed: Notify,
 }
 
@@ -50,14 +51,15 @@ impl Setting {
         self.copy.subscribe()
     }
 
-    /// Takes the copy of another node if it is newer.
+    /// Adopts another node's copy if it is newer.
     pub fn receive(&self, other: Versioned) {
         let mut is_disputed = false;
         self.replace_if(other, |own| {
             is_disputed = *own != other && own.version >= other.version;
             own.version < other.version
         });
-        // Mostly the other node is behind. But versions go back when the meta group goes on after a lost majority.
+        // Usually the other node is behind. But versions can go back after a forced recovery of the
+        // meta group, so read the row again.
         if is_disputed {
             self.disputed.notify_one();
         }
@@ -116,7 +118,7 @@ impl Setting {
         };
         let answer = router.start_meta(Operation::Write(write), deadline).await;
         let Ok(Answer::Written(WriteOutcome::Put { version, .. })) = answer else {
-            // It may have been written all the same.
+            // The write may have taken effect anyway, so read the row again.
             self.disputed.notify_one();
             return Err(answer.err().unwrap_or(RouteError::Timeout { maybe_committed: true }));
         };

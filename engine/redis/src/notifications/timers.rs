@@ -1,4 +1,5 @@
-//! When keys will expire, as far as memory allows: those that expire last are left to a later scan.
+//! Expiry timers of keys, within a memory limit. The timers that are due last are dropped, and left
+//! to a later scan.
 //!
 //! Invariant: each key that expires before the [horizon](Timers::horizon) has a timer, once the changes are read.
 
@@ -10,7 +11,7 @@ use std::time::Instant;
 /// The memory of a timer besides its key.
 const OVERHEAD_BYTES: usize = 192;
 
-/// See the module's documentation.
+/// The expiry timers of keys, within a memory limit.
 #[derive(Debug)]
 pub struct Timers {
     by_key: BTreeMap<Bytes, Instant>,
@@ -19,12 +20,12 @@ pub struct Timers {
     bytes_max: usize,
     /// The earliest timer that was dropped since the last scan began.
     dropped_from: Option<Instant>,
-    /// While keys are scanned: those that are not reached yet may expire from this time on.
+    /// During a scan: the time from which keys that it has not reached may expire without a timer.
     unscanned_from: Option<Instant>,
 }
 
 impl Timers {
-    /// No timer is known at `now`: a scan is due.
+    /// Creates an empty set whose horizon is `now`, so that a scan is due.
     pub fn new(now: Instant, bytes_max: usize) -> Timers {
         let (by_key, by_time) = Default::default();
         let (dropped_from, unscanned_from) = (Some(now), None);
@@ -35,7 +36,7 @@ impl Timers {
     pub fn set(&mut self, key: &[u8], due: Option<Instant>) {
         let known = self.remove(key);
         let Some(due) = due else { return };
-        // Copied, so that it does not keep the answer of a shard in memory.
+        // Copy the key, so that it does not keep a shard's whole response in memory.
         let key = known.unwrap_or_else(|| Bytes::copy_from_slice(key));
         self.bytes += key.len() + OVERHEAD_BYTES;
         self.by_key.insert(key.clone(), due);
@@ -74,18 +75,19 @@ impl Timers {
         keys.iter().filter_map(|key| self.remove(key)).collect()
     }
 
-    /// From this time on keys may expire that have no timer.
+    /// The time from which keys without a timer may expire; `None` if every expiring key has a
+    /// timer.
     pub fn horizon(&self) -> Option<Instant> {
         self.dropped_from.into_iter().chain(self.unscanned_from).min()
     }
 
-    /// The timers of all keys are about to be set.
+    /// Records the start of a scan that sets the timers of all keys.
     pub fn begin_scan(&mut self) {
         self.unscanned_from = self.horizon();
         self.dropped_from = None;
     }
 
-    /// They have been.
+    /// Records that the scan has set the timers of all keys.
     pub fn end_scan(&mut self) {
         self.unscanned_from = None;
     }

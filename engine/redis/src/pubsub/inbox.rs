@@ -7,13 +7,13 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::task::Context;
 
-/// A subscriber with more unread messages is disconnected.
+/// A subscriber whose unread messages exceed this many bytes is disconnected.
 pub const UNREAD_BYTES_MAX: usize = 32 << 20;
 
 /// Memory of an unread message beyond its channel and payload, which subscribers share.
 const OVERHEAD_BYTES: usize = 128;
 
-/// A message, and the pattern by which the client listens to its channel.
+/// A message, and the pattern by which the client subscribes to its channel, if any.
 pub type Delivery = (Option<Bytes>, Message);
 
 /// Unread messages of one client.
@@ -27,7 +27,7 @@ pub struct Inbox {
 struct State {
     unread: VecDeque<Delivery>,
     bytes: usize,
-    /// There were too many: all are dropped, and no more are taken.
+    /// True once the inbox has overflowed: all messages are dropped, and no more are accepted.
     is_over: bool,
 }
 
@@ -48,7 +48,7 @@ impl Inbox {
         self.waker.wake();
     }
 
-    /// Takes the next message. Without one, the task of `context` is woken by the next.
+    /// Takes the next message. If there is none, the task of `context` is woken when one arrives.
     pub fn poll_next(&self, context: &Context<'_>) -> Option<Delivery> {
         self.waker.register(context.waker());
         self.take_next()
@@ -60,13 +60,13 @@ impl Inbox {
         let (pattern, message) = state.unread.pop_front()?;
         state.bytes -= cost(&message);
         if state.unread.is_empty() {
-            // Of a burst.
+            // Release the capacity that a burst has left.
             state.unread = VecDeque::new();
         }
         Some((pattern, message))
     }
 
-    /// The size of all messages; `None` if there were too many.
+    /// The total size of the unread messages; `None` if the inbox has overflowed.
     pub fn unread_bytes(&self) -> Option<usize> {
         let state = self.state.lock();
         (!state.is_over).then_some(state.bytes)

@@ -9,16 +9,17 @@
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `subscriptions` | who listens to which channels, on this node |
-//! | `subscriber` | one client that listens |
-//! | `inbox` | its unread messages |
+//! | `subscriptions` | the subscribers of each channel and pattern, on this node |
+//! | `subscriber` | the subscriptions of one client |
+//! | `inbox` | a client's unread messages |
 //!
 //! Invariants:
 //!
 //! * A subscriber gets each message once at most, and those of one publisher in their order.
 //! * Unread messages are bounded: a subscriber that falls behind is disconnected, and delays no publisher.
 //!
-//! What is absent: the way from node to node (`node_questions`). Messages are not stored. Who is not connected, or whose node is not, misses them.
+//! What is absent: the RPC between nodes (`node_questions`). Messages are not stored: a client
+//! misses them while it or its node is disconnected.
 
 mod inbox;
 mod subscriber;
@@ -30,7 +31,7 @@ pub use subscriptions::Subscriptions;
 
 use bytes::Bytes;
 
-/// A message to all who listen to its channel.
+/// A Pub/Sub message, for all subscribers of its channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// The channel.
@@ -39,7 +40,7 @@ pub struct Message {
     pub payload: Bytes,
 }
 
-/// What a client listens to.
+/// A channel or a pattern that a client subscribes to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Interest {
     /// A channel.
@@ -59,7 +60,8 @@ impl Interest {
     }
 }
 
-/// The memory of a channel's name; parsed patterns take more.
+/// The estimated memory of a subscription's name. A pattern counts 16 times, since it takes more
+/// memory once parsed.
 pub fn name_bytes(name: &[u8], is_pattern: bool) -> usize {
     name.len() * if is_pattern { 16 } else { 1 }
 }

@@ -1,4 +1,4 @@
-//! A client that listens, with the messages that it has not read yet.
+//! A client's Pub/Sub subscriptions, and the messages that it has not read yet.
 
 use super::Interest;
 use super::inbox::{Delivery, Inbox};
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::Context;
 
-/// One client's part. Dropping it ends its subscriptions.
+/// The subscriptions and the inbox of one client. Dropping it unsubscribes from everything.
 #[derive(Debug)]
 pub struct Subscriber {
     subscriptions: Arc<Subscriptions>,
@@ -18,14 +18,14 @@ pub struct Subscriber {
 }
 
 impl Subscriber {
-    /// Listens to nothing yet.
+    /// A subscriber without subscriptions.
     pub fn new(subscriptions: Arc<Subscriptions>) -> Subscriber {
         let interests = BTreeSet::new();
         let inbox = Arc::default();
         Subscriber { subscriptions, inbox, interests, patterns: 0, name_bytes: 0 }
     }
 
-    /// Listens to more from now on.
+    /// Subscribes to a channel or pattern.
     pub fn add(&mut self, interest: Interest) {
         if self.interests.insert(interest.clone()) {
             self.patterns += usize::from(interest.is_pattern());
@@ -34,7 +34,7 @@ impl Subscriber {
         }
     }
 
-    /// Listens to less from now on.
+    /// Unsubscribes from a channel or pattern.
     pub fn remove(&mut self, interest: &Interest) {
         if self.interests.remove(interest) {
             self.patterns -= usize::from(interest.is_pattern());
@@ -43,7 +43,7 @@ impl Subscriber {
         }
     }
 
-    /// What it listens to, channels first.
+    /// The client's subscriptions, channels first.
     pub fn interests(&self) -> &BTreeSet<Interest> {
         &self.interests
     }
@@ -53,12 +53,12 @@ impl Subscriber {
         [self.interests.len() - self.patterns, self.patterns]
     }
 
-    /// The memory of all names.
+    /// The estimated memory of the names of all subscriptions.
     pub fn name_bytes(&self) -> usize {
         self.name_bytes
     }
 
-    /// The next unread message. Without one, the task of `context` is woken by the next.
+    /// The next unread message. If there is none, the task of `context` is woken when one arrives.
     pub fn poll_next(&self, context: &Context<'_>) -> Option<Delivery> {
         self.inbox.poll_next(context)
     }
@@ -68,7 +68,7 @@ impl Subscriber {
         self.inbox.take_next()
     }
 
-    /// The size of its unread messages; `None` if it had too many.
+    /// The total size of the unread messages; `None` if the inbox has overflowed.
     pub fn unread_bytes(&self) -> Option<usize> {
         self.inbox.unread_bytes()
     }

@@ -1,4 +1,4 @@
-//! Who listens to which channels, on this node.
+//! The subscribers of each channel and pattern, on this node.
 
 use super::inbox::Inbox;
 use super::{Interest, Message};
@@ -54,8 +54,8 @@ impl Subscriptions {
         }
     }
 
-    /// Delivers a message to all who listen here. Returns how many that were: a client counts once for its channel
-    /// and for each pattern.
+    /// Delivers a message to the subscribers on this node, and returns their number. A client
+    /// counts once for the channel and once for each matching pattern.
     pub fn deliver(&self, message: &Message) -> u64 {
         let table = self.table.read();
         let listeners = table.channels.get(&message.channel).map_or(&[][..], |inboxes| inboxes);
@@ -70,7 +70,7 @@ impl Subscriptions {
         count as u64
     }
 
-    /// How many would get a message.
+    /// The number of subscribers on this node that a message on `channel` would reach.
     pub fn count(&self, channel: &[u8]) -> u64 {
         let table = self.table.read();
         let patterns = table.patterns.values().filter(|(glob, _)| glob.matches(channel));
@@ -78,12 +78,12 @@ impl Subscriptions {
         (by_name + patterns.map(|(_, inboxes)| inboxes.len()).sum::<usize>()) as u64
     }
 
-    /// How many clients listen to a channel by its name.
+    /// The number of clients that subscribe to `channel` by name.
     pub fn listeners(&self, channel: &[u8]) -> u64 {
         self.table.read().channels.get(channel).map_or(0, |inboxes| inboxes.len() as u64)
     }
 
-    /// The channels that clients listen to by name, and that match.
+    /// The channels that clients subscribe to by name; with a `pattern`, only those that match.
     pub fn channels(&self, pattern: Option<&[u8]>) -> Vec<Bytes> {
         let glob = pattern.map(Glob::new);
         let table = self.table.read();
@@ -91,7 +91,7 @@ impl Subscriptions {
         names.filter(|name| glob.as_ref().is_none_or(|it| it.matches(name))).cloned().collect()
     }
 
-    /// The patterns that clients listen to.
+    /// The patterns that clients subscribe to.
     pub fn patterns(&self) -> Vec<Bytes> {
         self.table.read().patterns.keys().cloned().collect()
     }

@@ -13,7 +13,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often the list is read while there are clients.
+/// How often the kernel's lists of connections are read while there are clients.
 const INTERVAL: Duration = Duration::from_secs(15);
 
 /// How long a client's machine may acknowledge nothing.
@@ -54,8 +54,8 @@ pub(super) async fn watch(clients: Arc<Clients>) {
 struct UnacknowledgedSockets(HashMap<Addresses, Instant>);
 
 impl UnacknowledgedSockets {
-    /// Replaces the list by the connections that are unanswered `now`; returns those that have been
-    /// for too long.
+    /// Replaces the list by the connections that are unanswered `now`, and returns those that have
+    /// been unanswered for too long.
     fn note(&mut self, unanswered: Vec<Addresses>, now: Instant) -> Vec<Addresses> {
         let since = |ends| (ends, self.0.get(&ends).copied().unwrap_or(now));
         self.0 = unanswered.into_iter().map(since).collect();

@@ -76,7 +76,7 @@ impl LoadingServer {
         Ok(LoadingServer { server, listeners: kept, clients, moving, protection, local })
     }
 
-    /// The next server also serves administrators of this machine, who need no login.
+    /// Sets a Unix socket on which the next server accepts local operators, who need no login.
     pub fn with_local(self, local: Option<UnixListener>) -> LoadingServer {
         LoadingServer { local, ..self }
     }

@@ -61,9 +61,9 @@ use tokio::time::{sleep, timeout_at};
 /// for large values over a local network.
 const RECEIVE_BUFFER_BYTES: usize = 128 << 10;
 
-/// The states of connections while the server stops, each with the part of the shutdown grace at whose end the next
-/// one begins. With a grace of five seconds, requests are executed for 0.4 seconds and refused for one, so that
-/// clients learn of the end by a reply that promises no effect.
+/// The shutdown phases of connections, each with the fraction of the shutdown grace at which it
+/// ends. With a grace of five seconds, requests are executed for 0.4 seconds and refused for one,
+/// so that clients learn of the shutdown from a reply that guarantees no effect.
 const STAGES: [(Shutdown, f64); 4] = [
     (Shutdown::Soon, 0.08),
     (Shutdown::Late, 0.28),
@@ -73,9 +73,9 @@ const STAGES: [(Shutdown, f64); 4] = [
 
 /// Parameters of a server besides its data.
 pub struct Wiring {
-    /// Limits and times.
+    /// Limits and timeouts.
     pub options: RespOptions,
-    /// The runtimes for its tasks.
+    /// The runtimes on which the server's tasks run.
     pub handles: Vec<Handle>,
     /// Provides the node's state for `INFO`.
     pub info: Arc<dyn ServerInfo>,
@@ -89,7 +89,7 @@ pub struct Wiring {
 /// the data.
 #[derive(Default)]
 struct Handover {
-    /// Shared by both servers, so that client ids stay.
+    /// The client list. Both servers share it, so that client ids stay the same.
     clients: Arc<Clients>,
     /// Why the node is not ready; `None` if it is.
     loading: Option<String>,
@@ -97,11 +97,11 @@ struct Handover {
     before: Option<mpsc::UnboundedReceiver<MovedConnection<Detached>>>,
     /// Hands connections over to the next server.
     after: Option<mpsc::UnboundedSender<MovedConnection<Detached>>>,
-    /// Set to serve clients that ask for the nodes of the cluster.
+    /// Set to serve Redis Cluster clients.
     cluster_mode: Option<ClusterMode>,
-    /// What clients need to be served.
+    /// The password and TLS settings that clients must satisfy.
     protection: Protection,
-    /// For administrators of this machine, who need no login.
+    /// The Unix socket for local operators, who need no login.
     local: Option<UnixListener>,
 }
 
@@ -151,7 +151,7 @@ impl RespServer {
         let Wiring { options, handles, info, metrics, budget } = wiring;
         let handle = handles.first().expect("a server runs on at least one runtime").clone();
         for listener in &listeners {
-            // Accepted connections inherit it.
+            // Accepted connections inherit the buffer size.
             SockRef::from(listener).set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
         }
         let local_address =
@@ -239,18 +239,20 @@ impl RespServer {
         Ok(Self { local_address, stop, ended, handle, shutdown_grace, before, clients, metrics })
     }
 
-    /// The address it listens on.
+    /// The address that the server listens on.
     pub fn address(&self) -> SocketAddr {
         self.local_address
     }
 
-    /// Lists its clients whenever it is called, with the commands that each has sent so far.
+    /// Returns a function that lists the server's clients, with the number of commands that each
+    /// has sent so far.
     pub fn counter(&self) -> impl Fn() -> Vec<ClientCount> + Send + Sync + use<> {
         let clients = self.clients.clone();
         move || clients.counts()
     }
 
-    /// Counts, whenever it is called, the valid commands that have failed so far, by the kind of their error.
+    /// Returns a function that counts the valid commands that have failed so far, by the kind of
+    /// their error.
     pub fn refusal_counter(&self) -> impl Fn() -> Vec<(&'static str, u64)> + Send + Sync + use<> {
         let metrics = self.metrics.clone();
         move || metrics.refusals()
@@ -263,10 +265,10 @@ impl RespServer {
         next.before = Some(Box::new(self));
     }
 
-    /// Accepts no more clients and closes all connections. Requests are executed for a moment, and then refused
-    /// with an error that makes clients use another node. Connections are closed when all clients had a second
-    /// to see it, or have left before; those that are still busy when the shutdown grace of the options ends are
-    /// closed too. Further calls have no effect.
+    /// Stops accepting clients and closes all connections. Requests are still executed for a
+    /// moment, and then refused with an error that makes clients use another node. Connections are
+    /// closed once all clients have had a second to see that error, or have left. Any that are
+    /// still busy when `shutdown_grace` ends are closed too. Calling this again has no effect.
     pub async fn shutdown(&self) {
         let Some(mut ended) = self.ended.lock().take() else { return };
         if let Some(before) = &self.before {
@@ -293,7 +295,8 @@ impl RespServer {
     }
 }
 
-/// Follows the changes of keys as long as clients are served: those with caches rely on it while the server stops too.
+/// Runs the feed of key changes as long as clients are served. Clients with caches rely on it
+/// during a shutdown too.
 async fn notify<B: Backend>(
     context: Arc<ServerContext<B>>,
     mut stopping: watch::Receiver<Shutdown>,
@@ -317,8 +320,8 @@ fn is_over(stop: &Shutdown) -> bool {
     matches!(stop, Shutdown::Closing | Shutdown::Last | Shutdown::Now)
 }
 
-/// Completes the TLS handshake of a new connection, if the server has certificates. Until the first byte arrives it is
-/// not known whether there will be one.
+/// Completes the TLS handshake of a new connection, if the server has certificates. The client's
+/// first byte shows whether it speaks TLS.
 async fn open(
     stream: TcpStream,
     server: &ServerState,
@@ -332,7 +335,8 @@ async fn open(
         return Ok(Stream::Plain(stream));
     }
     let stops = || io::Error::other("the server stops");
-    // Clients that have waited are served until then, in plain text where that is permitted.
+    // When the server stops, stop waiting for the first byte: serve the client in plain text where
+    // that is permitted.
     let is_due = |stop: &Shutdown| {
         is_over(stop) || !tls.is_required() && !matches!(stop, Shutdown::Not | Shutdown::Move)
     };
@@ -364,11 +368,11 @@ async fn open(
     Ok(Stream::Plain(stream))
 }
 
-/// Counts a connection until it is dropped.
+/// Counts a connection in a gauge until the guard is dropped.
 struct GaugeGuard(IntGauge);
 
 impl GaugeGuard {
-    /// Counts one without TLS.
+    /// Counts `stream` if it has no TLS.
     fn plain(stream: &Stream, server: &ServerState) -> Option<GaugeGuard> {
         let gauge = &server.metrics.plain;
         (!stream.is_encrypted()).then(|| {
@@ -394,7 +398,7 @@ struct Acceptor<B> {
     after: Option<mpsc::UnboundedSender<MovedConnection<Detached>>>,
     /// The clients that have not logged in.
     unauthenticated: Lobby,
-    /// The clients beyond the limit on connections that are being told so over TLS.
+    /// The clients beyond the connection limit that are getting their refusal over TLS.
     surplus: Lobby,
     /// Held by every task: when the last is dropped, all have ended.
     alive: mpsc::Sender<Infallible>,
@@ -411,7 +415,7 @@ impl<B: Backend> Acceptor<B> {
                     Err(_) => return,
                 },
             };
-            // Meanwhile further clients wait in the kernel's queue.
+            // While this waits, further clients stay in the kernel's accept queue.
             let has_room = self.make_room().await;
             match stream.into_std() {
                 Ok(stream) if has_room => self.admit(stream, address),
@@ -433,7 +437,7 @@ impl<B: Backend> Acceptor<B> {
         }
     }
 
-    /// Accepts administrators of this machine.
+    /// Accepts local operators on the Unix socket.
     async fn accept_local(self: Arc<Self>, listener: tokio::net::UnixListener) {
         let mut stopping = self.stopping.clone();
         loop {
@@ -451,7 +455,7 @@ impl<B: Backend> Acceptor<B> {
     }
 
     fn admit_local(&self, stream: UnixStream) {
-        // Once connected, both kinds are read and written in the same way.
+        // A connected Unix socket is read and written like a TCP socket.
         let stream = TcpStream::from(OwnedFd::from(stream));
         let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
         let client = self.context.server.clients.enter(nowhere, nowhere);
@@ -461,7 +465,8 @@ impl<B: Backend> Acceptor<B> {
         });
     }
 
-    /// Makes room for a new client at the cost of one that has not logged in, if need be. False if there are too many.
+    /// Frees a slot for a new client, if necessary by evicting an unauthenticated one. Returns
+    /// false if the server is still full.
     async fn make_room(&self) -> bool {
         self.unauthenticated.make_room(|| self.is_full()).await
     }
@@ -470,7 +475,7 @@ impl<B: Backend> Acceptor<B> {
         self.context.server.clients.len() >= self.context.server.options.connections_max
     }
 
-    /// Tells a client that there are too many.
+    /// Tells a client that the connection limit is reached, and closes its connection.
     async fn refuse(&self, mut stream: TcpStream, address: SocketAddr) {
         let server = &self.context.server;
         server.metrics.connections_accepted.inc();
@@ -516,7 +521,8 @@ impl<B: Backend> Acceptor<B> {
         }
     }
 
-    /// Closes connections of vanished clients until the server stops.
+    /// Runs the background work until the server stops: detecting vanished clients, measuring the
+    /// command rate, and reporting changes of users.
     async fn watch(self: Arc<Self>) {
         let mut stopping = self.stopping.clone();
         tokio::select! {
@@ -527,7 +533,7 @@ impl<B: Backend> Acceptor<B> {
         }
     }
 
-    /// Tells all connections when the users have changed.
+    /// Wakes all connections whenever the users change.
     async fn watch_users(&self) {
         let mut changes = self.context.server.access.list().subscribe();
         while changes.changed().await.is_ok() {
@@ -535,7 +541,7 @@ impl<B: Backend> Acceptor<B> {
         }
     }
 
-    /// Starts to serve a client for which there is room.
+    /// Starts to serve a client that is within the connection limit.
     fn admit(&self, stream: TcpStream, address: SocketAddr) {
         match catch_unwind(AssertUnwindSafe(|| self.greet(stream, address))) {
             Ok(Ok(())) => {}
@@ -596,7 +602,8 @@ impl<B: Backend> Acceptor<B> {
                 Err(error) => Err(error),
             };
             match (moved, after) {
-                // A server that stops at once does not receive it.
+                // Sending fails if the next server has already stopped; the connection is then
+                // closed.
                 (Ok(moved), Some(after)) => drop(after.send(moved)),
                 (Ok(_), None) => {}
                 (Err(error), _) => {

@@ -14,14 +14,16 @@ pub(super) const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 pub(super) const PLAIN_REFUSED: &[u8] =
     b"-ERR this port takes only TLS: use an address that begins with rediss://, redis-cli --tls, or flotilla --certs DIR\r\n";
 
-/// How many clients beyond the limit get a TLS handshake at a time, and how long each has at least while others wait.
+/// How many clients beyond the connection limit get a TLS handshake at a time, and the minimum time
+/// that each has while others wait.
 pub(super) const HANDSHAKES_MAX: usize = 32;
 pub(super) const HANDSHAKE_GRACE: Duration = Duration::from_millis(250);
 
 /// How long a client may take for its first byte, and to read its refusal.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Tells a client of a port with certificates that there are too many. One that speaks TLS could not read plain text.
+/// Tells a client of a TLS port that the connection limit is reached. If it speaks TLS, the
+/// handshake comes first, since it could not read plain text.
 pub(super) async fn refuse_surplus(stream: TcpStream, tls: &Tls) -> io::Result<()> {
     let stream = match timeout(PATIENCE, tls.is_called(&stream)).await.unwrap_or(Ok(false))? {
         true => tls.shake_hands(stream, Callers::Clients).await?,
@@ -31,7 +33,8 @@ pub(super) async fn refuse_surplus(stream: TcpStream, tls: &Tls) -> io::Result<(
     Ok(())
 }
 
-/// Sends `reply`. If it does not arrive, the client learns as much by the end of the connection.
+/// Sends `reply` and closes the connection. Errors are ignored: the client notices the close
+/// anyway.
 pub(super) async fn refuse(mut stream: Stream, reply: &[u8]) {
     let sending = async {
         stream.write_all(reply).await?;

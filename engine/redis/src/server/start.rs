@@ -15,28 +15,29 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
-/// The longest time for [`informed`]. The other nodes report about once a second.
+/// The maximum wait of [`informed`]. The other nodes report about once a second.
 const INFORMED_MAX: Duration = Duration::from_secs(5);
 
-/// How often it looks.
+/// How often `informed` polls.
 const INFORMED_PAUSE: Duration = Duration::from_millis(10);
 
 /// A running node, such as an engine, whose data a server offers.
 pub trait ServedNode: ServerInfo {
-    /// What the server uses of the node.
+    /// The parts of the node that the server uses.
     fn access(&self) -> NodeAccess;
 
-    /// False for a client without data. It does not know the users of its cluster, so that no server starts on it.
+    /// False for a client without data. It does not know the users of its cluster, so no server can
+    /// start on it.
     fn is_node(&self) -> bool {
         true
     }
 }
 
-/// What a server uses of its node.
+/// The parts of a node that its Redis server uses.
 pub struct NodeAccess {
     /// Executes the requests.
     pub router: Router,
-    /// Gets the server's metrics.
+    /// The registry for the server's metrics.
     pub registry: Registry,
     /// The runtimes for the server's tasks.
     pub handles: Vec<Handle>,
@@ -44,7 +45,7 @@ pub struct NodeAccess {
     pub key_bytes_max: u64,
     /// Limit for the length of a value.
     pub value_bytes_max: u64,
-    /// The time for a request.
+    /// The timeout of a request.
     pub request_timeout: Duration,
 }
 
@@ -80,8 +81,8 @@ impl RespServer {
         start(engine, vec![listener], connections_max, Handover::default())
     }
 
-    /// As [`RespServer::start`], but also for clients that take the addresses of several nodes and ask for the slots
-    /// of the cluster: see `docs/redis/commands.md`.
+    /// As [`RespServer::start`], but also serves Redis Cluster clients, which take the addresses of
+    /// several nodes and ask for the cluster's slots: see `docs/redis/commands.md`.
     ///
     /// # Errors
     ///
@@ -117,8 +118,8 @@ impl RespServer {
     }
 }
 
-/// Returns when the node knows whether the cluster has databases 1 to 15, but after [`INFORMED_MAX`] at the latest:
-/// then no other node can be reached.
+/// Waits until the node knows whether the cluster has databases 1 to 15. Gives up after
+/// [`INFORMED_MAX`], which means that no other node is reachable.
 pub async fn informed(node: &impl ServerInfo) {
     let until = Instant::now() + INFORMED_MAX;
     while !node.has_databases() && !node.is_informed() && Instant::now() < until {

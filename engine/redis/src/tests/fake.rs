@@ -28,7 +28,7 @@ pub(super) struct Fake {
 struct State {
     map: BTreeMap<Bytes, Entry>,
     version: u64,
-    /// The ids of writes that were started with one.
+    /// The request ids of the writes that were started with `start_as`.
     origins: Vec<Origin>,
     /// Operations complete only when the test releases them.
     holding: bool,
@@ -38,7 +38,7 @@ struct State {
     failure: Option<RouteError>,
     /// Atomic writes with more steps are refused as too large.
     steps_max: Option<usize>,
-    /// Values with more bytes together are too much for one message.
+    /// Reads whose values total more bytes are refused as too large for one message.
     message_bytes_max: Option<usize>,
 }
 
@@ -95,7 +95,7 @@ impl Fake {
         self.state.lock().started
     }
 
-    /// The ids of writes that were started with one.
+    /// The request ids of the writes that were started with `start_as`.
     pub(super) fn origins(&self) -> Vec<Origin> {
         self.state.lock().origins.clone()
     }

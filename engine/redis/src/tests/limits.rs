@@ -3,7 +3,8 @@
 use super::*;
 use std::time::Duration;
 
-/// Slow requests run one at a time. One of them has its turn while its client reads no replies.
+/// Slow requests run one at a time. One whose client reads no replies must not keep the permit from
+/// the others.
 #[test]
 fn a_client_that_reads_nothing_keeps_no_slow_requests_waiting() {
     block_on(async {
@@ -54,7 +55,8 @@ fn requests_in_flight_are_bounded() {
     });
 }
 
-/// Requests of other clients wait for the node: a long pipeline must not keep them waiting for long.
+/// While requests of other clients wait for admission, a long pipeline must not delay them for
+/// long.
 #[test]
 fn a_long_pipeline_stays_in_the_socket_while_requests_wait() {
     block_on(async {
@@ -307,8 +309,8 @@ fn few_reads_are_started_while_memory_for_results_is_scarce() {
     });
 }
 
-/// Large values are read one at a time once the held and expected results of all connections leave
-/// no room for more. Expected results are counted until they arrive.
+/// Large values are read one at a time once the held and expected results of all connections reach
+/// their memory limit. Expected results are counted until they arrive.
 #[test]
 fn the_size_of_large_replies_is_expected() {
     block_on(async {

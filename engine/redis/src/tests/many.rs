@@ -1,4 +1,4 @@
-//! Reads of many keys are of one moment.
+//! Reads of many keys return a consistent snapshot.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn bulk(value: &str) -> String {
     format!("${}\r\n{value}\r\n", value.len())
 }
 
-/// Another client may change all of them in between two requests.
+/// With several requests, another client could change the keys in between.
 #[test]
 fn one_request_reads_all_keys() {
     for command in ["MGET", "EXISTS", "TOUCH"] {
@@ -31,7 +31,7 @@ fn values_that_are_too_much_for_one_message_are_of_one_moment_too() {
         fake.limit_messages(400);
         let mut client = Client::new(fake);
         client.send("MGET a b gone\r\n").await;
-        // Refused, and again; then the first value is read.
+        // The first two reads are refused as too large; the third reads the first value.
         for _ in 0..3 {
             client.fake.release(0);
             settle().await;

@@ -37,7 +37,7 @@ proptest! {
         releases in prop::collection::vec(any::<prop::sample::Index>(), 1..200),
     ) {
         block_on(async {
-            // One after the other, with immediate results.
+            // The reference: send the requests one after the other, with immediate results.
             let mut sequential = Client::new(Fake::default());
             for request in &requests {
                 sequential.send(format!("{request}\r\n")).await;

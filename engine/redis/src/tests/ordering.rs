@@ -34,7 +34,7 @@ fn a_key_being_written_is_waited_for() {
     });
 }
 
-/// A thousand increments of one key would else take a thousand commits.
+/// Without batching, a thousand increments of one key would take a thousand commits.
 #[test]
 fn requests_that_wait_for_the_same_key_leave_together() {
     block_on(async {
@@ -52,7 +52,7 @@ fn requests_that_wait_for_the_same_key_leave_together() {
         client.expect(":2\r\n$1\r\n2\r\n:2\r\n").await;
         client.expect("-ERR value is not an integer or out of range\r\n$1\r\n1\r\n").await;
 
-        // Those that arrive together do not wait at all.
+        // Requests that arrive together are batched at once, without waiting.
         client.send("SET a 1\r\nINCR a\r\nSET c 1\r\nGET a\r\nGET c\r\n").await;
         assert_eq!(client.fake.held(), 2);
         client.fake.release(1);
@@ -108,7 +108,8 @@ fn a_key_being_read_is_waited_for_by_writes_only() {
 #[test]
 fn a_later_read_never_returns_an_older_value() {
     let (one, two) = ("$1\r\n1\r\n", "$1\r\n2\r\n");
-    // With the place of the second read among those that were started: single ones are first.
+    // The number is the index of the second read among the started operations. Single-key reads are
+    // started first.
     let table = [
         ("GET a\r\nGET a\r\n", 1, format!("{two}{two}")),
         ("GET a\r\nSTRLEN a\r\n", 1, format!("{two}:1\r\n")),
@@ -135,8 +136,9 @@ fn a_later_read_never_returns_an_older_value() {
     }
 }
 
-/// Nothing shows whether the key was created or deleted between the two reads, so the second one is repeated. A
-/// later write waits for that, although both have been answered.
+/// The results do not show whether the key was created or deleted between the two reads, so the
+/// second read is repeated. A later write waits for that repetition, although both reads have had a
+/// result.
 #[test]
 fn a_key_does_not_come_and_go_between_two_reads() {
     for (before, after) in [(None, Some("new")), (Some("old"), None)] {
@@ -166,7 +168,7 @@ fn a_key_does_not_come_and_go_between_two_reads() {
     }
 }
 
-/// Their results do not show of which moment they are.
+/// The results of these reads have no versions that would show which is newer.
 #[test]
 fn reads_that_cannot_be_compared_wait_for_others_on_their_keys() {
     for read in ["EXISTS a b", "LCS a b", "WATCH a", "EVAL_RO \"return 1\" 1 a"] {

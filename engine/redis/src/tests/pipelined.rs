@@ -10,8 +10,9 @@ use flotilla_shard::machine::{LockedRows, Overlay};
 use flotilla_shard::{Call, Entry, Kind, Operation, Write};
 use std::sync::Arc;
 
-/// The client's node sends the write again. A late copy of this call, for which the value has become small, must find the
-/// first result in the log: else it would write too.
+/// The client's node resends the write that the call did not reach. A delayed duplicate of the call
+/// could reach it if the value has become small, so the first result must be logged to deduplicate
+/// it.
 #[test]
 fn a_pipeline_that_ends_before_its_write_is_logged() {
     let (key, value) = (Bytes::from("k"), Bytes::from(vec![b'1'; 20_000]));

@@ -12,7 +12,7 @@ const CLOSED: &str = "-BUSY not executed, nor is what follows, and the connectio
 /// More replies than the pipe and the server hold for one client.
 const UNREAD: usize = 50;
 
-/// A client of a node on which other clients use up the room for stored requests. It has requested
+/// A client of a node on which other clients use up the read-ahead memory. It has requested
 /// [`UNREAD`] values and sent `kept`; its next requests are dropped until it reads.
 async fn blocked(kept: &str) -> Client {
     let fake = Fake::default();
@@ -103,8 +103,8 @@ fn a_client_that_reads_while_it_sends_is_never_refused() {
 #[test]
 fn later_requests_do_not_run_as_if_dropped_ones_had() {
     let table = [
-        // Requests sent while there is room, then dropped ones, then those sent after reading; and
-        // the replies.
+        // Columns: requests sent while they can be buffered, dropped requests, requests sent after
+        // reading, and the replies.
         ("", "SET a 1\r\n", "GET a\r\n", format!("{BUSY}$-1\r\n")),
         (
             "MULTI\r\nSET a 1\r\n",

@@ -41,7 +41,8 @@ fn a_client_that_keeps_sending_gets_all_replies_before_the_connection_is_closed(
     });
 }
 
-/// If its connection were closed at once, the outcome of its next request would be unknown.
+/// If an idle client's connection were closed at once, the outcome of its next request would be
+/// unknown.
 #[test]
 fn an_idle_client_is_told_before_its_connection_is_closed() {
     block_on(async {
@@ -96,7 +97,7 @@ fn late_requests_are_refused_without_effect() {
     });
 }
 
-/// Even if the connection has not read all of it yet.
+/// The whole pipeline is refused, even if the connection has not read all of it yet.
 #[test]
 fn a_whole_pipeline_is_refused_when_it_is_late() {
     block_on(async {

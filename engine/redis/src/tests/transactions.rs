@@ -105,7 +105,7 @@ fn open_transactions_are_bounded_together() {
         }
         second.send(&set).await;
         second.expect("-BUSY the transaction is dropped, because open transactions hold").await;
-        // The other one has room again.
+        // The failed transaction has released its memory, and the first one still succeeds.
         first.send("EXEC\r\n").await;
         first.expect(format!("*5\r\n{}", "+OK\r\n".repeat(5))).await;
     });

@@ -30,7 +30,7 @@ fn logins_by_an_old_list_are_looked_at_again() {
     users.receive(list(2, &[("ann", "on >y +@all ~*"), ("default", "off")]));
     assert!(ann.take_users(&access) && other.take_users(&access));
     assert!(!other.needs_login);
-    // But she may have been removed meanwhile, and created again.
+    // But after a skipped version of the list, the user may have been removed and created again.
     users.receive(list(4, &[("ann", "on >z +@all ~*"), ("default", "off")]));
     assert!(!ann.take_users(&access));
     assert!(other.take_users(&access) && other.needs_login);

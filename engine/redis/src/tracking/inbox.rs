@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 
-/// With more bytes of keys everything is invalid.
+/// Once the listed keys exceed this many bytes, they are replaced by an invalidation of everything.
 const BYTES_MAX: usize = 1 << 20;
 
 /// The memory of a key besides its bytes.
@@ -16,10 +16,10 @@ const OVERHEAD_BYTES: usize = 64;
 /// The keys that a cache has to drop.
 #[derive(Debug, Default)]
 pub struct Invalidations {
-    /// All of them; none is listed then.
+    /// True if all keys are invalid; none is listed then.
     pub is_all: bool,
     pub keys: BTreeSet<Bytes>,
-    /// The keys may share one message.
+    /// True in broadcast mode, where several keys may share one message.
     pub is_broadcast: bool,
     bytes: usize,
 }
@@ -59,7 +59,7 @@ impl Invalidations {
 #[derive(Debug, Default)]
 pub struct Inbox {
     invalid: Mutex<Invalidations>,
-    /// Spares connections the lock.
+    /// True if there may be invalidations. Lets connections check without taking the lock.
     is_filled: AtomicBool,
     waker: AtomicWaker,
 }
@@ -72,7 +72,7 @@ impl Inbox {
         self.waker.wake();
     }
 
-    /// Has a task woken by the next ones.
+    /// Registers a waker for the next invalidations.
     pub fn register(&self, waker: &Waker) {
         self.waker.register(waker);
     }
@@ -82,7 +82,7 @@ impl Inbox {
         self.is_filled.load(Ordering::Acquire)
     }
 
-    /// Takes all that are there.
+    /// Takes all pending invalidations.
     pub fn take(&self) -> Option<Invalidations> {
         let is_filled = self.is_filled() && self.is_filled.swap(false, Ordering::AcqRel);
         is_filled.then(|| std::mem::take(&mut *self.invalid.lock()))

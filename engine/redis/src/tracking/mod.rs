@@ -13,10 +13,11 @@
 //! Invariants:
 //!
 //! * A key is in the table before it is read.
-//! * A reply that a change may have made stale is followed by an invalidation, even if one went before it.
+//! * A reply that a change may have made stale is followed by an invalidation, even if one was
+//!   already sent before the reply.
 //! * Memory is bounded: what exceeds a limit becomes an invalidation of everything.
 //!
-//! As in Redis, keys count by their names, whichever database they are in.
+//! As in Redis, keys are tracked by name alone, regardless of their database.
 //!
 //! What is absent: noticing changes (`notifications::feed`), and the commands.
 

@@ -8,14 +8,15 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// With more bytes of keys all caches are emptied.
+/// When the tracking table exceeds this many bytes, it is cleared and all client caches are
+/// invalidated.
 const BYTES_MAX: usize = 64 << 20;
 
 /// The memory of a key besides its bytes, and of each of its readers.
 const KEY_BYTES: usize = 160;
 const READER_BYTES: usize = 16;
 
-/// See the module's documentation.
+/// The tracking table: which clients of this node have cached which keys.
 #[derive(Debug, Default)]
 pub struct Table {
     state: Mutex<State>,
@@ -26,7 +27,8 @@ pub struct Table {
 struct State {
     inboxes: HashMap<u64, Arc<Inbox>>,
     last_id: u64,
-    /// Sorted ids by key. Those of clients that have left stay until the key changes.
+    /// The sorted ids of the clients that have read each key. Ids of clients that have left stay
+    /// until the key changes.
     readers: HashMap<Bytes, Vec<u64>>,
     bytes: usize,
     prefixes: BTreeMap<Bytes, Vec<u64>>,
@@ -62,17 +64,17 @@ impl Table {
         !self.state.lock().inboxes.is_empty()
     }
 
-    /// Returns when a client has joined since the last call.
+    /// Waits until a client has joined since this last returned.
     pub async fn joined(&self) {
         self.joined.notified().await;
     }
 
-    /// The client gets all changes of keys that begin so.
+    /// Registers client `id` for invalidations of all keys with this prefix.
     pub(super) fn add_prefix(&self, id: u64, prefix: Bytes) {
         self.state.lock().prefixes.entry(prefix).or_default().push(id);
     }
 
-    /// The client gets the next change of each of these keys.
+    /// Registers client `id` for an invalidation at the next change of each of these keys.
     pub(super) fn add_keys(&self, id: u64, keys: &[Bytes]) {
         let state = &mut *self.state.lock();
         for key in keys {
@@ -90,7 +92,7 @@ impl Table {
         }
     }
 
-    /// Invalidates those of `keys` that this client has read, for it alone.
+    /// Invalidates, for client `id` alone, those of `keys` that it has read.
     pub(super) fn invalidate_for(&self, id: u64, keys: &[Bytes]) {
         let state = &mut *self.state.lock();
         for key in keys {
@@ -103,24 +105,24 @@ impl Table {
         }
     }
 
-    /// These stored keys have changed.
+    /// Sends invalidations for these changed keys, which are given in their stored form.
     pub fn invalidate(&self, stored: &[Bytes]) {
         for stored in stored {
             let (_, name) = split_stored_key(flotilla_shard::pages::unaliased(stored));
-            // Locked for each key, so that no reader waits for long.
+            // Lock once per key, so that no reader waits for long.
             let state = &mut *self.state.lock();
             if let Some((key, readers)) = state.readers.remove_entry(name) {
                 state.bytes -= key.len() + KEY_BYTES + readers.len() * READER_BYTES;
                 state.send(&readers, &key);
             }
             for (_, ids) in state.prefixes.iter().filter(|(prefix, _)| name.starts_with(prefix)) {
-                // Copied, so that it does not keep the answer of a shard in memory.
+                // Copy the key, so that it does not keep a shard's whole response in memory.
                 state.send(ids, &Bytes::copy_from_slice(name));
             }
         }
     }
 
-    /// Any key may have changed.
+    /// Invalidates the whole cache of every client, because any key may have changed.
     pub fn invalidate_all(&self) {
         self.state.lock().invalidate_all();
     }

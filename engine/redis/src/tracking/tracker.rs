@@ -1,7 +1,8 @@
 //! A client that tracks keys, and its requests in flight.
 //!
-//! Replies and changes come from the shards by different ways, so an invalidation can overtake the reply that it is meant
-//! for. Then it is sent again behind that reply. Requests are known by their positions among the replies of the connection.
+//! Replies and changes come from the shards by different paths, so an invalidation can overtake the
+//! reply that it is meant for. It is then sent again after that reply. Requests are identified by
+//! their positions among the connection's replies.
 
 use super::inbox::{Inbox, Invalidations};
 use super::table::Table;
@@ -13,23 +14,23 @@ use std::task::Waker;
 /// Which keys are tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Those that the client reads.
+    /// The keys that the client reads.
     Reads,
-    /// Those that it reads after `CLIENT CACHING YES`.
+    /// The keys that the client reads after `CLIENT CACHING YES`.
     OptIn,
-    /// Those that it reads, except after `CLIENT CACHING NO`.
+    /// The keys that the client reads, except after `CLIENT CACHING NO`.
     OptOut,
-    /// All that have one of its prefixes.
+    /// All keys that have one of the client's prefixes.
     Broadcast,
 }
 
-/// One client's part. Dropping it ends the tracking.
+/// The tracking state of one client. Dropping it ends the tracking.
 #[derive(Debug)]
 pub struct Tracker {
     pub mode: Mode,
     /// The id of the connection that gets the invalidations, if not this one.
     pub redirect: Option<u64>,
-    /// That connection was found to be closed.
+    /// True once the connection named by `redirect` was found to be closed.
     pub is_redirect_broken: bool,
     /// `CLIENT CACHING` applies to the next command or transaction.
     pub has_opted: bool,
@@ -39,7 +40,7 @@ pub struct Tracker {
     prefixes: Vec<Bytes>,
     /// The position of the request that began the tracking.
     begun_at: Option<u64>,
-    /// The request that is being planned.
+    /// The keys of the request that is being planned.
     planned: KeyUse,
     in_flight: VecDeque<(u64, KeyUse)>,
 }
@@ -48,7 +49,7 @@ pub struct Tracker {
 #[derive(Debug, Default)]
 struct KeyUse {
     read: Vec<Bytes>,
-    /// Keys that it reads, and that were invalidated before its reply.
+    /// Keys that the request reads, and that were invalidated before its reply.
     overtaken: Vec<Bytes>,
     written: Vec<Bytes>,
 }
@@ -71,7 +72,7 @@ impl Tracker {
         }
     }
 
-    /// Its prefixes, sorted.
+    /// The client's prefixes for broadcast mode, sorted.
     pub fn prefixes(&self) -> &[Bytes] {
         &self.prefixes
     }
@@ -83,7 +84,7 @@ impl Tracker {
         }
     }
 
-    /// The request that is being planned reads these keys.
+    /// Records that the request being planned reads these keys.
     pub fn note_reads<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) {
         let is_tracked = |key: &&[u8]| match self.mode {
             Mode::Reads => true,
@@ -91,7 +92,7 @@ impl Tracker {
             Mode::OptOut => !self.has_opted,
             Mode::Broadcast => self.prefixes.iter().any(|prefix| key.starts_with(prefix)),
         };
-        // Copied, because they must not keep the receive buffer alive.
+        // Copy the keys, so that they do not keep the receive buffer alive.
         let keys: Vec<Bytes> = keys.filter(is_tracked).map(Bytes::copy_from_slice).collect();
         if self.mode != Mode::Broadcast && !keys.is_empty() {
             self.table.add_keys(self.id, &keys);
@@ -99,14 +100,15 @@ impl Tracker {
         self.planned.read.extend(keys);
     }
 
-    /// It writes these. They are invalidated with its reply, so that the client reads its own writes.
+    /// Records that the request being planned writes these keys. They are invalidated with its
+    /// reply, so that the client reads its own writes.
     pub fn note_writes<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) {
         if self.mode != Mode::Broadcast {
             self.planned.written.extend(keys.map(Bytes::copy_from_slice));
         }
     }
 
-    /// It is planned, and its reply has this position.
+    /// Records that the current request is planned, and that its reply has this position.
     pub fn note_planned(&mut self, position: u64) {
         self.begun_at.get_or_insert(position);
         if !self.planned.read.is_empty() || !self.planned.written.is_empty() {
@@ -114,7 +116,8 @@ impl Tracker {
         }
     }
 
-    /// What to send when the replies up to `replied` are written. `waker` is woken when there is more.
+    /// Takes the invalidations that are due once the replies up to `replied` are written. `waker`
+    /// is woken when more arrive.
     pub fn take_due(&mut self, replied: u64, waker: &Waker) -> Invalidations {
         let mut due = Invalidations::default();
         while self.in_flight.front().is_some_and(|(position, _)| *position <= replied)

@@ -1,4 +1,4 @@
-//! The node as the admin server needs it.
+//! The interface through which the admin server uses its node.
 
 use super::health::HealthView;
 use super::nodes::NodesView;
@@ -10,7 +10,7 @@ use prometheus::Registry;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-/// The node as this server needs it.
+/// The interface through which the admin server uses its node.
 pub trait AdminNode: Send + Sync + 'static {
     /// The replicas on the node, and the cluster as it sees it.
     fn view(&self) -> NodeView;
@@ -36,7 +36,8 @@ pub trait AdminNode: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// The valid commands of these clients that have failed so far, by the kind of their error.
+    /// The number of valid commands of the node's Redis clients that have failed so far, by kind of
+    /// error.
     fn refusals(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
@@ -56,15 +57,17 @@ pub trait AdminNode: Send + Sync + 'static {
         None
     }
 
-    /// A backup of the rows as of `moment` was read from this node, and is complete and durable.
+    /// Records that a backup of the rows as of `moment` was read from this node, and is complete
+    /// and durable.
     fn backed_up(&self, _moment: SystemTime) {}
 
-    /// The moment of the last such backup since the start.
+    /// The backup point time of the last backup that was read from this node since its start.
     fn last_backup(&self) -> Option<SystemTime> {
         None
     }
 
-    /// The earliest end among the node's certificate, its intermediates and its authority; `None` without one.
+    /// The earliest expiry among the node's certificate, its intermediates and its authority;
+    /// `None` without a certificate.
     fn certificate_end(&self) -> Option<SystemTime> {
         None
     }

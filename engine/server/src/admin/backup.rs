@@ -1,7 +1,8 @@
 //! `/backup`: the rows of all shards as of one moment, for `flotilla backup`.
 //!
-//! The client asks for one chunk after the other. So it sets the pace, and a lost connection costs one chunk.
-//! Without requests for a minute the rows are let go. As `/nodes`, it accepts JSON only, by POST.
+//! The client requests one chunk after the other, so it sets the pace, and a lost connection costs
+//! one chunk. After a minute without requests the pinned rows are released. Like `/nodes`, the
+//! route accepts only JSON, by POST.
 //!
 //! What is absent: the format of backups; the client writes the files.
 
@@ -28,16 +29,16 @@ use flotilla_engine::backup::{BackupError, PinnedChunk, Source, SourceShard};
 use flotilla_engine::host::{BackupPointSource, Host};
 use flotilla_engine::splits::{escape_key, parse_key};
 
-/// Backups at once, also those that were interrupted a moment ago.
+/// Maximum number of open backups, including recently interrupted ones.
 const OPEN_MAX: usize = 16;
 
 /// How long the rows are kept without a request.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// Time for the first response: the node may wait for a moment at which all shards hold still.
+/// Timeout for the first response: the node may need several attempts to take a backup point.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// Time for the report that a backup is complete.
+/// Timeout for reporting that a backup is complete.
 const DONE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The body of a POST to `/backup`.
@@ -45,47 +46,48 @@ const DONE_TIMEOUT: Duration = Duration::from_secs(5);
 #[serde(tag = "step", rename_all = "lowercase", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum BackupOrder {
-    /// Keeps the rows as of one moment. The response is a [`BackupView`].
+    /// Takes a backup point, which pins the rows as of one moment. The response is a
+    /// [`BackupView`].
     Begin,
-    /// The same without the shards that have no majority, which takes longer.
+    /// Like `Begin`, but without the shards that have no quorum. Takes longer.
     #[serde(rename = "begin-partial")]
     BeginPartial,
-    /// The response is the record of a shard.
+    /// Reads the encoded metadata of a shard.
     Record {
         /// [`BackupView::backup`].
         backup: String,
         /// The position of the shard in [`BackupView::shards`].
         shard: usize,
     },
-    /// The response is a chunk of rows.
+    /// Reads a chunk of a shard's rows.
     Rows {
         /// [`BackupView::backup`].
         backup: String,
         /// The position of the shard in [`BackupView::shards`].
         shard: usize,
-        /// The last key of the chunk before, with `\xNN` escapes.
+        /// The last key of the previous chunk, with `\xNN` escapes.
         after: Option<String>,
         /// Rows with a lower version are only counted.
         since: u64,
     },
-    /// The rows will be needed later.
+    /// Keep-alive: the pinned rows are still needed.
     Keep {
         /// [`BackupView::backup`].
         backup: String,
     },
-    /// The backup is complete and durable.
+    /// Reports that the backup is complete and durable.
     Done {
         /// [`BackupView::backup`].
         backup: String,
     },
-    /// The rows are no longer needed.
+    /// Releases the pinned rows.
     End {
         /// [`BackupView::backup`].
         backup: String,
     },
 }
 
-/// The beginning of a backup.
+/// The response to the start of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct BackupView {
@@ -95,9 +97,10 @@ pub struct BackupView {
     pub cluster_name: String,
     /// Identifies the cluster, in hex.
     pub cluster_id: String,
-    /// The moment, in milliseconds since the Unix epoch.
+    /// The time of the backup point, in milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// How long writes waited, in milliseconds. 0 from earlier releases.
+    /// How long writes were held back to take the backup point, in milliseconds. 0 from earlier
+    /// releases.
     #[serde(default)]
     pub held_ms: u64,
     /// The shards in key order.
@@ -118,11 +121,11 @@ pub struct BackupView {
 pub struct BackupShardView {
     /// The first key, with `\xNN` escapes.
     pub start: String,
-    /// The key behind the last one; `null` for the last shard.
+    /// The exclusive end of the key range; `null` for the last shard.
     pub end: Option<String>,
     /// The version counter.
     pub version: u64,
-    /// About how many keys there are.
+    /// Estimated number of keys in the shard.
     pub keys_estimate: u64,
 }
 
@@ -245,14 +248,14 @@ impl Backups {
     }
 }
 
-/// Ends a backup that is not used any more.
+/// Releases a backup once it has been idle for `IDLE_MAX`.
 async fn let_go(backups: Weak<Backups>, backup: String) {
     loop {
         tokio::time::sleep(IDLE_MAX / 4).await;
         let Some(backups) = backups.upgrade() else { return };
         let mut open = backups.open.lock();
         match open.get(&backup) {
-            // A chunk on its way counts as use.
+            // A chunk read in flight counts as use.
             Some(found)
                 if found.used.elapsed() < IDLE_MAX || Arc::strong_count(&found.source) > 1 => {}
             Some(_) => {
@@ -335,17 +338,17 @@ pub struct RemoteSource {
     view: BackupView,
     shards: Vec<SourceShard>,
     missing: Vec<KeyRange>,
-    /// Ends the thread that keeps the rows.
+    /// Dropping this stops the keep-alive thread.
     _keeper: Sender<()>,
 }
 
 impl RemoteSource {
-    /// Has the cluster keep its rows as of now. `timeout` is for each later request.
+    /// Takes a backup point through the node at `address`. `timeout` applies to each later request.
     ///
     /// # Errors
     ///
-    /// [`BackupError::Node`] if the node does not respond, or cannot do it now; [`BackupError::Refused`] if it
-    /// never can.
+    /// [`BackupError::Node`] if the node does not respond, or fails temporarily;
+    /// [`BackupError::Refused`] if retrying cannot help.
     pub fn begin(address: &str, timeout: Duration) -> Result<RemoteSource, BackupError> {
         RemoteSource::begin_with(&BackupOrder::Begin, address, timeout)
     }
@@ -376,13 +379,13 @@ impl RemoteSource {
         Ok(RemoteSource { address, timeout, view, shards, missing, _keeper: keeper })
     }
 
-    /// How long writes waited.
+    /// How long writes were held back to take the backup point.
     pub fn held(&self) -> Duration {
         Duration::from_millis(self.view.held_ms)
     }
 
-    /// Reports that the backup is complete and durable, for the node's metric of its age. Nodes of earlier
-    /// releases have none, and a failure changes nothing about the backup.
+    /// Reports that the backup is complete and durable, for the node's backup age metric. Errors
+    /// are ignored: earlier releases lack that metric, and the backup is not affected.
     pub fn report_done(&self) {
         let order = BackupOrder::Done { backup: self.view.backup.clone() };
         let _ = ask_for(&self.address, &order, self.timeout.min(DONE_TIMEOUT));
@@ -439,18 +442,19 @@ impl Source for RemoteSource {
 
 impl Drop for RemoteSource {
     fn drop(&mut self) {
-        // Else the node lets the rows go after a minute.
+        // Best effort: otherwise the node releases the rows after a minute.
         let order = BackupOrder::End { backup: self.view.backup.clone() };
         let _ = ask_for(&self.address, &order, Duration::from_secs(1));
     }
 }
 
-/// Keeps the rows also while their reader is slow, until the sender is dropped.
+/// Sends keep-alives until the returned sender is dropped, so that the rows stay pinned even for a
+/// slow reader.
 fn keep(address: String, backup: String) -> std::io::Result<Sender<()>> {
     let (sender, ended) = channel();
     std::thread::Builder::new().name("backup-keeper".to_owned()).spawn(move || {
         while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(IDLE_MAX / 3) {
-            // If it cannot be reached, the next chunk will tell why.
+            // If the node cannot be reached, the next chunk request reports why.
             let _ = ask_for(&address, &BackupOrder::Keep { backup: backup.clone() }, IDLE_MAX / 6);
         }
     })?;

@@ -43,9 +43,9 @@ pub fn get(address: &str, path: &str, timeout: Duration) -> io::Result<Response>
 /// What is sent with a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Body<'a> {
-    /// Text; may be empty.
+    /// JSON text; may be empty.
     Json(&'a str),
-    /// Other bytes.
+    /// Binary data.
     Binary(&'a [u8]),
 }
 

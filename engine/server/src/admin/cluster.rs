@@ -1,10 +1,11 @@
-//! `/cluster/status` and `/cluster/upgrade`: what each node of the cluster says about itself, asked by this one.
+//! `/cluster/status` and `/cluster/upgrade`: the reports of all nodes, which this node collects by
+//! RPC.
 //!
-//! Nodes ask each other over their peer connections, so an operator needs one address, and the admin ports need not
-//! reach each other. An RPC request is the name of a [`Topic`], and its response is JSON.
+//! The RPCs use the peer connections, so an operator needs only one address, and the admin ports
+//! need not reach each other. A request is the name of a [`Topic`], and its response is JSON.
 //!
-//! Invariant: every answer was made after the request had arrived, and each node that has not left the cluster is
-//! either among the answers or silent.
+//! Invariant: every answer was computed after the request arrived, and each node that has not left
+//! the cluster is listed either among the answers or as silent.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -29,41 +30,43 @@ use super::single_flight::SharedResult;
 use super::telemetry::activity::measure;
 use super::telemetry::records::{NodeEvents, SlowRecords};
 
-/// A node that has not answered by then is silent. Commands wait five seconds at least.
+/// RPC timeout, after which a node is listed as silent. The `flotilla` commands wait at least five
+/// seconds.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
-/// Questions of other nodes that are answered at a time. Further ones get nothing.
+/// Maximum number of RPCs from other nodes that are handled concurrently. Further ones get an empty
+/// response.
 const QUESTIONS_MAX: usize = 256;
 
-/// What the nodes have said.
+/// The responses of all nodes to one request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Gathered<T> {
-    /// First that of the node which was asked, then those of the others by their ids.
+    /// The answer of the queried node first, then those of the other nodes by id.
     pub answers: Vec<NodeAnswer<T>>,
-    /// The other nodes.
+    /// The nodes that did not answer.
     pub silent: Vec<SilentNode>,
 }
 
-/// What one node has said.
+/// One node's response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeAnswer<T> {
     /// The node.
     pub node_id: u64,
-    /// As its own admin port would respond.
+    /// The body, as that node's own admin port would return it.
     pub body: T,
 }
 
-/// A node without an answer.
+/// A node that did not answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SilentNode {
     /// The node.
     pub node_id: u64,
-    /// Why.
+    /// Why there is no answer.
     pub reason: String,
-    /// It runs, but its release does not know such questions.
+    /// True if the node runs, but its release does not support this RPC.
     #[serde(default)]
     pub is_earlier_release: bool,
 }
@@ -79,7 +82,7 @@ pub(super) enum Topic {
 }
 
 impl Topic {
-    /// With their names, which are part of the protocol between nodes.
+    /// All topics with their names, which are part of the protocol between nodes.
     const ALL: [(Topic, &'static str); 5] = [
         (Topic::Status, "status"),
         (Topic::Upgrade, "upgrade"),
@@ -89,7 +92,7 @@ impl Topic {
     ];
 }
 
-/// This node's part in the questions between admin servers: it asks and it answers.
+/// Sends and handles the RPCs between the admin servers of the nodes.
 #[derive(Clone)]
 pub(super) struct Asker {
     /// Weak, since the node's router holds this.
@@ -100,7 +103,7 @@ pub(super) struct Asker {
 }
 
 impl Asker {
-    /// Answers on the current runtime.
+    /// Creates a handler that runs on the current tokio runtime.
     pub(super) fn new(node: &Arc<dyn AdminNode>) -> Asker {
         Asker {
             node: Arc::downgrade(node),
@@ -126,7 +129,7 @@ impl Asker {
         let others = router.broadcast_rpc(rpc::Topic::Admin, name.into(), deadline);
         let own = (engine.status().node_id, Ok(self.own(topic).await.ok_or(NotOpen)?));
         let others = others.await;
-        // Megabytes, if there are thousands of shards.
+        // Parse on a blocking thread: with thousands of shards the answers are megabytes.
         let read = move || {
             let mut gathered = Gathered { answers: Vec::new(), silent: Vec::new() };
             for (node, answer) in [own].into_iter().chain(others) {
@@ -155,7 +158,7 @@ impl Asker {
             Topic::Upgrade => |node| json(&node.upgrade()?),
             Topic::Slow => |node| json(&SlowRecords::of(node.engine()?.lanes()?.diagnosis())),
             Topic::Events => |node| json(&NodeEvents::of(node.engine()?.lanes()?.diagnosis())),
-            // In a task, so that a measurement ends also if its caller leaves.
+            // Spawn a task, so that a measurement completes even if its caller is cancelled.
             Topic::Activity => {
                 let activity = self.activity.clone();
                 return tokio::spawn(async move { activity.next(measure(node)).await })
@@ -193,7 +196,7 @@ fn json(body: &impl Serialize) -> Option<Bytes> {
     serde_json::to_vec(body).ok().map(Bytes::from)
 }
 
-/// The node cannot ask the others now.
+/// The node cannot query the other nodes now: it has not opened its data yet, or is stopping.
 pub(super) struct NotOpen;
 
 impl IntoResponse for NotOpen {
@@ -203,7 +206,7 @@ impl IntoResponse for NotOpen {
     }
 }
 
-/// Answers as they were given, also those of later releases.
+/// The answers as raw JSON, so that fields of later releases are passed through.
 type Unread = Result<Json<Gathered<Box<RawValue>>>, NotOpen>;
 
 pub(super) async fn status(Extension(asker): Extension<Asker>) -> Unread {

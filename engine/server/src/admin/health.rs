@@ -15,9 +15,9 @@ use flotilla_engine::{Engine, Health};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// A leader change is normally over within this time. Reporting "not ready" earlier would take all
-/// nodes from their clients whenever a shard's leadership is transferred, which delays requests by
-/// some milliseconds only.
+/// A leader change is normally over within this time. Reporting "not ready" sooner would take all
+/// nodes out of service whenever a shard's leadership is transferred, although that delays requests
+/// by only some milliseconds.
 const CHANGE_MAX: Duration = Duration::from_secs(1);
 
 /// An election is over within this time. A node that still knows no leader of this shard, but knows
@@ -37,7 +37,7 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    /// Combines both parts.
+    /// Combines a node's view and its health.
     pub fn new(view: NodeView, health: Option<HealthView>) -> NodeReport {
         NodeReport { view, health }
     }
@@ -60,18 +60,18 @@ impl NodeReport {
 /// What a node waits for before it serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StartupPhase {
-    /// It opens its data.
+    /// The node is opening its data.
     Data,
-    /// All nodes of a new cluster must have been started.
+    /// The node waits until all nodes of a new cluster have been started.
     Nodes,
-    /// A member must admit it to its cluster.
+    /// The node waits for a member to admit it to the cluster.
     Admission,
-    /// It was admitted, and gets its share of the replicas.
+    /// The node was admitted, and is receiving its share of the replicas.
     Share,
 }
 
 impl StartupPhase {
-    /// All of them with their names in metrics.
+    /// All phases with their names in metrics.
     pub(crate) const ALL: [(&'static str, StartupPhase); 4] = [
         ("data", StartupPhase::Data),
         ("nodes", StartupPhase::Nodes),
@@ -115,7 +115,7 @@ pub struct HealthView {
     pub open: bool,
     /// The node is shutting down.
     pub stopping: bool,
-    /// Shards led by this node whose writes wait now until the store has merged earlier ones.
+    /// Shards led by this node whose writes are stalled until the store has merged earlier writes.
     pub stalled: Vec<u64>,
     /// The oldest lock of a transaction in the shards that this node leads, if it is a second old or more.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -128,19 +128,20 @@ pub struct HealthView {
     pub leads_nothing: Vec<String>,
     /// Why the node leaves leadership to other nodes where possible.
     pub rather_follows: Vec<String>,
-    /// Why the node is probably one of another cluster that lost its data directory, and what to do.
+    /// Set if the node is probably a member of another cluster that lost its data directory: why,
+    /// and what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub claimed: Option<String>,
     /// The number of replicas that each shard gets as soon as there are enough nodes; 0: unknown.
     pub copies: usize,
-    /// The zones of the nodes that have one, this one too. That of a node which has not been connected since this one's
-    /// start is unknown.
+    /// The zones of the nodes that have one, including this node. The zone of a node that has not
+    /// been connected since this node's start is unknown.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub zones: Vec<NodeZoneView>,
     /// The meta group, if this node has a replica of it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub meta_group: Option<MetaGroupView>,
-    /// Members that stay away and have no replicas left.
+    /// Members that have stayed unreachable and have no replicas left.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub vacated: Vec<u64>,
 }
@@ -152,7 +153,7 @@ pub struct HealthView {
 pub struct NodeZoneView {
     /// The node.
     pub node_id: u64,
-    /// Its `placement.zone`.
+    /// The node's setting `placement.zone`.
     pub zone: String,
 }
 
@@ -161,9 +162,9 @@ pub struct NodeZoneView {
 #[serde(default)]
 #[non_exhaustive]
 pub struct MetaGroupView {
-    /// Grows when its members change.
+    /// Incremented when the group's members change.
     pub conf_version: u64,
-    /// The nodes of its voters.
+    /// The nodes of the group's voters.
     pub nodes: Vec<u64>,
 }
 
@@ -174,7 +175,7 @@ pub struct MetaGroupView {
 pub struct LagView {
     /// The group.
     pub group: u64,
-    /// Number of committed entries that it has not applied yet.
+    /// Number of committed entries that the replica has not applied yet.
     pub entries: u64,
 }
 
@@ -185,7 +186,7 @@ pub struct LagView {
 pub struct FollowersView {
     /// The group.
     pub group: u64,
-    /// Their nodes.
+    /// The nodes of the lagging followers.
     pub nodes: Vec<u64>,
 }
 
@@ -194,11 +195,11 @@ pub struct FollowersView {
 #[serde(default)]
 #[non_exhaustive]
 pub struct LockView {
-    /// Its shard.
+    /// The shard that holds the lock.
     pub group: u64,
-    /// How long the leader has seen it, in milliseconds.
+    /// How long the leader has seen the lock, in milliseconds.
     pub age_ms: u64,
-    /// It should have ended long ago.
+    /// True if the lock should have been released long ago.
     pub stuck: bool,
 }
 
@@ -220,9 +221,9 @@ pub struct LeaderlessView {
 pub struct LinkView {
     /// The other node.
     pub node_id: u64,
-    /// This node's connections to it are established.
+    /// The outbound connections to that node are established.
     pub reached: bool,
-    /// Its connections to this node are established.
+    /// The inbound connections from that node are established.
     pub heard: bool,
     /// The last error when connecting failed.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -368,8 +369,8 @@ impl HealthView {
         own.is_some_and(|own| own.state.as_deref() == Some("joining"))
     }
 
-    /// True if a leader of `shard` may still be elected, or exists but is not connected with this
-    /// node.
+    /// True if the node should count as not ready because it knows no leader of `shard`: one may
+    /// still be elected, or exists but is not connected with this node.
     fn is_awaited(&self, shard: &ShardView, view: &NodeView) -> bool {
         let time = self.leaderless.iter().find(|entry| entry.group == shard.group);
         let time = time.map_or(Duration::ZERO, |time| Duration::from_millis(time.for_ms));
@@ -383,8 +384,8 @@ impl HealthView {
         is_recent || view.shards.iter().all(|shard| shard.leader.is_none())
     }
 
-    /// Why this node is isolated, if it is not connected with a majority in both directions: of the voters
-    /// of any shard with a replica here, or else of all nodes.
+    /// Describes why this node is isolated; `None` if it is connected in both directions with a
+    /// majority of the voters of any local shard or, without local shards, of all nodes.
     fn isolation(&self, view: &NodeView) -> Option<String> {
         let is_linked = |node: &u64| {
             !view.left.contains(node) && !self.links.iter().any(|link| link.node_id == *node)
@@ -450,7 +451,8 @@ mod tests {
         Readiness::judge(report, None, &[])
     }
 
-    /// Regardless of the number of entries in flight, which may be thousands at full load.
+    /// Lag is judged by age, not by the number of entries in flight, which may be thousands at full
+    /// load.
     #[test]
     fn entries_in_flight_are_no_lag_and_those_committed_a_second_ago_are() {
         let mut report = report();
@@ -463,7 +465,8 @@ mod tests {
         assert!(Readiness::judge(&report, None, &[Check::Lag]).ready);
     }
 
-    /// It is there because shards move, and others replace a stopped node meanwhile.
+    /// Such a replica exists only because shards are moving, and the other replicas cover for a
+    /// stopped node meanwhile.
     #[test]
     fn a_replica_that_does_not_vote_yet_does_not_take_the_node_from_its_clients() {
         let mut report = report();
@@ -545,7 +548,8 @@ mod tests {
         assert!(judged(&report).ready);
     }
 
-    /// Else a load balancer, or a script that exchanges machines, would go on to the next node too early.
+    /// Otherwise a load balancer, or a script that replaces machines, would proceed to the next
+    /// node too early.
     #[test]
     fn a_new_node_is_ready_once_it_has_its_share() {
         let mut report = report();

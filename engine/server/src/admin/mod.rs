@@ -9,26 +9,28 @@
 //! | `/cluster/status`, `/cluster/upgrade` | `/status` or `/upgrade` of all nodes ([`cluster`]) |
 //! | `/overview`, `/slow`, `/events` | what the cluster does, and why it is slow ([`diagnosis`]) |
 //! | `/nodes` | the nodes of the cluster, as JSON ([`nodes`]); POST changes them |
-//! | `/placement` | what happens next to the shards, as JSON ([`placement`]); POST pauses and resumes it |
+//! | `/placement` | the planned splits, merges and moves, as JSON ([`placement`]); POST pauses and resumes them |
 //! | `/restore`, `/restore/rows` | POST restores a backup into the running cluster ([`restore`]) |
-//! | `/recover` | POST says what is left without lost nodes, and has it go on ([`recover`]) |
+//! | `/recover` | POST plans or runs a forced recovery from quorum loss ([`recover`]) |
 //! | `/backup` | POST reads the rows of all shards as of one moment ([`backup`]) |
 //! | `/shards` | the shards of the cluster, as JSON ([`shards`]); POST splits and merges them |
 //! | `/upgrade` | progress towards the next format, as JSON ([`upgrade`]); POST changes it |
-//! | `/console` | a page for browsers, to which `/` leads ([`console`]) |
+//! | `/console` | a page for browsers, to which `/` redirects ([`console`]) |
 //!
 //! `/backup`, `/recover`, `/restore` and `/restore/rows` take only POST. `/nodes`, `/placement`, `/shards` and `/upgrade`
 //! take POST besides GET and HEAD, and the rest only GET and HEAD. Other methods are 405, other paths 404.
 //!
 //! Invariants:
 //!
-//! * Only `/nodes`, `/placement`, `/restore`, `/recover`, `/shards` and `/upgrade` change anything, and no key that clients have written.
+//! * Only `/nodes`, `/placement`, `/restore`, `/recover`, `/shards` and `/upgrade` change anything,
+//!   and no route writes to a key that clients have written.
 //! * Metrics are gathered on a blocking thread and never delay the lanes.
-//! * The number of connections is limited, and new ones displace those that have not logged in, so that probes can
-//!   always connect.
+//! * The number of connections is limited, and new ones displace unauthenticated ones, so that
+//!   health probes can always connect.
 //!
-//! Each public module is a route, or its JSON. Behind them, `access` decides who may use the port, `problems` what is wrong
-//! with the cluster, and `telemetry` has what this node measures.
+//! Each public module is a route, or its JSON. Of the internal modules, `access` decides who may
+//! use the port, `problems` detects what is wrong with the cluster, and `telemetry` has this node's
+//! measurements.
 
 mod access;
 mod admin_node;
@@ -176,18 +178,17 @@ impl AdminServer {
         Ok(AdminServer { address, stop: Some(stop), task, asker })
     }
 
-    /// The address it listens on, with the chosen port if port 0 was requested.
+    /// The address that the server listens on, with the chosen port if port 0 was requested.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Answers the admin servers of the other nodes of `engine` from now on.
+    /// Starts to serve RPCs from the admin servers of the other nodes of `engine`'s cluster.
     pub fn answer_peers(&self, engine: &Engine) {
         self.asker.serve(Host::router(engine));
     }
 
-    /// Accepts no more requests, completes those in progress, and ends; after two seconds
-    /// regardless.
+    /// Stops accepting requests, and waits up to two seconds for those in progress.
     pub async fn shutdown(mut self) {
         drop(self.stop.take());
         if tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut self.task).await.is_err() {

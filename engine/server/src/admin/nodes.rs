@@ -1,6 +1,7 @@
 //! `/nodes`: the nodes of the cluster, and orders of an operator that change them.
 //!
-//! As `/upgrade` it accepts JSON only, by POST: an HTML form on another site cannot send that.
+//! Like `/upgrade`, the route accepts orders only as JSON, by POST: an HTML form on another site
+//! cannot send that.
 
 use std::sync::Arc;
 
@@ -24,7 +25,8 @@ pub struct NodesView {
     pub nodes: Vec<ClusterNodeView>,
     /// The number of replicas that each shard gets as soon as there are enough nodes.
     pub copies: usize,
-    /// Why the nodes cannot change now, and this list may be old; `null` if they can.
+    /// Why membership changes are not possible now, in which case this list may be stale; `null` if
+    /// they are possible.
     pub unchangeable: Option<String>,
 }
 
@@ -32,32 +34,34 @@ pub struct NodesView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterNodeView {
-    /// Its id.
+    /// The node's id.
     pub node_id: u64,
-    /// Its peer address; empty if it has none.
+    /// The node's peer address; empty if it has none.
     pub address: String,
-    /// Its zone; `null` if it has none, or that is unknown.
+    /// The node's zone; `null` if it has none, or that is unknown.
     #[serde(default)]
     pub zone: Option<String>,
     /// `joining`, `member`, `draining`, `lost` or `removed`.
     pub state: String,
-    /// It is the node that responds, or connected to that.
+    /// True for the responding node, and for the nodes that it is connected to.
     pub connected: bool,
-    /// It is a member that stays away and has no replicas left: it may return, or be removed.
+    /// True for a member that has stayed unreachable and has no replicas left: it may return, or be
+    /// removed.
     #[serde(default)]
     pub vacated: bool,
-    /// Number of shards with a replica on it.
+    /// Number of shards with a replica on the node.
     pub replicas: usize,
-    /// It also has a replica of the list of nodes, which counts in `left_to_move`.
+    /// True if the node also has a replica of the meta group, which stores the node list. That
+    /// replica counts in `left_to_move`.
     #[serde(default)]
     pub holds_node_list: bool,
-    /// How many of these replicas do not vote.
+    /// How many of the node's replicas do not vote.
     pub learners: usize,
-    /// Number of shards that it leads, as far as known.
+    /// Number of shards that the node leads, as far as known.
     pub leaders: usize,
-    /// Number of replicas that still have to move to it, or away from it.
+    /// Number of replicas that still have to move to or from the node.
     pub left_to_move: usize,
-    /// Why some of them cannot move now; `null` if they can.
+    /// Why some replicas cannot move now; `null` if all can.
     pub waits_for: Option<String>,
 }
 
@@ -80,7 +84,7 @@ pub enum NodeOrderView {
     Replace {
         /// The node.
         node: u64,
-        /// Give up shards that have no majority without it.
+        /// Replace the node even if that gives up shards which have no quorum without it.
         #[serde(default)]
         accept_data_loss: bool,
     },
@@ -142,7 +146,7 @@ impl ClusterNodeView {
 }
 
 pub(super) async fn show(State(node): State<Arc<dyn AdminNode>>) -> Response {
-    // It asks another node.
+    // Blocks: the node list may have to be read from another node.
     match tokio::task::spawn_blocking(move || node.nodes()).await {
         Ok(Some(view)) => Json(view).into_response(),
         Ok(None) => refuse(

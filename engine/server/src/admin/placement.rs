@@ -1,6 +1,8 @@
-//! `/placement`: what the cluster does next to its shards, and the orders that pause and resume that.
+//! `/placement`: the planned splits, merges and moves of shards, and the orders that pause and
+//! resume automatic placement.
 //!
-//! As `/nodes` it accepts JSON only, by POST: an HTML form on another site cannot send that.
+//! Like `/nodes`, the route accepts orders only as JSON, by POST: an HTML form on another site
+//! cannot send that.
 
 use std::sync::Arc;
 
@@ -20,15 +22,15 @@ const NOT_RUNNING: &str = "the node has not opened its data yet, or is stopping"
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PlacementView {
-    /// No shard splits, merges or moves by itself.
+    /// True if automatic splits, merges and moves are paused.
     pub paused: bool,
     /// The next steps; while paused, those that would follow a resume.
     pub steps: Vec<StepView>,
-    /// The nodes that have been away for longer than `placement.replace_after`.
+    /// The nodes that have been unreachable for longer than `placement.replace_after`.
     pub dead_nodes: Vec<u64>,
     /// Why only repairs can be planned now; `null` if nothing is missing.
     pub waits_for: Option<String>,
-    /// The splits that are due and cannot be done now, each with what prevents it as its reason.
+    /// Splits that are due but blocked. Each step's `reason` says what blocks it.
     #[serde(default)]
     pub held: Vec<StepView>,
 }
@@ -37,11 +39,11 @@ pub struct PlacementView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StepView {
-    /// The shard; 0 stands for the cluster's own data.
+    /// The shard; 0 stands for the meta group, which stores the cluster's metadata.
     pub shard: u64,
-    /// What happens to it.
+    /// What is done to the shard.
     pub action: String,
-    /// Why.
+    /// The reason for the step.
     pub reason: String,
 }
 

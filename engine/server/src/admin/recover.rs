@@ -1,6 +1,6 @@
-//! `/recover`: what is left of the cluster without lost nodes, and how it goes on.
+//! `/recover`: plans or runs a forced recovery from quorum loss.
 //!
-//! As `/nodes` it accepts JSON only, by POST.
+//! Like `/nodes`, the route accepts only JSON, by POST.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,31 +25,32 @@ use flotilla_engine::{Error, GroupId, NodeId};
 pub struct RecoverOrder {
     /// The nodes that are lost for good.
     pub lost: Vec<u64>,
-    /// Give them up, and have the shards without a majority go on. Else nothing is changed.
+    /// Give up the lost nodes, and force the shards without a quorum to continue. Otherwise only
+    /// the plan is returned.
     #[serde(default)]
     pub apply: bool,
-    /// Shards without a usable copy begin empty.
+    /// Let shards without a usable replica start empty.
     #[serde(default)]
     pub begin_empty: bool,
 }
 
-/// The response: what is left, or the plan that was carried out.
+/// The response of `/recover`: the recovery plan, as proposed or as carried out.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RecoverView {
-    /// All shards. Group 0 has the cluster's own data.
+    /// All shards. Group 0 is the meta group.
     pub shards: Vec<LeftView>,
-    /// Keys of which no copy has rows and no shard is known, in words.
+    /// Key ranges for which no replica has rows and no shard is known, as text.
     #[serde(default)]
     pub unowned: Vec<String>,
-    /// Shards that a split has begun on a lost node, and that have no keys. They end.
+    /// Shards that a split had created on a lost node, and that have no keys yet. They are removed.
     #[serde(default)]
     pub without_keys: Vec<u64>,
-    /// Shards without a usable copy, all of whose keys others have as they were earlier. They end, those with unusable
-    /// copies only with `begin_empty`.
+    /// Shards without a usable replica, all of whose keys other shards still have in an earlier
+    /// state. They are removed; those with unusable replicas only with `begin_empty`.
     #[serde(default)]
     pub superseded: Vec<LeftView>,
-    /// Some shard has no majority, or some key no shard or several.
+    /// True if some shard has no quorum, or some key belongs to no shard or to several.
     #[serde(default)]
     pub needs_recovery: bool,
     /// The rows that were set aside. Empty unless the plan was carried out.
@@ -57,42 +58,43 @@ pub struct RecoverView {
     pub set_aside: Vec<AsideView>,
 }
 
-/// Rows that a copy has given up.
+/// Rows that a replica has discarded in the recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AsideView {
-    /// The node of the copy.
+    /// The replica's node.
     pub node: u64,
-    /// Its shard.
+    /// The replica's shard.
     pub group: u64,
-    /// The keys of the rows, in words.
+    /// The key ranges of the rows, as text.
     pub keys: Vec<String>,
-    /// The backup on that node which has them; `null` if they were damaged.
+    /// The backup file on that node with the rows; `null` if they were damaged.
     pub file: Option<String>,
 }
 
-/// What is left of a shard.
+/// What survives of a shard, and the plan for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LeftView {
-    /// Its group.
+    /// The shard's group.
     pub group: u64,
-    /// Its first key, in hex.
+    /// The shard's first key, in hex.
     pub start: String,
-    /// The key behind its last one, in hex; `null`: it has the highest keys.
+    /// The exclusive end of the key range, in hex; `null` for the last shard.
     pub end: Option<String>,
-    /// The nodes whose copies voted.
+    /// The nodes of the shard's voters before the recovery.
     pub voters: Vec<u64>,
-    /// The nodes with a usable copy.
+    /// The nodes with a usable replica.
     pub copies: Vec<u64>,
-    /// The logs of all replicas that are left, usable or not.
+    /// The logs of all surviving replicas, usable or not.
     pub logs: Vec<LogView>,
-    /// What becomes of it.
+    /// What the recovery does with the shard.
     pub fate: FateView,
-    /// Keys that had left it, and that it serves again as it last had them, in words.
+    /// Key ranges that the shard had handed over, and serves again in the state in which it last
+    /// had them, as text.
     #[serde(default)]
     pub returning: Vec<String>,
-    /// Keys whose rows it has and gives up, in words.
+    /// Key ranges whose rows the shard has and discards, as text.
     #[serde(default)]
     pub set_aside: Vec<String>,
 }
@@ -101,36 +103,37 @@ pub struct LeftView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LogView {
-    /// Its node.
+    /// The replica's node.
     pub node: u64,
-    /// The index of its last entry; 0: it was just born.
+    /// The index of the replica's last entry; 0 for a newly created replica.
     pub last_index: u64,
-    /// The term of that entry.
+    /// The term of the last entry.
     pub last_term: u64,
-    /// The highest index that it knows to be committed.
+    /// The highest index that the replica knows to be committed.
     pub commit_index: u64,
-    /// Why it is not usable: `empty`, `no rows`, `installing` or `suspect`; `null` if it is.
+    /// Why the replica is not usable: `empty`, `no rows`, `installing` or `suspect`; `null` if it
+    /// is usable.
     pub defect: Option<String>,
 }
 
-/// What becomes of a shard.
+/// What a forced recovery does with a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum FateView {
-    /// It has a majority.
+    /// The shard still has a quorum.
     Serves,
-    /// The copy on `node` goes on.
+    /// The shard continues from the replica on `node`.
     GoesOn {
         /// The node.
         node: u64,
-        /// What was acknowledged later than this may be missing, in milliseconds since the Unix epoch; `null`: nothing
-        /// is; 0: the time is unknown, for example after a restart.
+        /// Writes acknowledged after this time may be missing, in milliseconds since the Unix
+        /// epoch. `null`: none are missing; 0: the time is unknown, for example after a restart.
         complete_until_ms: Option<u64>,
     },
-    /// What is left is damaged.
+    /// The surviving replicas are damaged.
     Unusable,
-    /// Nothing is left.
+    /// No replica survives.
     Lost,
 }
 
@@ -211,7 +214,8 @@ pub(super) async fn order(
         return refuse(StatusCode::SERVICE_UNAVAILABLE, text);
     };
     let lost: BTreeSet<NodeId> = order.lost.iter().copied().map(NodeId).collect();
-    // If the connection breaks, this future is dropped. The work then ends only if it has changed nothing yet.
+    // If the connection breaks, this future is dropped. The spawned recovery then aborts only if it
+    // has changed nothing yet.
     let (asker, _awaited) = tokio::sync::oneshot::channel::<()>();
     let is_wanted = move || !asker.is_closed();
     let work = tokio::spawn(async move {

@@ -1,8 +1,8 @@
-//! `/restore`: a backup into the running cluster, for `flotilla backup restore`.
+//! `/restore`: restores a backup into the running cluster, for `flotilla backup restore`.
 //!
-//! Orders are JSON, by POST, as for `/backup`. Rows come to `/restore/rows`, as an encoded
-//! [`Write::Restore`]. The node keeps nothing between two requests: each may go to another
-//! one, and be repeated.
+//! Orders are JSON, by POST, as for `/backup`. Rows are sent to `/restore/rows`, as an encoded
+//! [`Write::Restore`]. The route is stateless: each request may go to a different node, and may be
+//! retried.
 //!
 //! What is absent: reading backups; the client does that.
 
@@ -28,11 +28,11 @@ use flotilla_engine::backup::{BackupError, RestoreTarget};
 use flotilla_engine::host::{RestoreSteps, VALUE_BYTES_LIMIT};
 use flotilla_engine::splits::{escape_key, parse_key};
 
-/// A request for rows is no longer than the longest value of any setting and this: rows of collections may exceed that of
-/// the node.
+/// A request with rows may exceed the largest value that any setting allows by this much. The
+/// node's own value limit does not apply, because rows of collections may exceed it.
 const ROWS_BYTES: usize = 4 << 20;
 
-/// How often a step is tried when nodes do not respond, and the pause in between.
+/// Attempts of a step when nodes do not respond. `PAUSE` is the time between them.
 const ATTEMPTS: u32 = 10;
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -41,22 +41,24 @@ const PAUSE: Duration = Duration::from_secs(1);
 #[serde(tag = "step", rename_all = "lowercase", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum RestoreOrder {
-    /// Closes the keys with a prefix, if there are none. The response is a [`RestoreView`].
+    /// Begins a restore: closes the keys with a prefix to clients. No such key may exist yet. The
+    /// response is a [`RestoreView`].
     Begin {
-        /// The number of the backup, in hex.
+        /// The backup's id, in hex.
         backup: String,
-        /// With `\xNN` escapes; empty: all keys.
+        /// The key prefix, with `\xNN` escapes; empty: all keys.
         prefix: String,
     },
-    /// Opens them, if all are there.
+    /// Completes the restore and opens the keys to clients, if all rows have arrived.
     Finish {
         /// [`RestoreView::restore`].
         restore: String,
-        /// As for the beginning.
+        /// The same prefix as in `Begin`.
         prefix: String,
         /// How many rows were restored.
         keys: u64,
-        /// Unknown sessions that began until then are refused. Milliseconds since the Unix epoch.
+        /// Unknown sessions that began up to this time are refused. Milliseconds since the Unix
+        /// epoch.
         sessions_ms: u64,
     },
     /// Ends a restore, and deletes what it has restored. The response is a [`CancelView`].
@@ -71,8 +73,8 @@ pub enum RestoreOrder {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RestoreView {
-    /// Identifies the restore in later requests; `null`: the backup was restored before, and the command was
-    /// interrupted at its end.
+    /// Identifies the restore in later requests; `null`: this backup is already restored, by a
+    /// command that was interrupted at its very end.
     pub restore: Option<String>,
 }
 
@@ -80,9 +82,9 @@ pub struct RestoreView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CancelView {
-    /// False: there was none.
+    /// False if there was no restore to cancel.
     pub cancelled: bool,
-    /// All keys were there already: they are served now, and not deleted.
+    /// True if all keys had already been restored: they are served now, not deleted.
     pub opened: bool,
 }
 
@@ -159,13 +161,14 @@ fn key(text: &str) -> Result<Bytes, BackupError> {
     parse_key(text).map_err(|error| BackupError::Refused(format!("`prefix`: {error}")))
 }
 
-/// A running cluster, through the admin ports of its nodes. Calls block.
+/// A `RestoreTarget` that restores into a running cluster through the admin ports of its nodes.
+/// Calls block.
 #[derive(Clone, Debug)]
 pub struct RemoteTarget {
-    /// The one that responded last comes first.
+    /// The admin addresses. The one that responded last comes first.
     addresses: Vec<String>,
     timeout: Duration,
-    /// The number of the restore that it has begun; 0: none.
+    /// The number of the restore that this target has begun; 0: none.
     begun: Arc<AtomicU64>,
 }
 
@@ -180,12 +183,12 @@ impl RemoteTarget {
         RemoteTarget { addresses, timeout, begun: Arc::default() }
     }
 
-    /// The restore that this one, or a clone of it, has begun.
+    /// The number of the restore that this target, or a clone of it, has begun.
     pub fn begun(&self) -> Option<u64> {
         Some(self.begun.load(Relaxed)).filter(|restore| *restore > 0)
     }
 
-    /// Asks the nodes in turn until one can do it.
+    /// Sends a request, and retries on the other nodes in turn after a transient error.
     fn ask(&mut self, path: &str, body: &Sent<'_>) -> Result<Bytes, BackupError> {
         let mut attempt = 1;
         loop {

@@ -1,6 +1,6 @@
 //! `/shards`: the shards of the cluster, and orders of an operator that split and merge them.
 //!
-//! As `/nodes` it accepts JSON only, by POST.
+//! Like `/nodes`, the route accepts orders only as JSON, by POST.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use super::refuse;
 use flotilla_engine::splits::{escape_key, parse_key};
 use flotilla_engine::{ClusterShard, Engine, GroupId};
 
-/// An order that takes longer is answered as unfinished, and goes on: the port closes idle connections.
+/// An order that takes longer than this is answered as unfinished, and continues in the background,
+/// because the port closes idle connections.
 const ANSWER_AFTER: Duration = Duration::from_secs(5);
 
 const NOT_OPEN: &str = "the node has not opened its data yet, or is stopping";
@@ -33,21 +34,22 @@ pub struct ShardsView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterShardView {
-    /// Its number.
+    /// The shard's id.
     pub shard: u64,
-    /// Its first key.
+    /// The shard's first key.
     pub start: String,
-    /// The key behind its last one; `null`: it has the highest keys. The same as `start` if it has none.
+    /// The exclusive end of the key range; `null` for the last shard. Equal to `start` if the shard
+    /// has no keys.
     pub end: Option<String>,
     /// The nodes of the replicas that vote.
     pub voters: Vec<u64>,
-    /// The node that leads it, as far as known.
+    /// The node that leads the shard, as far as known.
     pub leader: Option<u64>,
-    /// About how many keys it has; `null` if that is not known.
+    /// Estimated number of keys; `null` if unknown.
     pub keys_estimate: Option<u64>,
-    /// The shard that is taking keys from it.
+    /// The shard to which this shard is handing over keys.
     pub gives_to: Option<u64>,
-    /// The shard from which it is taking keys.
+    /// The shard that is handing over keys to this shard.
     pub takes_from: Option<u64>,
 }
 
@@ -68,7 +70,7 @@ pub enum ShardOrderView {
     },
     /// [`Engine::merge`].
     Merge {
-        /// Two neighbours.
+        /// Two neighbouring shards.
         shards: [u64; 2],
     },
 }
@@ -77,7 +79,8 @@ pub enum ShardOrderView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ShardOrderResult {
-    /// The new shard of a split, or the one that is left of a merge; `null`: it goes on, and `/shards` shows how far it is.
+    /// The new shard of a split, or the remaining shard of a merge; `null`: the order is still
+    /// running, and `/shards` shows its progress.
     pub shard: Option<u64>,
 }
 
@@ -136,7 +139,8 @@ async fn obey(engine: Engine, order: ShardOrderView) -> Result<GroupId, (StatusC
             engine.merge(GroupId(one), GroupId(other)).await
         }
     };
-    // The operator may have got the response that it goes on.
+    // Log the error: the operator may already have got the response that the order is still
+    // running.
     result
         .inspect_err(|error| tracing::warn!(%error, "no split or merge"))
         .map_err(|error| (StatusCode::CONFLICT, error.to_string()))

@@ -1,12 +1,13 @@
-//! Work whose result serves all who ask while it runs, so that its cost does not grow with their number.
+//! Single flight: concurrent callers share the result of one run, so that the cost does not grow
+//! with their number.
 
 use std::time::Instant;
 
 use tokio::sync::Mutex;
 
-/// The results of one kind of work, which runs once at a time.
+/// Runs one kind of work, one run at a time, and shares its result with the waiting callers.
 pub(super) struct SharedResult<T> {
-    /// The last one, and when it was complete.
+    /// The last result, and when it was complete.
     last: Mutex<Option<(Instant, T)>>,
 }
 
@@ -17,7 +18,8 @@ impl<T> Default for SharedResult<T> {
 }
 
 impl<T: Clone> SharedResult<T> {
-    /// The next result that is complete: that of another caller, or else of `work`. Failures are not shared.
+    /// Returns the next result to complete: that of another caller's run, or else of `work`.
+    /// Failures are not shared.
     pub(super) async fn next(&self, work: impl Future<Output = Option<T>>) -> Option<T> {
         let asked = Instant::now();
         let mut last = self.last.lock().await;

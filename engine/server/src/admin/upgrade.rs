@@ -1,7 +1,6 @@
 //! `/upgrade`: progress towards the next format, and orders of an operator.
 //!
-//! It accepts JSON only, by POST: an HTML form on another
-//! site cannot send that.
+//! The route accepts orders only as JSON, by POST: an HTML form on another site cannot send that.
 
 use std::sync::Arc;
 
@@ -26,7 +25,7 @@ pub struct UpgradeView {
     pub marked: u8,
     /// The format that the cluster has reached.
     pub risen: u8,
-    /// The lowest format of its shards; 0 while they are not open.
+    /// The lowest format of this node's shards; 0 while they are not open.
     pub shards: u8,
     /// An operator holds the upgrade.
     pub held: bool,
@@ -39,9 +38,9 @@ pub struct UpgradeView {
 /// Another member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberView {
-    /// Its id.
+    /// The member's id.
     pub node_id: u64,
-    /// The highest format that it reads; `null` if it was never connected.
+    /// The highest format that the member reads; `null` if it was never connected.
     pub reads: Option<u8>,
 }
 
@@ -107,7 +106,7 @@ pub(super) async fn order(
     State(node): State<Arc<dyn AdminNode>>,
     Json(OrderView { order }): Json<OrderView>,
 ) -> Response {
-    // It writes a file.
+    // Blocks: the order is written to a file.
     let obeyed = tokio::task::spawn_blocking(move || node.order_upgrade(order.into())).await;
     match obeyed {
         Ok(Ok(view)) => Json(view).into_response(),

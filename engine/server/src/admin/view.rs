@@ -27,8 +27,8 @@ pub struct NodeView {
     /// The version of the binary.
     #[serde(default)]
     pub version: String,
-    /// All nodes of the cluster as this one sees them, by id. Those that have left only as long as shards
-    /// still count on their replicas.
+    /// All nodes of the cluster as this one sees them, by id. Nodes that have left are listed only
+    /// while shards still count on their replicas.
     #[serde(default)]
     pub nodes: Vec<PeerView>,
     /// Nodes that were lost or removed, and never return.
@@ -37,17 +37,17 @@ pub struct NodeView {
     /// The nodes of each shard's replicas, by group.
     #[serde(default)]
     pub placement: Vec<PlacementView>,
-    /// Shards without a replica on this node, of whose voters it reaches no majority.
+    /// Shards without a replica on this node, for which it cannot reach a quorum of the voters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreached: Vec<PlacementView>,
-    /// Keys of which the node knows no shard, in words.
+    /// Key ranges for which the node knows no shard, as text.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unowned: Vec<String>,
     /// Groups whose local replica lost journal content: it neither votes nor acknowledges.
     #[serde(default)]
     pub suspect: Vec<u64>,
-    /// Groups whose local rows are lost or unreadable: it votes and acknowledges, and waits for a
-    /// snapshot from its leader.
+    /// Groups whose local rows are lost or unreadable. The replica votes and acknowledges, and
+    /// waits for a snapshot from its leader.
     #[serde(default)]
     pub damaged: Vec<u64>,
     /// Groups whose local rows are being replaced by a snapshot at this moment.
@@ -64,11 +64,11 @@ pub struct NodeView {
 /// One shard as its local replica sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardView {
-    /// The Raft group that holds it.
+    /// The shard's Raft group.
     pub group: u64,
-    /// Its first key, in hex.
+    /// The shard's first key, in hex.
     pub start: String,
-    /// The first key after it, in hex; empty for the last shard.
+    /// The exclusive end of the key range, in hex; empty for the last shard.
     pub end: String,
     /// Version of the shard's descriptor.
     pub epoch: EpochView,
@@ -84,7 +84,7 @@ pub struct ShardView {
     pub commit_index: u64,
     /// The last entry applied here.
     pub applied_index: u64,
-    /// About how many keys it holds.
+    /// Estimated number of keys in the shard.
     pub keys_estimate: u64,
 }
 
@@ -114,12 +114,12 @@ pub struct PeerView {
 pub struct PlacementView {
     /// The group.
     pub group: u64,
-    /// Its nodes, ascending.
+    /// The nodes of the shard's replicas, ascending.
     pub nodes: Vec<u64>,
 }
 
 impl NodeView {
-    /// A node whose engine does not run yet.
+    /// The view of a node whose engine does not run yet.
     pub fn unborn(node_id: u64, cluster: &str) -> NodeView {
         NodeView::new(node_id, cluster, &[], &BTreeSet::new())
     }
@@ -197,7 +197,8 @@ impl NodeView {
         }
     }
 
-    /// True if this node's replica of `group` votes, as far as known. One that does not is a copy on its way.
+    /// True if this node's replica of `group` votes, as far as known. One that does not is a
+    /// learner.
     pub(super) fn votes(&self, group: u64) -> bool {
         let placed = self.placement.iter().find(|placed| placed.group == group);
         placed.is_none_or(|placed| placed.nodes.contains(&self.node_id))
@@ -244,17 +245,17 @@ impl ShardView {
     }
 }
 
-/// The reason for a suspect replica.
+/// The reason that `/readyz` gives for a suspect replica.
 pub(super) const LOST_CONTENT: &str = "this replica lost journal content and must be replaced";
 
-/// The reason for a node without shards.
+/// The reason that `/readyz` gives for a node without shards.
 pub(super) const UNBORN: &str =
     "the cluster is not bootstrapped yet: every listed node must be up once";
 
 /// The body of `/readyz`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readiness {
-    /// True if no failure, reason or shard below prevents it.
+    /// True if there is no `failure`, no `reason` and no `waiting` shard.
     pub ready: bool,
     /// Why the node stopped itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -272,9 +273,9 @@ pub struct Readiness {
 pub struct WaitingShard {
     /// The group.
     pub group: u64,
-    /// The reason, for people.
+    /// Why the shard is not ready, as text.
     pub reason: String,
-    /// Number of committed entries that it has not applied.
+    /// Number of committed entries that the local replica has not applied.
     pub lag_entries: u64,
 }
 

@@ -4,9 +4,9 @@
 //!
 //! Invariants:
 //!
-//! * A client that is refused over and over fills neither the disk nor the queue: above a limit, refusals are only counted,
-//!   and what it has sent is cut short.
-//! * The file is opened for each line, so that it can be moved away at any time.
+//! * A client that is refused repeatedly fills neither the disk nor the queue: above a rate limit,
+//!   refusals are only counted, and text that the client has sent is truncated.
+//! * The file is opened for each line, so that it can be rotated at any time.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -21,18 +21,19 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
-/// The target of the events.
+/// The `tracing` target of audit events.
 pub(super) const TARGET: &str = "audit";
 
-/// The most refusals in a second that get a line.
+/// Maximum number of refusals per second that are logged.
 const REFUSALS_MAX: u32 = 100;
 
-/// The most bytes of a field whose text a stranger may have chosen. JSON takes up to six times as many.
+/// Maximum bytes of a field whose text an unauthenticated client may have chosen. JSON escaping
+/// takes up to six times as many.
 const FIELD_BYTES_MAX: usize = 128;
 
-/// Makes lines of the events.
+/// A `tracing` layer that formats audit events as lines of JSON.
 pub(super) struct AuditLayer {
-    /// Takes each line.
+    /// The callback that receives each line.
     put: fn(&[u8]),
     second: Mutex<RefusalWindow>,
 }
@@ -56,7 +57,8 @@ impl Default for RefusalWindow {
 }
 
 impl RefusalWindow {
-    /// Counts a refusal at `now`. Returns whether it gets a line, and how many did not in the second before.
+    /// Counts a refusal at `now`. Returns whether to log it, and how many refusals were not logged
+    /// in the previous window.
     fn count(&mut self, now: Instant) -> (bool, u32) {
         let mut unlogged = 0;
         if now.saturating_duration_since(self.begun) >= Duration::from_secs(1) {
@@ -101,7 +103,7 @@ impl<S: Subscriber> Layer<S> for AuditLayer {
                 return;
             }
         }
-        // What administrators have changed is recorded whole.
+        // Truncate only refusals and paths. Changes by administrators are recorded in full.
         for (name, value) in &mut fields.0 {
             if let Value::String(text) = value
                 && (is_refusal || name == "path")

@@ -1,7 +1,9 @@
-//! The files that settings name: reads certificates and password, and finds what would fail at a start or after it.
+//! The files that the settings name: reads certificates and the password, and detects what would
+//! fail at or after a start.
 //!
-//! Invariant: a node that has run before is not kept from starting by what only others would refuse. It may serve
-//! without them, and it takes up mended files by itself.
+//! Invariant: a node that has run before is not kept from starting by a certificate that only other
+//! nodes would refuse. It may be able to serve without them, and it reloads corrected files by
+//! itself.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -21,20 +23,20 @@ const USUAL_NAMES: [&str; 2] = ["flotilla-data", "data"];
 /// The last part of `/var/lib/flotilla`.
 const STATE_FOLDER: &str = "flotilla";
 
-/// A new journal takes so many files at once.
+/// The number of segments that a new journal allocates at once.
 const FIRST_SEGMENTS: u64 = 2;
 
 /// The result of [`check_files`], a sentence each.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct FileReport {
-    /// The node would not start, or other nodes or clients would refuse it.
+    /// Problems with which the node would not start, or other nodes or clients would refuse it.
     pub problems: Vec<String>,
-    /// It may work, or depends on the user that runs the node.
+    /// Issues with which the node may still work, or that depend on the user that runs it.
     pub warnings: Vec<String>,
 }
 
-/// Looks at all files and folders that `settings` name, and changes none.
+/// Checks all files and folders that `settings` name, without changing any.
 pub fn check_files(settings: &Settings) -> FileReport {
     let mut report = FileReport::default();
     match certificates(settings) {
@@ -95,7 +97,7 @@ fn password(settings: &Settings) -> Result<Option<Password>, String> {
 }
 
 fn holder(settings: &Settings) -> Holder {
-    // What cannot be read is reported when the directory is opened.
+    // An unreadable directory is reported when it is opened.
     let owner = Owner::of(&settings.data_dir).ok().flatten();
     if !settings.founders.is_empty() && !host::has_cluster(&settings.data_dir).unwrap_or(false) {
         return Holder { node: settings.founder_id().map(NodeId), has_peers: true };
@@ -105,7 +107,7 @@ fn holder(settings: &Settings) -> Holder {
     Holder { node: (!joins).then_some(NodeId(settings.node_id)), has_peers }
 }
 
-/// True if the objection cuts the node off from others that it has.
+/// True if this objection to the node's certificate would cut it off from its peers.
 fn isolates(settings: &Settings, holder: Holder, objection: &Objection) -> bool {
     holder.has_peers && !settings.insecure && objection.check != Check::Time
 }
@@ -151,9 +153,10 @@ fn holds_node(directory: &Path) -> bool {
     directory.join(JOURNAL).is_dir()
 }
 
-/// Refuses to found an empty cluster in the service's folder while that has data under another usual name. That is a
-/// restored backup or a former directory, and the empty cluster would look healthy. Elsewhere, directories of several
-/// clusters lie side by side on purpose.
+/// Refuses to found an empty cluster in the service's folder if that has a node's data under
+/// another usual name. Such data is a restored backup or a former directory, and the empty cluster
+/// would look healthy. Other folders are not checked: they may hold directories of several clusters
+/// on purpose.
 fn check_not_misplaced(settings: &Settings) -> Result<(), String> {
     let directory = &settings.data_dir;
     if holds_node(directory) || (!settings.join.is_empty() && settings.founders.is_empty()) {
@@ -179,7 +182,8 @@ fn nearest_existing(path: &Path) -> Option<PathBuf> {
     std::path::absolute(path).ok()?.ancestors().find(|it| it.exists()).map(Path::to_owned)
 }
 
-/// If this process is root: the other user to whom the data directory belongs, or the folder in which it will be.
+/// If this process runs as root: the non-root owner of the data directory, or of the folder in
+/// which it will be created.
 fn node_user(settings: &Settings) -> Option<u32> {
     let user = nearest_existing(&settings.data_dir)?.metadata().ok()?.uid();
     (rustix::process::geteuid().is_root() && user != 0).then_some(user)
@@ -207,7 +211,7 @@ fn check_data_dir(settings: &Settings, report: &mut FileReport) {
     }
 }
 
-/// A sentence if a new node would refuse its first write.
+/// A warning if the volume is so small that a new node would refuse its first write.
 fn small_volume(settings: &Settings, folder: &Path) -> Option<String> {
     let volume = rustix::fs::statvfs(folder).ok()?;
     let free = volume.f_bavail.saturating_mul(volume.f_frsize);
@@ -223,7 +227,8 @@ fn small_volume(settings: &Settings, folder: &Path) -> Option<String> {
     })
 }
 
-/// Root reads everything, so its check would pass where the service fails.
+/// Warns about files that `user` cannot read. Root can read everything, so a check as root would
+/// otherwise pass where the service fails.
 fn only_for_root(settings: &Settings, user: u32) -> Vec<String> {
     const READ_BY_OTHERS: u32 = 0o044;
     let key = (!settings.certs.as_os_str().is_empty()).then(|| settings.certs.join(KEY));

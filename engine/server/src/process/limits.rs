@@ -1,6 +1,6 @@
 //! Limits of the server process: small memory pages, as many open files as allowed, and files that only its user can read.
 
-/// Makes this process use pages of the usual size from now on.
+/// Disables transparent huge pages for this process.
 ///
 /// The allocator requests huge pages where the system grants them. A page fault on one clears two
 /// megabytes before the thread continues, and a server whose buffers grow and shrink with large
@@ -13,12 +13,12 @@ pub fn use_small_pages() {
     }
 }
 
-/// Files that a node may need besides its clients' connections: admin connections before and
-/// after their login, clients that are being refused, handshakes of peers, three connections to and
-/// from each of eight peers, and journal segments, the store and files of the runtimes.
+/// File descriptors that a node may need besides its clients' connections: admin connections before
+/// and after their login, clients that are being refused, handshakes of peers, three connections to
+/// and from each of eight peers, and journal segments, the store and the runtimes.
 const FILES_OF_NODE: u64 = 128 + 64 + 32 + 64 + 48 + 48;
 
-/// Files that the runtime of a lane opens.
+/// File descriptors that the runtime of a lane opens.
 const FILES_PER_LANE: u64 = 4;
 
 /// The number of client connections, at most `wanted`, that leaves enough file descriptors for the
@@ -76,7 +76,7 @@ pub(super) fn keep_files_private(data_dir: &std::path::Path) {
     const SET_GROUP: u32 = 0o2000;
     rustix::process::umask(Mode::from_raw_mode(OTHERS));
     let Ok(found) = std::fs::metadata(data_dir) else { return };
-    // Volumes of containers are shared by a group on purpose.
+    // Leave a setgid directory alone: container volumes are shared by a group on purpose.
     let is_shared = found.mode() & SET_GROUP != 0;
     let is_own = found.uid() == rustix::process::geteuid().as_raw();
     if found.mode() & OTHERS == 0 || is_shared || !is_own {

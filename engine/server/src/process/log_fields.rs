@@ -5,7 +5,8 @@ use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 
-/// What is logged of one event. The node's own longest lines, which list shards or nodes, are shorter.
+/// Maximum logged length of one event. The node's own longest lines, which list shards or nodes,
+/// are shorter.
 const EVENT_BYTES_MAX: usize = 16 << 10;
 
 /// The usual format, with escapes for control characters.

@@ -1,7 +1,7 @@
 //! Parsing of the `log` setting: `info`, or `warn,flotilla_router=debug`.
 //!
-//! `tracing-subscriber` takes a word that is no level for the name of a module and then logs that
-//! module alone: `warning` would silence the node. So words are checked first.
+//! `tracing-subscriber` treats a word that is not a level as the name of a module, and then logs
+//! only that module: `warning` would silence the node. So words are checked first.
 
 use tracing_subscriber::EnvFilter;
 
@@ -61,8 +61,8 @@ fn module_named(name: &str) -> String {
     name.replace('-', "_")
 }
 
-/// True if a word that is no level must be the name of a module. A single plain word counts only if
-/// it names this program or one of its main dependencies; other such modules need a level
+/// True if a word that is not a level must be a module name. A single alphabetic word counts only
+/// if it is this program's name or listed in `PLAIN`; other such modules need a level
 /// (`name=debug`).
 fn is_module(word: &str) -> bool {
     const PLAIN: [&str; 3] = ["flotilla", "actix", "fjall"];

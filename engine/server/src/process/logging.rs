@@ -49,7 +49,7 @@ struct Log {
 
 struct LogQueue {
     lines: VecDeque<Vec<u8>>,
-    /// The length of all `lines`.
+    /// The total length of `lines` in bytes.
     bytes: usize,
     lost: u64,
     is_started: bool,
@@ -81,7 +81,8 @@ impl Log {
         self.changed.notify_all();
     }
 
-    /// Writes queued lines with `write`, forever. `lost` is a line about this many that are missing.
+    /// Writes queued lines with `write`, forever. `lost_line` formats the notice for a number of
+    /// dropped lines.
     fn write(&self, write: impl Fn(&[u8]) -> io::Result<()>, lost_line: impl Fn(u64) -> String) {
         let mut queue = self.queue.lock();
         loop {
@@ -187,8 +188,8 @@ pub fn finish_logging() {
     LOG.finish(LAST_LINES_WAIT);
 }
 
-/// Writes a line for people to standard error, after all earlier log lines. Control characters other than line ends
-/// are written as escapes. Errors are ignored.
+/// Writes a message for the user to standard error, after all earlier log lines. Control characters
+/// other than line ends are written as escapes. Errors are ignored.
 pub fn complain(line: impl std::fmt::Display) {
     let line = printable::lines(line) + "\n";
     if LOG.queue.lock().is_started {

@@ -39,7 +39,7 @@ use flotilla_shard::diagnosis::EventKind;
 /// The sockets of a node, bound before anything is started, so that a port in use is reported
 /// before the data directory is touched.
 pub struct Listeners {
-    /// For other nodes.
+    /// The listener for other nodes.
     peer: Option<TcpListener>,
     /// Why there is no port for other nodes, and how to give the node one; `None` if it has one, or is
     /// meant to have none.
@@ -50,7 +50,7 @@ pub struct Listeners {
 
 impl Listeners {
     /// Binds the addresses in `settings`. Blocks while a previous node of the same data directory
-    /// shuts down. A node without others serves also if its port for other nodes is taken.
+    /// shuts down. A single node still starts if its peer port is taken.
     ///
     /// # Errors
     ///
@@ -105,7 +105,7 @@ fn explain<T>(key: &str, address: &str, bound: io::Result<T>) -> Result<T, Failu
     bound.map_err(|error| {
         let advice = match error.kind() {
             io::ErrorKind::AddrInUse => {
-                // Callers may also name a flag.
+                // `key` may already be a flag.
                 let flag = if key.starts_with("--") { key.to_owned() } else { flag_of(key) };
                 format!(
                     "; another process uses it: stop that one, or choose another port with {flag}"
@@ -130,7 +130,7 @@ struct NodeAccess {
     cluster: String,
     /// Set once, when the engine runs.
     engine: OnceLock<Engine>,
-    /// The metrics until the engine runs.
+    /// The metrics registry that is used until the engine runs.
     starting: Registry,
     is_stopping: AtomicBool,
     last_backup: Mutex<Option<SystemTime>>,
@@ -141,7 +141,7 @@ struct NodeAccess {
     protection: Protection,
     /// The users, once the engine runs.
     users: OnceLock<Arc<AccessControl>>,
-    /// Those that the node knew before its start.
+    /// The users stored in the data directory, used until the engine runs.
     former: Arc<AccessControl>,
     /// Lists the Redis clients, once their server runs.
     clients: OnceLock<Box<dyn Fn() -> Vec<ClientCount> + Send + Sync>>,
@@ -179,13 +179,15 @@ impl NodeAccess {
         }
     }
 
-    /// The node's id until its engine runs. A founder has its own unless it has found a cluster to join.
+    /// The node's id until its engine runs. A founder uses its founder id, unless it has asked to
+    /// join an existing cluster.
     fn starting_id(&self) -> u64 {
         let founding = self.founder.as_ref().filter(|(_, it)| !host::has_asked_to_join(it));
         founding.map_or(self.node_id, |(id, _)| *id)
     }
 
-    /// The engine and its Redis server run.
+    /// Connects the running engine and its Redis server to the admin server, and registers the
+    /// cluster metrics.
     fn open(self: &Arc<Self>, engine: &Engine, resp: &RespServer) -> Result<(), prometheus::Error> {
         self.clients.get_or_init(|| Box::new(resp.counter()));
         self.refusals.get_or_init(|| Box::new(resp.refusal_counter()));
@@ -197,7 +199,7 @@ impl NodeAccess {
 
 /// True if the node gets its id at this start: from the cluster that it joins, or from the list of founders.
 fn joins(settings: &Settings) -> bool {
-    // What cannot be read is reported when the directory is opened.
+    // An unreadable directory is reported when it is opened.
     if !settings.founders.is_empty() {
         return host::has_cluster(&settings.data_dir).is_ok_and(|has_cluster| !has_cluster);
     }
@@ -320,9 +322,9 @@ pub struct RunningNode {
     resp: RespServer,
     admin: AdminServer,
     access: Arc<NodeAccess>,
-    /// Where the socket for administrators is.
+    /// The data directory, which has the local admin socket.
     directory: PathBuf,
-    /// Looks for new passwords.
+    /// The task that reloads the password file.
     watching: Option<JoinHandle<()>>,
 }
 
@@ -429,14 +431,15 @@ impl RunningNode {
         self.access.is_stopping.store(true, Relaxed);
         self.watching.iter().for_each(JoinHandle::abort);
         if self.engine.is_halted() {
-            // Requests would wait for the node until their deadlines; their clients can use another one.
+            // Fail pending requests now: they would wait for the halted node until their deadlines,
+            // and their clients can use another node.
             Host::router(&self.engine).shutdown();
         }
         // Held until all servers have stopped.
         let _ending = Host::announce_end(&self.engine);
         Host::ends_with_process(&self.engine);
         self.resp.shutdown().await;
-        // The next node may use the directory as soon as the engine ends.
+        // Remove the socket first: the next node may use the directory as soon as the engine ends.
         local::remove(&self.directory);
         let stopped = self.engine.shutdown().await;
         self.admin.shutdown().await;
@@ -444,7 +447,7 @@ impl RunningNode {
     }
 }
 
-/// Opens the socket for administrators of this machine. The node also serves without it.
+/// Opens the Unix socket for local administrators. The node also serves without it.
 fn listen_locally(settings: &Settings) -> Option<std::os::unix::net::UnixListener> {
     let listening = local::listen(&settings.data_dir);
     let cannot =

@@ -28,15 +28,16 @@ pub struct ServeArgs {
 ///
 /// If the settings are wrong, the node cannot start, or it stopped itself.
 pub fn serve(args: &ServeArgs) -> Result<(), Failure> {
-    // For the admin server, signals, and Redis clients until the node is ready. After that the lanes
-    // serve Redis clients.
+    // This runtime serves the admin port, signals, and Redis clients until the node is ready. After
+    // that the lanes serve Redis clients.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .thread_name("flotilla-serve")
         .enable_all()
         .build()
         .map_err(|error| Failure::runtime(format!("cannot start threads: {error}")))?;
-    // First of all: signals that a server survives must not end it during its start either.
+    // Install the handlers first: signals that a running server survives must not kill it during
+    // its start either.
     let signals = {
         let _context = runtime.enter();
         Signals::listen()?
@@ -50,7 +51,7 @@ pub fn serve(args: &ServeArgs) -> Result<(), Failure> {
 
     let result = runtime.block_on(run(&loaded.settings, signals));
     runtime.shutdown_timeout(Duration::from_secs(1));
-    // The caller may end the process next.
+    // Flush the log: the caller may end the process next.
     super::finish_logging();
     result
 }
@@ -103,8 +104,8 @@ async fn run(settings: &Settings, mut signals: Signals) -> Result<(), Failure> {
     }
 }
 
-/// The result of a node that ended without a signal. An operator's order to remove it is no failure, and a
-/// service manager that restarts what has failed must leave it alone.
+/// The result of a node that ended without a signal. Removal by an operator is not a failure, so
+/// that a service manager which restarts failed services leaves the node alone.
 fn ended_by_itself(removal: Option<Removal>, reason: &str) -> Result<(), Failure> {
     match removal {
         Some(Removal::Now) => {

@@ -38,11 +38,12 @@ pub struct SettingsArgs {
     #[arg(long, value_name = "HOST:PORT")]
     resp_addr: Option<String>,
 
-    /// Serve Redis clients that take the addresses of all nodes and ask for the cluster's slots.
+    /// Serve cluster-aware Redis clients, which take the addresses of all nodes and ask for the
+    /// cluster's slots.
     #[arg(long)]
     resp_cluster: bool,
 
-    /// Address under which such clients reach this node; default: where it listens.
+    /// Address under which cluster-aware Redis clients reach this node; default: where it listens.
     #[arg(long, value_name = "HOST:PORT")]
     resp_announce: Option<String>,
 

@@ -32,8 +32,8 @@ impl Signals {
         Signals::with_hangup(Some(listen(Number::HUP)?), false)
     }
 
-    /// The same for a program that belongs to its terminal: SIGHUP stops it too, unless it was
-    /// started by `nohup`.
+    /// Like `listen`, for a program that belongs to its terminal: SIGHUP stops it too, unless it
+    /// was started by `nohup`.
     ///
     /// # Errors
     ///

@@ -72,7 +72,8 @@ impl Settings {
         .collect()
     }
 
-    /// Those of [`Settings::exposed_addresses`] where anyone would be served, or anyone on the way could read along.
+    /// Those of [`Settings::exposed_addresses`] that are unprotected: anyone would be served there,
+    /// or could eavesdrop.
     pub fn open_addresses(&self) -> Vec<(&'static str, &str)> {
         let has_certs = !self.certs.as_os_str().is_empty() && !self.insecure;
         let has_password = !self.password_file.as_os_str().is_empty();
@@ -92,7 +93,7 @@ impl Settings {
             .collect()
     }
 
-    /// The host and port that Redis clients get; `None`: those where the node listens.
+    /// The host and port that are advertised to Redis clients; `None`: the listen address.
     pub(crate) fn resp_announced(&self) -> Option<(&str, u16)> {
         let (host, port) = split_address(&self.resp_announce)?;
         Some((host.trim_matches(['[', ']']), port))
@@ -169,7 +170,7 @@ impl Settings {
         }
     }
 
-    /// Checks the addresses that Redis clients and other nodes get.
+    /// Checks the addresses that are advertised to Redis clients and other nodes.
     fn check_announced(&self, problems: &mut Vec<String>) {
         for (key, address, users) in [
             ("resp_announce", &self.resp_announce, "clients"),
@@ -188,7 +189,7 @@ impl Settings {
         }
     }
 
-    /// Checks the settings with which all nodes start alike.
+    /// Checks `founders` and the settings that it depends on.
     fn check_founders(&self, problems: &mut Vec<String>) {
         if self.founders.is_empty() {
             return;
@@ -217,7 +218,8 @@ impl Settings {
         let Some(listed_parts) = split_address(listed) else { return };
         let own_ip = own_parts.0.parse::<IpAddr>();
         if own_ip.as_ref().is_ok_and(IpAddr::is_unspecified) {
-            // For example in a container, whose ports may have other numbers outside.
+            // A wildcard address cannot be compared: in a container, for example, ports may have
+            // other numbers outside.
             return;
         }
         let contradicts = match (own_ip, listed_parts.0.parse::<IpAddr>()) {
@@ -250,7 +252,7 @@ impl Settings {
         }
     }
 
-    /// Checks what decides about the nodes and copies of a cluster.
+    /// Checks `copies`, and the settings that conflict with `join`.
     fn check_cluster(&self, problems: &mut Vec<String>) {
         if let Some(copies) = self.copies
             && (copies.is_multiple_of(2) || copies > COPIES_MAX)
@@ -433,7 +435,7 @@ pub fn is_loopback(address: &str) -> bool {
 ///
 /// # Errors
 ///
-/// A text that says what a name is.
+/// A message with the rules for names, if `name` breaks them.
 pub fn check_cluster_name(name: &str) -> Result<(), String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.chars().all(plain) {

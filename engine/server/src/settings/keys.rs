@@ -9,7 +9,8 @@ use super::values::{KEYS, Settings};
 /// Prefix of the environment variables.
 const PREFIX: &str = "FLOTILLA_";
 
-/// Variables of the commands that connect to a node, which may share its environment.
+/// Environment variables of the client commands, which may share a node's environment and are not
+/// reported as unknown.
 const OF_COMMANDS: [&str; 4] = ["context", "context_file", "secret_file", "user"];
 
 /// The meaning of an environment variable.

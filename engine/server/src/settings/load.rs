@@ -90,7 +90,8 @@ pub fn load(layers: &Layers) -> Result<Loaded, SettingsError> {
     if let Some(path) = layers.file.clone().or(named) {
         let set = file::read(&path)?;
         if set.is_empty() {
-            // This may be the result of a failed copy, and the defaults would start another node.
+            // An empty file may be the result of a failed copy, and with the defaults a different
+            // node would start.
             notes.push(format!("the configuration file {} sets nothing", path.display()));
         }
         for (key, value) in set {
@@ -131,8 +132,8 @@ pub fn load(layers: &Layers) -> Result<Loaded, SettingsError> {
     Ok(Loaded { settings, origins, ignored_variables, notes })
 }
 
-/// Checks for contradictions, also to the owner of the data directory. The command line with which a node
-/// has joined stays valid.
+/// Checks the settings for contradictions, taking the data directory's owner into account: the
+/// command line with which a node has joined stays valid for later starts.
 fn check(settings: &Settings, owner: Option<Owner>, node_id: &Origin) -> Result<(), Invalid> {
     if owner.is_some() {
         return Settings { join: Vec::new(), ..settings.clone() }.check();
@@ -168,7 +169,7 @@ impl MergedLayers {
         origin: Origin,
     ) -> Result<(), SettingsError> {
         let value = match &written {
-            // The interpretation depends on the disk.
+            // Keep `data_dir` as written: its interpretation depends on what is on the disk.
             toml::Value::String(_) if key == "data_dir" => written.clone(),
             toml::Value::String(text) => meant(key, text).into(),
             other => other.clone(),

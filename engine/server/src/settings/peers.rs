@@ -191,7 +191,8 @@ impl<'de> Deserialize<'de> for Peers {
                         return Err(de::Error::custom(repeated));
                     }
                 }
-                // By id, because a table has no order: the same file always gives the same error.
+                // Insert in id order, because a table has no order: the same file must always give
+                // the same error.
                 let mut peers = Peers::default();
                 for (id, address) in listed {
                     peers.insert(id, &address).map_err(de::Error::custom)?;

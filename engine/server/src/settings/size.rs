@@ -1,4 +1,4 @@
-//! Sizes in bytes, in the notation of people.
+//! Sizes in bytes, in human-readable notation.
 
 use std::fmt;
 use std::str::FromStr;

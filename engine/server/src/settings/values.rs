@@ -32,18 +32,19 @@ pub struct Settings {
     /// `peers`, or `127.0.0.1:7101` if there is none.
     #[serde(deserialize_with = "text_values::text")]
     pub peer_addr: String,
-    /// The address under which other nodes reach this one: `host:port`. Empty: that in `peers`, or where it listens.
+    /// The address under which other nodes reach this one: `host:port`. Empty: its address in
+    /// `peers`, or else its listen address.
     #[serde(deserialize_with = "text_values::text")]
     pub peer_announce: String,
     /// The address on which to listen for Redis clients: `host:port`. Port 0 chooses a free one.
     #[serde(deserialize_with = "text_values::text")]
     pub resp_addr: String,
-    /// Answers `CLUSTER SLOTS` and the like, for Redis clients that take the addresses of all nodes. The same on all
-    /// nodes.
+    /// Answers `CLUSTER SLOTS` and similar commands, for cluster-aware Redis clients. Use the same
+    /// value on all nodes.
     #[serde(deserialize_with = "text_values::switch")]
     pub resp_cluster: bool,
-    /// The address under which such clients reach this node: `host:port`. Empty: that on which it listens, or the
-    /// host of its peer address.
+    /// The address under which cluster-aware Redis clients reach this node: `host:port`. Empty: its
+    /// listen address, or the host of its peer address.
     #[serde(deserialize_with = "text_values::text")]
     pub resp_announce: String,
     /// The address on which to serve `/healthz`, `/readyz`, `/metrics` and `/status`: `host:port`. Port 0
@@ -72,8 +73,8 @@ pub struct Settings {
         skip_serializing_if = "Option::is_none"
     )]
     pub copies: Option<u8>,
-    /// The number of shards of a new cluster, divided evenly by the first two key bytes. `None`: one, or as
-    /// `split_at` says. For an existing cluster it is only compared.
+    /// The number of shards of a new cluster, divided evenly by the first two key bytes. `None`:
+    /// one, or as `split_at` says. For an existing cluster it must match the number at creation.
     #[serde(
         deserialize_with = "text_values::optional_number",
         skip_serializing_if = "Option::is_none"
@@ -92,17 +93,18 @@ pub struct Settings {
     /// (`ca.crt`). All ports use TLS then.
     #[serde(deserialize_with = "text_values::text")]
     pub certs: PathBuf,
-    /// A file with the password of the user `default`, who needs none if this is empty.
+    /// A file with the password of the user `default`. Empty: that user needs no password.
     #[serde(deserialize_with = "text_values::text")]
     pub password_file: PathBuf,
-    /// The file to which refused logins and requests, and the orders of administrators, are added. Empty: none.
+    /// The file to which refused logins and requests, and the orders of administrators, are
+    /// appended. Empty: none.
     #[serde(deserialize_with = "text_values::text")]
     pub audit_log: PathBuf,
     /// Permits plain text, and listening on addresses other than loopback without TLS and a password.
     #[serde(deserialize_with = "text_values::switch")]
     pub insecure: bool,
-    /// Time for which all members must have read a newer data format before the cluster rises to it. Then
-    /// older releases can no longer open the data directories.
+    /// How long all members must have supported a newer data format before the cluster is upgraded
+    /// to it. After the upgrade, older releases can no longer open the data directories.
     #[serde(with = "text_values::period")]
     pub upgrade_after: Duration,
     /// Settings of consensus.
@@ -129,7 +131,8 @@ pub struct RaftSettings {
     /// Interval of the leaders' heartbeats. At most a fifth of `election_timeout`.
     #[serde(with = "text_values::duration")]
     pub heartbeat_interval: Duration,
-    /// A node whose clock differs by more than this from the median of all nodes' clocks leads nothing.
+    /// A node whose clock differs by more than this from the median of all nodes' clocks leads no
+    /// shard.
     #[serde(with = "text_values::duration")]
     pub clock_skew_max: Duration,
     /// How linearizable reads prove that they are current: `lease` or `read_index`.
@@ -149,8 +152,8 @@ pub struct RaftSettings {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct StorageSettings {
-    /// Memtables are merged into the store when those of all shards reach this size. 0: a 32nd of the
-    /// memory, from 64 to 256 MiB.
+    /// Memtables are merged into the store when those of all shards reach this size. 0: 1/32 of the
+    /// memory, clamped to between 64 and 256 MiB, but at most an eighth of the memory.
     pub memtable_bytes: Size,
     /// Size of merged memtables that stay in memory for faster reads. 0 keeps none.
     pub merged_memtable_bytes: Size,
@@ -175,8 +178,8 @@ pub struct StorageSettings {
     /// set this to false again afterwards.
     #[serde(deserialize_with = "text_values::switch")]
     pub accept_data_loss: bool,
-    /// Trusts old copies of data directories as they are. Only if nothing else is left: writes that only some
-    /// nodes knew may be lost.
+    /// Trusts stale copies of data directories as they are. Use it only if nothing else is left:
+    /// writes that only some nodes had may be lost.
     #[serde(deserialize_with = "text_values::switch")]
     pub accept_old_copies: bool,
 }
@@ -189,21 +192,24 @@ pub struct PlacementSettings {
     /// The rack or data centre of this node. The replicas of a shard lie in different zones. Empty: none.
     #[serde(deserialize_with = "text_values::text")]
     pub zone: String,
-    /// A shard with more bytes of keys and values is split. 0: none is, and none is merged.
+    /// A shard with more bytes of keys and values than this is split. 0 disables splits by size,
+    /// and merges.
     pub split_bytes: Size,
-    /// A shard of which more keys are read or written each second is split. 0: load counts for nothing.
+    /// A shard in which more keys than this are read or written per second is split. 0 disables
+    /// splits and moves by load.
     #[serde(with = "text_values::number")]
     pub split_load: u64,
-    /// Load splits no shard while less of the processor time is idle on all nodes.
+    /// No shard is split by load while all nodes have less than this percentage of idle CPU time.
     #[serde(with = "text_values::number")]
     pub split_idle_percent: u8,
     /// The time over which load is measured.
     #[serde(with = "text_values::duration")]
     pub load_period: Duration,
-    /// Neighbours that have stayed below a quarter of both limits for this long are merged.
+    /// Neighbouring shards that have stayed below a quarter of `split_bytes` and of `split_load`
+    /// for this long are merged.
     #[serde(with = "text_values::duration")]
     pub merge_after: Duration,
-    /// The replicas of a node that has been away for this long are replaced.
+    /// The replicas of a node that has been unreachable for this long are replaced.
     #[serde(with = "text_values::duration")]
     pub replace_after: Duration,
 }
@@ -216,7 +222,7 @@ pub struct DiagnosisSettings {
     /// A request that takes this long is recorded as slow.
     #[serde(with = "text_values::duration")]
     pub slow_after: Duration,
-    /// The log names the keys of slow requests.
+    /// Include the keys of slow requests in the log.
     #[serde(deserialize_with = "text_values::switch")]
     pub log_keys: bool,
 }
@@ -236,7 +242,8 @@ pub struct LimitSettings {
     pub key_bytes_max: Size,
     /// Maximum length of a value. The same on all nodes.
     pub value_bytes_max: Size,
-    /// Memory for requests in flight. Further ones are refused with `BUSY`.
+    /// Memory for requests in flight. Further requests wait, and are refused with `BUSY` if they
+    /// would miss their deadline.
     pub budget_bytes: Size,
     /// Maximum number of Redis clients.
     #[serde(with = "text_values::number")]
@@ -335,7 +342,8 @@ impl Default for Settings {
     }
 }
 
-/// Programs that embed the engine and the server have the same defaults.
+/// The engine's default options, which the server's settings share with programs that embed the
+/// engine.
 fn engine_defaults() -> NodeOptions {
     NodeOptions::new(NodeId(1), PathBuf::new())
 }
@@ -413,7 +421,8 @@ impl Settings {
         self.founders.iter().position(is_own).map(|at| at as u64 + 1)
     }
 
-    /// The address that other nodes get for this one, unless `peers` has it: from `peer_announce`, or where it listens.
+    /// The peer address that is advertised to other nodes, unless `peers` has it: `peer_announce`,
+    /// or else the listen address.
     pub fn peer_public_addr(&self) -> &str {
         if self.peer_announce.is_empty() { self.peer_listen_addr() } else { &self.peer_announce }
     }
@@ -438,7 +447,8 @@ impl Settings {
         self.shards.map(splits::even_splits).transpose()
     }
 
-    /// Sets everything that concerns the node itself, and not its place in the cluster.
+    /// Applies the settings of the node itself to `builder`, but not those about its place in the
+    /// cluster.
     pub(crate) fn configure(&self, builder: Builder) -> Result<Builder, String> {
         let mut builder = self
             .configure_memory(builder)?
@@ -481,8 +491,8 @@ impl Settings {
         Ok(builder)
     }
 
-    /// Passes on how much memory each part of the node takes, except for defaults: the engine lowers those where
-    /// there is little memory.
+    /// Applies the memory sizes to `builder`, except those left at their defaults, which the engine
+    /// lowers if there is little memory.
     fn configure_memory(&self, mut builder: Builder) -> Result<Builder, String> {
         let (storage, usual) = (&self.storage, StorageSettings::default());
         builder = builder.memtable_bytes(storage.memtable_bytes.get());

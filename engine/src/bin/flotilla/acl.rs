@@ -1,4 +1,4 @@
-//! `flotilla acl`: the users of a cluster, through the node of this machine and without a login.
+//! `flotilla acl`: shows and changes the users of a cluster. A node on this machine needs no login.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -17,8 +17,9 @@ use crate::output::Format;
 
 /// Shows and changes the users of a cluster, as Redis' ACL does.
 ///
-/// Without --addr and --context it uses the node of this machine that has the data directory: the node's user and root
-/// need no login there. If there is no such directory, it logs in at FLOTILLA_RESP_ADDR or the current context.
+/// Without --addr and --context, the command uses the local node that owns the data directory. The
+/// node's system user and root need no login there. If the directory does not exist, the command
+/// logs in at FLOTILLA_RESP_ADDR or the current context.
 #[derive(Debug, Args)]
 pub struct AclArgs {
     /// The data directory of a node that runs on this machine; default: FLOTILLA_DATA_DIR, or flotilla-data.
@@ -48,7 +49,7 @@ pub struct AclArgs {
 
 /// Runs `flotilla acl`.
 pub fn run(args: &AclArgs) -> Result<(), Failure> {
-    // No rule of Redis begins like this.
+    // No Redis ACL rule looks like an option, so such a word is a misplaced option.
     let is_format = |pair: &&[String]| pair[0] == "-o" && ["json", "table"].contains(&&*pair[1]);
     let format = args.arguments.windows(2).find(is_format).map(|pair| &pair[0]);
     if let Some(option) = args.arguments.iter().find(|word| word.starts_with("--")).or(format) {
@@ -85,7 +86,8 @@ impl AclArgs {
         let named = self.data_dir.clone().or(variable.map(PathBuf::from));
         let directory = named.as_deref().unwrap_or(Path::new("flotilla-data"));
         let is_remote = self.addr.is_some() || (is_context_named() && self.data_dir.is_none());
-        // The way without a login must stay open: it is the one for a lost password.
+        // Access without a login must remain possible: it is how an operator resets a lost
+        // password.
         if !is_remote && (named.is_some() || directory.exists()) {
             return call_locally(directory, words);
         }
@@ -113,7 +115,7 @@ fn call_locally(data_dir: &Path, words: &[&[u8]]) -> Result<Reply, Failure> {
         .map_err(|error| Failure::runtime(format!("the node in {directory}: {error}")))
 }
 
-/// The reply with its lists as arrays. Bytes that are not UTF-8 are written `\xNN`.
+/// Converts a Redis reply to JSON. Bytes that are not UTF-8 are written `\xNN`.
 fn as_json(reply: &Reply) -> Value {
     match reply {
         Reply::Simple(text) | Reply::Bulk(Some(text)) => {
@@ -126,7 +128,7 @@ fn as_json(reply: &Reply) -> Value {
     }
 }
 
-/// Prints a line for each value, those of inner lists further right.
+/// Prints each value of a Redis reply on a line, and indents nested lists.
 fn show(reply: &Reply, depth: usize) {
     let indent = "  ".repeat(depth);
     match reply {

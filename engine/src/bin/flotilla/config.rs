@@ -20,7 +20,8 @@ pub struct ConfigArgs {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Check file, environment and flags, and the files that they name; exit code 2 if they are wrong.
+    /// Check the configuration file, environment, flags, and the files that they name; exit code 2
+    /// if they are invalid.
     Check(SettingsArgs),
     /// Print all effective settings as TOML, with the source of each value.
     Print(SettingsArgs),

@@ -27,9 +27,9 @@ pub struct InspectArgs {
 
 #[derive(Debug, Subcommand)]
 enum Part {
-    /// The write-ahead log: segments, groups, torn and corrupt records.
+    /// Check the write-ahead log: segments, groups, torn and corrupt records.
     Journal(PartArgs),
-    /// The rows: shards, and rows with a wrong checksum.
+    /// Check the stored rows: shards, and rows with a wrong checksum.
     Store(PartArgs),
 }
 
@@ -77,7 +77,8 @@ fn verdict(is_damaged: bool, words: &str) -> Result<(), Failure> {
     if is_damaged { Err(Failure::runtime(words)) } else { Ok(()) }
 }
 
-/// The folder of a part, and a lock that prevents the node from starting meanwhile.
+/// Finds the folder `part` (journal or store) of a data directory, and takes the lock that keeps
+/// the node from starting meanwhile.
 fn find(dir: &Path, part: &str) -> Result<(PathBuf, Option<DirectoryLock>), Failure> {
     let (node, folder) = if dir.join(part).is_dir() {
         (dir.to_owned(), dir.join(part))
@@ -343,7 +344,8 @@ impl ShardReport {
         let range = meta.descriptor.range;
         let from = escape_key(&range.start);
         let to = range.end.as_ref().map_or_else(String::new, |end| escape_key(end));
-        // With the rows of keys that it is giving to another shard.
+        // Read the whole key space, to include rows that the shard is handing over to another
+        // shard.
         let mut range = flotilla::KeyRange::whole();
         let view = store.open_shard(&state, range.clone()).view();
         let (mut rows_read, mut damage) = (0, None);
@@ -360,7 +362,7 @@ impl ShardReport {
                 }
             }
         }
-        // Scans pass over the pages of collections.
+        // Scans skip the pages of collections, so read these separately.
         let mut next = Some(PageId::default()).filter(|_| damage.is_none());
         while let Some(first) = next.take() {
             match view.collection_pages((first, true), PageOptions::default()) {

@@ -2,11 +2,12 @@
 //! `output`.
 //!
 //! Exit codes: 0 for success, 1 for a failure while running, 2 for a wrong command line or
-//! configuration, 3 if the result lacks keys, as was permitted with `--partial`. Results go to standard output, everything else to standard error.
+//! configuration, 3 if the result lacks keys, which `--partial` permits. Results go to standard
+//! output, everything else to standard error.
 #![forbid(unsafe_code)]
 
-/// Writes text for people to standard output, with escapes for control characters other than line ends. Where a line
-/// quotes what others have written, pass that through `printable::line`; tables do so by themselves.
+/// Prints human-readable text to standard output, escaping control characters other than line ends.
+/// Pass untrusted text through `printable::line` first; tables do so themselves.
 macro_rules! say {
     () => {
         crate::output::write_line("")
@@ -76,13 +77,13 @@ enum Command {
     Events(diagnosis::events::EventsArgs),
     /// List, drain, replace and remove nodes, and check whether one may be stopped.
     Node(cluster::node::NodeArgs),
-    /// Show which shards split, merge or move next and why; pause and resume that.
+    /// Show which shards split, merge or move next and why; pause and resume automatic placement.
     Placement(cluster::placement::PlacementArgs),
     /// Print the value of a key, unchanged.
     Get(keys::GetArgs),
     /// Store a value under a key.
     Put(keys::PutArgs),
-    /// Remove keys, or all with a prefix; prints how many existed.
+    /// Remove the given keys, or all keys with a prefix; prints how many existed.
     Delete(keys::delete::DeleteArgs),
     /// Print keys and values, one row per line.
     Scan(keys::ScanArgs),

@@ -1,4 +1,5 @@
-//! `flotilla completions` and `flotilla man`: made from the definition of the command line, so they match its help.
+//! `flotilla completions` and `flotilla man`. Both are generated from the command line's
+//! definition, so they match `--help`.
 
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -7,7 +8,7 @@ use clap::{Args, Command};
 use clap_complete::Shell;
 use flotilla::server::process::Failure;
 
-/// Print the script with which a shell completes commands and flags.
+/// Print a shell completion script.
 ///
 /// For bash, put `source <(flotilla completions bash)` into ~/.bashrc.
 #[derive(Debug, Args)]
@@ -20,14 +21,14 @@ pub struct CompletionsArgs {
 /// Write a manual page for each command.
 #[derive(Debug, Args)]
 pub struct ManArgs {
-    /// The folder for flotilla.1, flotilla-status.1 and the others; it is created if necessary.
+    /// The folder for the pages (flotilla.1, flotilla-status.1, …); it is created if necessary.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }
 
 /// Runs `flotilla completions`.
 pub fn completions(args: &CompletionsArgs, mut command: Command) -> Result<(), Failure> {
-    // The generator panics if it cannot write.
+    // Generate into memory, because the generator panics if a write fails.
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, "flotilla", &mut script);
     let mut out = std::io::stdout().lock();
@@ -50,7 +51,8 @@ pub fn man(args: &ManArgs, command: Command) -> Result<(), Failure> {
     })
 }
 
-/// The footer of each page names the program, not the subcommand.
+/// Writes the manual pages of `command` and its visible subcommands. Each footer names the program,
+/// not the subcommand.
 fn write_pages(command: &Command, folder: &Path) -> std::io::Result<()> {
     let source = concat!("flotilla ", env!("CARGO_PKG_VERSION"));
     clap_mangen::Man::new(command.clone()).source(source).generate_to(folder)?;

@@ -26,7 +26,7 @@ const RESTORED: &str = "restored.tar.gz";
 const FULL: &str = "full";
 const INCREMENTAL: &str = "incremental";
 
-/// The backups of all releases are encrypted with this, so it never changes.
+/// The secret with which the backups of all releases are encrypted. It must never change.
 const SECRET: &[u8] = b"the secret of released backups";
 
 /// Adds a backup to both folders, and stores what they must contain.

@@ -16,12 +16,13 @@ const NAME: &str = "collections";
 /// The first key of the second shard, which also has database 1.
 const BOUNDARY: &str = "t";
 
-/// The elements of a large collection, of one that has just a few pages, and of one that has none.
+/// The number of elements of a large collection, of one with just a few pages, and of one with no
+/// pages.
 const LARGE: u32 = 160;
 pub const PAGED: u32 = 50;
 pub const SMALL: u32 = 6;
 
-/// A list with so many elements of so many bytes has pages that refer to other pages.
+/// The number and size of elements with which a list has inner pages, which refer to other pages.
 const DEEP: (usize, usize) = (300, 900);
 
 /// Writes all types with `count` elements below `prefix`.
@@ -71,7 +72,8 @@ pub fn write_special_types(writer: &mut Writer, place: &str) {
     undo.ask(format!("HDEL {ordered} b"), integer(1));
 }
 
-/// A script compares the elements of this list: as text they would be too long.
+/// Writes a list with inner pages. A Lua script checks its elements, which would be too long as
+/// expected text.
 fn write_deep_list(writer: &mut Writer, key: &str) {
     let (count, bytes) = DEEP;
     let elements: Vec<String> = (1..=count).map(|n| format!("{n}{}", "x".repeat(bytes))).collect();

@@ -16,11 +16,11 @@ use std::path::Path;
 
 const NAME: &str = "dead-pages";
 
-/// Counts pages when a search finds them, before their removal is logged.
+/// The metric that counts dead pages when a sweep finds them, before their removal is logged.
 const SWEPT: &str = "flotilla_shard_swept_pages_total";
 
-/// Returns false, and stores nothing, if a sweep has come between a deletion and the stop. No setting holds sweeps back,
-/// but they are ten seconds apart.
+/// Writes the directory. Returns false, and stores nothing, if a sweep ran between a deletion and
+/// the stop. No setting disables sweeps, but they are ten seconds apart.
 async fn try_to_write(name: &Path) -> bool {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = Writer::start(Node::builder(directory.path()).shards(1)).await;
@@ -31,7 +31,7 @@ async fn try_to_write(name: &Path) -> bool {
     writer.delete("deleted-in-checkpoint");
     writer.node.checkpoint().await;
     writer.delete("deleted-in-journal");
-    // Its pages would seem dead if their first one still named the old key.
+    // The pages of a renamed collection would seem dead if its first page still named the old key.
     writer.rename("old-name", "new-name");
     let db = writer.node.db.clone();
     let written = writer.halt().await;

@@ -61,7 +61,7 @@ impl Script {
         self
     }
 
-    /// Has every connection so far begin with `AUTH password`.
+    /// Makes every connection in the script so far begin with `AUTH password`.
     pub fn log_in(&mut self, password: &str) {
         let login = Script::default().ask(format!("AUTH {password}"), OK).0.clone();
         self.0 = login.clone() + &self.0.replace(CONNECT, &format!("{CONNECT}{login}"));
@@ -73,7 +73,8 @@ impl Script {
     }
 }
 
-/// What a directory must reply. The undo reverts the change, so that the content is stored only once.
+/// The replies that a node must give on a stored directory. The undo script reverts the change
+/// script, so that the expected content is stored only once.
 #[derive(Clone, Default)]
 pub struct Expected {
     /// Reads of all that was written.

@@ -1,8 +1,10 @@
-//! A directory with splits and merges under way. In each, the taker has some keys, the giver still serves some, and the
-//! piece between them has left the giver and has not arrived.
+//! A directory with splits and merges in progress. In each handover, the destination shard has some
+//! keys, the source shard still serves some, and the piece between them has left the source but has
+//! not arrived.
 //!
-//! The router moves the first piece, and a lock holds the second one back. Then the writer closes the router, ends the
-//! lock, and has the giver give one more piece. `handovers.shards` has the first keys of all shards after the end.
+//! The router moves the first piece, and a lock blocks the second. Then the writer closes the
+//! router, releases the lock, and makes the source shard give up one more piece. `handovers.shards`
+//! has the first keys of all shards after the handovers have ended.
 
 use super::collections::PAGED;
 use super::expected::{Expected, OK, bulk};
@@ -28,7 +30,8 @@ use std::time::Instant;
 
 const NAME: &str = "handovers";
 
-/// Each handover moves the keys with the numbers below this. The router's first piece has 16 keys, from either end.
+/// The number of keys that each handover moves. The router's first piece has 16 keys, from either
+/// end.
 const KEYS: u32 = 40;
 
 /// The number of the key whose lock holds the second piece back.
@@ -67,7 +70,7 @@ impl Move {
         }
     }
 
-    /// Returns when the taker has the first piece.
+    /// Starts the handover, and returns when the destination shard has the first piece.
     async fn begin<'n>(&self, node: &'n Node, session: u64) -> (Steps<'n>, Handover) {
         let lock = Steps::new(node, session, &self.key(LOCKED), u32::MAX);
         lock.lock(&[self.key(LOCKED)], Vec::new()).await;
@@ -90,7 +93,8 @@ impl Move {
         }
     }
 
-    /// Has the giver give the keys around the one that was locked, and asserts that there are three parts then.
+    /// Makes the source shard give up the keys around the one that was locked, and asserts that the
+    /// keys are then in three parts.
     async fn give_next_piece(&self, node: &Node, handover: &Handover) {
         let KeyRange { start, end } = handover.range.clone();
         let given = match handover.is_downward {

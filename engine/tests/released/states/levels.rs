@@ -17,13 +17,14 @@ use std::path::Path;
 
 const NAME: &str = "levels";
 
-/// The small rows of the base. Levels are merged into it once they have half as many rows as it has.
+/// The number of small rows in the base. Levels are merged into the base once they have half as
+/// many rows as it has.
 const ROWS: u32 = 100;
 
 /// The rows that the older level overwrites.
 const OVERWRITTEN: Range<u32> = 10..18;
 
-/// The rows that the newer level deletes one by one, and as a range.
+/// The rows that the newer level deletes one by one, and those that it deletes as a range.
 const DELETED: Range<u32> = 15..21;
 const DELETED_RANGE: Range<u32> = 50..55;
 
@@ -35,7 +36,7 @@ fn delete(n: u32) -> Write {
     Write::Delete(key(n).into())
 }
 
-/// A shard has levels from a quarter of the cache on.
+/// Uses a small cache, because a shard gets LSM levels once it is a quarter of the cache's size.
 fn builder(directory: &Path) -> Builder {
     Node::builder(directory).shards(1).cache_bytes(4 << 20)
 }

@@ -61,7 +61,8 @@ pub async fn write_users(writer: &mut Writer, name: &str) {
     undo.ask(format!("AUTH {name} {name}-third"), OK).connect();
 }
 
-/// The meta group has a row with the node list only once that has changed.
+/// Lets a node join and leave, because the meta group stores the node list only after it has
+/// changed.
 async fn join_and_leave(db: &Engine, joiner: Builder) {
     let joiner = start_engine(joiner).await;
     db.order_node(NodeOrder::Drain(REMOVED)).await.unwrap();

@@ -1,4 +1,4 @@
-//! Data directories with what puts and deletes alone do not leave behind, and backups.
+//! Data directories in states that puts and deletes alone do not produce, and backups.
 //!
 //! Each kind has a writer, which asserts that its directory has the state that it is named for, and a check, which
 //! runs over every release that has the kind. Writers may use the internals of their own version. Checks use only what
@@ -8,10 +8,10 @@
 //! | --- | --- |
 //! | `collections`, `dead_pages`, `transactions`, `handovers`, `meta_group`, `levels`, `backups` | the kinds |
 //! | `node` | the engine that writes or opens a directory |
-//! | `writer` | writes, and the record of what they leave |
+//! | `writer` | writes, and the record of their expected results |
 //! | `model` | the requests that write a collection, and the replies that it must give |
 //! | `expected` | expected replies as scripts |
-//! | `stored` | a look into the store of a stopped node |
+//! | `stored` | reads the store of a stopped node |
 
 mod backups;
 mod collections;
@@ -32,10 +32,10 @@ use flotilla::Consistency;
 use node::Node;
 use std::path::{Path, PathBuf};
 
-/// Keys that begin so were written before the last checkpoint of their directory.
+/// The prefix of keys that were written before the last checkpoint of their directory.
 const CHECKPOINT: &str = "checkpoint";
 
-/// Keys that begin so are only in the journal.
+/// The prefix of keys that are only in the journal.
 const JOURNAL: &str = "journal";
 
 /// The releases that have this file or folder. A test in `files` notices if one has lost it.

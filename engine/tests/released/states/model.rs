@@ -7,7 +7,8 @@ use std::ops::Range;
 /// The number of the first element that a check adds. Writers use lower ones.
 const ADDED_FIRST: u32 = 9000;
 
-/// Lua scripts that leave out the idle times of streams, which depend on the date.
+/// Lua scripts that read a stream's consumer groups without the idle times, which depend on the
+/// date.
 const GROUPS: &str = "local r = {} for i, g in ipairs(redis.call('XINFO', 'GROUPS', KEYS[1])) do \
     r[i] = table.concat({g[2], g[4], g[6], g[8], g[10]}, ' ') end return r";
 const CONSUMERS: &str = "local r = {} for i, c in ipairs(redis.call('XINFO', 'CONSUMERS', KEYS[1], 'workers')) do \
@@ -39,9 +40,11 @@ pub struct Collection {
     pub key: String,
     pub expires: bool,
     kind: Type,
-    /// In ascending order, which is also that of scores, list positions and stream ids.
+    /// The numbers of the elements in ascending order, which is also the order of scores, list
+    /// positions and stream ids.
     elements: Vec<u32>,
-    /// Of a stream: the number of entries at its creation. The group `workers` has read half of them, and one more.
+    /// For a stream, the number of entries at its creation. The group `workers` has read half of
+    /// them, and one more.
     created: u32,
 }
 
@@ -76,22 +79,22 @@ impl Collection {
         Collection { database: 0, key, expires: false, kind, elements, created: count }
     }
 
-    /// The same in database 1, with an expiry in the year 2100.
+    /// Places the collection in database 1, with an expiry in the year 2100.
     pub fn expiring_in_database_1(self) -> Collection {
         Collection { database: 1, expires: true, ..self }
     }
 
-    /// The key of its head in the store.
+    /// The key of the collection's head row in the store.
     pub fn stored_key(&self) -> Vec<u8> {
         flotilla::server::resp::stored_key(self.database, self.key.as_bytes())
     }
 
-    /// Adds `SELECT` for its database to `script`.
+    /// Adds `SELECT` for the collection's database to `script`.
     pub fn select<'s>(&self, script: &'s mut Script) -> &'s mut Script {
         script.ask(format!("SELECT {}", self.database), OK)
     }
 
-    /// Adds the requests that create it to `script`.
+    /// Adds the requests that create the collection to `script`.
     pub fn create(&self, script: &mut Script) {
         self.add(self.select(script), &self.elements, 0);
         if self.kind == Type::Stream {
@@ -112,7 +115,8 @@ impl Collection {
         self.elements.extend(added);
     }
 
-    /// `before`: the number of elements that it has so far.
+    /// Adds the requests that insert the elements `numbers` to `script`. `before` is the number of
+    /// elements so far.
     fn add(&self, script: &mut Script, numbers: &[u32], before: usize) {
         let (key, count) = (&self.key, numbers.len());
         let (command, arguments, reply) = match self.kind {
@@ -125,7 +129,7 @@ impl Collection {
             }
             Type::List => ("RPUSH", words(numbers, member), before + count),
             Type::Stream => {
-                // One transaction takes one sync of the journal.
+                // One transaction needs only one fsync of the journal.
                 script.ask("MULTI", OK);
                 for n in numbers {
                     script.ask(format!("XADD {key} {} field {}", id(*n), value(*n)), "+QUEUED\r\n");
@@ -148,7 +152,8 @@ impl Collection {
         script.ask(format!("{command} {} {arguments}", self.key), integer(numbers.len()));
     }
 
-    /// Adds reads of all its content to `expected`, and writes that go on with it.
+    /// Adds reads of the collection's whole content to `expected`, and further writes to the
+    /// collection.
     pub fn expect(&self, expected: &mut Expected) {
         let Expected { content, change, undo } = expected;
         let key = &self.key;

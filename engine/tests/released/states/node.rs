@@ -20,7 +20,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// The settings. With one lane, the tasks of the router and all replicas take turns on one thread.
+    /// The node's settings. With one lane, the router's tasks and all replicas run on one thread.
     pub fn builder(directory: &Path) -> Builder {
         let builder = write::small(builder_in(directory));
         builder.memtable_bytes(64 << 20).lanes(1)
@@ -58,8 +58,8 @@ impl Node {
         .await;
     }
 
-    /// From now on no transaction is resolved and no handover goes on, however long the writer takes: both are the
-    /// router's work. Only [`Node::submit`] still reaches the shards.
+    /// Shuts the router down, so that no transaction is resolved and no handover continues, however
+    /// long the writer takes. Only [`Node::submit`] still reaches the shards.
     pub async fn close_router(&self) {
         self.db.router().shutdown();
         self.pass_all_replicas().await;
@@ -78,7 +78,7 @@ impl Node {
         shards.iter().find(|shard| shard.range.contains(key)).unwrap().group
     }
 
-    /// The range of a shard, and its part in handovers.
+    /// The range of a shard, and its role in handovers.
     pub async fn state(&self, group: GroupId) -> HandoverState {
         match self.ask(group, Origin::default(), Operation::Handover(HandoverQuery::State)).await {
             Answer::Handover(HandoverAnswer::State(state)) => *state,

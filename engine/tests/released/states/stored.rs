@@ -1,4 +1,5 @@
-//! Reads the store of a stopped node without its journal, so that a writer can assert what the checkpoints have.
+//! Reads the store of a stopped node without its journal, so that a writer can assert what the
+//! checkpoints contain.
 
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::pages::{self, PageId};

@@ -1,5 +1,6 @@
-//! A directory with transactions whose router has died: undecided ones that hold locks in two shards, and ones that have
-//! committed in their anchor, which still owes rows to the other shard.
+//! A directory with transactions whose coordinating router has died: undecided ones that hold locks
+//! in two shards, and ones that have committed in their anchor, which has not yet sent the other
+//! shard its rows.
 //!
 //! The writer sends the steps itself while the router is closed, so nothing resolves them before the node stops.
 
@@ -27,7 +28,7 @@ const OTHER: &str = "other";
 /// The node that opens the directory resolves the transactions after this time.
 const LIFETIME_MS: u32 = 200;
 
-/// A transaction whose steps a test sends, with the key that its anchor is found by.
+/// A transaction whose steps the test sends itself, with the key that identifies its anchor shard.
 pub struct Steps<'n> {
     node: &'n Node,
     transaction: Transaction,
@@ -94,10 +95,10 @@ impl Steps<'_> {
 
 /// The keys of one transaction.
 struct Keys {
-    /// In the anchor's shard.
+    /// Keys in the anchor's shard.
     anchor: String,
     hash: String,
-    /// In the other shard.
+    /// Keys in the other shard.
     absent: String,
     deleted: String,
     overwritten: String,
@@ -144,7 +145,8 @@ fn row(key: &str, value: Option<&'static str>, expiry: Expiry) -> NewRow {
     NewRow { key: key.to_owned().into(), value: value.map(Bytes::from), expiry, kind: Kind::String }
 }
 
-/// Commits puts, a deletion and the renaming of a hash, and releases nothing.
+/// Commits puts, a deletion and the renaming of a hash in the anchor, but does not release the
+/// other shard.
 async fn commit(writer: &mut Writer, keys: &Keys, session: u64) {
     let steps = Steps::new(&writer.node, session, &keys.anchor, LIFETIME_MS);
     let [here, there] = keys.lock(&steps).await;
@@ -171,7 +173,8 @@ async fn commit(writer: &mut Writer, keys: &Keys, session: u64) {
     written.expected.content.ask(format!("EXISTS {}", keys.hash), integer(0));
 }
 
-/// Asserts that the store has the locks and the owed rows from before the checkpoint, and no later ones.
+/// Asserts that the store has the locks and the undelivered rows from before the checkpoint, and no
+/// later ones.
 fn assert_stored(stored: &Stored) {
     let [undecided, committed] = ["undecided", "committed"].map(|end| Keys::new(CHECKPOINT, end));
     let [here, there] = [&committed.anchor, &committed.absent]

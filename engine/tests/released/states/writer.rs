@@ -9,7 +9,8 @@ use flotilla::{Builder, Consistency};
 use std::fs;
 use std::path::Path;
 
-/// The end of keys that hold a HyperLogLog. Its bytes are read back; its count is expected in the script.
+/// The suffix of keys that hold a HyperLogLog. Its bytes are read back; its count is expected in
+/// the script.
 pub const HYPERLOGLOG: &str = "/hyperloglog";
 
 pub struct Writer {
@@ -24,7 +25,7 @@ pub struct Written {
     pub strings: Vec<Write>,
     /// The collections that exist.
     pub collections: Vec<Collection>,
-    /// Replies that follow from neither of these.
+    /// Expected replies that follow from neither `strings` nor `collections`.
     pub expected: Expected,
 }
 
@@ -95,7 +96,8 @@ impl Writer {
 }
 
 impl Written {
-    /// Packs `directory` as `NAME.tar.gz`, and stores its expectations. That opens it, and so changes it.
+    /// Packs `directory` as `NAME.tar.gz`, and stores its expectations. This opens the directory,
+    /// and so changes it.
     pub async fn save(&self, directory: &Path, name: &Path) {
         archive::pack(directory, &name.with_extension("tar.gz"));
         let node = Node::open(directory).await;

@@ -1,4 +1,5 @@
-//! One node's side of the bootstrap: takes views of other nodes, and persists its own steps. No network.
+//! One node's state machine for the bootstrap: processes the views of other nodes, and persists its
+//! own steps. No network.
 //!
 //! When two nodes contradict each other, the one in the earlier state gives up, or the one with the higher
 //! id if the states are equal. So the coordinator never gives up because of another blank node, the error
@@ -19,7 +20,8 @@ use std::collections::BTreeMap;
 /// How a view reached this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
-    /// As a response from the address that is listed for this node, where it certainly runs.
+    /// As a response from the address listed for the given node, so the sender is certainly that
+    /// node.
     Dialed(NodeId),
     /// As a request from a node that dialed this one.
     Called,
@@ -38,8 +40,8 @@ pub(super) enum ViewOutcome {
 /// Whether a view that came as a request can be attributed to a listed node.
 enum Trust {
     Full,
-    /// Unclear: the node may have a new directory, or another process may use its id. Dial its address to
-    /// find out.
+    /// The sender is unclear: the node may have a new directory, or another process may use its id.
+    /// Dial the listed address to find out.
     None,
     Impostor,
 }
@@ -56,17 +58,17 @@ pub(super) struct Agreement<'a> {
 struct OtherNode {
     /// The incarnation that responded at its listed address.
     incarnation: Option<u64>,
-    /// The incarnation of a caller with its id that differs from the one above.
+    /// The incarnation of a caller that used this node id, if it differs from `incarnation`.
     doubt: Option<u64>,
-    /// A caller with its id that still differed after the listed address was dialed again: two nodes run
-    /// with one id.
+    /// The incarnation of a caller that still differed after the listed address was dialed again.
+    /// Two processes run with this node id.
     impostor: Option<u64>,
     rank: u8,
     split_keys: Option<Vec<Bytes>>,
     /// The node was informed that the bootstrap is complete, or could not be reached for that.
     farewell: bool,
     trouble: Option<String>,
-    /// Its list of addresses was compared with this node's.
+    /// True once the other node's list of addresses was compared with the local list.
     is_compared: bool,
 }
 
@@ -167,8 +169,8 @@ impl<'a> Agreement<'a> {
         }
     }
 
-    /// Logs once per node which addresses it lists differently. Not an error: a node may have several
-    /// addresses, and they may change.
+    /// Warns, once per node, about addresses that the sender of `view` lists differently. This is
+    /// not an error: a node may have several addresses, and they may change.
     fn compare_addresses(&mut self, view: &View) {
         let Some(other) = self.others.get_mut(&view.from) else { return };
         if std::mem::replace(&mut other.is_compared, true) {
@@ -240,8 +242,8 @@ impl<'a> Agreement<'a> {
         self.other_shards(view, who)
     }
 
-    /// A difference in shards is a contradiction only if one of the two nodes decides about them or has a
-    /// record.
+    /// Compares the split keys. A difference is a contradiction only if one of the two nodes is the
+    /// coordinator or has a bootstrap record.
     fn other_shards(&self, view: &View, who: String) -> Option<BootstrapError> {
         let decided = |state: &'_ BootstrapState, keys: &Option<Vec<Bytes>>| match state.record() {
             Some(record) => Some(record.split_keys.clone()),
@@ -306,7 +308,7 @@ impl<'a> Agreement<'a> {
         Trust::Full
     }
 
-    /// Takes the step that a consistent view allows.
+    /// Advances to prepared or committed, if a `view` without contradictions allows it.
     fn follow(&mut self, view: &View) -> Result<ViewOutcome, BootstrapError> {
         let before = self.state.rank();
         match (&self.state, &view.state) {
@@ -386,7 +388,7 @@ impl<'a> Agreement<'a> {
         Ok(())
     }
 
-    /// True once `node` has nothing to learn from this one, nor this one from it.
+    /// True once the bootstrap is committed here and no further exchange with `node` is needed.
     pub(super) fn is_done_with(&self, node: NodeId) -> bool {
         let other = &self.others[&node];
         self.committed().is_some() && (!self.is_coordinator() || other.rank == 2 || other.farewell)
@@ -403,7 +405,8 @@ impl<'a> Agreement<'a> {
         let is_over = self.committed().is_some();
         if let Some(other) = self.others.get_mut(&node) {
             other.farewell |= is_over;
-            // It may return with another directory: a proposal needs its current incarnation.
+            // The node may return with another directory, and a proposal needs its current
+            // incarnation.
             other.incarnation = None;
             other.trouble = Some(error);
         }

@@ -3,7 +3,7 @@
 use super::StoreError;
 use flotilla_shard::NodeId;
 
-/// Why [`agree`](super::agree) failed. Waiting helps in no case.
+/// Why [`agree`](super::agree) failed. Retrying cannot help with any of these errors.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BootstrapError {
@@ -20,7 +20,7 @@ pub enum BootstrapError {
         mine: String,
         /// The name found.
         theirs: String,
-        /// The node or directory that has it.
+        /// The node or directory that has the other name.
         who: String,
     },
     /// The same cluster name, but another cluster.
@@ -44,7 +44,7 @@ pub enum BootstrapError {
     OtherPeers {
         /// The nodes listed here.
         mine: String,
-        /// The nodes listed there.
+        /// The nodes that the other node lists.
         theirs: String,
         /// The other node.
         who: String,
@@ -59,7 +59,7 @@ pub enum BootstrapError {
         mine: String,
         /// The shards found.
         theirs: String,
-        /// The node or directory that has them.
+        /// The node or directory that has the other shards.
         who: String,
     },
     /// The cluster was bootstrapped with another data directory of this node.
@@ -147,7 +147,7 @@ pub enum BootstrapError {
     Refused {
         /// The peer.
         who: String,
-        /// Its reason.
+        /// The peer's reason for refusing.
         reason: String,
     },
     /// The bootstrap record could not be read or written.

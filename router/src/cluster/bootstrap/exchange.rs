@@ -26,12 +26,13 @@ use tokio::time::{sleep, timeout};
 
 /// Timeout for one request and its response.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(3);
-/// First and longest pause between two requests to one node.
+/// Minimum and maximum backoff between two requests to one node.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 /// Interval between two log lines about missing nodes.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
-/// Number of requests that are served at a time, and how long each has at least while others wait.
+/// Maximum number of requests served concurrently. `CALLER_GRACE` is the minimum time that each
+/// gets before a waiting connection may displace it.
 const CALLERS_MAX: usize = 64;
 const CALLER_GRACE: Duration = Duration::from_millis(100);
 
@@ -164,7 +165,8 @@ impl Exchange<'_> {
             let (stream, from) = port.accept().await;
             (stream, lobby.admit(from).await)
         };
-        // Kept across turns of the loop: it may hold a connection that waits for a seat.
+        // Kept across iterations of the loop, because the future may hold a connection that waits
+        // for a slot in the lobby.
         let mut arriving = Box::pin(arrive());
         loop {
             tokio::select! {
@@ -183,7 +185,7 @@ impl Exchange<'_> {
         }
     }
 
-    /// Answers one caller, unless newer ones need its seat.
+    /// Serves one connection, unless newer connections displace it from the lobby.
     async fn serve(
         &self,
         stream: TcpStream,
@@ -215,7 +217,8 @@ impl Exchange<'_> {
             return Ok(refuse(&mut stream, &without_tls()).await?);
         }
         if greeting.kind != Kind::BootstrapView {
-            // The caller's transport is running, so that its node knows the outcome.
+            // The caller's transport is running, so its node has finished the bootstrap. Contact
+            // the other nodes now.
             self.poke.values().for_each(Notify::notify_one);
             let text = "this node still waits for the bootstrap of its cluster".to_owned();
             let refusal = HandshakeRefusal { reason: RefusalReason::NotReady, text };
@@ -299,7 +302,7 @@ async fn exchange(tls: &Tls, address: &str, request: &[u8]) -> Result<Bytes, Han
     exchange_over(tls.dial(address).await?, request).await
 }
 
-/// Sends a view, and returns that of the other side.
+/// Sends this node's view, and returns the peer's view.
 pub(super) async fn exchange_over(
     mut stream: Stream,
     request: &[u8],

@@ -65,15 +65,15 @@ pub trait BootstrapStore: Send {
 pub struct BootstrapOptions {
     /// This node.
     pub me: NodeId,
-    /// The identity of its data directory.
+    /// The incarnation that identifies this node's data directory.
     pub incarnation: u64,
     /// The name of the cluster to create or join.
     pub cluster_name: String,
     /// All nodes of the cluster, this one included, with their peer addresses (`host:port`).
     pub peers: BTreeMap<NodeId, String>,
-    /// The first key of each shard but the first, strictly ascending. `None`: as other nodes are
-    /// configured, or one shard if none is.
+    /// The first key of each shard but the first, strictly ascending. `None` adopts the split keys
+    /// configured on other nodes, or one shard if no node has any.
     pub split_keys: Option<Vec<Bytes>>,
-    /// Protects the connections.
+    /// TLS configuration for the connections.
     pub tls: Tls,
 }

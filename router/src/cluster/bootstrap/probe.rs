@@ -1,4 +1,5 @@
-//! Finds out which node answers at an address, with the views that all releases exchange.
+//! Finds out which node answers at an address. Uses the bootstrap's view exchange, which all
+//! releases support.
 
 use super::exchange::exchange_over;
 use crate::metadata::bootstrap_record::{BootstrapRecord, BootstrapState};
@@ -10,33 +11,35 @@ use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
-/// Longest time for an answer.
+/// Timeout for the response to a probe.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node that answers at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeIncarnation {
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
     /// The incarnation of its data directory.
     pub incarnation: u64,
 }
 
-/// What is found at an address.
+/// The result of probing an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddressProbe {
     /// A member of the cluster.
     Member(NodeIncarnation),
-    /// The machine answers that no program listens there.
+    /// The connection was refused: no program listens at the address.
     Nothing,
-    /// Something listens, and has not answered in time: a node that is starting, or a program of another kind.
+    /// Something listens but did not respond in time: a node that is starting, or another program.
     Silence,
-    /// The asking node itself, another program, or no machine.
+    /// The address leads to the probing node itself, to another program, or to no reachable
+    /// machine.
     Other,
 }
 
-/// Asks who answers at `address`, on behalf of the node `me`, which belongs to the cluster of `record` and listens
-/// on `own`. Takes at most a second. Needs a tokio runtime with IO and time.
+/// Probes which node answers at `address`. The probing node is `me`, which belongs to the cluster
+/// of `record` and listens on `own`. Takes at most a second. Needs a tokio runtime with IO and
+/// time.
 pub async fn probe_address(
     tls: &Tls,
     address: &str,

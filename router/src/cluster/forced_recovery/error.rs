@@ -3,11 +3,11 @@
 use crate::error::RouteError;
 use flotilla_shard::{GroupId, NodeId};
 
-/// Why a recovery cannot go on. The texts say what to do instead.
+/// Why a forced recovery cannot proceed. The messages say what to do instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ForcedRecoveryError {
-    /// No node is named, or all are.
+    /// No node is named as lost, or the node that received the command is.
     #[error("name the lost nodes, and ask one of the others")]
     NoneLeft,
     /// There is no such node.
@@ -21,7 +21,7 @@ pub enum ForcedRecoveryError {
     /// A node that was named as lost responds.
     #[error("node {0} responds, so it is not lost. If its disk is, stop it first")]
     Responds(NodeId),
-    /// A node is neither lost nor there.
+    /// A node does not respond, but was not named as lost.
     #[error(
         "node {0} does not respond, and is not named as lost: start it. If it is lost for good, add it to the others"
     )]
@@ -37,47 +37,47 @@ pub enum ForcedRecoveryError {
          --data-dir`"
     )]
     OlderFormat,
-    /// The nodes may only be away for a moment.
+    /// The lost nodes have not been unreachable for long enough, and may only be down briefly.
     #[error("the lost nodes were heard less than 10 seconds ago: try again in {} seconds", seconds.max(&1))]
     TooEarly {
-        /// Time until then.
+        /// Seconds until a recovery is allowed.
         seconds: u64,
     },
     /// Another recovery has begun, or the logs have changed.
     #[error("the shards have changed meanwhile, or another operator recovers them too: try again")]
     Changed,
-    /// Less would be kept than the operator was shown.
+    /// This shard would lose more data than in the plan that the operator was shown.
     #[error(
         "less is left of shard {} than was shown before: run the command without --apply, and decide again", .0.0
     )]
     Worse(GroupId),
-    /// More keys would be given up than the operator was shown.
+    /// More keys would be lost than in the plan that the operator was shown.
     #[error(
         "more keys are missing than was shown before: run the command without --apply, and decide again"
     )]
     MoreMissing,
-    /// Rows that a copy has to give up are not safe yet.
+    /// A node failed to save the rows that its replica has to delete.
     #[error(
         "node {node} has not set aside the rows that shard {} gives up: {reason}. No row was deleted: repeat the command, \
          after making room if the disk is full", .group.0
     )]
     NotSetAside {
-        /// The node of the copy.
+        /// The node of the replica.
         node: NodeId,
-        /// Its shard.
+        /// The replica's shard.
         group: GroupId,
-        /// What the node has answered.
+        /// The reason that the node reported.
         reason: String,
     },
-    /// Rows that a copy has to give up cannot be read.
+    /// Rows that a replica has to delete are unreadable, so they cannot be saved first.
     #[error(
         "rows that shard {} has to give up are damaged on node {node}, and cannot be set aside: copy the data directory of \
          that node, then add --begin-empty", .group.0
     )]
     Damaged {
-        /// The node of the copy.
+        /// The node of the replica.
         node: NodeId,
-        /// Its shard.
+        /// The replica's shard.
         group: GroupId,
     },
     /// A shard cannot be reached.

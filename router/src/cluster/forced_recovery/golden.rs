@@ -1,4 +1,4 @@
-//! The golden bytes of the questions and answers of a forced recovery.
+//! The golden bytes of the RPC requests and responses of a forced recovery.
 
 use super::SetAsideOutcome;
 use super::wire::{NodeInventory, RecoveryRequest};

@@ -1,6 +1,7 @@
 //! Serves the RPC requests of a forced recovery on a surviving node.
 //!
-//! Replicas describe themselves on their own threads, so an inventory is sent later, when the last of them has done so.
+//! Replicas describe themselves on their own threads, so the inventory response is deferred until
+//! the last replica has done so.
 
 use super::set_aside;
 use super::wire::{NodeInventory, RecoveryRequest};
@@ -14,8 +15,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
-/// Collects what the replicas of the node have. The last one that has described itself, or is gone, completes the
-/// answer.
+/// Collects the descriptions of the node's replicas. Sends the inventory when dropped, which is
+/// after the last replica has described itself or was removed.
 struct InventoryBuilder<F: FnOnce(Bytes)> {
     inventory: Mutex<NodeInventory>,
     respond: Mutex<Option<F>>,
@@ -35,7 +36,7 @@ impl<F: FnOnce(Bytes)> Drop for InventoryBuilder<F> {
     }
 }
 
-/// The answer to an order.
+/// Encodes the response to an order: `+` if it was carried out, empty if not.
 fn done(is_done: bool) -> Bytes {
     Bytes::from_static(if is_done { b"+" } else { b"" })
 }
@@ -100,10 +101,11 @@ fn serve_inventory(
     let (me, now) = (core.options.node, core.environment.now());
     let connected: Vec<NodeId> =
         lost.iter().copied().filter(|it| core.transport.is_connected(*it)).collect();
-    // The order will be refused: nodes that respond are not lost.
+    // Do not prepare if a supposedly lost node is connected: the recovery will be refused.
     let prepares = prepares && connected.is_empty();
     let token = if prepares { core.environment.random() | 1 } else { 0 };
-    // Only leaders report shards. Of others the bootstrap is known.
+    // Only leaders report shards. For leaderless shards, fall back to the shard map, which has the
+    // descriptors from the bootstrap.
     let mut reports = core.cluster.shards();
     for piece in core.map.load().pieces() {
         let descriptor = Descriptor::clone(&piece.descriptor);

@@ -1,27 +1,33 @@
-//! Which shard has which keys after a lost majority: a pure function of the copies that are left.
+//! Decides which shard owns which keys after a quorum loss, as a pure function of the surviving
+//! replicas.
 //!
-//! A copy may have missed splits and merges, so the ranges of the copies overlap, or leave gaps. Of two copies with rows of
-//! a key, the one with the higher version has got them later, and keeps them. What nodes have only heard of a shard never
-//! takes a key from a copy: there are no rows behind it.
+//! A replica may have missed splits and merges, so the ranges of the replicas may overlap or leave
+//! gaps. If two replicas have rows for a key, the one with the higher range version received them
+//! later, and keeps the key. A shard that is known only from reports has no rows, so it never takes
+//! a key from a surviving replica.
 //!
-//! What is absent: the steps that make it so (`range_repair`).
+//! What is absent: the steps that apply this assignment (`range_repair`).
 
 use crate::route::map::RangeMap;
 use flotilla_shard::{Descriptor, GroupId, KeyRange};
 use std::collections::BTreeMap;
 
-/// The keys of a shard that has a usable copy.
+/// The keys of a shard that has a usable replica.
 #[derive(Clone, Copy)]
 pub(super) struct HeldKeys<'a> {
-    /// The keys whose rows it has, with the version at which it served them all.
+    /// The range whose rows the replica stores, with the version at which it served that whole
+    /// range.
     pub(super) stored: &'a Descriptor,
-    /// Those that it serves: a giver has the rows of more.
+    /// The range that the replica serves. The source shard of a handover stores more than it
+    /// serves.
     pub(super) served: &'a KeyRange,
 }
 
-/// The range of each shard that gets keys. Those `without_copy` get only what no copy has rows of.
+/// Computes the range of each shard that gets keys. The shards `without_copy` only get keys for
+/// which no replica has rows.
 ///
-/// A shard has one range. If newer copies take the middle of it, it keeps the part that it serves, or the first.
+/// A shard has one contiguous range. If newer replicas take the middle of it, the shard keeps the
+/// part that it serves, or else the first part.
 pub(super) fn divide(
     holdings: &[HeldKeys<'_>],
     without_copy: Vec<Descriptor>,
@@ -45,7 +51,7 @@ pub(super) fn divide(
     ranges
 }
 
-/// The parts of `range` that `kept` lacks.
+/// The parts of `range` that are outside `kept`.
 pub(super) fn beside(range: &KeyRange, kept: &KeyRange) -> Vec<KeyRange> {
     let others = KeyRange::gaps_between([kept].into_iter().filter(|it| !it.is_empty()));
     others.iter().filter_map(|other| other.clip(range)).collect()

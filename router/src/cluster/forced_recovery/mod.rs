@@ -57,37 +57,39 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use wire::{NodeInventory, RecoveryRequest};
 
-/// Longest wait for the answer of a node. Its lanes may be busy.
+/// Timeout for a node's response. It is long because the node's lanes may be busy.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest wait until the nodes have taken back a preparation. One that misses it listens again later.
+/// Timeout for withdrawing a preparation. A node that misses the withdrawal lifts its fence when
+/// that expires.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Nodes count as lost when they have been silent, and the shards that need them without a leader, for so long. Until then a lost leader
-/// may serve reads by its lease.
+/// How long nodes must be disconnected, and the shards that need them leaderless, before the nodes
+/// count as lost. Until then a lost leader may still serve reads under its lease.
 const SILENCE: LongWait = LongWait::from_secs(10);
 
-/// How often the router looks whether the shards have leaders.
+/// Polling interval while waiting for shards to have leaders.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What is left of a cluster without some nodes.
+/// The state of a cluster without its lost nodes, and the resulting recovery plan.
 #[derive(Debug)]
 pub struct RecoveryAssessment {
-    /// All nodes that are left have stored this version of the list of nodes, or a later one.
+    /// All surviving nodes have stored at least this version of the node list.
     pub list_version: u64,
     /// What becomes of each shard.
     pub plan: Plan,
-    /// By node: shows that no later question was asked.
+    /// Each node's preparation token. Orders carry it, so that a node can reject them after a later
+    /// preparation.
     tokens: BTreeMap<NodeId, u64>,
 }
 
 impl Router {
-    /// Asks all nodes but the `lost` ones for their replicas. If it `prepares` a recovery, they do not listen to the
-    /// lost ones for a while.
+    /// Asks all nodes except the `lost` ones for an inventory of their replicas. With `prepares`,
+    /// they also fence off the lost nodes for a while.
     ///
     /// # Errors
     ///
-    /// [`ForcedRecoveryError`] if a lost node responds, or another one does not.
+    /// [`ForcedRecoveryError`] if a lost node responds, or a surviving node does not.
     pub async fn look_at_remains(
         &self,
         lost: &BTreeSet<NodeId>,
@@ -132,7 +134,8 @@ impl Router {
         let older =
             inventories.iter().find(|(_, it)| it.next_group.is_none()).map(|(node, _)| *node);
         let plan = Plan::of(lost, inventories, |group| core.cluster.has_ended(group));
-        // It neither says which rows its givers have, nor holds handovers, nor sets rows aside.
+        // An older release does not report which rows its handover sources still store, does not
+        // pause handovers, and does not set rows aside.
         if let Some(node) = older.filter(|_| plan.has_handovers()) {
             self.withdraw_tokens(&tokens).await;
             return Err(ForcedRecoveryError::OlderRelease(node));
@@ -149,7 +152,7 @@ impl Router {
         if let Some(node) = inventories.values().flat_map(|inventory| &inventory.connected).next() {
             return Err(ForcedRecoveryError::Responds(*node));
         }
-        // One of them may know nodes that this one has not heard of.
+        // A surviving node may know nodes that this node has not heard of.
         let lists = || inventories.values().filter_map(|inventory| inventory.nodes.as_ref());
         let newest = lists().max_by_key(|list| list.version);
         newest.iter().for_each(|list| self.core.cluster.receive_nodes(NodeList::clone(list)));
@@ -163,7 +166,8 @@ impl Router {
         Ok(())
     }
 
-    /// Has the nodes listen as they did before `remains` were prepared. No order may have been given by these.
+    /// Withdraws the preparation `remains`, which restores each node's previous fence. No order
+    /// must have been sent under this preparation.
     pub async fn withdraw_recovery(&self, remains: RecoveryAssessment) {
         self.withdraw_tokens(&remains.tokens).await;
     }
@@ -175,7 +179,7 @@ impl Router {
         self.call_each(&prepared.collect(), request, deadline).await;
     }
 
-    /// Remembers the plan that an operator is shown, until the next one.
+    /// Stores the plan that was shown to an operator, replacing the previous plan.
     pub fn note_shown(&self, plan: &Plan) {
         *self.core.recovery.shown.lock() = Some(plan.clone());
     }
@@ -185,8 +189,9 @@ impl Router {
         self.core.recovery.shown.lock().clone().filter(|plan| plan.lost == *lost)
     }
 
-    /// Prepares a recovery: as [`Router::look_at_remains`], once the lost nodes have been silent for long enough. One
-    /// that returns until then is listened to.
+    /// Prepares a recovery: like [`Router::look_at_remains`], but first waits until the lost nodes
+    /// have been unreachable for long enough. A node that returns during the wait is not fenced
+    /// off.
     ///
     /// # Errors
     ///
@@ -213,12 +218,13 @@ impl Router {
         }
     }
 
-    /// Has those of `groups` that have lost their majority go on with the chosen replica, and waits until they have
-    /// leaders. Look at the remains again before the next call.
+    /// Orders each of `groups` that has lost its quorum to continue with its chosen replica, and
+    /// waits until these groups have leaders. Take a new assessment before the next call.
     ///
     /// # Errors
     ///
-    /// [`ForcedRecoveryError`]; some shards may have gone on. The call may be repeated after another look.
+    /// [`ForcedRecoveryError`]. Some shards may have been recovered. The call may be retried with a
+    /// new assessment.
     pub async fn go_on(
         &self,
         remains: &RecoveryAssessment,
@@ -243,7 +249,8 @@ impl Router {
         self.await_leaders(&remains.plan.lost, &ordered, deadline).await
     }
 
-    /// Has each of these nodes do its part, unless it was asked by another operator since `remains`.
+    /// Sends each node its entry of `parts`. A node refuses if another operator has prepared a
+    /// recovery on it since `remains`.
     async fn tell_each<Part: Clone>(
         &self,
         remains: &RecoveryAssessment,
@@ -263,7 +270,7 @@ impl Router {
         }
     }
 
-    /// Waits until it is time to look again.
+    /// Sleeps until the next poll. Fails if that would pass `deadline`.
     async fn pause(&self, deadline: Instant) -> Result<(), ForcedRecoveryError> {
         let environment = &self.core.environment;
         match environment.now() + PAUSE < deadline && environment.after(PAUSE).await.is_ok() {
@@ -272,7 +279,8 @@ impl Router {
         }
     }
 
-    /// Waits until each of these groups is led with these members.
+    /// Waits until each `ordered` group has a leader with at least the ordered configuration
+    /// version.
     async fn await_leaders(
         &self,
         lost: &BTreeSet<NodeId>,
@@ -295,8 +303,8 @@ impl Router {
         }
     }
 
-    /// Has those of `groups` begin empty of which no copy can go on by `plan`. They refuse the sessions of before, and what
-    /// was left of them is deleted.
+    /// Restarts empty each of `groups` that has no usable replica according to `plan`. These shards
+    /// refuse earlier client sessions, and their remaining data is deleted.
     ///
     /// # Errors
     ///
@@ -319,7 +327,7 @@ impl Router {
             if shards().any(|(_, shard)| shard.chosen().is_some()) {
                 return Err(ForcedRecoveryError::Changed);
             }
-            // It is about to become a copy.
+            // Wait for a replica that is installing a snapshot: it is about to become usable.
             let mut copies = shards().flat_map(|(_, shard)| &shard.copies);
             if !copies.any(|copy| copy.condition == Condition::Installing) {
                 let now_ms = environment.wall_ms();
@@ -335,7 +343,7 @@ impl Router {
         }
     }
 
-    /// Sends each of `nodes`, which may include this one, its request.
+    /// Sends an RPC to each of `nodes`, which may include this node, and collects the responses.
     async fn call_each(
         &self,
         nodes: &BTreeSet<NodeId>,

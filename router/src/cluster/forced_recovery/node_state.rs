@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// A node that prepares a recovery does not listen to the lost ones for so long. Then the list of nodes excludes them,
-/// or the recovery was given up.
+/// How long a node that prepares a recovery ignores the lost nodes. By then the node list excludes
+/// them, or the recovery was abandoned.
 const FENCE_DURATION: Duration = Duration::from_secs(30);
 
-/// What a node has promised to those who recover shards.
+/// A node's state during forced recovery: which nodes it has fenced off, and which coordinator it
+/// obeys.
 pub(crate) struct RecoveryState {
-    /// False: it listens to all nodes.
+    /// False if no node is fenced off.
     is_fencing: AtomicBool,
     state: Mutex<State>,
     started: Instant,
@@ -28,18 +29,20 @@ pub(crate) struct RecoveryState {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Of the latest question that prepares a recovery; 0: there was none.
+    /// The token of the latest preparation, or 0 if there is none.
     token: u64,
     fence: Fence,
-    /// That before this question: orders may have been given by an earlier one.
+    /// The fence from before the latest preparation. A withdrawal restores it, because orders may
+    /// have been sent under an earlier preparation.
     before: Fence,
 }
 
 #[derive(Debug, Default)]
 struct Fence {
     nodes: BTreeSet<NodeId>,
-    /// A copy that has missed steps of a handover must not go on with it, nor begin another: its version would rise above
-    /// that of a newer copy of the same keys.
+    /// True if handovers are paused. A replica that has missed steps of a handover must not
+    /// continue it or begin another: its range version would overtake that of a newer replica with
+    /// the same keys.
     holds_handovers: bool,
     until: Option<Instant>,
 }
@@ -62,12 +65,13 @@ impl RecoveryState {
         }
     }
 
-    /// A connection with `node` has ended.
+    /// Records that a connection with `node` has closed.
     pub(crate) fn note_disconnected(&self, node: NodeId, now: Instant) {
         self.disconnected.lock().insert(node, now);
     }
 
-    /// The time since the last connection with one of these nodes has ended, or since the start.
+    /// The time since the last connection with any of `nodes` closed, or since this process
+    /// started.
     pub(super) fn silence(&self, nodes: &BTreeSet<NodeId>, now: Instant) -> Duration {
         let disconnected = self.disconnected.lock();
         let last = nodes.iter().filter_map(|node| disconnected.get(node)).max();
@@ -87,7 +91,7 @@ impl RecoveryState {
         !is_over && state.fence.nodes.contains(&node)
     }
 
-    /// True while no handover may begin or go on here.
+    /// True while handovers are paused on this node.
     pub(crate) fn holds_handovers(&self, now: impl Fn() -> Instant) -> bool {
         self.is_fencing.load(Relaxed) && {
             let fence = &self.state.lock().fence;
@@ -95,7 +99,7 @@ impl RecoveryState {
         }
     }
 
-    /// The ranges fit together again.
+    /// Lets handovers continue, once the shard ranges are repaired.
     pub(super) fn resume_handovers(&self) {
         self.state.lock().fence.holds_handovers = false;
     }
@@ -114,7 +118,8 @@ impl RecoveryState {
         self.is_fencing.store(true, Relaxed);
     }
 
-    /// Takes back the question with this token, unless a later one was asked. No order counts until the next one.
+    /// Withdraws the preparation with this token, unless a later one has replaced it. No order is
+    /// accepted until the next preparation.
     pub(super) fn withdraw(&self, token: u64) -> bool {
         let mut state = self.state.lock();
         let is_latest = token != 0 && state.token == token;
@@ -124,8 +129,8 @@ impl RecoveryState {
         is_latest
     }
 
-    /// Calls `order` if no later question was asked. None is answered meanwhile: its answer describes replicas that have
-    /// the order already.
+    /// Calls `order` if `token` belongs to the latest preparation. The lock blocks new preparations
+    /// meanwhile, so their inventories describe replicas that have already received the order.
     pub(super) fn if_latest(&self, token: u64, order: impl FnOnce()) -> bool {
         let state = self.state.lock();
         let is_latest = token != 0 && state.token == token;

@@ -28,22 +28,25 @@ use futures_util::future::try_join_all;
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-/// How a recovery has ended.
+/// The result of a forced recovery.
 #[derive(Clone, Debug)]
 pub struct RecoveryOutcome {
-    /// What has become of each shard. If shards were to begin empty, the keys that it has as missing are served now.
+    /// What became of each shard. If shards were to restart empty, the keys that the plan lists as
+    /// missing are served again.
     pub plan: Plan,
-    /// The rows that copies have given up.
+    /// The rows that replicas had to give up, and where they were saved.
     pub set_aside: Vec<SetAsideRows>,
 }
 
 impl Router {
-    /// Has all shards go on as `remains` say, and makes their ranges fit together again. The meta group must have gone on
-    /// before. With `begins_empty`, keys of which no copy has rows are served again.
+    /// Recovers all shards according to `remains`, and repairs their ranges. The meta group must
+    /// have been recovered first. With `begins_empty`, keys for which no replica has rows are
+    /// served again, as absent.
     ///
     /// # Errors
     ///
-    /// [`ForcedRecoveryError`]; some shards may have gone on. The call may be repeated after another preparation.
+    /// [`ForcedRecoveryError`]. Some shards may have been recovered. The call may be retried after
+    /// another preparation.
     pub async fn recover_shards(
         &self,
         remains: &RecoveryAssessment,
@@ -56,7 +59,8 @@ impl Router {
         repair.set_aside_given(&remains.plan).await?;
         repair.begin(&remains.plan).await?;
         self.go_on(remains, |_| true, deadline).await?;
-        // Logs may have had steps of handovers that no copy had applied when it was described.
+        // The logs may have contained handover steps that no replica had applied when the inventory
+        // was taken.
         let plan = repair.repair_ranges(false).await?;
         if begins_empty {
             plan.check_gaps(&remains.plan)?;
@@ -66,7 +70,7 @@ impl Router {
             self.begin_anew(&plan, |_| true, deadline).await?;
             repair.repair_ranges(true).await?;
         }
-        // A node that misses it resumes a little later.
+        // A node that misses this request resumes handovers when its fence expires.
         self.call_each(&plan.left, |_| RecoveryRequest::ResumeHandovers, deadline).await;
         Ok(RecoveryOutcome {
             plan: remains.plan.clone().corrected_by(plan),
@@ -74,12 +78,13 @@ impl Router {
         })
     }
 
-    /// Makes the ranges of `groups` fit together on a node without others and without clients, whose router
-    /// [holds handovers](crate::RouterOptions::holds_handovers). Its replicas lead, and may lag behind each other.
+    /// Repairs the ranges of `groups` on a standalone node without clients, whose router [holds
+    /// handovers](crate::RouterOptions::holds_handovers). Its replicas are leaders, and some may
+    /// lag behind others.
     ///
     /// # Errors
     ///
-    /// [`RouteError`] if one does not answer.
+    /// [`RouteError`] if a shard does not respond.
     pub async fn mend_ranges_alone(
         &self,
         groups: &BTreeSet<GroupId>,
@@ -105,18 +110,20 @@ impl Router {
 struct RangeRepair<'a> {
     router: &'a Router,
     lost: &'a BTreeSet<NodeId>,
-    /// The operator accepts the loss of what is damaged.
+    /// True if the operator accepts the loss of damaged data.
     begins_empty: bool,
     deadline: Instant,
-    /// The least version of ranges afterwards; `None` until a handover is known.
+    /// The minimum range version after the repair. `None` until a handover is known to have
+    /// happened.
     skipped_to: Option<u64>,
     set_aside: Vec<SetAsideRows>,
 }
 
 impl RangeRepair<'_> {
-    /// Revives the ended groups that go on, and has all nodes learn which copies are the newest: else they would send
-    /// requests to an older one, which goes on with keys that it is about to lose. Returns the least version of ranges
-    /// afterwards; `None` if no range has ever changed.
+    /// Revives the ended groups that are to continue, and tells all nodes which replicas are the
+    /// newest. Otherwise they would route requests to an older replica, which still serves keys
+    /// that it is about to lose. Returns the minimum range version after the repair, or `None` if
+    /// no range has ever changed.
     async fn begin(&mut self, plan: &Plan) -> Result<Option<u64>, ForcedRecoveryError> {
         if self.skipped_to.is_some() || !plan.has_handovers() {
             return Ok(self.skipped_to);
@@ -137,7 +144,8 @@ impl RangeRepair<'_> {
         Ok(self.skipped_to)
     }
 
-    /// Takes steps until the ranges fit, and returns what is left then.
+    /// Applies repair steps until the ranges fit together, and returns a plan of the resulting
+    /// state.
     async fn repair_ranges(&mut self, fills_gaps: bool) -> Result<Plan, ForcedRecoveryError> {
         let (router, deadline, mut before) = (self.router, self.deadline, None);
         loop {
@@ -172,7 +180,8 @@ impl RangeRepair<'_> {
         }
     }
 
-    /// What the leaders of the shards with a copy say; `None` unless all answer in time.
+    /// The handover states of all shards with a usable replica, from their leaders. `None` unless
+    /// all respond in time.
     async fn states(&self, plan: &Plan) -> Option<Vec<HandoverState>> {
         let core = &self.router.core;
         let deadline = requests::step_deadline(core).min(self.deadline);
@@ -204,10 +213,12 @@ impl RangeRepair<'_> {
         }
     }
 
-    /// The end of a copy's log is committed when it goes on, and may have the step by which a giver deletes its rows. No
-    /// copy of the taker has those of the keys that are to return.
+    /// Sets aside the rows of keys that return to a handover's source shard. Recovery commits the
+    /// tail of the chosen log, which may contain the step that deletes these rows, and no replica
+    /// of the destination has them.
     async fn set_aside_given(&mut self, plan: &Plan) -> Result<(), ForcedRecoveryError> {
-        // The giver of a merge never takes that step.
+        // Skip ended groups: the source shard of a merge never takes the step that deletes its
+        // rows.
         let router = self.router;
         for (group, shard) in plan.dead().filter(|(group, _)| !router.cluster().has_ended(*group)) {
             if let Some(copy) = shard.chosen().filter(|copy| copy.commit < copy.last.index) {
@@ -217,7 +228,7 @@ impl RangeRepair<'_> {
         Ok(())
     }
 
-    /// Sets aside what the copies of a shard have, none of which can go on.
+    /// Sets aside the rows of all replicas of a shard that has no usable replica.
     async fn set_aside_unusable(
         &mut self,
         group: GroupId,
@@ -250,7 +261,7 @@ impl RangeRepair<'_> {
         Ok(())
     }
 
-    /// A copy may have been in a restore of keys that it has lost now.
+    /// Ends restores in shards that no longer own any of the keys being restored.
     async fn end_stray_restores(
         &self,
         states: &[HandoverState],
@@ -275,7 +286,7 @@ impl RangeRepair<'_> {
         let mut groups: Vec<GroupId> = emptied.map(|state| descriptor(state).group).collect();
         groups.extend(&plan.stillborn);
         for (group, shard) in &plan.superseded {
-            // The logs of unusable copies may have writes that no other copy has.
+            // The logs of unusable replicas may have writes that no other replica has.
             let has_ended = self.router.cluster().has_ended(*group);
             if shard.fate == Fate::Lost || has_ended || self.begins_empty {
                 self.set_aside_unusable(*group, shard).await?;
@@ -293,15 +304,16 @@ fn descriptor(state: &HandoverState) -> &Descriptor {
     &state.report.descriptor
 }
 
-/// The keys whose rows the shard has.
+/// The descriptor of the range whose rows the shard stores.
 fn stored(state: &HandoverState) -> &Descriptor {
     state.role.before_giving().unwrap_or(descriptor(state))
 }
 
 type Steps<'a> = Vec<(&'a HandoverState, HandoverStep)>;
 
-/// First the takers finish where they are. Then shards lose the keys of others. Then all get their ranges, at the version
-/// `skipped_to` at least, and those without keys end.
+/// The next repair steps, in three phases. First, destination shards finish their handovers where
+/// they are. Then shards drop keys that belong to other shards. Last, all shards get their ranges
+/// at version `skipped_to` or higher, and shards without keys end.
 fn next_steps(states: &[HandoverState], skipped_to: u64, fills_gaps: bool) -> Steps<'_> {
     let finish = |role: &HandoverRole| match role {
         HandoverRole::Taking(handover) => Some(HandoverStep::Finish((**handover).clone())),
@@ -315,7 +327,8 @@ fn next_steps(states: &[HandoverState], skipped_to: u64, fills_gaps: bool) -> St
     let own = |state| &descriptor(state).range;
     if shards.iter().any(|(state, range)| !range.covers(own(state))) {
         shards.retain(|(state, range)| !range.covers(own(state)));
-        // A giver may get keys back in the same step. Those that have them lose them first: their versions are lower.
+        // A source shard may get keys back in the same step. Shards that still own these keys must
+        // drop them first, so go in the order of range versions, lowest first.
         let oldest = shards.iter().map(|(state, _)| stored(state).epoch.version).min();
         shards.retain(|(it, range)| {
             own(it).covers(range) || Some(stored(it).epoch.version) == oldest
@@ -347,7 +360,7 @@ fn with_ranges(states: &[HandoverState]) -> Vec<(&HandoverState, KeyRange)> {
     states.iter().map(|it| (it, range_of(it).unwrap_or_else(KeyRange::empty))).collect()
 }
 
-/// Gives the keys of which no shard has rows to a neighbour.
+/// Assigns each range for which no shard has rows to a neighbouring shard.
 fn fill_gaps(shards: &mut [(&HandoverState, KeyRange)]) {
     for gap in KeyRange::gaps_between(shards.iter().map(|(_, range)| range)) {
         let ranges = shards.iter_mut().map(|(_, range)| range).filter(|range| !range.is_empty());
@@ -429,8 +442,8 @@ mod tests {
         assert_eq!(mended(vec![giver, taker(KeyRange::empty())], false), [range("", "")]);
     }
 
-    /// Shard 1 has missed that it gave keys to shard 2, which has since begun to give them to a lost shard. Shard 3 has got
-    /// the lowest keys of shard 2 later.
+    /// Shard 1 has missed that it handed keys to shard 2, which has since begun to hand them to a
+    /// lost shard. Shard 3 received the lowest keys of shard 2 later.
     #[test]
     fn keys_return_to_a_giver_only_after_an_older_copy_has_lost_them() {
         let oldest = left(1, 1, range("", ""), HandoverRole::Idle);

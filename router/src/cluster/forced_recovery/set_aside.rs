@@ -1,7 +1,8 @@
-//! Rows that a copy gives up in a recovery are set aside first, on the node that has them.
+//! Before a forced recovery makes a replica delete rows, they are set aside: saved to a file on the
+//! replica's node.
 //!
-//! A newer copy usually has the same keys, and then the rows are of no use. But a recovery decides from what is left of
-//! the logs, so it deletes nothing that an operator could not get back.
+//! Usually a newer replica has the same keys, and the saved rows are not needed. But a recovery
+//! decides from the surviving logs only, so it deletes nothing that an operator could not get back.
 //!
 //! What is absent: the file, which the engine writes.
 
@@ -18,26 +19,28 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::oneshot;
 
-/// Rows that a copy has given up.
+/// Rows that a replica gave up in a forced recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetAsideRows {
-    /// The node of the copy.
+    /// The node of the replica.
     pub node: NodeId,
-    /// Its shard.
+    /// The replica's shard.
     pub group: GroupId,
     /// The keys of the rows.
     pub keys: Vec<KeyRange>,
-    /// The backup on that node which has them; `None` if they were damaged.
+    /// The backup file on that node that contains the rows. `None` if they were damaged.
     pub file: Option<String>,
 }
 
 impl Router {
-    /// From now on `writer` gets the rows that replicas on this node give up in a recovery. Without one they are dropped.
+    /// Registers the `writer` that saves the rows which local replicas give up in a forced
+    /// recovery. Without a writer the rows are discarded.
     pub fn set_aside_with(&self, writer: Arc<dyn SetAsideWriter>) {
         self.core.recovery.aside_writer.store(Some(Arc::new(writer)));
     }
 
-    /// Has the replica of `group` on `node` set the rows of `keys` aside. `None`: it has no such rows.
+    /// Asks the replica of `group` on `node` to set aside its rows in `keys`. Returns `None` if it
+    /// has no such rows.
     pub(super) async fn set_aside(
         &self,
         node: NodeId,
@@ -84,20 +87,20 @@ pub(super) fn serve_set_aside(
 
 /// Stores rows durably outside of the shards.
 pub trait SetAsideWriter: Send + Sync {
-    /// Begins to write `rows`, without blocking. The same rows may be passed again.
+    /// Starts writing `rows` without blocking. A retry may pass the same rows again.
     fn write(&self, rows: PinnedCopy) -> oneshot::Receiver<SetAsideOutcome>;
 }
 
-/// What has become of rows that were to be set aside.
+/// The outcome of setting rows aside.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SetAsideOutcome {
-    /// There were none.
+    /// There were no rows to save.
     Empty,
-    /// They are in the file with this path.
+    /// The rows are in the file with this path.
     Written(String),
-    /// They are damaged, and cannot be read.
+    /// The rows are damaged and cannot be read.
     Damaged,
-    /// They could not be written, for this reason.
+    /// The rows could not be written, for this reason.
     Failed(String),
 }
 

@@ -18,7 +18,7 @@ const INVENTORY: u8 = 64;
 const GO_ON: u8 = 65;
 const BEGIN: u8 = 66;
 const WITHDRAW: u8 = 67;
-// From format 20 on.
+// The following tags exist from format 20 on.
 const INVENTORY_WITH_HANDOVERS: u8 = 68;
 const LEARN: u8 = 69;
 const SET_ASIDE: u8 = 70;
@@ -27,79 +27,84 @@ const RESUME_HANDOVERS: u8 = 71;
 const _: () =
     assert!(INVENTORY == *RECOVERY_TAGS.start() && RESUME_HANDOVERS == *RECOVERY_TAGS.end());
 
-/// Its group and its epoch.
+/// Minimum size of an encoded descriptor: its group id and its epoch.
 const DESCRIPTOR_BYTES_MIN: usize = 3 * 8;
 
-/// What a node is asked.
+/// An RPC request to a surviving node during a forced recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RecoveryRequest {
-    /// Which replicas do you have? The answer is a [`NodeInventory`].
+    /// Asks for the node's replicas. The response is a [`NodeInventory`].
     Inventory {
         /// The lost nodes.
         lost: BTreeSet<NodeId>,
-        /// Do not listen to them for a while.
+        /// If true, the node fences off the lost nodes for a while.
         prepares: bool,
-        /// Say which rows givers still have. With `prepares`, also hold all handovers for that while.
+        /// If true, the node reports which rows the source shards of handovers still store. With
+        /// `prepares` it also pauses all handovers while the fence lasts.
         with_handovers: bool,
     },
-    /// These replicas go on alone. The answer is empty if the token is an old one.
+    /// Orders replicas to continue as the only voter of their shard. The response is empty if the
+    /// token is stale.
     GoOn {
-        /// From the answer to the last question.
+        /// The token from the node's response to the latest preparation.
         token: u64,
-        /// Those of the asked node.
+        /// The orders for the replicas on the receiving node.
         orders: Vec<(GroupId, ForcedReconfiguration)>,
     },
-    /// Replicas are born on the asked node, or make room for that: their shards are to begin empty.
+    /// Creates new replicas on the receiving node for shards that restart empty, or removes the old
+    /// replicas that are in the way.
     Begin {
         /// As for [`RecoveryRequest::GoOn`].
         token: u64,
-        /// What a leader would say about them.
+        /// The creations and removals, in the form in which a leader would send them.
         notes: Vec<ReplicaNote>,
     },
-    /// No node gets an order by this preparation: listen as before it.
+    /// Withdraws a preparation that led to no order. The node restores its previous fence.
     Withdraw {
         /// As for [`RecoveryRequest::GoOn`].
         token: u64,
     },
-    /// Shards are about to go on: this is known of them.
+    /// Distributes what is known about the shards just before they are recovered.
     Learn {
-        /// The list that the meta group has now.
+        /// The meta group's current group list.
         groups: GroupList,
-        /// The keys whose rows the copies have.
+        /// The ranges whose rows the surviving replicas store.
         shards: Vec<Descriptor>,
     },
-    /// The replica is about to give up rows. The answer is an [`SetAsideOutcome`](super::SetAsideOutcome).
+    /// Asks a replica to save rows that it is about to delete. The response is a
+    /// [`SetAsideOutcome`](super::SetAsideOutcome).
     SetAside {
-        /// Its group.
+        /// The replica's group.
         group: GroupId,
         /// The keys of the rows.
         keys: Vec<KeyRange>,
     },
-    /// The ranges fit together again.
+    /// Lets handovers continue, because the ranges are repaired.
     ResumeHandovers,
 }
 
-/// What a node has and knows.
+/// A surviving node's replicas, and what it knows about the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeInventory {
-    /// Identifies the question in later ones; 0: it prepared nothing.
+    /// Identifies this preparation in later requests. 0 if the request prepared nothing.
     pub(super) token: u64,
-    /// The newest list of nodes that it knows.
+    /// The newest node list that the node knows.
     pub(super) nodes: Option<NodeList>,
-    /// The version of the list in its directory.
+    /// The version of the node list in the node's data directory.
     pub(super) stored: u64,
-    /// The format to which the cluster has risen.
+    /// The format to which the cluster is upgraded.
     pub(super) risen: Format,
-    /// The lost nodes that it is connected to.
+    /// The supposedly lost nodes to which this node is connected.
     pub(super) connected: Vec<NodeId>,
-    /// It has had no connection to any of them for so long.
+    /// Milliseconds since the node was last connected to any lost node.
     pub(super) silent_ms: u64,
     /// The shards as their leaders have described them.
     pub(super) reports: Vec<ShardReport>,
-    /// Its replicas.
+    /// The node's replicas.
     pub(super) survivors: Vec<Survivor>,
-    /// The next number of a group, as far as it knows. `None` unless it was asked with handovers: then its replicas do not
-    /// say either what they were [before giving](Survivor::before_giving).
+    /// The next unused group id, as far as the node knows. `None` unless the request set
+    /// `with_handovers`. In that case the replicas also omit their state [before
+    /// giving](Survivor::before_giving).
     pub(super) next_group: Option<u64>,
 }
 

@@ -1,16 +1,17 @@
-//! The steps of a handover, on the node that leads its taker.
+//! Drives the steps of a handover, on the node that leads the destination shard (the taker).
 //!
-//! Each round begins with what both shards say about themselves. So a round that fails is simply begun again, here or under
-//! the next leader, and two at the same time do no harm.
+//! Each round starts by reading the state of both shards. So a failed round is simply retried, here
+//! or under the next leader, and two concurrent rounds do no harm.
 //!
 //! Invariants:
 //!
-//! * No piece is given unless the taker has just answered and has room; the first one only if it has as many voters as
-//!   the giver.
-//! * A handover that has not begun is given up only once the giver has refused it.
-//! * One that has begun ends at the taker's present border when this node's disk runs short. Waiting would keep the rows
-//!   that were taken twice on the disk, and a large collection that is being copied would use up the reserve.
-//! * A handover takes half of the time at most: clients have the other half to themselves.
+//! * The source shard gives a piece only if the destination has just responded and has free space.
+//!   The first piece also requires that the destination has as many voters as the source.
+//! * A handover that has not begun is abandoned only after the source has refused it.
+//! * A handover that has begun ends at the destination's current boundary when this node's disk
+//!   runs low. Waiting would keep the moved rows on disk twice, and copying a large collection
+//!   would use up the reserve.
+//! * A handover is active for at most half of the time, which leaves the other half to clients.
 
 use super::{group_ids, requests};
 use crate::core::RouterCore;
@@ -28,19 +29,22 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The rows of the first piece, before their size is known, and the most of any.
+/// Rows in the first piece of a handover, before the row size is known, and the maximum rows in any
+/// piece.
 const ROWS: [u32; 2] = [16, 8192];
 
-/// Pause before the next round if this one could give nothing.
+/// Pause before the next round if this round could not move a piece.
 const WAITING_PAUSE: Duration = Duration::from_millis(20);
 
-/// The same after an error, and while a backup keeps the rows of a giver that is to end.
+/// Pause before the next round after an error, and while a backup pins the rows of a source shard
+/// that is about to end.
 const BLOCKED_PAUSE: Duration = Duration::from_millis(250);
 
 /// A handover that could not begin in this time is withdrawn.
 const WAITING_MAX: Duration = Duration::from_secs(30);
 
-/// Keys that stay locked get no new locks while they are asked for. They are left alone for some time after that long.
+/// How long to keep requesting a piece with locked keys, which blocks new locks on them. After that
+/// the handover backs off for `LOCKED_PAUSE`.
 const LOCKED_MAX: Duration = Duration::from_secs(1);
 const LOCKED_PAUSE: Duration = Duration::from_secs(2);
 
@@ -53,18 +57,18 @@ struct HandoverDriver {
     giver: Descriptor,
     taker: Descriptor,
     begun: Instant,
-    /// The rows of the next piece.
+    /// The number of rows in the next piece.
     rows: u32,
-    /// Since when the giver has put off the next piece.
+    /// When the source shard first deferred the next piece.
     put_off_since: Option<Instant>,
-    /// The first page that the taker may lack of a large collection.
+    /// The first page of a large collection that the destination shard may still lack.
     next_page: Option<PageId>,
 }
 
-/// Goes on with the handovers that leaders on this node have reported.
+/// Starts a driver task for each handover that a leader on this node has reported.
 pub(crate) fn sweep_handovers(core: &Arc<RouterCore>, now: Instant) {
     let reported = core.lanes.take_handovers();
-    // Leaders report them again.
+    // Dropping the reports is safe: leaders repeat them.
     if core.holds_handovers() {
         return;
     }
@@ -113,9 +117,10 @@ async fn resume(core: &Arc<RouterCore>, shard: &Descriptor) -> Result<(), RouteE
     }
 }
 
-/// Requests for the piece wait for this, and the next report would take long.
+/// Broadcasts the shard's new range immediately. Requests for the moved keys wait for it, and the
+/// next periodic report would come too late.
 fn announce(core: &RouterCore, state: &HandoverState) {
-    // Who reports a shard counts as its leader.
+    // Only the leader may report a shard, because receivers take the sender for the leader.
     if core.lanes.leader(state.report.descriptor.group) == Some(core.options.node) {
         for node in core.other_nodes() {
             let _ =
@@ -125,7 +130,8 @@ fn announce(core: &RouterCore, state: &HandoverState) {
 }
 
 impl HandoverDriver {
-    /// Takes rounds for as long as this node leads the taker, also after errors: else it would never withdraw.
+    /// Runs rounds while this node leads the destination shard. Continues after errors, because
+    /// otherwise a stuck handover would never be withdrawn.
     async fn run(&mut self) -> Result<(), RouteError> {
         while self.core.lanes.leader(self.taker.group) == Some(self.core.options.node)
             && !self.core.holds_handovers()
@@ -143,7 +149,7 @@ impl HandoverDriver {
         Ok(())
     }
 
-    /// Takes a piece, if that is possible now. Returns the pause until the next round.
+    /// Moves one piece, if that is possible now. Returns the pause until the next round.
     async fn round(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
         let (core, begun) = (self.core.clone(), self.core.environment.now());
         let taker = self.refresh_taker().await?;
@@ -168,7 +174,8 @@ impl HandoverDriver {
             return Ok(Continue(BLOCKED_PAUSE));
         }
         if has_begun && self.must_stop() {
-            // The taker has another handover then, with which its leader goes on.
+            // Withdrawing shortens the destination's handover. Its leader then continues with that
+            // shortened handover.
             let step = HandoverStep::Withdraw(self.handover.clone());
             requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await?;
             return Ok(Continue(WAITING_PAUSE));
@@ -184,7 +191,8 @@ impl HandoverDriver {
         Ok(Continue((core.environment.now() - begun).min(PAUSE_MAX)))
     }
 
-    /// True if no more rows should come to this node, and the shards know how to end a handover early.
+    /// True if this node is low on disk space and the cluster's format supports ending a handover
+    /// early.
     fn must_stop(&self) -> bool {
         self.core.lanes.lacks_space() && self.core.cluster.has_format(FORMAT_20)
     }
@@ -200,7 +208,7 @@ impl HandoverDriver {
         Ok(state)
     }
 
-    /// `None`: its group has ended.
+    /// Reads the source shard's state from its leader. `None` if its group has ended.
     async fn refresh_giver(&mut self) -> Result<Option<HandoverState>, RouteError> {
         let core = &self.core;
         if core.cluster.has_ended(self.giver.group) {
@@ -217,7 +225,8 @@ impl HandoverDriver {
         }
     }
 
-    /// Has the giver give the next piece of `rest`, and returns its keys; else the pause until the next attempt.
+    /// Makes the source shard give up the next piece of `rest`. Returns the piece's range, or else
+    /// the pause until the next attempt.
     async fn give(
         &mut self,
         rest: &KeyRange,
@@ -237,7 +246,7 @@ impl HandoverDriver {
         }
         let members = &taker.report.members;
         let lacks_copies = members.is_joint() || members.voters.len() < self.giver.replicas.len();
-        // A restore that is cancelled would delete the rows.
+        // Wait during a restore in the destination: cancelling it would delete the moved rows.
         if !taker.has_room || taker.is_restoring || lacks_copies && !has_begun {
             return Ok(Break(WAITING_PAUSE));
         }
@@ -265,7 +274,7 @@ impl HandoverDriver {
         let (range, rows_max, reverse) = (rest.clone(), self.rows, self.handover.is_downward);
         let bytes_max = self.core.options.piece_bytes.into();
         let page = Operation::Page { range, rows_max, bytes_max, reverse, keys_only: true };
-        // It need not be exact, and must not wait for locks.
+        // A local read suffices: the result need not be exact, and must not wait for locks.
         let asked = Pending::to_shard(
             self.core.clone(),
             &self.giver,
@@ -278,12 +287,14 @@ impl HandoverDriver {
         }
     }
 
-    /// Brings the rows of `given` to the taker, without a pause: no shard serves them meanwhile.
+    /// Copies the rows of `given` to the destination shard without pausing, because no shard serves
+    /// them meanwhile.
     async fn take(&mut self, mut given: KeyRange) -> Result<(), RouteError> {
         let core = self.core.clone();
         while !given.is_empty() {
             let (handover, bytes_max) = (Box::new(self.handover.clone()), core.options.piece_bytes);
-            // Twice as much, so that a piece which has grown meanwhile needs no second entry.
+            // Allow twice the size, so that a piece that has grown meanwhile needs no second log
+            // entry.
             let query =
                 HandoverQuery::Piece { handover, range: given.clone(), bytes_max: bytes_max * 2 };
             let HandoverAnswer::Piece(Some(piece)) =
@@ -310,8 +321,9 @@ impl HandoverDriver {
         Ok(())
     }
 
-    /// Brings the taker all pages of a large collection, from the first one unless an earlier round has begun. False if a shard
-    /// refuses, because another round has got further, or if there is no room for the rest.
+    /// Copies all pages of a large collection to the destination shard, resuming where an earlier
+    /// round stopped. Returns false if a shard refuses because another round is further ahead, or
+    /// if the disk has no space for the rest.
     async fn take_pages(&mut self, key: &[u8], number: u128) -> Result<bool, RouteError> {
         let (core, begun) =
             (self.core.clone(), self.next_page.filter(|it| it.collection == number));
@@ -342,7 +354,8 @@ impl HandoverDriver {
         Ok(false)
     }
 
-    /// All keys are taken: the giver deletes their rows, or ends.
+    /// Finishes after all keys have moved: the source shard deletes their rows, or ends if this is
+    /// a merge.
     async fn finish_giver(
         &mut self,
         giver: &HandoverState,
@@ -364,18 +377,19 @@ impl HandoverDriver {
         self.finish().await
     }
 
-    /// The taker has withdrawn: the giver deletes the rows that were taken, and serves all others.
+    /// Finishes after the destination shard has withdrawn: the source deletes the rows that were
+    /// moved, and serves all other keys again.
     async fn finish_at_border(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
         let (core, step) = (self.core.clone(), HandoverStep::Finish(self.handover.clone()));
         if requests::step(&core, &self.giver, step, requests::step_deadline(&core)).await?
             != HandoverOutcome::Done
         {
-            // Its format is about to rise, or another round was faster.
+            // The source's format is about to be upgraded, or another round was faster.
             return Ok(Continue(BLOCKED_PAUSE));
         }
         let (giver, taker) = (self.giver.group.0, self.taker.group.0);
         tracing::warn!(giver, taker, "a split or merge ends early, because the disk has no room");
-        // Requests for the keys that have returned wait for this.
+        // Refresh the shard map: requests for the keys that returned to the source wait for that.
         self.refresh_giver().await?;
         self.finish_as(false).await
     }
@@ -426,7 +440,7 @@ impl HandoverDriver {
     }
 }
 
-/// As many as have `bytes` if they are like the rows of `piece`.
+/// The number of rows that fit into `bytes`, assuming the average row size of `piece`.
 fn rows_of_next_piece(piece: &HandedPiece, bytes: u32) -> u32 {
     if piece.lacks_pages().is_some() {
         return 1;
@@ -434,6 +448,6 @@ fn rows_of_next_piece(piece: &HandedPiece, bytes: u32) -> u32 {
     let keys = piece.rows.iter().filter(|(key, _)| !pages::is_name(key)).count().max(1);
     let row_bytes = (piece.payload_bytes() - piece.sessions.len()) / keys;
     let rows = bytes as usize / row_bytes.max(1);
-    // A few small rows say little about the next ones.
+    // Limit the growth: a few small rows say little about the size of the next rows.
     rows.min(keys * 16).clamp(1, ROWS[1] as usize) as u32
 }

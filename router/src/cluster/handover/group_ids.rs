@@ -1,6 +1,7 @@
 //! New groups get their numbers from the meta group, and groups that have ended are listed there: see [`GroupList`].
 //!
-//! No node keeps that list on its disk, or is sent it. A node reads it when it knows of a group that has no keys in its map.
+//! Nodes do not persist the group list, and it is not broadcast. A node reads it when it knows of a
+//! group that owns no keys in its shard map.
 
 use super::{replica_cleanup, requests};
 use crate::cluster::meta_row::{MetaRow, MetaRowError};
@@ -18,11 +19,12 @@ use std::time::{Duration, Instant};
 const ROW: MetaRow<GroupList> =
     MetaRow::new(group_list::ROW, GroupList::to_bytes, GroupList::decode).internal();
 
-/// How often a node looks for groups that have ended: after a change of its map, and at least. An order to bear a replica
-/// may arrive long after the end of its group.
+/// Minimum and maximum interval between checks for ended groups. The minimum applies just after the
+/// shard map has changed. Checks never stop, because an order to create a replica may arrive long
+/// after its group has ended.
 const CHECK_INTERVALS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(30)];
 
-/// Reserves `count` numbers, and returns the first.
+/// Reserves `count` group ids, and returns the first.
 pub(super) async fn reserve_groups(
     core: &Arc<RouterCore>,
     count: u64,
@@ -43,20 +45,20 @@ pub(super) async fn reserve_groups(
     Ok(GroupId(list.next - count))
 }
 
-/// Lists a group as ended, in which no key can be any more.
+/// Records in the meta group that `group`, which can no longer own any key, has ended.
 pub(crate) async fn end_group(core: &Arc<RouterCore>, group: GroupId) -> Result<(), RouteError> {
     change_groups(core, |list| list.end(group), requests::step_deadline(core)).await.map(drop)
 }
 
-/// After a lost majority: skips the numbers from `next` on that lost nodes may have used, and takes the `living` groups
-/// off the list of ended ones.
+/// Updates the group list after a quorum loss: skips the ids from `next` on that lost nodes may
+/// have used, and unmarks the `living` groups as ended.
 pub(crate) async fn renew_groups(
     core: &Arc<RouterCore>,
     next: u64,
     living: &[GroupId],
     deadline: Instant,
 ) -> Result<GroupList, RouteError> {
-    // The meta group may have gone on with a copy that knows less.
+    // The meta group may have been recovered from a replica with an older list.
     let known = core.cluster.group_list();
     change_groups(core, |list| list.begin_era(&known, next, living), deadline).await
 }
@@ -79,7 +81,7 @@ async fn change_groups(
     Ok(list)
 }
 
-/// Reads the list, and learns from it which groups have ended.
+/// Reads the group list from the meta group, and processes the groups that have ended.
 pub(super) async fn read_groups(
     core: &Arc<RouterCore>,
     deadline: Instant,
@@ -91,13 +93,13 @@ pub(super) async fn read_groups(
     Ok(())
 }
 
-/// Forgets the groups that have ended, and ends their replicas here.
+/// Forgets the groups that have ended, and deletes their local replicas.
 fn learn_groups(core: &Arc<RouterCore>, list: &GroupList) {
     core.cluster.receive_groups(list);
     replica_cleanup::end_replicas(core);
 }
 
-/// Reads the list if it is time, and a group may have ended.
+/// Reads the group list if a check is due and some known group may have ended.
 pub(super) fn check_for_ended_groups(core: &Arc<RouterCore>, now: Instant) {
     if !core.cluster.has_format(FORMAT_19) {
         return;
@@ -117,11 +119,11 @@ pub(super) fn check_for_ended_groups(core: &Arc<RouterCore>, now: Instant) {
         known.remove(&piece.descriptor.group);
     }
     *last = Some(now);
-    // One at a time, like the handovers of a shard.
+    // Run only one read at a time. It is tracked like a handover task, under the meta group's id.
     if !known.is_empty() && core.handovers.running.lock().insert(META_GROUP) {
         let owned = core.clone();
         core.spawn(async move {
-            // The next look tries again.
+            // Ignore errors: the next check retries.
             let _ = read_groups(&owned, requests::step_deadline(&owned)).await;
             owned.handovers.running.lock().remove(&META_GROUP);
         });

@@ -32,10 +32,10 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// How often a caller looks whether its handover has ended.
+/// Polling interval while a caller waits for its handover to end.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long a new group may take to answer before it is founded again.
+/// How long to wait for a new group to respond before its creation is retried.
 const FOUNDING_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a split waits for nodes that may just be connecting.
@@ -61,8 +61,8 @@ pub enum SplitAt {
     Middle,
 }
 
-/// Why shards did not split or merge. Unless it is [`HandoverError::Unfinished`] or [`HandoverError::Stopped`], they are
-/// as before.
+/// Why a split or merge failed. The shards are unchanged, except after
+/// [`HandoverError::Unfinished`] and [`HandoverError::Stopped`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandoverError {
@@ -84,7 +84,7 @@ pub enum HandoverError {
     /// Other shards lie between the two, or they are the same.
     #[error("shards {} and {} are no neighbours: `flotilla shard list` shows their order", .0.0, .1.0)]
     Apart(GroupId, GroupId),
-    /// The new shard would have fewer copies than the old one.
+    /// Too few nodes respond for the new shard to get as many replicas as the old shard.
     #[error(
         "shard {} splits only while {copies} nodes respond, one for each copy of the new shard: start those that `flotilla status` \
          does not reach, or let another one join", .group.0
@@ -92,22 +92,23 @@ pub enum HandoverError {
     TooFewNodes {
         /// The shard.
         group: GroupId,
-        /// The number of its voters.
+        /// The number of the shard's voters.
         copies: usize,
     },
-    /// It did not begin.
+    /// The handover was withdrawn before any key had moved.
     #[error(
         "no key has left shard {}: it has changed meanwhile or keeps keys locked, or the shard that was to take them \
          lacks copies or room. See `flotilla status`, and try again", .0.0
     )]
     Withdrawn(GroupId),
-    /// It has ended before all keys had moved: for lack of room, or by a forced recovery.
+    /// The handover ended before all keys had moved, for lack of disk space or because of a forced
+    /// recovery.
     #[error(
         "not all keys have left shard {}: the disk had no room for their copy, or a forced recovery has ended the move. \
          `flotilla shard list` shows where the keys are. See `flotilla status`, free some space if it is short, and try again", .0.0
     )]
     Stopped(GroupId),
-    /// The deadline has passed, and the handover may go on.
+    /// The deadline has passed, but the handover may still be in progress.
     #[error("keys of shard {} may still be on their way: `flotilla shard list` shows when they have arrived", .0.0)]
     Unfinished(GroupId),
     /// A shard or the meta group cannot be reached, or a backup is being restored.
@@ -166,7 +167,7 @@ impl Router {
         self.await_handover(&handover, child, deadline).await.map(|()| handover.taker)
     }
 
-    /// True if a shard has a middle at which it could split. Reads all its keys.
+    /// True if the shard has a middle key at which it could be split. Reads all its keys.
     ///
     /// # Errors
     ///
@@ -199,7 +200,8 @@ impl Router {
         if !handover.fits(&to.range) {
             return Err(HandoverError::Apart(giver, taker));
         }
-        // The giver's number is about to vanish from all maps.
+        // Make the group list cover the source's id before that disappears from all shard maps, so
+        // that it is not reused.
         group_ids::reserve_groups(&self.core, 0, requests::step_deadline(&self.core).min(deadline))
             .await?;
         match requests::step(&self.core, &to, HandoverStep::Expect(handover.clone()), deadline)
@@ -211,7 +213,7 @@ impl Router {
         }
     }
 
-    /// The shard `group`, according to its leader.
+    /// The handover state of the shard `group`, as its leader reports it.
     ///
     /// # Errors
     ///
@@ -254,7 +256,8 @@ impl Router {
         }
     }
 
-    /// Fails unless there are nodes for as many copies as `giver` has.
+    /// Waits briefly until as many nodes are connected as `giver` has replicas, and fails if they
+    /// are not.
     async fn await_nodes(
         &self,
         giver: &Descriptor,
@@ -286,7 +289,8 @@ impl Router {
                 taker = state.report.descriptor;
                 has_begun |= taker.range.clip(&handover.range).is_some();
                 is_whole |= taker.range.covers(&handover.range);
-                // A taker that has withdrawn has a part of the handover, until the giver knows.
+                // A destination that has withdrawn keeps a shortened handover until the source has
+                // been told.
                 let is_stopping = matches!(&state.role, HandoverRole::Taking(part)
                     if part.giver == handover.giver && part.range != handover.range);
                 has_begun |= is_stopping;
@@ -302,7 +306,7 @@ impl Router {
         if !is_whole {
             return Err(HandoverError::Stopped(giver));
         }
-        // So that the caller finds its node knowing the result.
+        // Refresh this node's view, so that it reflects the result when the call returns.
         match handover.is_merge() {
             true => drop(group_ids::read_groups(core, requests::step_deadline(core)).await),
             false => {

@@ -1,8 +1,9 @@
-//! The replicas of a group that has ended. One that has missed the merge may have the last copy of its rows, if the taker
-//! has lost its majority since.
+//! Deletes the replicas of groups that have ended. This needs care: a replica that missed the merge
+//! may hold the last copy of its rows, if the destination shard has since lost its quorum.
 //!
-//! Invariant: such a replica is deleted only after other shards have served all its keys, and their replicas on this node
-//! have caught up with that. So a node that has replicas of all shards has every key throughout a merge.
+//! Invariant: a replica of an ended group is deleted only after other shards have served all its
+//! keys, and their replicas on this node have caught up with that. So a node that has replicas of
+//! all shards has every key throughout a merge.
 //!
 //! What is absent: the list of ended groups (`group_ids`), and reviving one (`forced_recovery`).
 
@@ -16,7 +17,8 @@ use futures_util::future::try_join_all;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Ends the replicas of ended groups whose rows are not needed any more. The next look tries the others again.
+/// Deletes the local replicas of ended groups whose rows are no longer needed. The remaining
+/// replicas are retried at the next check.
 pub(super) fn end_replicas(core: &Arc<RouterCore>) {
     let present = core.lanes.descriptors().into_iter().map(|shard| shard.group);
     for group in present.filter(|group| may_end(core, *group)) {
@@ -40,7 +42,7 @@ fn may_end(core: &RouterCore, group: GroupId) -> bool {
     core.cluster.has_ended(group) && !core.holds_handovers()
 }
 
-/// True if other shards have all keys of which the replica of `group` has rows.
+/// True if other shards own all keys for which the local replica of `group` has rows.
 async fn is_replaced(core: &Arc<RouterCore>, group: GroupId) -> bool {
     let (sender, described) = oneshot::channel();
     let tell = Box::new(move |copy| drop(sender.send(copy)));
@@ -48,7 +50,7 @@ async fn is_replaced(core: &Arc<RouterCore>, group: GroupId) -> bool {
     let Ok(copy) = described.await else { return false };
     core.refresh();
     let parts = core.map.load().split(&copy.stored().range);
-    // Only a leader that has these keys answers, and no lock holds it up.
+    // This read succeeds only on a leader that owns the keys, and locks do not block it.
     let read = |range: &KeyRange| {
         let read = Operation::Restoring { range: range.clone() };
         Pending::step(core.clone(), read, None, requests::step_deadline(core))

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Longest time for one request. Then the present state is looked at again.
+/// Timeout for one request. After it the caller reads the current state again.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The deadline of a request that begins now.
@@ -19,7 +19,7 @@ pub(crate) fn step_deadline(core: &RouterCore) -> Instant {
     core.environment.now() + STEP_TIMEOUT
 }
 
-/// Fails if the node stops.
+/// Sleeps for `pause`. Fails if the node is stopping.
 pub(super) async fn pause(core: &RouterCore, pause: Duration) -> Result<(), RouteError> {
     let has_paused = core.environment.after(pause).await.is_ok();
     let goes_on = has_paused
@@ -28,7 +28,7 @@ pub(super) async fn pause(core: &RouterCore, pause: Duration) -> Result<(), Rout
     if goes_on { Ok(()) } else { Err(RouteError::Shutdown) }
 }
 
-/// A descriptor of the shard `group`, by which it can be asked.
+/// A descriptor with which requests can be sent to the shard `group`.
 pub(super) fn descriptor_of(core: &RouterCore, group: GroupId) -> Option<Descriptor> {
     let known = core.cluster.descriptor_of(group).or_else(|| {
         core.refresh();
@@ -39,8 +39,9 @@ pub(super) fn descriptor_of(core: &RouterCore, group: GroupId) -> Option<Descrip
     known.filter(|_| group != META_GROUP && !core.cluster.has_ended(group))
 }
 
-/// True if a newer shard is known to have keys of `shard`, which an interrupted recovery has not taken from it yet. Steps
-/// of a handover would raise its version above that of the newer one.
+/// True if a newer shard is known to own keys of `shard`, which an interrupted forced recovery has
+/// not yet removed from `shard`. Handover steps would raise its range version above that of the
+/// newer shard.
 pub(super) fn is_superseded(core: &RouterCore, shard: &Descriptor) -> bool {
     let map = core.map.load();
     let mut owners = map.split(&shard.range).into_iter().filter_map(|part| map.lookup(&part.start));
@@ -59,7 +60,7 @@ pub(super) async fn query(
     }
 }
 
-/// Asks the shard's leader, and learns from the answer.
+/// Asks the shard's leader for its handover state, and updates the shard map from the response.
 pub(crate) async fn state_of(
     core: &Arc<RouterCore>,
     shard: &Descriptor,

@@ -18,7 +18,7 @@ pub enum ChangeRefused {
         /// The ids of all nodes that are not removed.
         known: String,
     },
-    /// The node was given up, and cannot be used again.
+    /// The node was declared lost or removed, and cannot rejoin.
     #[error(
         "node {node} is {}, and its data directory can never return to the cluster: to use its \
          machine again, start it with an empty directory and --join. Keep the old one while `flotilla status` is not Healthy",
@@ -72,7 +72,7 @@ pub enum ChangeRefused {
     MajorityLost {
         /// The node.
         node: NodeId,
-        /// The number of those shards.
+        /// The number of shards that would have no majority.
         shards: usize,
     },
     /// The remaining nodes could not hold all copies of a shard.
@@ -95,7 +95,7 @@ pub enum ChangeRefused {
         /// The number of nodes that each shard needs.
         copies: usize,
     },
-    /// The node keeps its replicas, or could get some at any time.
+    /// The node is an active member: it keeps its replicas, or could be assigned some at any time.
     #[error(
         "node {node} is in use and holds {}: run `flotilla node drain {node}` first, or `flotilla \
          node replace {node}` if its data are lost",
@@ -104,7 +104,7 @@ pub enum ChangeRefused {
     InUse {
         /// The node.
         node: NodeId,
-        /// The number of its replicas, without that of the meta group.
+        /// The number of the node's replicas, excluding the meta group's.
         replicas: usize,
     },
     /// The node's replicas have not all been moved or replaced yet.
@@ -116,7 +116,7 @@ pub enum ChangeRefused {
     NotEmpty {
         /// The node.
         node: NodeId,
-        /// The number of its replicas, without that of the meta group.
+        /// The number of the node's replicas, excluding the meta group's.
         replicas: usize,
     },
     /// Not all shards have reported their members.

@@ -1,7 +1,8 @@
 //! Changes of a node list: what operators, joining nodes and the planner can do to it.
 //!
-//! A change returns the next list, or `None` if the list already says so: repeating a change does no
-//! harm. Group 0 stores the new list only if its own still has the version that the change began with.
+//! A change returns the next list, or `None` if the list already has the change, so changes are
+//! idempotent. The meta group stores the new list with a compare-and-swap on the version that the
+//! change started from.
 //!
 //! Invariants:
 //!
@@ -21,16 +22,19 @@ use crate::metadata::bootstrap_record::BootstrapRecord;
 use flotilla_shard::{GroupId, NodeId, ReplicaDescriptor, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Lost nodes may have used as many versions of the list.
+/// A forced recovery advances the node list's version to the next multiple of this, past all
+/// versions that the lost nodes may have used.
 const VERSIONS_SKIPPED: u64 = 1 << 32;
 
-/// Nodes that may have joined through lost ones, and are not known to the others.
+/// Node ids skipped by a forced recovery, because nodes unknown to the survivors may have joined
+/// through the lost nodes.
 const IDS_SKIPPED: u64 = 100;
 
 /// The length of the longest name in the DNS, a colon and a port.
 const ADDRESS_BYTES_MAX: usize = 253 + 1 + 5;
 
-/// What decides whether a change is allowed, besides the list itself.
+/// The cluster state that decides whether a change of the node list is allowed, besides the list
+/// itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangeContext {
     /// The number of replicas on each node, learners included. Nodes without any may be absent.
@@ -39,18 +43,19 @@ pub struct ChangeContext {
     pub meta_on: BTreeSet<NodeId>,
     /// The nodes that respond.
     pub reachable: BTreeSet<NodeId>,
-    /// The most voters that a shard has; group 0, which adapts to the number of nodes, does not count.
+    /// The largest number of voters in any shard. The meta group, which adapts to the number of
+    /// nodes, does not count.
     pub voters_max: usize,
-    /// For each node the number of its shards whose other voters are no majority, as far as they respond.
+    /// For each node, the number of its shards whose other responding voters are not a majority.
     pub majorities_with: BTreeMap<NodeId, usize>,
-    /// True if the reports that the other facts come from are those of all shards.
+    /// True if all shards have reported, so that the other fields are complete.
     pub is_complete: bool,
     /// True if the operator accepts that shards without a majority are lost.
     pub accepts_loss: bool,
 }
 
 impl ChangeContext {
-    /// The facts that follow from the newest reports of all shards.
+    /// Builds the context from the newest reports of all shards.
     pub fn of(
         nodes: &NodeList,
         shards: &BTreeMap<GroupId, ShardReport>,
@@ -67,7 +72,8 @@ impl ChangeContext {
             if *group == META_GROUP {
                 facts.meta_on.clone_from(&all);
             }
-            // No key depends on such a shard, unless the others do not cover all. It ends soon, or has lost its first replica.
+            // No key depends on a shard with an empty range, provided that the other shards cover
+            // all keys. It ends soon, or has lost its first replica.
             let is_empty = *group != META_GROUP && report.descriptor.range.is_empty();
             let has_left =
                 |node: &NodeId| nodes.nodes.get(node).is_some_and(|it| it.state.has_left());
@@ -99,8 +105,8 @@ impl ChangeContext {
         self.is_complete && !self.reachable.contains(&node) && self.replicas(node) == 0
     }
 
-    /// The nodes among those of `voters` without which the others are no majority. One that does not respond may never
-    /// return either.
+    /// The nodes of `voters` without which the other responding voters are not a majority.
+    /// Unresponsive voters do not count, since they may never return either.
     fn needed_for_majority(
         &self,
         nodes: &NodeList,
@@ -114,7 +120,7 @@ impl ChangeContext {
     }
 }
 
-/// True if `shards` contains group 0 and shards for all keys.
+/// True if `shards` contains the meta group and covers all keys.
 pub(super) fn covers_all_keys(shards: &BTreeMap<GroupId, ShardReport>) -> bool {
     let users = shards.iter().filter(|(group, _)| **group != META_GROUP);
     let mut ranges: Vec<_> = users.map(|(_, report)| &report.descriptor.range).collect();
@@ -145,12 +151,14 @@ impl NodeList {
         NodeList { version: 1, nodes: nodes.collect(), copies: None }
     }
 
-    /// Adds the node with the data directory `incarnation`, and returns its id. If it is a node of the
-    /// cluster already, only its address changes; if that is the same too, so is the list.
+    /// Adds the node with the data directory `incarnation`, and returns its id. If that directory
+    /// is already in the list, only its address is updated. If the address is the same too, the
+    /// list is unchanged.
     ///
     /// # Errors
     ///
-    /// [`ChangeRefused`] if the directory was given up, or if the address is invalid or in use.
+    /// [`ChangeRefused`] if the directory's node was declared lost or removed, or if the address is
+    /// invalid or in use.
     pub fn admit(
         &self,
         incarnation: u64,
@@ -181,12 +189,12 @@ impl NodeList {
         present.find(|(_, listed)| listed.address == address).map(|(node, _)| *node)
     }
 
-    /// Gives up the [occupant](NodeList::occupant) of `address`, if there is one, and admits the new node in the same
-    /// change.
+    /// Declares the [occupant](NodeList::occupant) of `address` lost, if there is one, and admits
+    /// the new node in the same change.
     ///
     /// # Errors
     ///
-    /// Those of [`NodeList::replace`] and of [`NodeList::admit`].
+    /// The errors of [`NodeList::replace`] and [`NodeList::admit`].
     pub fn admit_in_place(
         &self,
         incarnation: u64,
@@ -200,12 +208,12 @@ impl NodeList {
         vacated.as_ref().unwrap_or(self).admit(incarnation, address)
     }
 
-    /// Changes the address of `node`. Two nodes may exchange theirs, so another one may still be listed
-    /// under it until that node announces its own.
+    /// Changes the address of `node`. Two nodes may swap addresses, so another node may still be
+    /// listed under `address` until it announces its new one.
     ///
     /// # Errors
     ///
-    /// [`ChangeRefused`] if the node is unknown or was given up, or if the address is invalid.
+    /// [`ChangeRefused`] if the node is unknown, lost or removed, or if the address is invalid.
     pub fn announce(&self, node: NodeId, address: &str) -> Result<Option<NodeList>, ChangeRefused> {
         let listed = self.admitted(node)?;
         if listed.address == address {
@@ -219,7 +227,7 @@ impl NodeList {
     ///
     /// # Errors
     ///
-    /// [`ChangeRefused`] if the other nodes are too few for the copies of each shard.
+    /// [`ChangeRefused`] if too few nodes would remain to hold all replicas of a shard.
     pub fn drain(
         &self,
         node: NodeId,
@@ -231,7 +239,8 @@ impl NodeList {
         }
         let copies = match self.copies {
             Some(copies) if usize::from(copies) <= self.usable().count() => usize::from(copies),
-            // The shards have fewer until more nodes join.
+            // Shards have fewer replicas than configured until more nodes join, so use their actual
+            // number of voters.
             _ if !facts.is_complete => return Err(ChangeRefused::ReportsMissing),
             _ => facts.voters_max.max(1),
         };
@@ -246,15 +255,15 @@ impl NodeList {
     ///
     /// # Errors
     ///
-    /// [`ChangeRefused`] if the node is unknown or was given up.
+    /// [`ChangeRefused`] if the node is unknown, lost or removed.
     pub fn undrain(&self, node: NodeId) -> Result<Option<NodeList>, ChangeRefused> {
         let listed = self.admitted(node)?;
         let is_draining = listed.state == MemberState::Draining;
         Ok(is_draining.then(|| self.with_state(node, listed, MemberState::Joining)))
     }
 
-    /// Gives up the data of `node`, whose machine or disk is lost for good: its replicas are replaced on
-    /// other nodes.
+    /// Declares `node` lost, because its machine or disk is gone for good. Its replicas are
+    /// replaced on other nodes.
     ///
     /// # Errors
     ///
@@ -287,8 +296,8 @@ impl NodeList {
         Ok(Some(self.with_state(node, listed, MemberState::Lost)))
     }
 
-    /// Ends the membership of `node`, which holds no replica any more: it was drained or given up, or it stays away and
-    /// the planner has replaced its replicas.
+    /// Removes `node` from the cluster. It must hold no replicas: it was drained or declared lost,
+    /// or it stayed unreachable and the planner has replaced its replicas.
     ///
     /// # Errors
     ///
@@ -317,8 +326,9 @@ impl NodeList {
         }
     }
 
-    /// Gives up all the `lost` nodes, without which shards have no majority. They may have changed the list since it was
-    /// `known` to the others: its version jumps over theirs. `None` if they are given up already.
+    /// Declares the `lost` nodes lost for a forced recovery. They may have changed the list beyond
+    /// `known`, the newest list of the survivors, so the version jumps past any they could have
+    /// used. `None` if this was done already.
     ///
     /// # Errors
     ///
@@ -344,7 +354,7 @@ impl NodeList {
             return Ok(None);
         }
         next.version = ((newest.version / VERSIONS_SKIPPED) + 1) * VERSIONS_SKIPPED;
-        // Ids are never given again, also those of nodes that have joined through the lost ones.
+        // Skip ids, so that the id of a node that joined through the lost nodes is not reused.
         let last = next.nodes.last_key_value().map_or(0, |(node, _)| node.0);
         let state = MemberState::Removed;
         let skipped =
@@ -353,7 +363,7 @@ impl NodeList {
         Ok(Some(next))
     }
 
-    /// True if the cluster has lost most voters of a shard once, and has gone on.
+    /// True if the cluster has been through a forced recovery.
     pub fn has_recovered(&self) -> bool {
         self.version >= VERSIONS_SKIPPED
     }

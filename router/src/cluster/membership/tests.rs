@@ -37,7 +37,7 @@ fn lost_nodes_are_given_up_whatever_list_they_return_with() {
     assert_eq!(old.give_up(&lost, &facts, &known), responds);
 }
 
-/// A report of a shard for the keys from `start` to `end`.
+/// A report of a shard with the keys from `start` to `end`.
 fn report(group: u64, start: &str, end: Option<&str>, nodes: &[u64]) -> (GroupId, ShardReport) {
     let at = |node: &u64| ReplicaDescriptor { node: NodeId(*node), replica: ReplicaId(*node) };
     let members = Members::of_voters(nodes.iter().map(at).collect());
@@ -50,7 +50,7 @@ fn report(group: u64, start: &str, end: Option<&str>, nodes: &[u64]) -> (GroupId
     (GroupId(group), ShardReport { descriptor, members })
 }
 
-/// The facts of a cluster whose nodes all respond but `down`.
+/// The change context of a cluster in which all nodes respond except those in `down`.
 fn facts(list: &NodeList, shards: &[(GroupId, ShardReport)], down: &[u64]) -> ChangeContext {
     let reachable = list.nodes.keys().copied().filter(|node| !down.contains(&node.0));
     ChangeContext::of(list, &shards.iter().cloned().collect(), reachable.collect())
@@ -116,7 +116,8 @@ fn nodes_announce_their_addresses_and_may_exchange_them() {
 
 #[test]
 fn a_drain_needs_a_node_for_each_copy() {
-    // Founders, states, copies that were set, voters; the numbers of the refusal to drain node 1.
+    // Each case: founders, node states, configured copies, voters, and the expected numbers in the
+    // refusal to drain node 1.
     type Case<'c> = (usize, &'c [MemberState], Option<u8>, &'c [u64], Option<(usize, usize)>);
     let cases: [Case<'_>; 8] = [
         (1, &[Member], None, &[1], Some((0, 1))),
@@ -126,7 +127,7 @@ fn a_drain_needs_a_node_for_each_copy() {
         (3, &[Member, Member, Member], None, &[1, 2, 3], Some((2, 3))),
         (3, &[Member, Member, Member, Draining], None, &[1, 2, 3], Some((2, 3))),
         (3, &[Member, Member, Member, Joining], None, &[1, 2, 3], None),
-        // The other replicas are about to go.
+        // With one copy configured, the extra replicas are about to be removed.
         (3, &[Member, Member, Member], Some(1), &[1, 2, 3], None),
     ];
     for (founders, states, copies, voters, refusal) in cases {
@@ -194,7 +195,7 @@ fn a_new_shard_without_keys_keeps_no_node_from_being_given_up() {
     let replaced = list.replace(NodeId(3), &facts(&list, &shards(None), &[3]));
     let replaced = replaced.expect("allowed").expect("a change");
     assert!(replaced.remove(NodeId(3), &facts(&replaced, &shards(None), &[3])).is_ok());
-    // It may have taken the keys that its giver lacks.
+    // The new shard may have taken the keys that its source shard no longer has.
     let refused = list.replace(NodeId(3), &facts(&list, &shards(Some("m")), &[3]));
     assert_eq!(refused, Err(ChangeRefused::ReportsMissing));
 }
@@ -288,6 +289,6 @@ fn a_node_takes_the_place_of_another_only_if_that_could_be_replaced() {
     assert_eq!(refusal(&[1]), ChangeRefused::MajorityLost { node: NodeId(3), shards: 2 });
     let (next, node) = old.admit_in_place(7, "host3:7", &facts(&[1, 2])).unwrap();
     assert_eq!((node, next.nodes[&NodeId(3)].state), (NodeId(4), MemberState::Lost));
-    // Its answer was lost.
+    // A retry after a lost response changes nothing.
     assert_eq!(next.admit_in_place(7, "host3:7", &facts(&[1, 2])), Ok((next.clone(), node)));
 }

@@ -1,18 +1,20 @@
-//! Decides which nodes have been away for so long that their replicas are replaced.
+//! Decides which nodes have been unreachable for so long that their replicas are replaced.
 //!
 //! Invariants:
 //!
-//! * A node is away only while no node that this one reaches has a connection to it.
-//! * No time counts while more than a third of the nodes are away: that is a failure of the network.
+//! * A node counts as away only while neither this node nor any node that it reaches is connected
+//!   to it.
+//! * The timers are reset while more than a third of the nodes are away, because that indicates a
+//!   network failure.
 //!
-//! What is absent: clocks, and replacing (the repairs of the plan).
+//! What is absent: clocks, and replacing the replicas, which the plan's repair steps do.
 
 use crate::metadata::load_stats::NodeStats;
 use flotilla_shard::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// The nodes that are away, as one node has seen them since its start.
+/// The unreachable nodes, as this node has observed them since it started.
 #[derive(Debug, Default)]
 pub struct Absences {
     since: BTreeMap<NodeId, Instant>,
@@ -20,8 +22,9 @@ pub struct Absences {
 }
 
 impl Absences {
-    /// Takes the state of this moment, and returns the nodes that have been away for `limit`. This node reaches all of
-    /// the `others` except for those that are `away`.
+    /// Records the current connectivity, and returns the nodes that have been away for at least
+    /// `limit`. `others` are all other nodes, and `away` are the ones among them that this node
+    /// cannot reach.
     pub fn observe(
         &mut self,
         now: Instant,
@@ -37,7 +40,8 @@ impl Absences {
         let away: BTreeSet<NodeId> = away.iter().filter(is_missed).copied().collect();
         self.dead.retain(|node| away.contains(node));
         self.since.retain(|node, _| away.contains(node));
-        // Those that are replaced already count on neither side, so that one failure after another is repaired.
+        // Leave nodes that are already dead out of both counts, so that successive failures are
+        // repaired.
         let (missed, all) = (away.len() - self.dead.len(), others.len() + 1 - self.dead.len());
         if missed * 3 > all {
             self.since.clear();
@@ -56,7 +60,7 @@ impl Absences {
 mod tests {
     use super::*;
 
-    /// Node 1 of six, which looks once a minute and waits for ten.
+    /// Node 1 of six, which checks once a minute with a limit of ten minutes.
     struct Observer {
         absences: Absences,
         now: Instant,
@@ -67,7 +71,8 @@ mod tests {
             Observer { absences: Absences::default(), now: Instant::now() }
         }
 
-        /// The dead nodes after so many minutes in which node 1 misses the nodes `away`, and all others `also_away`.
+        /// The dead nodes after `minutes` in which node 1 cannot reach `away`, and all other nodes
+        /// cannot reach `also_away`.
         fn run(&mut self, minutes: u32, away: &[u64], also_away: &[u64]) -> Vec<u64> {
             let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
             let (others, away) = (nodes(&[2, 3, 4, 5, 6]), nodes(away));

@@ -1,7 +1,8 @@
-//! The whole plan: repairs first, and then what sizes, load and zones ask for.
+//! The complete plan: repairs first, then balancing by size, load and zone.
 //!
-//! As [`plan`](super::plan) it depends only on what is there. Each part has a quantity that all its steps lower, so
-//! that they end while the load stays as it is: see `replicas`, `leaders` and `ranges`.
+//! Like [`plan`](super::plan), the complete plan depends only on the cluster's current state. Each
+//! part has a quantity that all its steps reduce, so the plan converges under constant load: see
+//! `replicas`, `leaders` and `ranges`.
 //!
 //! Invariants:
 //!
@@ -18,12 +19,12 @@ use bytes::Bytes;
 use flotilla_shard::{GroupId, NodeId, Placement, ReplicaDescriptor, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most shards that are repaired at the same time, unless there are more nodes.
+/// Maximum number of concurrent shard repairs, unless the cluster has more nodes than this.
 const REPAIRS_MAX: usize = 16;
 
 impl<'v> PlannerInput<'v> {
-    /// What should happen now, the most urgent first. Send each step to the leader of its shard, and plan again every
-    /// few seconds.
+    /// The steps to take now, most urgent first. Send each step to the leader of its shard, and
+    /// plan again every few seconds.
     pub fn steps(&self) -> Vec<Step> {
         let zones = Zones::new(self.figures);
         let nodes = self.nodes(&zones);
@@ -54,7 +55,7 @@ impl<'v> PlannerInput<'v> {
         add(&mut steady, new);
         let new = leaders::plan(self, &planner, &steady);
         add(&mut steady, new);
-        // A shard that waits for its split is not worth copying.
+        // Do not move replicas of a shard that is about to split.
         let waiting = ranges::waiting(self, &planner, &steady);
         steady.retain(|shard| !waiting.contains(&shard.figures.group));
         // Joining nodes get their share first, from the fullest nodes.
@@ -64,12 +65,12 @@ impl<'v> PlannerInput<'v> {
         steps
     }
 
-    /// The shards that are larger than they should be and do not split now, with the reasons.
+    /// The shards that exceed the size limit but cannot split now, with the reasons.
     pub fn held(&self) -> Vec<(GroupId, Hold)> {
         ranges::held(self)
     }
 
-    /// The joining nodes that become members.
+    /// The joining nodes that are ready to become members.
     pub fn settled(&self) -> Vec<NodeId> {
         let nodes = self.nodes(&Zones::new(self.figures));
         let has_joined = |node: &&NodeId| {
@@ -82,8 +83,9 @@ impl<'v> PlannerInput<'v> {
         settled
     }
 
-    /// True while a lost node with the address of `node` has replicas. A joining node is not ready, so an orchestrator
-    /// stops no other one until the shards have their copies again.
+    /// True while a lost node with the same address as `node` still has replicas. `node` then stays
+    /// joining and reports not ready, so an orchestrator stops no other node until the shards are
+    /// fully replicated again.
     fn has_unreplaced_predecessor(&self, node: NodeId) -> bool {
         let nodes = &self.view.nodes.nodes;
         let is_predecessor = |member: &ReplicaDescriptor| {
@@ -96,20 +98,22 @@ impl<'v> PlannerInput<'v> {
         })
     }
 
-    /// The nodes that respond and have sent no figures yet. Only repairs are planned while there are any.
+    /// The nodes that respond but have sent no load statistics yet. Only repairs are planned while
+    /// there are any.
     pub fn silent(&self) -> Vec<NodeId> {
         let reachable = self.view.nodes.usable().filter(|node| self.view.reachable.contains(node));
         reachable.filter(|node| !self.figures.nodes.contains_key(node)).collect()
     }
 
-    /// The list with the states by which replicas are placed.
+    /// The node list with states adjusted for placement. For example, dead nodes count as lost.
     fn nodes(&self, zones: &Zones) -> NodeList {
         let mut list = self.view.nodes.clone();
         for (node, listed) in list.nodes.iter_mut().filter(|_| !self.is_paused) {
             if self.dead.contains(node) && !listed.state.has_left() {
                 listed.state = MemberState::Lost;
             } else if listed.state == MemberState::Joining && zones.are_used() {
-                // An equal share may be impossible without two replicas in one zone. It is filled like any empty node.
+                // With zones, an equal share may need two replicas of a shard in one zone. So treat
+                // the joining node like any empty member.
                 listed.state = MemberState::Member;
             }
         }
@@ -126,7 +130,7 @@ impl<'v> PlannerInput<'v> {
         is_steady.then_some(StableShard { report, figures, leader })
     }
 
-    /// A repair with its reason.
+    /// Wraps a repair in a step, with the reason for it.
     fn explain(&self, placement: Placement) -> Step {
         let report = &self.view.shards[&placement.group];
         let members = &report.members;
@@ -154,7 +158,8 @@ impl<'v> PlannerInput<'v> {
     }
 }
 
-/// The cluster at one moment. [`PlannerInput::steps`] makes the plan.
+/// The planner's input: the state of the cluster at one moment. [`PlannerInput::steps`] makes the
+/// plan.
 #[derive(Clone, Copy, Debug)]
 pub struct PlannerInput<'v> {
     /// Nodes and shards.
@@ -165,7 +170,7 @@ pub struct PlannerInput<'v> {
     pub figures: &'v LoadStats,
     /// The nodes that have been away for too long.
     pub dead: &'v BTreeSet<NodeId>,
-    /// The borders between the shards of the bootstrap, in ascending order. No merge removes them.
+    /// The shard boundaries set at bootstrap, in ascending order. Automatic merges keep them.
     pub borders: &'v [Bytes],
     /// The thresholds.
     pub policy: &'v Policy,
@@ -173,7 +178,8 @@ pub struct PlannerInput<'v> {
     pub is_paused: bool,
 }
 
-/// A shard that needs no repair, whose nodes all respond, and whose figures are those of its present range.
+/// A shard that needs no repair, whose nodes all respond, and whose load statistics describe its
+/// current range.
 #[derive(Clone, Copy)]
 pub(super) struct StableShard<'v> {
     pub(super) report: &'v ShardReport,

@@ -1,9 +1,11 @@
 //! Spreads the leaders of busy shards by their load.
 //!
-//! A leadership moves only if its new node then has less load than the old one had, by a margin that ordinary
-//! fluctuations do not reach. The sum of the squares of the nodes' loads falls with each transfer, so transfers end.
+//! A leadership moves only if the new leader's node then has less load than the old node had, by a
+//! margin larger than ordinary fluctuations. Each transfer reduces the sum of the squares of the
+//! nodes' loads, so the transfers converge.
 //!
-//! What is absent: shards that are not busy. Nodes return those to their preferred leaders without a plan.
+//! What is absent: shards that are not busy. Nodes return such shards to their preferred leaders
+//! without a plan.
 
 use super::Planner;
 use super::balance::{PlannerInput, StableShard};
@@ -13,10 +15,11 @@ use flotilla_shard::NodeId;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// The margin is this part of the load of both nodes: measurements that are off by less cause no transfer.
+/// The margin for a leader transfer is the combined load of both nodes divided by this, so that
+/// measurement noise causes no transfer.
 const MARGIN_PART: u64 = 10;
 
-/// At most one transfer from each node.
+/// Plans leader transfers, at most one from each node.
 pub(super) fn plan(
     outlook: &PlannerInput<'_>,
     planner: &Planner<'_>,

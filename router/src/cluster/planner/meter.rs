@@ -1,9 +1,9 @@
-//! Turns the counters of the shards that a node leads into their figures.
+//! Turns the counters of the shards that a node leads into load statistics.
 //!
-//! Invariant: figures describe a whole period under one leader and with one range. Until a new leader has measured
-//! for that long, those of its predecessor stay in use.
+//! Invariant: a shard's statistics describe a whole period with one leader and one range. Until a
+//! new leader has measured a whole period, its predecessor's statistics stay in use.
 //!
-//! What is absent: clocks, and sending the figures.
+//! What is absent: clocks, and sending the statistics.
 
 use super::policy::Policy;
 use crate::metadata::load_stats::{DeclinedOrders, ShardStats};
@@ -12,13 +12,14 @@ use flotilla_shard::lanes::ShardCounters;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Writes are averaged over about so many periods: rows are copied because of them, which a burst does not justify.
+/// The write rate is averaged over about this many periods. It triggers replica moves, which a
+/// burst does not justify.
 const WRITES_PERIODS: u64 = 16;
 
-/// An order that has failed is declined for so many periods.
+/// After an order has failed, the shard declines orders of that kind for this many periods.
 const DECLINED_PERIODS: u32 = 6;
 
-/// After a handover that has stopped halfway the pause is four times the one before, up to so many times in a row.
+/// The backoff quadruples after each handover that stops halfway, at most this many times in a row.
 const STOPS_MAX: u32 = 5;
 
 /// Measures the shards that one node leads.
@@ -30,7 +31,7 @@ pub struct Meter {
 
 #[derive(Debug)]
 struct ShardMeter {
-    /// The beginning of the period, and the counters then.
+    /// The start of the current period. `start` has the counters at that time.
     since: Instant,
     start: ShardCounters,
     /// `None` until the first period has ended.
@@ -38,9 +39,11 @@ struct ShardMeter {
     small_since: Option<Instant>,
     declined: DeclinedOrders,
     declined_until: Instant,
-    /// Handovers that have stopped halfway since one was complete, and the end of the pause after the last.
+    /// The number of handovers that stopped halfway since the last complete one, and the end of the
+    /// resulting backoff.
     stops: Option<(u32, Instant)>,
-    /// It is too large and has a single key. The time at which its keys are counted again.
+    /// Set if the shard is too large but has a single key: the time at which to count its keys
+    /// again.
     single_key: Option<Instant>,
 }
 
@@ -50,8 +53,9 @@ impl Meter {
         Meter { policy, shards: BTreeMap::new() }
     }
 
-    /// Takes the counters of all shards that are led here, ordered by group, and returns the figures that have changed.
-    /// `inherited` returns those of a shard's previous leader.
+    /// Takes the counters of all locally led shards, ordered by group, and returns the load
+    /// statistics that have changed. `inherited` returns a shard's statistics from its previous
+    /// leader.
     pub fn measure(
         &mut self,
         now: Instant,
@@ -74,7 +78,7 @@ impl Meter {
                 shard.declined = DeclinedOrders::default();
             }
             shard.declined.handover |= shard.stops.is_some_and(|(_, until)| now < until);
-            // Its key may have been deleted, or the shard split by hand.
+            // Clear the single-key state if the key was deleted or an operator splits the shard.
             shard
                 .single_key
                 .take_if(|_| reading.bytes <= self.policy.split_bytes || reading.is_handing_over);
@@ -86,7 +90,7 @@ impl Meter {
         changed
     }
 
-    /// The latest figures of all shards that are led here.
+    /// The latest load statistics of all shards that this node leads.
     pub fn all(&self) -> Vec<ShardStats> {
         self.shards.values().filter_map(|shard| shard.figures).collect()
     }
@@ -96,7 +100,8 @@ impl Meter {
         self.shards.get(&group).map(ShardMeter::reported)
     }
 
-    /// An order has failed: `mark` sets its kind among those that `group` declines.
+    /// Records that an order for `group` has failed. `mark` adds its kind to the orders that the
+    /// shard declines for a while.
     pub fn decline(
         &mut self,
         now: Instant,
@@ -111,21 +116,23 @@ impl Meter {
         }
     }
 
-    /// Notes whether `group`, which is too large, has a single key. While it has, it declines to split.
+    /// Records whether the oversized shard `group` has a single key. While it does, it declines to
+    /// split.
     pub fn note_single_key(&mut self, now: Instant, group: GroupId, has_single_key: bool) {
         if let Some(shard) = self.shards.get_mut(&group) {
             shard.single_key = has_single_key.then(|| now + self.policy.period * DECLINED_PERIODS);
         }
     }
 
-    /// The shards that had a single key a while ago, and may have got others since.
+    /// The shards that had a single key a while ago and are due to have their keys counted again.
     pub fn to_recount(&self, now: Instant) -> impl Iterator<Item = GroupId> {
         let is_due = move |shard: &ShardMeter| shard.single_key.is_some_and(|at| now >= at);
         self.shards.iter().filter(move |(_, shard)| is_due(shard)).map(|(group, _)| *group)
     }
 
-    /// A split or merge of `group` has stopped halfway. The next one would probably copy the same rows in vain, while they are
-    /// not served, so the pause grows each time.
+    /// Records that a split or merge of `group` stopped halfway. A retry would probably copy the
+    /// same rows and fail again, and rows are unavailable while they are copied, so the backoff
+    /// grows each time.
     pub fn handover_stopped(&mut self, now: Instant, group: GroupId) {
         if let Some(shard) = self.shards.get_mut(&group) {
             let stops = shard.stops.map_or(1, |(stops, _)| STOPS_MAX.min(stops + 1));
@@ -134,7 +141,7 @@ impl Meter {
         }
     }
 
-    /// A split or merge of `group` is complete: earlier ones that have stopped no longer count.
+    /// Records that a split or merge of `group` completed, which resets the backoff.
     pub fn handover_completed(&mut self, group: GroupId) {
         if let Some(shard) = self.shards.get_mut(&group) {
             shard.stops = None;
@@ -157,7 +164,7 @@ impl ShardMeter {
         }
     }
 
-    /// The orders that it declines, as the plan gets them.
+    /// The orders that the shard declines, as reported to the planner.
     fn reported(&self) -> DeclinedOrders {
         let DeclinedOrders { transfer, split_by_load, handover } = self.declined;
         match self.single_key {
@@ -204,7 +211,7 @@ fn rate(count: u64, elapsed: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    /// One shard, and a meter that looks at it every ten seconds.
+    /// One shard, and a meter that samples it every ten seconds.
     struct Watched {
         meter: Meter,
         now: Instant,
@@ -227,7 +234,7 @@ mod tests {
             watched
         }
 
-        /// The figures that were sent in so many periods with this load.
+        /// Runs `periods` periods with this `load`, and returns the statistics that were sent.
         fn run(&mut self, periods: u32, load: u64) -> Vec<ShardStats> {
             let mut sent = Vec::new();
             for _ in 0..periods {

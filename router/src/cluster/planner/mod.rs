@@ -49,11 +49,11 @@ use crate::metadata::node_list::{META_GROUP, MemberState, NodeList};
 use flotilla_shard::{GroupId, NodeId, Placement, ReplicaDescriptor, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most voters of group 0, unless other shards have more.
+/// Maximum number of voters of the meta group, unless the other shards have more.
 const META_VOTERS_MAX: usize = 5;
 
-/// Group 0 has at least this many replicas if there are as many nodes, also with `copies` set to 1: the
-/// cluster cannot change without it.
+/// Minimum number of replicas of the meta group, given enough nodes, even with `copies` set to 1.
+/// The cluster cannot change without the meta group.
 const META_COPIES_MIN: usize = 3;
 
 /// What a plan depends on.
@@ -61,28 +61,30 @@ const META_COPIES_MIN: usize = 3;
 pub struct PlanView<'v> {
     /// The newest node list.
     pub nodes: &'v NodeList,
-    /// The newest reports of all shards, group 0 among them.
+    /// The newest reports of all shards, including the meta group.
     pub shards: &'v BTreeMap<GroupId, ShardReport>,
-    /// The nodes that respond, this one included. A node that restarts should stay in it for a few
-    /// seconds: learners on others are given up.
+    /// The nodes that respond, including this one. A restarting node should stay in this set for a
+    /// few seconds, because learners on nodes outside it are abandoned.
     pub reachable: &'v BTreeSet<NodeId>,
-    /// The number of learners that leaders are now bringing up to date, as far as known. Reports do not
-    /// show it; while it is at the limit no other replica is added.
+    /// The number of learners that leaders are currently catching up, as far as known. Shard
+    /// reports do not show this. While it is at the limit, no further replica is added.
     pub catching_up: usize,
 }
 
-/// The placements of up to `limit` shards that should change now. Send them to the shards' leaders, and
-/// plan again every few seconds: each change of a shard's members ends the effect of its placement.
+/// The placements of up to `limit` shards that should change now. Send them to the shards' leaders,
+/// and plan again every few seconds, because any membership change of a shard invalidates its
+/// placement.
 ///
 /// A shard without a majority of voters that respond cannot change, and is left out.
 ///
-/// First each node that can take replicas gets its part of the `limit`, then those that need more get the
-/// rest. So the moves to a node that declines them, since its disk is full, do not stop all others.
+/// Each node that can take replicas first gets an equal part of `limit`, and the rest goes to the
+/// nodes that need more. So a node that declines moves because its disk is full does not block all
+/// other moves.
 pub fn plan(view: &PlanView<'_>, limit: usize) -> Vec<Placement> {
     Planner::new(*view).repairs(limit)
 }
 
-/// The joining nodes that have their share of the replicas, and become members.
+/// The joining nodes that have their share of the replicas, and can become members.
 pub fn settled(view: &PlanView<'_>) -> Vec<NodeId> {
     let planner = Planner::new(*view);
     let Some(share) = planner.share else { return Vec::new() };
@@ -96,16 +98,16 @@ pub fn settled(view: &PlanView<'_>) -> Vec<NodeId> {
 enum Obstacle {
     /// Most of the shard's voters do not respond.
     NoMajority,
-    /// Each node that responds has a replica of the shard, or is not to get any.
+    /// Every responding node already has a replica of the shard, or must not get any.
     NoNode,
 }
 
-/// What a shard needs, in the order in which it is done.
+/// The kind of repair that a shard needs, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Urgency {
-    /// The new replicas are there already.
+    /// A move whose new replicas already exist.
     Unfinished,
-    /// A split waits for the copies of its new shard, which has no rows yet.
+    /// A split waits for the replicas of its new shard, which has no rows yet.
     New,
     Lost,
     Draining,
@@ -116,22 +118,23 @@ enum Urgency {
 /// How a shard's voters change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Change {
-    /// Not at all: only learners do, or the leader is about to leave the joint configuration.
+    /// The voters stay. Only learners change, or the leader is about to leave the joint
+    /// configuration.
     None,
-    /// Another node takes the place of this one.
+    /// Another node replaces the voter on this node.
     Replace(NodeId),
-    /// So many are added.
+    /// This many voters are added.
     Grow(usize),
-    /// As many as wanted stay.
+    /// Voters are removed until the wanted number remains.
     Shrink,
-    /// A learner on a joining node takes the place of the voter on the fullest node, or is given up.
+    /// A learner on a joining node replaces the voter on the fullest node, or is removed.
     Share,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Task {
     urgency: Urgency,
-    /// The number of replicas that have to be filled.
+    /// The number of new replicas that have to receive the shard's data.
     copies: usize,
     group: GroupId,
     change: Change,
@@ -141,21 +144,22 @@ struct Task {
 struct NodeSlot {
     state: MemberState,
     is_reachable: bool,
-    /// Its replicas, as they will be after what has been planned.
+    /// The node's number of replicas after the placements planned so far.
     replicas: usize,
-    /// The planned ones that are to be filled, or are being filled.
+    /// The number of planned replicas on the node that still have to receive their data.
     arriving: usize,
 }
 
-/// The numbers that a shard should reach.
+/// The numbers of voters and replicas that a shard should have.
 #[derive(Clone, Copy)]
 struct ReplicaTarget {
     voters: usize,
-    /// Voters, and learners on nodes that cannot vote yet: their number would become even.
+    /// The number of voters, plus learners that cannot be promoted yet because the number of voters
+    /// would become even.
     copies: usize,
 }
 
-/// The view, prepared for looking at many shards.
+/// A `PlanView` with per-node data precomputed for planning many shards.
 struct Planner<'v> {
     view: PlanView<'v>,
     places: BTreeMap<NodeId, NodeSlot>,
@@ -165,9 +169,9 @@ struct Planner<'v> {
     wanted_of_meta: ReplicaTarget,
     /// See [`Planner::share`].
     share: Option<usize>,
-    /// The most planned replicas that may be on their way to a node.
+    /// Maximum number of planned replicas that may be moving to one node.
     arriving_max: usize,
-    /// The shards that have a placement.
+    /// The shards that already have a placement in this plan.
     placed: BTreeSet<GroupId>,
     zones: Zones,
 }
@@ -216,7 +220,7 @@ impl<'v> Planner<'v> {
         planner
     }
 
-    /// See [`plan`]. Leaves out the shards that are placed already.
+    /// Plans repairs as [`plan`] describes, skipping the shards that already have a placement.
     fn repairs(&mut self, limit: usize) -> Vec<Placement> {
         let view = self.view;
         let open = view.shards.values().filter(|r| !self.placed.contains(&r.descriptor.group));
@@ -245,7 +249,7 @@ impl<'v> Planner<'v> {
         if group == META_GROUP { self.wanted_of_meta } else { self.wanted }
     }
 
-    /// Nodes that are not listed yet may keep their replicas.
+    /// True if `node` may keep its replicas. That includes nodes that are not in the node list yet.
     fn is_usable(&self, node: NodeId) -> bool {
         self.places.get(&node).is_none_or(|place| place.state.is_usable())
     }
@@ -262,7 +266,7 @@ impl<'v> Planner<'v> {
         self.places.get(&node).map_or(0, |place| place.replicas)
     }
 
-    /// True if no further replica may be sent there now.
+    /// True if no further replica may be moved to `node` now.
     fn is_busy(&self, node: NodeId) -> bool {
         self.places.get(&node).is_some_and(|place| place.arriving >= self.arriving_max)
     }
@@ -293,7 +297,7 @@ impl<'v> Planner<'v> {
         self.share
     }
 
-    /// What keeps the shard's replica on `node`, if anything does.
+    /// What prevents the shard's replica from leaving `node`, if anything.
     fn obstacle(&self, report: &ShardReport, node: NodeId) -> Option<Obstacle> {
         let members = &report.members;
         let votes = |node: &NodeId| members.voters.iter().any(|voter| voter.node == *node);
@@ -305,7 +309,7 @@ impl<'v> Planner<'v> {
         (votes(&node) && !is_surplus && !has_target).then_some(Obstacle::NoNode)
     }
 
-    /// True if the shard can change its members.
+    /// True if a majority of the shard's voters responds, so that it can change its members.
     fn has_majority(&self, report: &ShardReport) -> bool {
         [&report.members.voters, &report.members.outgoing].into_iter().all(|voters| {
             let reachable = voters.iter().filter(|voter| self.is_reachable(voter.node)).count();
@@ -319,8 +323,8 @@ impl<'v> Planner<'v> {
         self.wanted(report.descriptor.group).copies.saturating_sub(voters)
     }
 
-    /// What the shard needs; `None` if nothing, or nothing that is possible now. Chooses no nodes, since
-    /// most tasks have to wait.
+    /// The repair that the shard needs. `None` if it needs none, or none is possible now. Does not
+    /// choose nodes, since most tasks have to wait.
     fn task(&self, report: &ShardReport) -> Option<Task> {
         let group = report.descriptor.group;
         let members = &report.members;
@@ -356,8 +360,8 @@ impl<'v> Planner<'v> {
         Some(Task { urgency, copies, group, change })
     }
 
-    /// True if the shard needs nothing, as nearly all do. [`task`](Self::task) would find that out too, but
-    /// looks up each node several times.
+    /// Fast check that the shard needs no repair, which is true of nearly all shards.
+    /// [`task`](Self::task) would find the same, but looks up each node several times.
     fn is_complete(&self, report: &ShardReport) -> bool {
         let members = &report.members;
         let wanted = self.wanted(report.descriptor.group);
@@ -368,14 +372,15 @@ impl<'v> Planner<'v> {
             && members.voters.iter().all(|voter| self.is_usable(voter.node))
     }
 
-    /// True if the shard needs no repair that is possible, and all its nodes respond.
+    /// True if the shard needs no repair that is possible now, and all its nodes respond.
     fn is_at_rest(&self, report: &ShardReport) -> bool {
         let members = &report.members;
         members.voters.iter().chain(&members.learners).all(|member| self.is_ready(member.node))
             && self.task(report).is_none()
     }
 
-    /// True if the shard has all its voters and a learner on a member, and all of them respond: a move is under way.
+    /// True if a balancing move is in progress: the shard has all its voters plus a learner on a
+    /// member node, and all of them respond.
     fn is_moving(&self, report: &ShardReport) -> bool {
         let members = &report.members;
         let [learner] = members.learners[..] else { return false };
@@ -397,7 +402,8 @@ impl<'v> Planner<'v> {
         unusable.map(|node| (urgency(&node), node)).min()
     }
 
-    /// What the learners of a shard need whose voters stay. `spares` nodes are ready and have no replica.
+    /// The task for the learners of a shard whose voters stay. `spares` is the number of ready
+    /// nodes without a replica of the shard.
     fn task_of_learners(&self, report: &ShardReport, spares: usize) -> Option<Task> {
         let group = report.descriptor.group;
         let learners = &report.members.learners;
@@ -416,8 +422,8 @@ impl<'v> Planner<'v> {
         Some(Task { urgency, copies, group, change })
     }
 
-    /// Chooses the nodes for a change of a shard, and counts their replicas. `None` if there is no node for
-    /// it now.
+    /// Chooses the nodes for a change of a shard, and updates their replica counts. `None` if no
+    /// node is available now.
     fn place(&mut self, report: &ShardReport, change: Change) -> Option<Placement> {
         let members = &report.members;
         let mut voters: Vec<NodeId> = members.voters.iter().map(|voter| voter.node).collect();
@@ -486,13 +492,14 @@ impl<'v> Planner<'v> {
         Placement { group: descriptor.group, epoch: descriptor.epoch, voters, learners }
     }
 
-    /// Orders nodes by their replicas; a hash mixes equal ones, so that shards spread over all of them.
+    /// Sort key that orders nodes by their number of replicas. A hash breaks ties, so that shards
+    /// spread over all nodes.
     fn fullness(&self, group: GroupId, node: NodeId) -> (usize, u64) {
         (self.replicas(node), mix(group, node))
     }
 
-    /// The node for another replica: a learner's if there is one, else one in the zone with the fewest of the
-    /// shard's replicas, and there the one with the fewest replicas.
+    /// Chooses the node for another replica. Prefers a node that has a learner, then the zone with
+    /// the fewest of the shard's replicas, then the node with the fewest replicas.
     fn target(&self, report: &ShardReport, taken: &[NodeId]) -> Option<NodeId> {
         let is_free = |node: &NodeId| self.is_ready(*node) && !taken.contains(node);
         let learners = report.members.learners.iter().map(|learner| learner.node);
@@ -507,8 +514,8 @@ impl<'v> Planner<'v> {
         idle.min_by_key(|node| self.fullness(report.descriptor.group, *node))
     }
 
-    /// The learners of a shard that will have these voters: those that it has, as far as there is room,
-    /// and new ones if `adds`.
+    /// The learners for a shard that will have these voters: its current learners up to the wanted
+    /// number, plus new learners if `adds`.
     fn learners(&self, report: &ShardReport, voters: &[NodeId], adds: bool) -> Vec<NodeId> {
         let room = self.room(report, voters.iter().copied());
         let known = report.members.learners.iter().map(|learner| learner.node);
@@ -524,8 +531,8 @@ impl<'v> Planner<'v> {
         learners
     }
 
-    /// The move that a learner was added for: from the fullest node to the learner's. `Some(None)`: no
-    /// node needs it any more. `None`: not known now.
+    /// The move for which a learner was added: from the fullest node to the learner's node.
+    /// `Some(None)` if the move is no longer needed, `None` if that cannot be decided now.
     fn unfinished_share(&self, report: &ShardReport) -> Option<Option<(NodeId, NodeId)>> {
         let learners = report.members.learners.iter().map(|learner| learner.node);
         let Some(to) = self.joining().find(|node| learners.clone().any(|l| l == *node)) else {
@@ -590,7 +597,8 @@ impl Sources {
                 }
             }
         }
-        // Neighbours in key order are often busy together, so they should not move to one node.
+        // Shards adjacent in key order are often busy together, so they should not all move to one
+        // node.
         for (node, groups) in &mut sources.groups {
             groups.sort_unstable_by_key(|group| mix(*group, *node));
         }
@@ -616,7 +624,8 @@ impl Sources {
         Some((from, group))
     }
 
-    /// Returns a node from which a shard was taken, if it still has more than its share.
+    /// Puts `node` back among the sources after a shard was taken from it, if it still has more
+    /// than its share.
     fn put_back(&mut self, node: NodeId, replicas: usize, share: usize) {
         if replicas > share {
             self.by_replicas.insert((replicas, node));
@@ -637,7 +646,8 @@ fn mix(group: GroupId, node: NodeId) -> u64 {
     hash ^ (hash >> 31)
 }
 
-/// The zones of the nodes that have one, as numbers. A node without one shares none.
+/// The zone of each node that has one, as a number. A node without a zone shares a zone with no
+/// other node.
 #[derive(Debug, Default)]
 struct Zones {
     of: BTreeMap<NodeId, usize>,
@@ -664,7 +674,7 @@ impl Zones {
         others.filter(|other| self.of.get(other) == Some(zone)).count()
     }
 
-    /// One of `nodes` for each zone among them, and one without a zone.
+    /// Picks from `nodes` one node per zone, and one node without a zone.
     fn one_of_each(&self, nodes: &[NodeId]) -> Vec<NodeId> {
         let by_zone: BTreeMap<_, _> = nodes.iter().map(|node| (self.of.get(node), *node)).collect();
         by_zone.into_values().collect()

@@ -1,19 +1,21 @@
-//! The thresholds and periods of automatic placement, and those that follow from them.
+//! The thresholds and periods of automatic placement, and the thresholds derived from them.
 
 use std::time::Duration;
 
-/// When shards split, merge and move by themselves.
+/// The thresholds at which shards split, merge and move automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// A shard with more bytes is split. 0: sizes count for nothing.
+    /// A shard with more bytes than this is split. 0 makes placement ignore sizes.
     pub split_bytes: u64,
-    /// A shard of which more keys are read or written each second is split. 0: load counts for nothing.
+    /// A shard with more key reads and writes per second than this is split. 0 makes placement
+    /// ignore load.
     pub split_load: u64,
-    /// A node is saturated while less of its machine's processor time is idle. While all are, load splits nothing.
+    /// A node is saturated while less than this percentage of its machine's CPU time is idle. While
+    /// all nodes are saturated, no shard is split by load.
     pub idle_percent: u8,
     /// Load is measured over this time.
     pub period: Duration,
-    /// Neighbours are merged that have been small and quiet for this long.
+    /// Neighbouring shards are merged once they have been small and quiet for this long.
     pub merge_after: Duration,
     /// The replicas of a node that has been away for this long are replaced.
     pub replace_after: Duration,
@@ -33,13 +35,15 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// True below a quarter of both limits. The halves of a split have twice as much, so they are not merged again.
+    /// True if size and load are both below a quarter of their split limits. The halves of a split
+    /// have twice that, so they are not merged again.
     pub(super) fn is_small(&self, bytes: u64, load: u64) -> bool {
         let is_quiet = self.split_load == 0 || load.saturating_mul(4) < self.split_load;
         bytes.saturating_mul(4) < self.split_bytes && is_quiet
     }
 
-    /// True from a twentieth of the limit on. A shard that `was_busy` stays so down to half of that.
+    /// True if `load` is at least a twentieth of the split limit. For hysteresis, a shard that
+    /// `was_busy` stays busy down to half of that.
     pub(super) fn is_busy(&self, load: u64, was_busy: bool) -> bool {
         let part = if was_busy { 40 } else { 20 };
         self.split_load > 0 && load.saturating_mul(part) >= self.split_load

@@ -20,38 +20,39 @@ pub struct Progress {
 pub struct NodeProgress {
     /// All replicas on the node.
     pub replicas: usize,
-    /// Those that do not vote.
+    /// The number of the node's replicas that do not vote.
     pub learners: usize,
     /// The number of shards that the node leads, if known.
     pub leaders: Option<usize>,
-    /// What is left to do before the node's state is reached.
+    /// The moves that remain until the node has joined or is empty.
     pub remaining: RemainingMoves,
 }
 
 /// The shards that still have to move to a joining node, or away from one that is draining or lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemainingMoves {
-    /// Their number.
+    /// The number of shards that still have to move.
     pub shards: usize,
-    /// Why some of them, or all, cannot move now. Empty: they wait only for others to finish.
+    /// Why some or all of these shards cannot move now. Empty if they only wait for other moves to
+    /// finish.
     pub waits: Vec<WaitReason>,
 }
 
 /// Why shards cannot move now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitReason {
-    /// All nodes that respond and may hold replicas already have one of the shard.
+    /// Every node that responds and may hold replicas already has a replica of the shard.
     ForNode {
         /// The number of such shards.
         shards: usize,
-        /// Nodes that could take them if they responded.
+        /// Nodes that could take these shards if they responded.
         down: BTreeSet<NodeId>,
     },
     /// Most voters of the shard do not respond.
     ForMajority {
         /// The number of such shards.
         shards: usize,
-        /// Those of their nodes that do not respond, but may return.
+        /// The nodes of these shards that do not respond, but may return.
         down: BTreeSet<NodeId>,
     },
     /// The joining node itself does not respond.
@@ -101,7 +102,7 @@ impl Progress {
     }
 }
 
-/// Adds what joining nodes lack.
+/// Adds the number of replicas that each joining node still lacks, and what it waits for.
 fn add_joining(
     view: &PlanView<'_>,
     planner: &Planner<'_>,
@@ -205,7 +206,8 @@ impl fmt::Display for WaitReason {
     }
 }
 
-/// Says "groups", because the meta group may be among them, and it is no shard.
+/// Formats a number of groups. Says "groups" because the meta group, which is not a shard, may be
+/// among them.
 fn count(groups: usize) -> String {
     if groups == 1 { "1 group".to_owned() } else { format!("{groups} groups") }
 }

@@ -1,7 +1,8 @@
-//! Chooses the shards that split, and those that merge.
+//! Chooses the shards to split and to merge.
 //!
-//! A shard splits above a limit, and two merge below a quarter of it together. So neither undoes the other unless
-//! sizes or load change by a factor of four.
+//! A shard splits above a limit, and two shards merge when together they are below a quarter of
+//! that limit. So splits and merges do not undo each other unless size or load changes by a factor
+//! of four.
 //!
 //! What is absent: the key at which a shard splits (its leader chooses it), and handing keys over.
 
@@ -13,11 +14,11 @@ use flotilla_shard::{GroupId, NodeId, ShardReport};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// A shard is split by load only if it has more than so many tenths of a lane's even share of all load. Smaller
-/// shards can be spread evenly as they are.
+/// A shard is split by load only if it has more than this many tenths of the average load per lane.
+/// Shards with less load can be spread evenly without splitting.
 const LANE_TENTHS: u64 = 6;
 
-/// At most one split and one merge for each node, of shards that it leads.
+/// Plans at most one split and one merge per node, among the shards that the node leads.
 pub(super) fn plan(
     outlook: &PlannerInput<'_>,
     planner: &Planner<'_>,
@@ -31,7 +32,7 @@ pub(super) fn plan(
     splits.chain(merges(outlook, steady)).collect()
 }
 
-/// The shards that split as soon as their leaders have time.
+/// The shards that are due to split as soon as their leaders have time.
 pub(super) fn waiting(
     outlook: &PlannerInput<'_>,
     planner: &Planner<'_>,
@@ -88,7 +89,7 @@ fn due_splits<'s, 'v>(
         is_large.then_some((OrderKind::SplitBySize, Reason::Large(figures.bytes)))
     };
     let due = shards.iter().filter_map(|shard| Some((shard, split(shard)?)));
-    // Rows are copied before the old ones are deleted.
+    // A split needs free space, because rows are copied before the originals are deleted.
     due.filter(|(shard, _)| !shard.figures.declined.handover && has_room(outlook, shard)).collect()
 }
 
@@ -101,7 +102,7 @@ fn merges(outlook: &PlannerInput<'_>, shards: &[StableShard<'_>]) -> Vec<Step> {
     while let [left, right, ..] = rest {
         let border = &right.report.descriptor.range.start;
         let bytes = left.figures.bytes + right.figures.bytes;
-        // The one with fewer rows gives them.
+        // The smaller shard is merged into the larger.
         let (giver, taker) =
             if left.figures.bytes < right.figures.bytes { (left, right) } else { (right, left) };
         let merges = left.report.descriptor.range.end.as_ref() == Some(border)

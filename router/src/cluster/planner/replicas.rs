@@ -1,17 +1,22 @@
 //! Spreads replicas over zones, and over nodes by their writes, bytes and number.
 //!
-//! Each of the three has a line above the mean of the nodes, and the number also one below it. A replica moves
+//! Each of the three quantities has an upper limit above the mean of the nodes. The number of
+//! replicas also has a lower limit. A replica moves
 //!
-//! 1. out of a zone that has more voters of its shard than another one would have,
-//! 2. from a node above a line, if it has at least an average replica's part of that quantity there,
-//! 3. or from a node with more replicas than the mean to one below the lower line.
+//! 1. out of a zone that has more voters of its shard than another zone would have,
+//! 2. from a node above a limit, if it contributes at least as much of that quantity as the node's
+//!    average replica,
+//! 3. or from a node with more replicas than the mean to a node below the lower limit.
 //!
-//! The last two put no more voters into one zone, and lift no node above a line; only a replica that moves because of
-//! its writes or bytes may exceed the number, since a light one can make room afterwards. So each move lowers one of
-//! these, and raises none before it: the voters that share zones, writes and bytes above the lines, replicas above
-//! their line, replicas missing below the lower one. Therefore moves end.
+//! Rules 2 and 3 never put more voters into one zone, and never lift a node above a limit. The
+//! exception is a replica that moves because of its writes or bytes: it may exceed the limit on the
+//! number, since a light replica can move away afterwards. So each move reduces one of the
+//! following, and increases none listed before it: voters that share a zone, writes and bytes above
+//! their limits, replicas above their limit, replicas missing below the lower limit. Therefore the
+//! moves converge.
 //!
-//! A move under way shows as a learner that its shard does not need. The plan finds the voter to replace anew each time.
+//! A move in progress shows as a learner that its shard does not need. Each plan decides anew which
+//! voter it replaces.
 
 use super::balance::{PlannerInput, StableShard};
 use super::step::{Action, Reason, Step};
@@ -25,16 +30,18 @@ const WRITES: usize = 0;
 const BYTES: usize = 1;
 const COUNT: usize = 2;
 
-/// Writes and bytes are counted in such parts of the limits for a split. Less is no reason to copy anything.
+/// Writes and bytes are counted in units of the split limit divided by this. Smaller differences do
+/// not justify moving a replica.
 const UNITS: u64 = 32;
 
-/// Most replicas that move to a node at the same time, and most that move away from it.
+/// Maximum number of concurrent replica moves to a node, and likewise away from it.
 const MOVES_MAX: usize = 2;
 
-/// Only so many of the emptiest nodes are considered for a move, which bounds the time of a plan.
+/// Only this many of the emptiest nodes are considered as targets of a move, which bounds the
+/// planning time.
 const TARGETS_MAX: usize = 32;
 
-/// A node that responds, as it will be after all moves that are under way.
+/// A responding node, as it will be after all moves in progress.
 #[derive(Default)]
 struct Host {
     total: Weights,
@@ -42,16 +49,17 @@ struct Host {
     leaving: usize,
 }
 
-/// The replicas of all nodes.
+/// The distribution of replicas over the nodes, from which balancing moves are planned.
 pub(super) struct Spread<'p, 'v> {
     outlook: &'p PlannerInput<'v>,
     planner: &'p Planner<'p>,
     hosts: BTreeMap<NodeId, Host>,
-    /// The upper lines.
+    /// A node's upper limits for writes, bytes and number of replicas.
     lines: Weights,
-    /// A node must be so far above them: writes fluctuate, and one that was filled to the line is not to give them back.
+    /// How far a node must exceed a limit before replicas leave it. Writes fluctuate, and a node
+    /// that was filled to the limit should not give replicas back.
     slack: Weights,
-    /// The mean number of replicas, rounded down, and the lower line.
+    /// The mean number of replicas per node, rounded down. `count_min` is the lower limit.
     count_mean: u64,
     count_min: u64,
     moved: BTreeSet<GroupId>,
@@ -87,14 +95,15 @@ impl<'p, 'v> Spread<'p, 'v> {
         }
         let nodes = spread.hosts.len().max(1) as u64;
         let mean = sum.map(|sum| sum / nodes);
-        // A node at the mean can take any replica.
+        // Set the limits so that a node at the mean can take any replica.
         spread.lines = std::array::from_fn(|at| mean[at] + heaviest[at].max(mean[at] / 10));
         spread.slack[WRITES] = mean[WRITES] / 20;
         (spread.count_mean, spread.count_min) = (mean[COUNT], mean[COUNT] - mean[COUNT] / 10);
         spread
     }
 
-    /// Goes on with the move for which the shard has its learner, or gives it up if it helps no node any more.
+    /// Continues the move for which the shard has a learner, or abandons it if it no longer helps
+    /// any node.
     pub(super) fn finish(&mut self, report: &ShardReport) -> Step {
         let (group, to) = (report.descriptor.group, report.members.learners[0].node);
         let weights = self.weights(group);
@@ -102,7 +111,8 @@ impl<'p, 'v> Spread<'p, 'v> {
             let gain = self.zone_gain(report, from, to)?;
             let (old, new) = (&self.hosts[&from].total, &self.hosts[&to].total);
             let relieved = (0..3).find(|at| self.relieves(from, weights, *at));
-            // Weaker than the rules that begin a move, so that small changes do not waste a copy.
+            // This test is weaker than the rules that start a move, so that small changes do not
+            // waste a replica that was already copied.
             let evened = (0..3).rfind(|at| weights[*at] > 0 && old[*at] > new[*at] + weights[*at]);
             let reason = match (relieved, evened) {
                 _ if gain > 0 => Reason::Zone(from),
@@ -118,7 +128,7 @@ impl<'p, 'v> Spread<'p, 'v> {
         }
     }
 
-    /// Begins as many moves as the nodes take at a time.
+    /// Starts as many new moves as the nodes accept concurrently.
     pub(super) fn begin(&mut self, steady: &[StableShard<'v>]) -> Vec<Step> {
         let movable = steady.iter().map(|shard| shard.report);
         let movable: Vec<&ShardReport> =
@@ -141,7 +151,8 @@ impl<'p, 'v> Spread<'p, 'v> {
         let mut sources: Vec<_> = sources.into_iter().collect();
         sources.sort_by_key(|(node, _)| std::cmp::Reverse(self.hosts[node].total[COUNT]));
         for (from, mut replicas) in sources {
-            // Neighbours in key order are often busy together, so they should not move to one node.
+            // Shards adjacent in key order are often busy together, so they should not all move to
+            // one node.
             replicas.sort_unstable_by_key(|(report, _)| mix(report.descriptor.group, from));
             while self.hosts[&from].leaving < MOVES_MAX
                 && let Some((report, to, reason)) = self.next_move(from, &replicas)
@@ -205,7 +216,8 @@ impl<'p, 'v> Spread<'p, 'v> {
         };
         let total = self.hosts[&from].total;
         for at in (0..3).filter(|at| self.is_above(&total, *at)) {
-            // If only their number is too high, those leave that are no heavier than the average.
+            // If only the number of replicas is too high, move replicas that are no heavier than
+            // the average.
             let is_light = |it: Weights| (0..3).all(|at| it[at] * total[COUNT] <= total[at]);
             let helps = |it| self.relieves(from, it, at) && (at != COUNT || is_light(it));
             if let Some((report, to)) = first(self.open(at), at, &helps) {
@@ -220,7 +232,7 @@ impl<'p, 'v> Spread<'p, 'v> {
         first(poor, COUNT, &|_| true).map(|(report, to)| (report, to, Reason::Few(to)))
     }
 
-    /// The nodes that take another replica now, those with the least of one quantity first.
+    /// The nodes that accept another replica now, in ascending order of the quantity at index `at`.
     fn open(&self, at: usize) -> Vec<NodeId> {
         let open = self.hosts.iter().filter(|(node, host)| {
             host.arriving < MOVES_MAX && self.outlook.figures.nodes[node].takes_replicas
@@ -230,8 +242,9 @@ impl<'p, 'v> Spread<'p, 'v> {
         open.into_iter().map(|(_, node)| node).collect()
     }
 
-    /// True if `node` is above a line, and a replica with these weights has at least an average part in that. Else
-    /// a node with one hot shard would lose all its cold ones.
+    /// True if `node` exceeds its limit for quantity `at`, and a replica with `weights` contributes
+    /// at least as much of it as the node's average replica. Without the second condition, a node
+    /// with one hot shard would lose all its cold shards.
     fn relieves(&self, node: NodeId, weights: Weights, at: usize) -> bool {
         let total = &self.hosts[&node].total;
         self.is_above(total, at) && weights[at] * total[COUNT] >= total[at]
@@ -241,7 +254,8 @@ impl<'p, 'v> Spread<'p, 'v> {
         total[at] > self.lines[at] + self.slack[at]
     }
 
-    /// With how many fewer voters the replica would share its zone after the move; `None`: with more.
+    /// By how much a move from `from` to `to` reduces the number of voters in the replica's zone.
+    /// `None` if it would increase that number.
     fn zone_gain(&self, report: &ShardReport, from: NodeId, to: NodeId) -> Option<usize> {
         let shared =
             |node| self.planner.zones.shared(node, voters(report).filter(|it| *it != from));
@@ -260,7 +274,7 @@ impl<'p, 'v> Spread<'p, 'v> {
         weights
     }
 
-    /// Counts a move as done.
+    /// Returns the step for a move, and updates the nodes' totals as if it were complete.
     fn step(&mut self, report: &ShardReport, from: NodeId, to: NodeId, reason: Reason) -> Step {
         let weights = self.weights(report.descriptor.group);
         self.hosts.entry(from).and_modify(|host| {

@@ -9,18 +9,18 @@ use std::fmt;
 pub struct Step {
     /// The shard.
     pub group: GroupId,
-    /// What its leader is sent.
+    /// The order for the shard's leader.
     pub action: Action,
-    /// Why.
+    /// Why the step is planned.
     pub reason: Reason,
 }
 
-/// What the leader of a shard is sent.
+/// An order for the leader of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// The nodes of its replicas.
+    /// Place the shard's replicas on these nodes.
     Place(Placement),
-    /// Any other order, and the node that leads the shard.
+    /// A leader transfer, split or merge, with the node that leads the shard.
     Order(NodeId, Order),
 }
 
@@ -30,13 +30,13 @@ pub enum Action {
 pub enum Reason {
     /// A change of the voters has begun.
     Unfinished,
-    /// The shard was founded by a split, and waits for its copies.
+    /// The shard was created by a split, and waits for its replicas.
     New,
-    /// It has too few replicas.
+    /// The shard has too few replicas.
     Missing,
-    /// It has a replica that it does not need.
+    /// The shard has a replica that it does not need.
     Surplus,
-    /// An operator has given up this node.
+    /// An operator has declared this node lost.
     Lost(NodeId),
     /// This node has been away for too long.
     Dead(NodeId),
@@ -52,13 +52,14 @@ pub enum Reason {
     Bytes(NodeId),
     /// This node applies too many writes.
     Writes(NodeId),
-    /// The shards that its leader leads have this load, and those of the new one that.
+    /// Leader load is uneven: the total load of the shards led by the current leader's node, and by
+    /// the new leader's node.
     Leads(u64, u64),
-    /// The shard has so many bytes.
+    /// The shard is too large, with this many bytes.
     Large(u64),
-    /// So many of its keys are read or written each second.
+    /// The shard is too busy, with this many key reads and writes per second.
     Hot(u64),
-    /// It has so many bytes together with its neighbour.
+    /// The shard and its neighbour are small, with this many bytes together.
     Small(u64),
 }
 
@@ -73,7 +74,7 @@ impl Step {
 }
 
 impl Action {
-    /// What it does to the shard of `report`, for operators.
+    /// Describes for operators what the action does to the shard of `report`.
     pub fn describe(&self, report: &ShardReport) -> String {
         match self {
             Action::Place(placement) => describe(placement, report),
@@ -151,11 +152,11 @@ impl fmt::Display for Reason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Hold {
-    /// It has so many bytes in one key.
+    /// The shard has a single key, with this many bytes.
     SingleKey(u64),
-    /// The disk of this node, which has one of its replicas, is nearly full.
+    /// The disk of this node, which has one of the shard's replicas, is nearly full.
     NoRoom(NodeId),
-    /// Its last split has failed.
+    /// The shard's last split has failed.
     Failed,
 }
 

@@ -1,4 +1,4 @@
-//! Tables for each rule of placement, and random lives of whole clusters.
+//! Table-driven tests for each placement rule, and randomized runs of whole clusters.
 
 mod automatic;
 pub mod cluster;
@@ -8,7 +8,8 @@ use MemberState::{Draining, Lost, Member, Removed};
 use cluster::{Cluster, nodes};
 use proptest::prelude::*;
 
-/// Members of a shard, and the voters and learners that it should get; none if nothing changes.
+/// A shard's voters and learners, and the voters and learners that the plan should give it; `None`
+/// if nothing changes.
 type Case<'c> = (&'c [u64], &'c [u64], Option<(&'c [u64], &'c [u64])>);
 
 /// Checks the placement of shard 1, whose members are given by each case.
@@ -24,7 +25,7 @@ fn check(cluster: &Cluster, cases: &[Case<'_>]) {
     }
 }
 
-/// A cluster of members only.
+/// A cluster in which all nodes are in the state `Member`.
 fn members(founders: u64, nodes: u64) -> Cluster {
     let mut cluster = Cluster::new(founders, nodes - founders, 2);
     (1..=nodes).for_each(|node| cluster.state(node, Member));
@@ -66,7 +67,7 @@ fn an_unreachable_node_gets_nothing_new_and_keeps_what_it_has() {
     let mut cluster = members(3, 5);
     cluster.down = nodes(&[3]).into_iter().collect();
     check(&cluster, &[(&[1, 2, 3], &[], None)]);
-    // A learner that does not respond gives way to another one.
+    // A learner that does not respond is replaced by another.
     cluster.state(2, Lost);
     cluster.down = nodes(&[4]).into_iter().collect();
     check(&cluster, &[(&[1, 2, 3], &[4], Some((&[1, 3, 5], &[])))]);
@@ -135,7 +136,7 @@ fn group_0_has_up_to_five_voters() {
         let found = placements.iter().find(|placement| placement.group == META_GROUP);
         assert_eq!(found.map(|found| found.voters.clone()), after.map(nodes));
     }
-    // It makes room for the drain of a node if no other one is free.
+    // The meta group shrinks to let a node drain if no other node is free.
     let mut cluster = members(3, 5);
     cluster.set(0, &[1, 2, 3, 4, 5], &[]);
     cluster.state(2, Draining);
@@ -183,13 +184,13 @@ fn no_replica_is_added_while_enough_are_catching_up() {
     assert_eq!(planned(&cluster, 9), 3, "fewer copies need not wait");
 }
 
-/// Node 4 has no free disk space, and declines all snapshots. Node 5 has.
+/// Node 4 has no free disk space and declines all snapshots. Node 5 has space.
 #[test]
 fn shards_that_cannot_move_do_not_stop_all_others() {
     let mut cluster = Cluster::new(3, 2, 40);
     (1..=5).for_each(|node| cluster.state(node, Member));
     cluster.state(3, Lost);
-    // The limit of the engine.
+    // The same limit as the engine uses.
     const MOVING_MAX: usize = 16;
     (1..=16).for_each(|group| cluster.set(group, &[1, 2, 3], &[4]));
     let placements = cluster.plan(MOVING_MAX);
@@ -245,12 +246,12 @@ fn large_cluster() -> Cluster {
     cluster
 }
 
-/// An event in the life of a cluster, and a number that chooses the node that it concerns.
+/// A random cluster event, and a number that selects the node that it concerns.
 fn event() -> impl Strategy<Value = (u8, u64)> {
     (0..14u8, any::<u64>())
 }
 
-/// Lets an event happen, if operators could cause it.
+/// Applies an event to the cluster, if an operator could cause it.
 fn happen(cluster: &mut Cluster, kind: u8, choice: u64) {
     let ids: Vec<NodeId> = cluster.list.nodes.keys().copied().collect();
     let node = ids[(choice % ids.len() as u64) as usize];

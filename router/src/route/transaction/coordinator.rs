@@ -1,15 +1,17 @@
-//! Takes one write through its transactions: locks its keys, and commits what was made of their rows.
+//! The coordinator of one write: runs transactions that lock the write's keys, and commits the rows
+//! computed from them.
 //!
-//! The first transaction locks all shards at once, and waits for no other one. After a conflict the next ones lock a
-//! shard at a time, in key order, and wait there: so there is no circle, and each gets its turn.
+//! The first transaction locks all shards in parallel, and does not wait for other transactions.
+//! After a conflict, the retries lock one shard at a time in key order, and wait for locks. So
+//! there is no deadlock, and no transaction starves.
 //!
 //! Invariants:
 //!
-//! * At most one transaction of the write has locks, and at most one commits.
-//! * A transaction that gets no answer in time ends, so that a shard without a majority keeps no keys of others
-//!   locked. The next one has more time.
+//! * At most one transaction of the write holds locks, and at most one commits.
+//! * A transaction aborts if a shard does not respond in time, so that a shard without a quorum
+//!   does not keep keys in other shards locked. The retry has a longer timeout.
 //!
-//! What is absent: what is made of the rows (`writes`, and the closures of the engine).
+//! What is absent: computing the new rows (`writes`, and the closures of the engine).
 
 use super::footprint::Footprint;
 use super::latches::Latch;
@@ -37,44 +39,48 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// The most bytes of keys and values that a transaction writes, and of keys that it locks: one entry of a log has them.
+/// Maximum bytes of keys and values that a transaction writes, and of keys that it locks. They must
+/// fit into one log entry.
 pub const TRANSACTION_BYTES_MAX: usize = 32 << 20;
 
-/// The most bytes of values that it reads.
+/// Maximum bytes of values that a transaction reads.
 const READ_BYTES_MAX: usize = 48 << 20;
 
-/// How long a transaction waits for its locks: at least, and at most.
+/// Initial and maximum timeout for a transaction to acquire its locks.
 const PATIENCE: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(2)];
 
-/// Its locks stay for so many times that long. Then leaders take its router for gone.
+/// A transaction's locks last for this multiple of its lock timeout. After that, leaders assume
+/// that its coordinator is gone.
 const LIFETIME_FACTOR: u32 = 4;
 
-/// This part of the time that a write has left is kept for its transaction: it waits for its turn until then.
+/// A write's remaining time divided by this is reserved for its transaction. The write waits for
+/// its latch only until then.
 const SERVED_WITHIN_PART: u32 = 5;
 
-/// See the module's documentation. Dropping it ends its locks.
+/// Coordinates the transactions of one write: locks its keys, and commits. Dropping it releases the
+/// locks.
 pub struct Coordinator {
     core: Arc<RouterCore>,
     deadline: Instant,
-    /// All that the write has needed so far.
+    /// All keys and ranges that the write has needed so far.
     footprint: Footprint,
     anchor: Bytes,
-    /// Shards whose disks are full refuse its locks.
+    /// True if the write stores values, so that shards with a full disk refuse its locks.
     pub(super) stores: bool,
     patience: Duration,
     conflicts: u32,
     current: Option<OpenTransaction>,
-    /// Dropped after the locks were ended.
+    /// The latch on the write's keys. It is dropped after the locks are released.
     latch: Option<Latch>,
 }
 
-/// The transaction that has locks, or may have.
+/// The current transaction, which holds or may hold locks.
 struct OpenTransaction {
-    /// Keeps its name unfinished.
+    /// Keeps the transaction's request id unfinished in its session.
     _ticket: Ticket,
     transaction: Transaction,
     begun: Instant,
-    /// Those that were asked to lock.
+    /// The shards that were asked for locks.
     shards: Shards,
     rows: Arc<LockedRows>,
     read_bytes: usize,
@@ -85,13 +91,14 @@ struct OpenTransaction {
 /// Why a transaction did not get its locks.
 enum LockFailure {
     Conflict,
-    /// The next transaction may.
+    /// A transient failure: the next transaction may get the locks.
     Passing(RouteError),
     Final(RouteError),
 }
 
 impl Router {
-    /// A coordinator for a write that needs `footprint` at least. Unless it `stores`, it writes no values.
+    /// Creates a coordinator for a write that needs at least `footprint`. `stores` must be true if
+    /// the write stores any values.
     ///
     /// # Errors
     ///
@@ -142,11 +149,12 @@ impl Coordinator {
         }
     }
 
-    /// Begins a new transaction, with locks on all that the write has needed so far.
+    /// Begins a new transaction, and locks all keys and ranges that the write has needed so far.
     ///
     /// # Errors
     ///
-    /// [`RouteError`], without effect: [`RouteError::Busy`] if others had the keys until the deadline.
+    /// [`RouteError`], without any effect. It is [`RouteError::Busy`] if other transactions held
+    /// the keys until the deadline.
     pub async fn lock(&mut self) -> Result<(), RouteError> {
         loop {
             self.abort();
@@ -162,7 +170,8 @@ impl Coordinator {
             if self.conflicts == 1 && matches!(error, RouteError::Busy { .. }) {
                 continue;
             }
-            // Waiting did not help: a backup is being made, or a shard is away. Others may not need that one.
+            // Waiting did not help: a backup is in progress, or a shard is unavailable. Release the
+            // latch, since other writes may not need that shard.
             self.latch = None;
             let options = &self.core.options;
             let pause = options.backoff_min.saturating_mul(1 << self.conflicts.min(16));
@@ -170,7 +179,8 @@ impl Coordinator {
         }
     }
 
-    /// Locks `more`, without waiting. False: the transaction has ended, and the next one locks that too.
+    /// Locks `more` without waiting. Returns false if the transaction has aborted; the next
+    /// transaction then locks `more` too.
     ///
     /// # Errors
     ///
@@ -183,7 +193,8 @@ impl Coordinator {
         }
         check_size(self.footprint.bytes() + more.bytes(), TRANSACTION_BYTES_MAX)?;
         self.footprint.add(more.clone());
-        // If the future is dropped, the footprint has keys that are not locked: the transaction must not go on.
+        // If the future is dropped, the footprint contains keys that are not locked, so the
+        // transaction must abort.
         let mut interrupted = AbortOnDrop(Some(self));
         let this = interrupted.0.as_mut().expect("it was just set");
         let locked = this.lock_all(&more, false).await;
@@ -243,8 +254,8 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Writes `rows`, which are in key order. False: nothing was written, and what was read does not count; go on with
-    /// [`Coordinator::lock`].
+    /// Commits `rows`, which must be in key order. Returns false if the transaction aborted:
+    /// nothing was written, and its reads are invalid. Retry with [`Coordinator::lock`].
     ///
     /// # Errors
     ///
@@ -256,8 +267,9 @@ impl Coordinator {
         Ok(outcome == Some(WriteOutcome::Transaction(TransactionOutcome::Committed)))
     }
 
-    /// Commits under `name`; `None`: under a new one. Returns [`TransactionOutcome::Committed`], or the reply that the
-    /// anchor has for this name; `None` if the transaction was aborted.
+    /// Commits under the request id `name`, or under a new id if `None`. Returns
+    /// [`TransactionOutcome::Committed`], or the reply that the anchor shard has recorded for this
+    /// id. Returns `None` if the transaction was aborted.
     pub(super) async fn commit_as(
         &mut self,
         name: Option<Origin>,
@@ -269,7 +281,8 @@ impl Coordinator {
         let keys = rows.iter().map(|row| row.key.clone()).collect();
         self.extend(Footprint { keys, ..Footprint::default() }).await?;
         let Some(current) = &mut self.current else { return Ok(None) };
-        // Locked keys stay in their shards, whose borders may have moved since.
+        // Look the anchor's range up again: locked keys stay in their shards, but the shard
+        // boundaries may have moved.
         let anchor = self.core.map.load().lookup(&self.anchor).map(|piece| piece.range.clone());
         let anchor = anchor.expect("the key of the anchor is locked");
         let has_effect = !rows.is_empty() || name != Some(Origin::default());
@@ -295,7 +308,8 @@ impl Coordinator {
             }
         };
         match outcome {
-            // A repetition of this step may get the same as its recorded reply. Its rows are the same.
+            // A retry of this step may get `Committed` as its recorded reply. Its rows are the
+            // same.
             WriteOutcome::Transaction(TransactionOutcome::Committed) => {
                 let OpenTransaction { transaction, shards, .. } =
                     self.current.take().expect("it was just there");
@@ -332,7 +346,7 @@ impl Coordinator {
         });
     }
 
-    /// Ends the present transaction, if there is one.
+    /// Aborts the current transaction, if there is one.
     fn abort(&mut self) {
         let Some(OpenTransaction { transaction, shards, may_have_committed, .. }) =
             self.current.take()
@@ -346,7 +360,8 @@ impl Coordinator {
         }
     }
 
-    /// Ends the transaction. Returns the error for the case that it was the last one.
+    /// Aborts the transaction after a lock failure. `Ok` has the error to report if there is no
+    /// time to retry, and `Err` a final error.
     fn note_setback(&mut self, setback: LockFailure) -> Result<RouteError, RouteError> {
         self.abort();
         match setback {
@@ -373,7 +388,7 @@ impl Coordinator {
         self.core.environment.after(pause).await.map_err(|_| RouteError::Shutdown)
     }
 
-    /// Waits until those of the write's shards answer that have lately not.
+    /// Waits until the write's shards that recently timed out respond again.
     async fn await_shards(&mut self) -> Result<(), RouteError> {
         let (core, map) = (&self.core, self.core.map.load_full());
         let is_needed = |shard: &KeyRange| {
@@ -391,7 +406,7 @@ impl Coordinator {
         self.latch = None;
         let ask = async |range: KeyRange| {
             let start = range.start.clone();
-            // A read that no lock holds up.
+            // Probe with a read that locks do not block.
             Pending::step(core.clone(), Operation::Restoring { range }, None, self.deadline)
                 .await?;
             core.transactions.silent.lock().remove(&start);
@@ -415,7 +430,8 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Locks `wanted` for the present transaction: in all shards at once, or in order with `waits`.
+    /// Locks `wanted` for the current transaction. With `waits`, locks one shard at a time in key
+    /// order and waits for locks; otherwise locks all shards in parallel.
     async fn lock_all(&mut self, wanted: &Footprint, waits: bool) -> Result<(), LockFailure> {
         let (core, stores) = (self.core.clone(), self.stores);
         let current = self.current.as_mut().expect("a transaction has begun");
@@ -452,7 +468,7 @@ impl Coordinator {
 /// A shard, the keys that were read there, and its answer.
 type LockedShard = (KeyRange, Vec<Bytes>, Box<flotilla_shard::Locked>);
 
-/// The step is sent before this returns.
+/// Requests `lock` from one shard. The request is sent before this returns.
 fn lock_shard(
     core: &Arc<RouterCore>,
     shard: KeyRange,
@@ -469,7 +485,8 @@ fn lock_shard(
     async move {
         let failure = match asked.await {
             Ok(Answer::Written(WriteOutcome::Transaction(TransactionOutcome::Locked(locked)))) => {
-                // Else the time says little about the shard.
+                // Measure only locks that did not wait, since waiting time says little about the
+                // shard.
                 if !waits {
                     let micros = (core.environment.now() - begun).as_micros() as u64;
                     let usual = &core.transactions.lock_micros;
@@ -478,7 +495,7 @@ fn lock_shard(
                 return Ok((shard, reads, locked));
             }
             Ok(Answer::Written(WriteOutcome::Failed(failure))) => failure,
-            // Or the shard has given keys away.
+            // A lock conflict, or the shard has handed keys over to another shard.
             Ok(_) | Err(RouteError::CrossShard) => return Err(LockFailure::Conflict),
             Err(
                 error @ (RouteError::Timeout { .. }
@@ -526,7 +543,8 @@ impl std::fmt::Debug for Coordinator {
     }
 }
 
-/// The error of a step that writes no rows.
+/// Converts the error of a step that writes no rows, so that a timeout does not claim "maybe
+/// committed".
 fn without_effect(error: RouteError) -> RouteError {
     match error {
         RouteError::Timeout { .. } => RouteError::Timeout { maybe_committed: false },

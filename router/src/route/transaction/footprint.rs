@@ -9,18 +9,19 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The keys that a transaction needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Footprint {
-    /// Keys whose rows are not needed.
+    /// Keys to lock without reading their rows.
     pub keys: BTreeSet<Bytes>,
-    /// Keys whose rows are needed.
+    /// Keys to lock and read.
     pub reads: BTreeSet<Bytes>,
-    /// Ranges in which no key may come or go.
+    /// Ranges in which no key may be inserted or deleted.
     pub ranges: Vec<KeyRange>,
     /// Keys that must be unchanged.
     pub guards: Vec<Guard>,
 }
 
 impl Footprint {
-    /// What `write` needs. Its guards are taken out: shards check them when they lock.
+    /// The footprint of `write`. Moves the guards out of `write`, because shards check them when
+    /// they lock.
     pub(super) fn of(write: &mut Write) -> Footprint {
         let mut footprint = Footprint::default();
         match write {
@@ -46,12 +47,13 @@ impl Footprint {
         self.single_keys().next().is_none() && self.ranges.is_empty()
     }
 
-    /// Some may come twice.
+    /// All individual keys of the footprint, possibly with duplicates.
     pub(super) fn single_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.iter().chain(&self.reads).chain(self.guards.iter().map(|guard| &guard.key))
     }
 
-    /// The smallest key, so that a write which is repeated with its keys in another order has the same anchor.
+    /// The anchor key. It is the smallest key, so that a write retried with its keys in another
+    /// order has the same anchor.
     pub(super) fn anchor(&self) -> Bytes {
         let starts = self.ranges.iter().map(|range| alias(range.start.clone()));
         self.single_keys().min().cloned().into_iter().chain(starts).min().unwrap_or_default()
@@ -61,7 +63,7 @@ impl Footprint {
         self.single_keys().map(Bytes::len).sum()
     }
 
-    /// Leaves out what `locked` has.
+    /// Removes the keys and ranges that `locked` already covers.
     pub(super) fn remove(&mut self, locked: &Footprint) {
         self.keys.retain(|key| !locked.keys.contains(key) && !locked.reads.contains(key));
         self.reads.retain(|key| !locked.reads.contains(key));
@@ -75,7 +77,7 @@ impl Footprint {
         self.guards.extend(more.guards);
     }
 
-    /// The locks for each shard, in key order; `None` if the map lacks one.
+    /// The lock request for each shard, in key order. `None` if the map does not cover some key.
     pub(super) fn divide(
         &self,
         map: &RangeMap,

@@ -1,13 +1,14 @@
-//! Transactions of one node that need the same key take turns here, before they lock anything.
+//! Per-key latches: transactions of one node that need the same key queue here before they take any
+//! locks in shards.
 //!
-//! So a shard sees at most one contender from each node, and a transaction that waits keeps none of its other keys
-//! locked. This only saves work: locks alone are enough for safety.
+//! So a shard sees at most one contender from each node, and a waiting transaction keeps none of
+//! its other keys locked. Latches only save work: the locks alone ensure safety.
 //!
 //! Invariants:
 //!
-//! * A transaction joins the queues of all its keys at once, so all queues have the same order, and the first of all can
-//!   always go on.
-//! * A turn lasts for [`TURN_MAX`] at most: a closure may never end.
+//! * A transaction joins the queues of all its keys atomically. So all queues have the same order,
+//!   and the oldest transaction can always proceed.
+//! * A latch is held for at most [`TURN_MAX`], because a transaction's closure may never return.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -17,10 +18,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// Then the next one goes on, and waits for the locks if they are still there.
+/// Maximum time for which a transaction holds its latch. Then the next transaction proceeds, and
+/// waits for the locks if they are still held.
 const TURN_MAX: Duration = Duration::from_secs(1);
 
-/// The queues of a router.
+/// The per-key latch queues of a router.
 #[derive(Default)]
 pub(crate) struct Latches {
     queues: Arc<Mutex<Queues>>,
@@ -35,22 +37,24 @@ struct Queues {
 
 struct Waiter {
     keys: Vec<Bytes>,
-    /// In so many queues it is not the first.
+    /// The number of queues in which this waiter is not the first.
     behind: usize,
-    /// The end of its wait, or of its turn; `None` until a sweep has seen that turn.
+    /// When the wait times out, or when the held latch expires. `None` from the moment the latch is
+    /// granted until the next sweep.
     until: Option<Instant>,
-    /// `None` in its turn.
+    /// Wakes the waiter. `None` once it holds the latch.
     wake: Option<oneshot::Sender<()>>,
 }
 
-/// A place in the queues of some keys, until it is dropped.
+/// A transaction's place in the queues of its keys. Dropping it leaves the queues.
 pub(super) struct Latch {
     queues: Arc<Mutex<Queues>>,
     number: u64,
 }
 
 impl Latches {
-    /// Waits for the turn on all `keys`, which are distinct. `None`: it has not come `until` then.
+    /// Acquires the latch on all `keys`, which must be distinct. `None` if that does not happen
+    /// before `until`.
     pub(super) async fn acquire(&self, keys: Vec<Bytes>, until: Instant) -> Option<Latch> {
         let (number, turn) = self.queues.lock().join(keys, until);
         let latch = Latch { queues: self.queues.clone(), number };
@@ -60,14 +64,14 @@ impl Latches {
         Some(latch)
     }
 
-    /// Ends the waits and turns that are over.
+    /// Removes the waiters that have timed out, and the latches that have expired.
     pub(crate) fn sweep(&self, now: Instant) {
         let mut queues = self.queues.lock();
         let is_over = |place: &mut Waiter| *place.until.get_or_insert(now + TURN_MAX) <= now;
         let places = queues.places.iter_mut();
         let over: Vec<u64> =
             places.filter_map(|(number, it)| is_over(it).then_some(*number)).collect();
-        // From the last, so that none of them gets a turn.
+        // Remove the newest first, so that no expired waiter is granted the latch.
         over.into_iter().rev().for_each(|number| queues.leave(number));
     }
 
@@ -108,12 +112,13 @@ impl Queues {
 }
 
 impl Waiter {
-    /// It has become the first in another queue.
+    /// Records that the waiter has reached the front of one more queue, and wakes it if that was
+    /// the last.
     fn advance(&mut self) {
         self.behind -= 1;
         if let Some(wake) = self.wake.take_if(|_| self.behind == 0) {
             self.until = None;
-            // If its caller is gone, its latch is dropped too.
+            // If the caller is gone, its latch has been dropped too.
             let _ = wake.send(());
         }
     }

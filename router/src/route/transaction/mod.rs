@@ -1,22 +1,26 @@
-//! Transactions: writes whose keys lie in several shards, and closures that must not be overtaken.
+//! Transactions: writes whose keys lie in several shards, and closures whose keys must not change
+//! while they run.
 //!
-//! The router of the caller's node coordinates them. [`TransactionStep`](flotilla_shard::TransactionStep) has the
-//! protocol, and `docs/internals/transactions.md` its reasons.
+//! The router of the caller's node is the coordinator.
+//! [`TransactionStep`](flotilla_shard::TransactionStep) documents the protocol, and
+//! `docs/internals/transactions.md` the reasons for it.
 //!
 //! | file | subject |
 //! | --- | --- |
 //! | `footprint` | the keys that a write needs, by shard |
 //! | `coordinator` | locking and committing, until one transaction of a write succeeds |
 //! | `resolution` | releasing the locks after the decision, also if the coordinator has failed |
-//! | `writes` | running a write or a program over locked rows |
-//! | `latches` | transactions of this node take turns on a key |
+//! | `writes` | running a write or a call over locked rows |
+//! | `latches` | queueing this node's transactions that need the same key |
 //!
 //! Invariants:
 //!
-//! * Once a commit may have been sent, only the anchor's answer says how the other shards go on.
-//! * Whatever becomes of the caller, the locks are ended in the background.
+//! * Once a commit may have been sent, only the anchor shard's response decides whether the other
+//!   shards commit or abort.
+//! * The locks are released in the background, whatever happens to the caller.
 //!
-//! What is absent: splits and merges of shards while they have locks.
+//! What is absent: moving locks between shards. Splits and merges leave locked keys where they are
+//! until the locks are released.
 
 mod coordinator;
 mod footprint;
@@ -39,25 +43,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-/// The ranges that shards had when they were asked.
+/// The participant shards of a transaction, each as the range that it had when it was asked for
+/// locks.
 type Shards = Vec<KeyRange>;
 
 /// State that all transactions of one router share.
 pub(crate) struct Transactions {
-    /// Not those of writes, whose replies shards would have to keep for as long as a transaction takes.
+    /// Sessions for transaction ids. They are separate from the sessions of writes, whose replies
+    /// shards would otherwise have to keep for as long as a transaction takes.
     sessions: Sessions,
     pub(crate) latches: Latches,
-    /// About how long a shard has lately taken to lock, in microseconds.
+    /// Moving average of the time that a shard takes to grant locks, in microseconds.
     lock_micros: AtomicU64,
-    /// The first keys of shards that did not answer in time. Nothing is locked together with them until they do.
+    /// The first keys of shards that did not respond in time. A transaction that needs such a shard
+    /// locks nothing until it responds again.
     silent: Mutex<BTreeSet<Bytes>>,
-    /// By the first key of their anchor: one of its keys that stays there, and transactions whose rows all shards have.
+    /// Committed transactions whose rows all participants have received, so that their anchor shard
+    /// can forget them. Keyed by the anchor shard's first key, with an anchor key for routing.
     delivered: Mutex<BTreeMap<Bytes, (KeyRange, Vec<TransactionId>)>>,
-    /// The overdue transactions that are being resolved, with the first key of the shard that has reported each.
+    /// The overdue transactions that are being resolved, each with the first key of the shard that
+    /// reported it.
     resolving: Mutex<BTreeSet<(TransactionId, Bytes)>>,
     /// The highest versions that reads of several shards have seen: see [`Marks`](flotilla_shard::Marks).
     pub(crate) versions: Mutex<BTreeMap<GroupId, u64>>,
-    /// Runs programs; empty on a node without an interpreter.
+    /// Runs calls, such as scripts. Empty on a node without an interpreter.
     pub(crate) interpreter: ArcSwapOption<Arc<dyn RunCalls>>,
 }
 

@@ -1,9 +1,11 @@
-//! The end of a transaction: its shards get their rows or unlock, and the anchor forgets it.
+//! Completes a decided transaction: the participant shards get their rows or just unlock, and the
+//! anchor shard forgets the transaction.
 //!
 //! Invariants:
 //!
-//! * Every step may be repeated, by any router.
-//! * Nothing here has to succeed: a leader reports a transaction for as long as it is unfinished there.
+//! * Every step is idempotent, and any router may send it.
+//! * No step has to succeed: a leader keeps reporting a transaction for as long as it is unfinished
+//!   in its shard.
 
 use super::Shards;
 use crate::core::RouterCore;
@@ -20,13 +22,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The longest time for one of these steps.
+/// Timeout of one step that resolves, releases or forgets a transaction.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often the steps that end locks are sent to shards whose borders move.
+/// Maximum attempts to release locks while shard boundaries keep moving.
 const ATTEMPTS_MAX: u32 = 8;
 
-/// Sends a step under `name`; `None`: under a new one.
+/// Sends a transaction step under the request id `name`, or under a new id if `None`.
 pub(super) fn start_step(
     core: &Arc<RouterCore>,
     name: Option<Origin>,
@@ -45,8 +47,9 @@ fn start_end(core: &Arc<RouterCore>, shard: KeyRange, step: TransactionStep) -> 
     start_step(core, Some(Origin::default()), shard, step, deadline)
 }
 
-/// Ends the locks in `shards`, and in those that get rows. What the anchor has `decided` has ended its own locks.
-/// The steps are sent before this returns, so that the next transaction on these keys finds them free.
+/// Releases the locks in `shards` and in the shards that get rows. If the transaction is `decided`,
+/// the anchor shard has already released its own locks. The steps are sent before this returns, so
+/// that the next transaction on these keys finds them free.
 pub(super) fn release(
     core: &Arc<RouterCore>,
     transaction: Transaction,
@@ -80,7 +83,8 @@ pub(super) fn release(
     }
 }
 
-/// One step for each shard of the present map, with all rows of its range; `None` if the map lacks one.
+/// Sends one `Release` step to each participant in the current map, with all rows of its range.
+/// `None` if the map does not cover some key.
 fn start_releases(
     core: &Arc<RouterCore>,
     transaction: &Transaction,
@@ -109,7 +113,8 @@ fn start_releases(
     Some(parts.into_values().map(release).collect())
 }
 
-/// Aborts a transaction unless it has committed, and ends it in `shards` accordingly.
+/// Asks the anchor shard to abort a transaction unless it has committed, and then releases it in
+/// `shards` accordingly.
 pub(super) fn resolve(
     core: &Arc<RouterCore>,
     transaction: Transaction,
@@ -130,7 +135,8 @@ pub(super) fn resolve(
     }
 }
 
-/// Has anchors forget what is delivered, and resolves the transactions that leaders on this node have reported.
+/// Tells anchor shards to forget fully delivered transactions, and resolves the overdue
+/// transactions that local leaders have reported.
 pub(crate) fn sweep_transactions(core: &Arc<RouterCore>, now: Instant) {
     core.transactions.latches.sweep(now);
     let delivered = std::mem::take(&mut *core.transactions.delivered.lock());
@@ -157,7 +163,8 @@ fn is_done(result: &Result<Answer, RouteError>) -> bool {
     matches!(result, Ok(Answer::Written(WriteOutcome::Transaction(TransactionOutcome::Done))))
 }
 
-/// True if the step was for a range that is no shard's, which the map has learned by now.
+/// True if the step failed because its range no longer matches a shard. The map has learned the new
+/// boundaries by now.
 fn has_other_borders(result: &Result<Answer, RouteError>) -> bool {
     let conflict = Answer::Written(WriteOutcome::Transaction(TransactionOutcome::Conflict));
     matches!(result, Err(RouteError::CrossShard)) || *result == Ok(conflict)

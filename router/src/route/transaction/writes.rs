@@ -1,11 +1,14 @@
-//! Runs a write or a program over the rows that a transaction has locked, with the code that shards run.
+//! Runs a write or a call over the rows that a transaction has locked, with the same code that
+//! shards run.
 //!
 //! Invariants:
 //!
-//! * A result counts only if all that was read for it was locked, and the anchor has confirmed that the locks held.
-//! * A write that may be repeated is decided by the anchor also if it fails or changes nothing: its first reply counts.
-//! * What a program stores is known only when it has run. If a full disk refuses its locks, it runs with locks that need no
-//!   room, and is refused only if it has stored something.
+//! * A result counts only if everything read for it was locked, and the anchor shard has confirmed
+//!   that the locks held.
+//! * A write that may be retried is decided by the anchor shard even if it fails or changes
+//!   nothing, because its first reply is the one that counts.
+//! * What a call stores is known only after it has run. If a full disk refuses its locks, it runs
+//!   with locks that need no free space, and is refused only if it has stored something.
 //!
 //! What is absent: when a write becomes a transaction ([`Pending`](crate::Pending)).
 
@@ -25,42 +28,44 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::oneshot;
 
-/// Longer replies are not kept for repetitions, which then end as "maybe committed".
+/// Longer replies are not kept for deduplication. A retry of such a write ends as "maybe
+/// committed".
 const KEPT_REPLY_BYTES_MAX: u64 = 1 << 20;
 
 /// What makes a write idempotent.
 #[derive(Clone, Copy)]
 pub(crate) struct WriteId {
-    /// Its session and sequence number.
+    /// The write's session and sequence number.
     pub(crate) origin: Origin,
     /// False if `origin` was not used before, and will not be used again.
     pub(crate) may_repeat: bool,
 }
 
-/// What a write would do.
+/// The result of running a write over locked rows, before the commit.
 struct TrialRun {
     outcome: WriteOutcome,
     rows: Vec<NewRow>,
     unlocked: UnlockedReads,
-    /// A program was ended at one of its limits.
+    /// True if a call was aborted at one of its limits.
     is_cut_off: bool,
-    /// The rows of a program may need more room than they free.
+    /// True if the rows written by a call may need more space than they free.
     stores: bool,
 }
 
 impl Router {
-    /// Programs whose keys lie in several shards are run on this node, by `interpreter`.
+    /// Registers the `interpreter` with which this node runs calls whose keys lie in several
+    /// shards.
     pub fn run_calls_with(&self, interpreter: Arc<dyn RunCalls>) {
         self.core.transactions.interpreter.store(Some(Arc::new(interpreter)));
     }
 }
 
-/// True if this node can run a program as a transaction.
+/// True if this node can run a call as a transaction.
 pub(crate) fn can_run_calls(core: &RouterCore) -> bool {
     core.cluster.has_format(FORMAT_19) && core.transactions.interpreter.load().is_some()
 }
 
-/// True if `call` holds code of a client. Only the interpreter can read it.
+/// True if `call` contains a client's script. Only the interpreter can decode a call.
 pub(crate) fn has_script(core: &RouterCore, call: &Call) -> bool {
     core.transactions.interpreter.load().as_ref().is_some_and(|it| it.has_script(call))
 }
@@ -112,7 +117,8 @@ async fn write_locked(
         if stores && !coordinator.stores {
             return Err(RouteError::DiskFull);
         }
-        // It may have outlived its locks, and would do so again.
+        // Return without committing: the aborted call may have outlived its locks, and a retry
+        // would do so again.
         if is_cut_off && !may_repeat {
             return Ok(outcome);
         }
@@ -131,7 +137,8 @@ async fn write_locked(
     }
 }
 
-/// Runs the write until it has read only what is locked. `None`: the transaction has ended meanwhile.
+/// Runs the write, locking more keys as needed, until it has read only locked keys. `None` if the
+/// transaction aborted meanwhile.
 async fn run_locked(
     core: &RouterCore,
     coordinator: &mut Coordinator,
@@ -168,7 +175,8 @@ async fn run_call(
         Arc::clone(&*core.transactions.interpreter.load_full().ok_or_else(no_result)?);
     let mut call = call.clone();
     if !guards_hold {
-        // The interpreter has the reply for that.
+        // Add a guard that always fails, so that the interpreter produces its reply for a failed
+        // guard.
         let key = rows.rows.keys().next().cloned().unwrap_or_default();
         call.guards.push(Guard { key, version: Guard::NEVER });
     }
@@ -192,7 +200,7 @@ async fn run_call(
             is_cut_off,
             stores,
         }),
-        // It lacks a page of a collection, and is run again with it.
+        // The call needs a collection page that is not locked yet, and is run again with that page.
         CallEnd::Unread(_) if unlocked != UnlockedReads::default() => Ok(TrialRun {
             outcome: WriteOutcome::Called { reply: Bytes::new() },
             rows,
@@ -201,7 +209,8 @@ async fn run_call(
             stores,
         }),
         CallEnd::Unread(error) => Err(RouteError::Storage(error)),
-        // A trial over locked rows has all keys, and its own limit on time.
+        // Other results should not occur: an overlay over locked rows has all keys, and its own
+        // time limit.
         _ => Err(no_result()),
     }
 }
@@ -218,7 +227,7 @@ fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> TrialRu
         let outcome = WriteOutcome::Atomic { version: rows.version - 1, outcomes: None };
         return ran(outcome, Default::default());
     }
-    // The size is checked at the commit, which knows it.
+    // No size limit here: the commit checks the actual size.
     let mut trial = Overlay::over_locked(rows, usize::MAX);
     let goes_on_after_failures = matches!(write, Write::Atomic { .. });
     let write = without_ranges(write.clone(), &trial);
@@ -232,8 +241,8 @@ fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> TrialRu
     ran(outcome, trial.into_rows())
 }
 
-/// The failure of a step that says nothing about its request, as when a collection cannot be moved to another shard. The
-/// later steps count on that one, so none may take effect.
+/// Finds a step that failed for a reason unrelated to its own request, such as a collection that
+/// cannot be moved to another shard. Later steps rely on that step, so no step may take effect.
 fn limit_of_steps(outcome: &WriteOutcome) -> Option<CommandFailure> {
     let WriteOutcome::Atomic { outcomes: Some(outcomes), .. } = outcome else { return None };
     outcomes.iter().find_map(|outcome| match outcome {
@@ -244,7 +253,7 @@ fn limit_of_steps(outcome: &WriteOutcome) -> Option<CommandFailure> {
     })
 }
 
-/// `write` with steps that delete keys in place of those that delete their ranges.
+/// Rewrites `write` so that its range deletions become deletions of the individual keys.
 fn without_ranges(mut write: Write, trial: &Overlay) -> Write {
     let Write::Steps { steps, .. } = &mut write else { return write };
     for at in 0..steps.len() {

@@ -1,12 +1,15 @@
 //! One connection that carries frames in both directions, between a client without data and a node.
 //!
-//! No election depends on it, so it needs neither classes nor pieces. [`queue`] has the messages that wait.
+//! No election depends on this connection, so it needs neither message classes nor fragmentation of
+//! long messages. [`queue`] holds the outgoing messages.
 //!
 //! Invariants:
 //!
-//! * Each side sends something every second, and closes the connection after five seconds without a byte.
-//! * A node reads no requests while their client leaves too many replies unread, and closes the connection if it takes no
-//!   byte for five seconds. A client always reads, so that the two never wait for each other.
+//! * Each side sends something every second, and closes the connection after five seconds without
+//!   receiving a byte.
+//! * Backpressure: a node stops reading requests while the client leaves too many replies unread,
+//!   and closes the connection if the client reads no byte for five seconds. A client always reads,
+//!   so the two cannot deadlock.
 //! * A node reserves memory for a long frame before it reads it.
 
 mod queue;
@@ -34,18 +37,19 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Buffer space for one read, and the target length of frames.
 const BUFFER_BYTES: usize = 32 << 10;
 
-/// A longer frame needs a reservation, and its buffer is not kept.
+/// A frame longer than this needs a memory reservation, and its buffer is freed afterwards.
 const LONG_BYTES: usize = 2 * BUFFER_BYTES;
 
-/// An end of the connection.
+/// Which end of the connection this is.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Side<'a> {
     Client,
-    /// With a permit for each byte of long frames that all its clients may send at a time: [`FRAME_BYTES_MAX`].
+    /// The node's end. The semaphore limits the bytes of long frames that all its clients may send
+    /// at a time to [`FRAME_BYTES_MAX`].
     Node(&'a Semaphore),
 }
 
-/// Why the connection is over.
+/// Why the connection was closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CloseReason {
     #[error("the other side closed it")]
@@ -62,7 +66,8 @@ pub(crate) enum CloseReason {
     Unwanted(String),
 }
 
-/// Sends what `queue` gets, and passes all that arrives to `receive`, until the connection is over.
+/// Sends the messages of `queue` and passes all received messages to `receive`, until the
+/// connection closes.
 pub(crate) async fn exchange(
     stream: &mut Stream,
     queue: &Queue,
@@ -84,7 +89,7 @@ async fn read(
     receive: &impl Fn(Vec<PeerMessage>) -> Result<(), CloseReason>,
 ) -> Result<Infallible, CloseReason> {
     let (mut buffer, mut missing, mut reserved) = (BytesMut::new(), 1, None);
-    // Without room for pieces.
+    // This connection has no fragmented messages, so the reassembly buffer gets no capacity.
     let mut assembly = Assembly::new(0);
     loop {
         if let Side::Node(long_frames) = side
@@ -167,7 +172,8 @@ async fn flush(
             writing.flush().await
         };
         match side {
-            // A node may have no room for a while. Its keepalives show that it is alive.
+            // A client writes without a timeout: the node may apply backpressure for a while, and
+            // its keepalives show that it is alive.
             Side::Client => written.await?,
             Side::Node(_) => {
                 timeout(SILENCE_MAX, written).await.map_err(|_| CloseReason::Silent)??

@@ -1,12 +1,12 @@
-//! The messages that wait for one connection between a client and a node.
+//! The outgoing queue of one connection between a client and a node.
 //!
 //! Invariants:
 //!
-//! * A message is counted from its arrival until its last byte is written.
-//! * Without room a request is refused, and a reply with data is replaced by a refusal, after which the client repeats its
-//!   request. No reply is dropped while the connection lasts.
-//! * Connections that share an [`Allowance`] exceed it by one message, by [`GUARANTEED_BYTES`] each, and by the short
-//!   replies to requests that were admitted before.
+//! * A message is counted from the moment it is queued until its last byte is written.
+//! * If the queue is full, a request is refused, and a reply with data is replaced by a refusal,
+//!   after which the client retries. No reply is dropped while the connection lasts.
+//! * Connections that share an [`Allowance`] may exceed it by one message, by [`GUARANTEED_BYTES`]
+//!   each, and by the short replies to requests that were admitted earlier.
 
 use crate::transport::SendReport;
 use crate::transport::wire::message::PeerMessage;
@@ -21,13 +21,14 @@ use tokio::sync::Notify;
 /// Maximum length of a frame, as between nodes.
 pub(crate) const FRAME_BYTES_MAX: usize = 64 << 20;
 
-/// A connection may always queue this much, so that clients which read nothing do not stop the others.
+/// A connection may always queue this many bytes, so that clients that read nothing do not block
+/// other clients.
 const GUARANTEED_BYTES: usize = 64 << 10;
 
-/// One connection may use this fraction of its allowance.
+/// One connection may use the shared allowance divided by this.
 const CONNECTION_PART: usize = 4;
 
-/// A reply of this length is not replaced: its refusal would save nothing.
+/// A reply up to this length is never replaced by a refusal, since that would save no memory.
 const SHORT_BYTES: usize = 512;
 
 const BUSY: Refusal = Refusal::Busy { retry_after: Duration::from_millis(10) };
@@ -41,7 +42,7 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
-    /// The bytes are also counted in `account`.
+    /// Creates an allowance of `bytes_max`. Its used bytes are also counted in `account`.
     pub(crate) fn new(bytes_max: usize, account: Option<Account>) -> Arc<Allowance> {
         Arc::new(Allowance { used_bytes: AtomicUsize::new(0), bytes_max, account })
     }
@@ -64,7 +65,7 @@ impl Allowance {
     }
 }
 
-/// See the module's documentation.
+/// The bounded queue of outgoing messages for one connection between a client and a node.
 #[derive(Debug)]
 pub(crate) struct Queue {
     /// The highest format that the other side reads.
@@ -78,7 +79,7 @@ pub(crate) struct Queue {
 #[derive(Debug, Default)]
 struct State {
     messages: VecDeque<PeerMessage>,
-    /// Of these, and of those that are being written.
+    /// The bytes of the queued messages, plus the messages that are being written.
     bytes: usize,
     is_closed: bool,
 }
@@ -117,7 +118,7 @@ impl Queue {
         report
     }
 
-    /// False while the other side should read before it gets more.
+    /// False while the queue is full, so that the other side should read before more is queued.
     pub(crate) fn has_room(&self) -> bool {
         self.allowance.permits(self.state.lock().bytes, 0)
     }
@@ -140,7 +141,8 @@ impl Queue {
         }
     }
 
-    /// Messages with this sum of [`PeerMessage::wire_bytes`] were written.
+    /// Releases the memory of written messages. `bytes` is the sum of their
+    /// [`PeerMessage::wire_bytes`].
     pub(super) fn release(&self, bytes: usize) {
         let mut state = self.state.lock();
         let bytes = bytes.min(state.bytes);
@@ -160,12 +162,13 @@ impl Queue {
     }
 }
 
-/// The refusal of a message of this length, which fits into no frame.
+/// The refusal for a message of `bytes`, which is too large for a frame.
 pub(super) fn too_large(bytes: usize) -> Refusal {
     Refusal::TooLarge { bytes: bytes as u64, bytes_max: FRAME_BYTES_MAX as u64 }
 }
 
-/// Replaces the answer in a reply by `refusal`. A write has taken effect, so that its outcome becomes unknown instead.
+/// Replaces the result in a reply by `refusal`. A write has already taken effect, so its reply
+/// becomes "maybe committed" instead.
 pub(crate) fn withhold(message: &mut PeerMessage, refusal: Refusal) {
     let PeerMessage::Reply { result, .. } = message else { return };
     match result {

@@ -68,7 +68,8 @@ fn requests() -> Samples<ForwardedRequest> {
     })
 }
 
-/// Each sample sets one flag of the node and one of the shard, so that no two flags can change places.
+/// Each sample sets one flag of the node and one of the shard, so that swapping any two flags
+/// changes the bytes.
 fn figures() -> Samples<PeerMessage> {
     let flags = [("first", 0), ("second", 1), ("third", 2), ("fourth", 3), ("fifth", 4)];
     Samples::of(flags).map(|flag| PeerMessage::Figures {
@@ -197,7 +198,7 @@ fn messages() -> Samples<PeerMessage> {
     )
 }
 
-/// A message as it is in a frame, with its length.
+/// Encodes a message as it appears in a frame, with its length prefix.
 fn encoded(message: &PeerMessage) -> Bytes {
     let mut buffer = BytesMut::new();
     message.encode(&mut buffer);
@@ -210,7 +211,8 @@ fn decoded(bytes: Vec<u8>) -> Result<PeerMessage, DecodeError> {
     PeerMessage::decode(&mut [&length[..], &bytes].concat().into())
 }
 
-/// What each frame in `bytes` was, and the messages of all.
+/// Decodes all frames in `bytes`. Returns the kind of content of each frame, and all their
+/// messages.
 fn read_frames(bytes: &[u8]) -> Result<(Vec<FrameContent>, Vec<PeerMessage>), FrameError> {
     let (mut buffer, mut assembly) = (BytesMut::from(bytes), Assembly::new(FRAME_BYTES_MAX));
     let (mut frames, mut messages) = (Vec::new(), Vec::new());

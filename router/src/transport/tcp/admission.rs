@@ -19,7 +19,7 @@ use tokio::time::timeout;
 /// Maximum number of requests that wait for a decision.
 pub(super) const JOINING_MAX: usize = 64;
 
-/// A request on which the cluster has to decide.
+/// A join request that waits for the cluster's decision.
 pub(super) struct PendingJoin {
     request: JoinRequest,
     takes_place: bool,
@@ -27,7 +27,7 @@ pub(super) struct PendingJoin {
     _permit: OwnedSemaphorePermit,
 }
 
-/// Checks what this member can decide alone.
+/// Checks the parts of a join request that this member can decide alone.
 pub(super) fn check(
     shared: &TransportCore,
     request: JoinRequest,
@@ -83,7 +83,7 @@ pub(super) async fn answer(
             }
         }
     };
-    // If it does not arrive, the node repeats its request.
+    // If the response is lost, the node retries its request.
     if let Ok(Err(error)) = timeout(shared.timing().handshake_timeout, sending).await {
         tracing::debug!(%from, %error, "the answer to a joining node was lost");
     }

@@ -20,10 +20,12 @@ use flotilla_shard::{Format, Refusal};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a connection looks for changes of the layout. Until then refusals lead its requests to a new leader.
+/// How often a client's connection checks the layout for changes. In between, refusals redirect the
+/// client's requests to a new leader.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A peer that has not answered by then counts as away.
+/// How long after its start a node waits for all peers before it admits clients. Peers that have
+/// not responded by then count as unreachable.
 const PEERS_AWAITED: Duration = Duration::from_secs(1);
 
 /// Welcomes a client whose release reads formats up to `reads`, or returns its refusal.
@@ -55,7 +57,7 @@ fn admit(
         let text = format!("{me} takes only encrypted connections: give the client certs");
         return Err(refusal(RefusalReason::NeedsCertificate, text));
     }
-    // As for a node that joins.
+    // Like a joining node, a client needs a certificate that is not bound to a node id.
     if let Some(node) = stream.certified() {
         let name = node_name(node);
         let text = format!("the client's certificate is for {name} only: create one without --id");
@@ -64,7 +66,7 @@ fn admit(
     let Some(clients) = &shared.clients else {
         return Err(refusal(RefusalReason::NotAdmitted, format!("{me} serves no clients")));
     };
-    // The cluster may have gone on without this node.
+    // Wait for the peers first: the cluster may have been recovered without this node.
     if shared.started.elapsed() < PEERS_AWAITED && !has_heard_all(&shared.peers.load()) {
         return Err(refusal(RefusalReason::NotReady, format!("{me} is starting: try again")));
     }
@@ -105,7 +107,8 @@ pub(super) fn reply(
     queue: &Queue,
     mut replies: Vec<PeerMessage>,
 ) -> SendReport {
-    // Other nodes check this for their own callers; a client cannot.
+    // This node may have been declared lost during a process pause. Nodes check that for their own
+    // callers, but a client cannot, so withhold the replies.
     if shared.pause_detector.may_be_given_up(&shared.peers) {
         let lost = Refusal::Timeout { maybe_committed: false };
         replies.iter_mut().for_each(|reply| withhold(reply, lost.clone()));

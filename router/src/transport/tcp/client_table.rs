@@ -1,9 +1,9 @@
 //! The clients without data that are connected to this node.
 //!
-//! Each connection gets a node id that no node has, so that shards reply to it as to a peer. It is never used again: replies
-//! to a connection that has ended are dropped.
+//! Each connection gets a node id that no real node has, so that shards reply to it as to a peer.
+//! The id is never reused, so replies to a closed connection are dropped.
 //!
-//! Invariant: number and memory of all clients together are bounded.
+//! Invariant: the number of clients and their total memory are bounded.
 
 use crate::transport::client_service::ClientService;
 use crate::transport::duplex::{Allowance, FRAME_BYTES_MAX, Queue};
@@ -18,16 +18,16 @@ use tokio::sync::Semaphore;
 /// Maximum number of clients of one node.
 pub(super) const CLIENTS_MAX: usize = 1024;
 
-/// Unread replies may hold this fraction of the node's budget.
+/// Unread replies may use the node's memory budget divided by this.
 const REPLIES_PART: u64 = 4;
 
 /// The id of the first connection.
 const ID_FIRST: u64 = 1 << 63;
 
-/// See the module's documentation.
+/// The table of clients without data that are connected to this node.
 pub(super) struct Clients {
     pub(super) service: Arc<dyn ClientService>,
-    /// For the long frames that are being received.
+    /// One permit per byte of the long frames that may be received at a time.
     pub(super) long_frames: Semaphore,
     runtimes: Vec<Handle>,
     replies: Arc<Allowance>,
@@ -35,7 +35,7 @@ pub(super) struct Clients {
     queues: RwLock<BTreeMap<NodeId, Arc<Queue>>>,
 }
 
-/// One client. Dropping it frees its place and its replies.
+/// One connected client. Dropping it frees its slot in the table and its queued replies.
 pub(super) struct ClientEntry {
     pub(super) clients: Arc<Clients>,
     pub(super) id: NodeId,
@@ -68,14 +68,14 @@ impl Clients {
         Some(ClientEntry { clients: self.clone(), id, queue })
     }
 
-    /// The queue of the client `id`, if that is one and it is still connected.
+    /// The queue of the client `id`. `None` if `id` is not a connected client.
     pub(super) fn queue(&self, id: NodeId) -> Option<Arc<Queue>> {
         self.queues.read().get(&id).cloned()
     }
 }
 
 impl ClientEntry {
-    /// The runtime for its connection: clients are spread over all.
+    /// The runtime for this client's connection. Clients are spread over all runtimes.
     pub(super) fn runtime(&self) -> Handle {
         let runtimes = &self.clients.runtimes;
         runtimes[(self.id.0 % runtimes.len() as u64) as usize].clone()

@@ -1,9 +1,10 @@
 //! Estimates the difference between a peer's wall clock and this node's.
 //!
-//! The peer returns the token of a keepalive together with the time of its wall clock. The error of such a
-//! sample is at most half of the round trip, so the sample with the shortest round trip counts. Samples
-//! that contradict the latest one by more than their errors are ignored: a clock was set since. Nodes on
-//! one machine share its clock, and differ by nothing when it is set.
+//! The peer echoes the token of a keepalive together with its wall clock time. The error of such a
+//! sample is at most half the round trip, so the sample with the shortest round trip is used.
+//! Samples that contradict the latest by more than their errors are ignored, because a clock was
+//! stepped since. Nodes on one machine share its clock, so their offset stays zero when it is
+//! stepped.
 //!
 //! What is absent: the consequences. The engine decides whether a node may lead.
 

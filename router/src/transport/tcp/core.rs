@@ -29,14 +29,15 @@ pub(crate) struct TransportCore {
     pub(crate) me: Identity,
     /// Read for each message, and replaced as a whole.
     pub(crate) peers: ArcSwap<PeerSet>,
-    /// Nodes that are not listed, and whose refusal was logged since the list has changed.
+    /// Nodes that are not in the node list, and whose refusal was already logged since the list
+    /// last changed.
     pub(crate) unlisted: Mutex<BTreeSet<NodeId>>,
-    /// Nodes of this cluster that are not known here yet, and when they last called.
+    /// Nodes of this cluster that are not known here yet, and when they last connected.
     pub(crate) unknown: Mutex<BTreeMap<NodeId, Instant>>,
     /// See [`TcpTransport::claim`](super::TcpTransport::claim).
     pub(crate) claim: Mutex<Option<(Instant, String)>>,
     pub(super) outranked: Mutex<StartStanding>,
-    /// Since then, more peers say that this node was removed than accept it.
+    /// Since when more peers report this node as removed than accept it.
     pub(super) removed_since: Mutex<Option<Instant>>,
     pub(super) started: Instant,
     pub(super) pause_detector: PauseDetector,
@@ -73,14 +74,14 @@ impl TaskScope {
     }
 }
 
-/// Whether other starts of this node keep it out of the cluster.
+/// Whether peers refuse this process because another process with the same node id is alive.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum StartStanding {
     /// No peer has answered.
     NotYet,
-    /// All answers since then were refusals.
+    /// All responses since this time were such refusals.
     Since(Instant),
-    /// It was welcomed, or has given up.
+    /// The question is settled: a peer has welcomed this process, or it has given up.
     Never,
 }
 
@@ -111,12 +112,14 @@ impl TransportCore {
     }
 }
 
-/// For this time after its start or a standstill, one node is enough to end a node that was given up with others. All that were lost
-/// may have returned, and are a majority of the old cluster. One that has long served may have been given up by mistake.
+/// For this long after a start or a process pause, one peer's report that the cluster was recovered
+/// without this node is enough to stop it. All lost nodes may have returned, and would be a
+/// majority of the old cluster. A node that has been serving for longer may have been declared lost
+/// by mistake.
 const RECENT_START: Duration = Duration::from_secs(60);
 
 impl TransportCore {
-    /// `peer` says that the cluster has recovered without this node.
+    /// Handles the report of `peer` that a forced recovery has declared this node lost.
     pub(super) fn was_given_up(&self, peer: &Peer, reason: &str) {
         if self.pause_detector.awake_for() >= RECENT_START {
             return self.was_removed(peer, reason);
@@ -125,8 +128,9 @@ impl TransportCore {
         self.inbound.has_left(reason);
     }
 
-    /// `peer` says that this node was removed from the cluster. Ends this node if most say so: all that it knows, or
-    /// those that have answered after a while.
+    /// Handles the report of `peer` that this node was removed from the cluster. Stops this node if
+    /// a majority says so: a majority of all known peers, or after a while of the peers that have
+    /// responded.
     pub(super) fn was_removed(&self, peer: &Peer, reason: &str) {
         peer.refuses_as_removed.store(true, Relaxed);
         let peers = self.peers.load();

@@ -41,15 +41,18 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A node asks others that it is not connected to only for this time after its own start.
+/// For this long after its own start, a node also sends inquiries to peers that it is not connected
+/// to.
 const RECENT_START: Duration = Duration::from_secs(10);
-/// A decision against a start counts for its next attempts until then.
+/// How long the refusal of a start is cached for its next connection attempts.
 const VERDICT_VALID: Duration = Duration::from_secs(1);
-/// A node that lives may be unable to accept a connection. It keeps the start of another one out for so long at most.
+/// The longest time for which a live node that does not answer inquiries blocks the admission of
+/// another node's start. A live node may be unable to accept connections.
 const ANSWER_AWAITED: Duration = Duration::from_secs(30);
 
-/// While it exists, a start is about to be admitted. The handshake may be cancelled at any moment, and the next
-/// start must not be refused for one that was given up.
+/// Guard that marks a start as about to be admitted. Dropping it clears the mark, because the
+/// handshake may be cancelled at any moment, and the next start must not be refused for an
+/// abandoned one.
 struct Candidacy<'a>(&'a Mutex<Option<Start>>);
 
 impl<'a> Candidacy<'a> {
@@ -65,17 +68,17 @@ impl Drop for Candidacy<'_> {
     }
 }
 
-/// How the new start of a peer can be asked.
+/// How to send an inquiry to the new start of a peer.
 pub(super) enum InquiryChannel<'a> {
-    /// It has called: on its connection, before the welcome.
+    /// The peer has dialed this node: use its connection, before the welcome.
     Caller(&'a mut Stream),
-    /// It has answered at this address.
+    /// This node has dialed the peer: open another connection to this address.
     Called(&'a str),
 }
 
 impl TransportCore {
-    /// Admits a peer in the start that it comes in, or finds out why not. Returns where its connection reports
-    /// signs of life.
+    /// Admits the start with which a peer connects, or fails with the reason. Returns the counter
+    /// in which the connection records its activity.
     pub(super) async fn admit(
         &self,
         peer: &Peer,
@@ -110,7 +113,7 @@ impl TransportCore {
         Ok(peer.live_starts.activity(who.start))
     }
 
-    /// Compares the start of `who` with those that were met before.
+    /// Checks a new start of `who` against the starts that were seen before.
     async fn judge_start(
         &self,
         peer: &Peer,
@@ -118,7 +121,7 @@ impl TransportCore {
         reads: Format,
         way: InquiryChannel<'_>,
     ) -> Result<(), HandshakeError> {
-        // A node that was never met has no other start.
+        // A node that was never seen before has no other start.
         let Some(known) = self.options.starts.known(who.node) else { return Ok(()) };
         let mut inquiry = Inquiry { cluster_id: self.options.cluster_id, who, met: Vec::new() };
         if !planted(Mutation::AdmitRivals) {
@@ -143,7 +146,8 @@ impl TransportCore {
         }
     }
 
-    /// Looks for another living start of `peer`, for little more than a second. Returns those that others have met.
+    /// Searches for another live start of `peer`, for little more than a second. Returns the starts
+    /// of it that other nodes have seen.
     async fn find_rival(
         &self,
         peer: &Peer,
@@ -172,7 +176,7 @@ impl TransportCore {
                         Err(rival(if place.is_empty() { address } else { place }))
                     }
                     Some(Finding::Good { met }) => Ok(met),
-                    // It is away, or of an earlier release.
+                    // The node is unreachable, or runs an earlier release.
                     Some(Finding::Later) | None => Ok(None),
                 }
             }
@@ -183,8 +187,9 @@ impl TransportCore {
         try_join_all(all).await
     }
 
-    /// Asks `other`, and waits for as long as it gives signs of life: it may be the only node that knows the original. The
-    /// timeout of the handshake ends the wait, and with it this attempt.
+    /// Sends the inquiry to `other`, and waits for as long as `other` shows activity, since it may
+    /// be the only node that knows the original process. The handshake's timeout ends the wait, and
+    /// with it this attempt.
     async fn ask_while_alive(
         &self,
         other: &Peer,
@@ -192,7 +197,7 @@ impl TransportCore {
         inquiry: &Inquiry,
         since: Instant,
     ) -> Option<Finding> {
-        // Others look at their connections for as long.
+        // The other node observes its connections for this long before it responds.
         let time = self.sign_of_life();
         let mut asking = std::pin::pin!(ask(&self.options.tls, address, inquiry));
         loop {
@@ -223,7 +228,7 @@ impl TransportCore {
                 || self.started.elapsed() < RECENT_START)
     }
 
-    /// The time within which something arrives over every living connection.
+    /// The time within which every live connection receives something.
     pub(super) fn sign_of_life(&self) -> Duration {
         let keep_alive = self.timing().keep_alive;
         keep_alive + keep_alive / 4
@@ -245,7 +250,7 @@ impl TransportCore {
         }
     }
 
-    /// Answers a question about the starts of this node or of another one.
+    /// Answers an inquiry about the starts of this node or of another node.
     pub(super) async fn find(&self, inquiry: Inquiry) -> Finding {
         let Inquiry { cluster_id, who, met } = inquiry;
         if cluster_id != self.options.cluster_id {
@@ -272,7 +277,7 @@ impl TransportCore {
         Finding::Good { met: self.options.starts.known(who.node).filter(|met| *met != who.start) }
     }
 
-    /// True if this node's directory remembers these starts of it.
+    /// True if this node's directory remembers the starts `met`.
     async fn continues(&self, met: Vec<Start>) -> bool {
         let Some(lineage) = self.options.lineage.clone() else {
             return met.iter().all(|met| met.number < self.me.start.number);
@@ -280,13 +285,14 @@ impl TransportCore {
         tokio::task::spawn_blocking(move || lineage.continues(&met)).await.unwrap_or(false)
     }
 
-    /// This node was welcomed by a peer, which ends all doubts about its own start.
+    /// Records that a peer has welcomed this process, which proves that it is not a duplicate.
     pub(super) fn was_welcomed(&self) {
         *self.outranked.lock() = StartStanding::Never;
     }
 
-    /// This node was refused because another start of it is alive. If no peer has ever welcomed it, it is the
-    /// copy, and must end. Otherwise it goes on with those who accept it.
+    /// Handles a refusal because another process with this node's id is alive. If no peer has ever
+    /// welcomed this process, it is the copy and must exit. Otherwise it continues with the peers
+    /// that accept it.
     pub(super) fn was_outranked(&self, reason: &str) {
         let mut outranked = self.outranked.lock();
         match *outranked {
@@ -302,7 +308,7 @@ impl TransportCore {
     }
 }
 
-/// Asks the node at `address`.
+/// Sends `inquiry` to the node at `address`.
 async fn ask(tls: &Tls, address: &str, inquiry: &Inquiry) -> Result<Finding, HandshakeError> {
     let mut stream = tls.dial(address).await?;
     exchange(&mut stream, inquiry).await
@@ -313,19 +319,20 @@ async fn exchange(stream: &mut Stream, inquiry: &Inquiry) -> Result<Finding, Han
     Finding::read(read_greeting(stream, 0).await?)
 }
 
-/// How often the connections of a peer are looked at while a decision waits for them.
+/// Polling interval for a peer's connections while a decision waits for activity on them.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Signs of life of one start of a peer. Exists as long as a connection with it.
+/// Counts the activity of one start of a peer. Exists for as long as there is a connection with
+/// that start.
 #[derive(Debug)]
 pub(crate) struct ActivityCounter {
     pub(super) start: Start,
-    /// Grows with everything that is received.
+    /// Incremented whenever anything is received.
     beats: AtomicU64,
 }
 
 impl ActivityCounter {
-    /// Something was received.
+    /// Records that something was received.
     pub(crate) fn beat(&self) {
         self.beats.fetch_add(1, Relaxed);
     }
@@ -337,14 +344,15 @@ pub(super) struct LiveStarts {
     counters: Mutex<Vec<Weak<ActivityCounter>>>,
     /// The start that is about to be admitted.
     pub(super) candidate: Mutex<Option<Start>>,
-    /// The last start that was judged, and when that was first tried.
+    /// The last start that was checked, and when it first tried to connect.
     pub(super) first_tried: Mutex<Option<(Start, Instant)>>,
-    /// Held during a decision. The last refusal because of another start: when, of which one, and where that is.
+    /// Locked during a decision. Holds the last refusal of a duplicate: its time, the refused
+    /// start, and the address of the live start.
     pub(super) verdict: tokio::sync::Mutex<Option<(Instant, Start, String)>>,
 }
 
 impl LiveStarts {
-    /// The signs of life of `start`, for a connection with it.
+    /// The activity counter of `start`, for a connection with it.
     pub(super) fn activity(&self, start: Start) -> Arc<ActivityCounter> {
         let mut counters = self.counters.lock();
         counters.retain(|activity| activity.strong_count() > 0);
@@ -357,15 +365,16 @@ impl LiveStarts {
         activity
     }
 
-    /// The starts that are connected, each with a number that grows with everything that it sends.
+    /// The connected starts, each with the value of its activity counter.
     pub(super) fn beats(&self) -> Vec<(Start, u64)> {
         let counters = self.counters.lock();
         let connected = counters.iter().filter_map(Weak::upgrade);
         connected.map(|activity| (activity.start, activity.beats.load(Relaxed))).collect()
     }
 
-    /// True if another start than `start` is alive: it is still connected after `time`, and something has arrived
-    /// from it meanwhile. What arrives at once may be older than its end, which closes the connection.
+    /// True if a start other than `start` is alive: it is still connected after `time`, and
+    /// something was received from it meanwhile. The wait is needed because data that arrives
+    /// immediately may predate the process's exit, which closes the connection.
     pub(super) async fn is_other_alive(&self, start: Start, time: Duration) -> bool {
         let beats = |activity: &Weak<ActivityCounter>| {
             activity.upgrade().map(|activity| activity.beats.load(Relaxed))

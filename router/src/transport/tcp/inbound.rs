@@ -6,13 +6,14 @@
 //!
 //! Invariants:
 //!
-//! * Until its handshake succeeds, a connection costs a bounded number of bytes and seconds, and there are
-//!   at most [`GREETING_MAX`] such connections. Newer ones displace them, so that strangers keep no peer out.
+//! * Until its handshake succeeds, a connection costs a bounded number of bytes and seconds, and
+//!   there are at most [`GREETING_MAX`] such connections. Newer ones displace them, so that
+//!   unauthenticated connections cannot lock a peer out.
 //! * A connection buffers at most one frame and one read.
 //! * An invalid frame closes its connection and is counted. Other connections are not affected.
 //! * Port checks and connections with another protocol do not count as refused peers.
-//! * A peer has one incoming connection per class. A newer one replaces an older one, which may be dead
-//!   without the kernel having noticed.
+//! * A peer has one incoming connection per class. A newer one replaces an older one, which may be
+//!   dead without the kernel having noticed.
 
 use super::admission::{self, PendingJoin};
 use super::client_connection;
@@ -53,9 +54,11 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// Maximum number of connections in their handshake.
 const GREETING_MAX: usize = 64;
-/// How long each of them has at least while others wait.
+/// The minimum time that a connection gets for its handshake before a waiting connection may
+/// displace it.
 const GREETING_GRACE: Duration = Duration::from_millis(100);
-/// Maximum number of nodes of which is known that their refusal was logged.
+/// Maximum number of unlisted nodes that are remembered, so that their refusals are logged only
+/// once.
 const UNLISTED_MAX: usize = 1000;
 /// Buffer space for one read.
 const READ_BYTES: usize = 64 << 10;
@@ -74,7 +77,8 @@ impl TransportCore {
         supervise(task, move || inbound.panicked(what))
     }
 
-    /// Reports the refusal of a node. One that is not known yet has joined a moment ago.
+    /// Logs and records the refusal of a node. A node that is not known yet has probably just
+    /// joined.
     fn note_refusal(&self, hello: &Hello, peer: Option<&Arc<Peer>>, refusal: &HandshakeRefusal) {
         let from = hello.from.node;
         let is_news = match peer {
@@ -101,8 +105,8 @@ impl TransportCore {
         }
     }
 
-    /// True if no refusal of `node`, which is not listed, was logged since the list has changed. Such a
-    /// node calls several times a second.
+    /// True if no refusal of the unlisted `node` was logged since the node list last changed. Such
+    /// a node reconnects several times a second.
     fn is_first_refusal(&self, node: NodeId) -> bool {
         let mut unlisted = self.unlisted.lock();
         if unlisted.len() >= UNLISTED_MAX {
@@ -156,11 +160,11 @@ pub(crate) async fn accept(shared: Arc<TransportCore>, port: Port, scope: TaskSc
 
 /// The outcome of a handshake.
 enum HandshakeOutcome {
-    /// The connection is one of this peer.
+    /// The connection belongs to this peer.
     Peer(Arc<Peer>, Class, Arc<ActivityCounter>),
     /// A new node waits for the decision of the cluster.
     Joining(PendingJoin),
-    /// The connection is that of a client without data.
+    /// The connection belongs to a client without data.
     Client(ClientEntry),
     /// The exchange is complete, and the connection is not needed.
     Answered,
@@ -193,10 +197,10 @@ async fn converse(
         Ok(_) => None,
     };
     if let Some(refusal) = refusal {
-        // A node that is only early will be accepted: after each restart, those that joined later call before
-        // this one has read the list of nodes.
+        // Do not count a node that is merely early and will be accepted. After each restart, nodes
+        // that joined later connect before this node has read the node list.
         if refusal.reason != RefusalReason::NotReady {
-            // Counted before it is sent: the other side may be gone, or may never close.
+            // Count the refusal before sending it: the other side may be gone, or may never close.
             shared.metrics.rejected_handshakes.inc();
         }
         refuse(stream, &refusal).await?;
@@ -215,7 +219,7 @@ async fn answer(
         Err(HandshakeError::Refused(_)) => return Err(MISPLACED),
         greeting => greeting?,
     };
-    // Clients get a refusal of their own.
+    // Clients without TLS get their own refusal message later.
     let is_client = greeting.kind == Kind::ClientHello;
     if shared.options.tls.is_required() && !stream.is_encrypted() && !is_client {
         return Err(HandshakeError::Refused(without_tls()));
@@ -284,7 +288,7 @@ async fn receive_hello(
         .and_then(|()| judge_format(reads, &node_name(from), shared.formats()));
     let refusal = match (judged, peer) {
         (Err(refusal), _) => refusal,
-        // If it was removed meanwhile, its reader ends at once.
+        // If the peer was removed meanwhile, its reader ends immediately.
         (Ok(()), peer) => {
             let peer = peer.expect("only peers are admitted");
             match shared.admit(peer, hello.from, reads, InquiryChannel::Caller(stream)).await {
@@ -300,7 +304,7 @@ async fn receive_hello(
     Err(HandshakeError::Refused(refusal))
 }
 
-/// The refusal of a peer because of its start. Other errors are returned.
+/// Converts an error about the peer's start into a refusal. Other errors are returned unchanged.
 fn refuse_start(error: HandshakeError) -> Result<HandshakeRefusal, HandshakeError> {
     let reason = match &error {
         HandshakeError::OldCopy(_) => RefusalReason::OldCopy,
@@ -475,8 +479,9 @@ struct KeepaliveReplies {
 }
 
 impl KeepaliveReplies {
-    /// Returns the keepalive with this token, or sends one of its own if `token` is 0. Never waits for a
-    /// dialer that does not read, and queues no second keepalive until the first one was sent.
+    /// Echoes the keepalive with this token, or sends an unsolicited one if `token` is 0. Never
+    /// blocks on a dialer that does not read, and queues no second keepalive until the first was
+    /// sent.
     fn send(&mut self, writing: &mut WriteHalf<'_>, token: u64) -> io::Result<()> {
         if self.unwritten.is_empty() {
             encode_keepalive(&mut self.unwritten, Keepalive { token, wall_us: wall_us() });

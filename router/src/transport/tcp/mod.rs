@@ -53,7 +53,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
-/// A node that takes another one for a member calls it about once a second.
+/// How long a refused connection attempt counts as recent. A node that takes this node for its peer
+/// reconnects about once a second.
 const CLAIM_VALID: Duration = Duration::from_secs(10);
 
 /// Connections to peers over TCP.
@@ -139,14 +140,14 @@ impl TcpTransport {
         self.set_nodes(peers, &BTreeSet::new());
     }
 
-    /// As [`TcpTransport::set_peers`], with the nodes that have `left` the cluster: one that calls is refused
-    /// with that reason, and ends.
+    /// Like [`TcpTransport::set_peers`], and also sets the nodes that have `left` the cluster. If
+    /// such a node connects, it is refused with that reason, and stops.
     pub fn set_nodes(&self, peers: BTreeMap<NodeId, PeerAddress>, left: &BTreeSet<NodeId>) {
         self.set_members(peers, left, false);
     }
 
-    /// As [`TcpTransport::set_nodes`]. If the cluster `has_recovered` from the loss of most nodes, one that has left ends
-    /// at once when it calls: others of them may accept it.
+    /// Like [`TcpTransport::set_nodes`]. If the cluster `has_recovered` from a quorum loss, a node
+    /// that has left stops at the first refusal, because other lost nodes might still accept it.
     pub fn set_members(
         &self,
         peers: BTreeMap<NodeId, PeerAddress>,
@@ -156,7 +157,8 @@ impl TcpTransport {
         self.tasks.lock().set_peers(&self.shared, &peers, left, has_recovered);
     }
 
-    /// Nodes of this cluster that call and are not listed here: this node has missed that they joined.
+    /// Nodes of this cluster that have recently tried to connect but are not listed here, because
+    /// this node missed that they joined.
     pub fn unknown(&self) -> Vec<NodeId> {
         let (peers, unknown) = (self.shared.peers.load(), self.shared.unknown.lock());
         let calls = unknown.iter().filter(|(_, at)| at.elapsed() < CLAIM_VALID);
@@ -164,12 +166,14 @@ impl TcpTransport {
         nodes.filter(|node| peers.standing(*node) == Standing::Unknown).collect()
     }
 
-    /// True once every peer has answered since the start, or could not be reached. One that is silent may never be.
+    /// True once every peer has responded since the start, or was found unreachable. With a peer
+    /// that stays silent, this may never become true.
     pub fn has_heard_all(&self) -> bool {
         process_pause::has_heard_all(&self.shared.peers.load())
     }
 
-    /// What a node of another cluster said that takes this one for a member, if one has called lately.
+    /// A message for operators if a node of another cluster has recently tried to connect, taking
+    /// this node for one of its members.
     pub fn claim(&self) -> Option<String> {
         let claim = self.shared.claim.lock();
         let recent = claim.as_ref().filter(|(at, _)| at.elapsed() < CLAIM_VALID);

@@ -18,11 +18,11 @@ use std::time::Duration;
 pub struct TransportOptions {
     /// This node.
     pub me: NodeId,
-    /// The incarnation of its data directory.
+    /// The incarnation of this node's data directory.
     pub incarnation: u64,
-    /// The number of the present start of that directory.
+    /// The number of the current start, as counted in the data directory.
     pub boot: u64,
-    /// The id of its cluster.
+    /// The id of this node's cluster.
     pub cluster_id: u128,
     /// The peers at the start; see [`TcpTransport::set_peers`](super::TcpTransport::set_peers). An entry for this node is ignored.
     pub peers: BTreeMap<NodeId, PeerAddress>,
@@ -43,17 +43,19 @@ pub struct TransportOptions {
     pub liveness_frame_bytes: usize,
     /// Target length of bulk frames. One longer message still makes one frame.
     pub bulk_frame_bytes: usize,
-    /// The format to which the cluster has risen. Peers whose release does not read it are refused.
+    /// The format to which the cluster is upgraded. Peers whose release does not read it are
+    /// refused.
     pub format_risen: Arc<AtomicU8>,
     /// The last known start of each node.
     pub starts: Arc<Starts>,
-    /// The present start of this node, as its directory remembers it. `None`: drawn from `boot`.
+    /// The current start of this node, as stored in its directory. With `None`, a start is
+    /// generated from `boot`.
     pub start: Option<Start>,
-    /// What this node's directory remembers about its own starts. `None`: their numbers decide.
+    /// The start history in this node's directory. With `None`, only start numbers are compared.
     pub lineage: Option<Arc<dyn OwnStartHistory>>,
-    /// Settings of this node that others should have too.
+    /// This node's values of the settings that should be the same on all nodes.
     pub settings: SharedSettings,
-    /// Protects the connections.
+    /// TLS configuration for the connections.
     pub tls: Tls,
     /// Memory account for the bytes in all outboxes.
     pub outbox_account: Option<Account>,
@@ -67,7 +69,7 @@ pub struct PeerAddress {
     /// `host:port`. May differ from the address at the bootstrap. Empty: unknown, so that the peer is not
     /// dialed; it may connect to this node.
     pub address: String,
-    /// The incarnation of its data directory.
+    /// The incarnation of the peer's data directory.
     pub incarnation: u64,
 }
 
@@ -157,7 +159,7 @@ pub struct TransportTiming {
     pub silence_max: Duration,
     /// Timeout for connecting and the handshake together.
     pub handshake_timeout: Duration,
-    /// Time within which the cluster must decide on a new node: it writes to its node list.
+    /// Timeout for the cluster's decision on a joining node, which is a write to the node list.
     pub admission_timeout: Duration,
     /// First pause before reconnecting. Each further pause is twice as long.
     pub reconnect_min: Duration,

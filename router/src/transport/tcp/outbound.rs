@@ -46,7 +46,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// Bytes that are encoded before each write.
 const WRITE_BYTES: usize = 256 << 10;
-/// Share of a buffer for pieces of a large message.
+/// The bytes per write that are given to pieces of a large message.
 const PIECES_BYTES: usize = 128 << 10;
 /// Limit for unsent data in the kernel.
 #[cfg(target_os = "linux")]
@@ -69,10 +69,11 @@ pub(crate) async fn run(shared: Arc<TransportCore>, peer: Arc<Peer>, class: Clas
     while let Some(address) = next_address(&mut addresses).await {
         let dialed = tokio::select! {
             dialed = dial(&shared, &peer, class, &address) => dialed,
-            // The attempt may take long, and the old address is of no use.
+            // The address has changed. Abandon the attempt at the old address, which may take long.
             Ok(()) = addresses.changed() => continue,
         };
-        // The answer may be the first sign of a standstill.
+        // Check for a process pause first: the peer's response may be the first thing handled after
+        // one.
         shared.pause_detector.note_running(&shared.peers);
         match dialed {
             Ok((stream, answered, reads, activity)) => {
@@ -117,11 +118,11 @@ pub(crate) async fn run(shared: Arc<TransportCore>, peer: Arc<Peer>, class: Clas
             Ok(()) = addresses.changed() => backoff = timing.reconnect_min,
         }
     }
-    // Replies are queued without a connection too.
+    // Close the queue, since it accepts replies even without a connection.
     peer.outbox.close_class(class);
 }
 
-/// True if the peer may still say whether it accepts this node.
+/// True if the error leaves open whether the peer accepts this node.
 fn is_undecided(error: &HandshakeError) -> bool {
     match error {
         HandshakeError::TimedOut => true,
@@ -162,8 +163,8 @@ async fn dial(
     dialed.await.unwrap_or(Err(HandshakeError::TimedOut))
 }
 
-/// The dialer's side of the handshake. The acceptor may ask about the starts of this node before it answers.
-/// Returns its identity and the highest format that it reads.
+/// The dialer's side of the handshake. The acceptor may send an inquiry about this node's starts
+/// before it responds. Returns the acceptor's identity and the highest format that it reads.
 async fn introduce(
     shared: &TransportCore,
     stream: &mut Stream,
@@ -285,14 +286,14 @@ struct Writer<'a> {
     class: Class,
     cut: FrameLimits,
     batch: VecDeque<PeerMessage>,
-    /// To be sent in pieces after the batch.
+    /// The next large message, to be sent in pieces after the batch.
     next_large: Option<PeerMessage>,
-    /// Now being sent in pieces.
+    /// The large message that is currently being sent in pieces.
     large: Option<FragmentedMessage>,
     buffer: BytesMut,
     /// Number of bytes of `buffer` that the socket has taken.
     written: usize,
-    /// Requests in `buffer`: the end of the frame, and the id.
+    /// The requests in `buffer`, each as the offset at which its frame ends and its id.
     requests: Vec<(usize, u64)>,
 }
 
@@ -346,7 +347,7 @@ impl<'a> Writer<'a> {
                     Err(error) => return error,
                 }
             }
-            // A TLS session may still hold the end.
+            // Flush, because a TLS session may still buffer the last bytes.
             if let Err(error) = socket.flush().await {
                 return error;
             }
@@ -361,7 +362,8 @@ impl<'a> Writer<'a> {
         encode_keepalive(&mut self.buffer, keepalive);
     }
 
-    /// Takes messages from the outbox unless some are left. False: there is nothing to write.
+    /// Takes messages from the outbox, unless the writer still has some. Returns false if there is
+    /// nothing to write.
     fn take(&mut self) -> bool {
         if !self.batch.is_empty() || self.next_large.is_some() {
             return true;
@@ -431,8 +433,8 @@ impl<'a> Writer<'a> {
         0
     }
 
-    /// Encodes one piece. Returns the memory cost of the message with its last piece, else 0; `None`: there
-    /// is none.
+    /// Encodes the next piece of the large message. Returns the message's memory cost for the last
+    /// piece, 0 for earlier pieces, and `None` if no large message is being sent.
     fn encode_piece(&mut self) -> Option<usize> {
         let large = self.large.as_mut()?;
         let length = large.bytes.len().min(self.cut.target_bytes);
@@ -463,7 +465,8 @@ impl<'a> Writer<'a> {
                 self.shared.inbound.receive(node, vec![reply]);
             }
             PeerMessage::Reply { id, result } => {
-                // A write has taken effect: only a read may be refused afterwards.
+                // A write has already taken effect, so report "maybe committed". Only a read may be
+                // refused afterwards.
                 let refusal = match result {
                     Ok(Answer::Written(_)) => Refusal::Timeout { maybe_committed: true },
                     _ => too_large,

@@ -26,7 +26,7 @@ use tokio::sync::Notify;
 
 pub(crate) struct Outbox {
     bytes_max: usize,
-    /// Longer data messages are sent in pieces.
+    /// Data messages longer than this are sent in pieces.
     large_bytes: usize,
     account: Option<Account>,
     queues: Mutex<[Queue; Class::COUNT]>,
@@ -49,9 +49,9 @@ struct Queue {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
-    /// No connection. Replies are queued, because their senders wait and their requests arrived on another
-    /// connection. Other messages are refused: Raft messages would be stale later, and requests may find
-    /// another way.
+    /// There is no connection. Replies are still queued, because their requests arrived on another
+    /// connection and the requesters are waiting. Other messages are refused: Raft messages would
+    /// be stale later, and requests can be routed elsewhere.
     #[default]
     Away,
     Connected,
@@ -118,7 +118,7 @@ impl Outbox {
         }
     }
 
-    /// Queues messages up to the limit. The others are in the report.
+    /// Queues messages up to the byte limit. The report lists the messages that were refused.
     pub(crate) fn push(&self, messages: Vec<PeerMessage>) -> SendReport {
         let mut report = SendReport::default();
         let mut added_bytes = 0;
@@ -158,7 +158,8 @@ impl Outbox {
     /// Moves all queued messages into `taken`, which must be empty. Also moves the first large message into
     /// `large` if the writer has none; it must be sent after `taken`.
     ///
-    /// False: the writer holds nothing, and [`Outbox::wait`] returns at the next message.
+    /// Returns false if the writer has nothing to send. [`Outbox::wait`] then returns at the next
+    /// message.
     pub(crate) fn take(
         &self,
         class: Class,
@@ -177,8 +178,8 @@ impl Outbox {
         !queue.writer_sleeps
     }
 
-    /// A large message of this group was sent or dropped, so that later messages of the group need not
-    /// wait.
+    /// Records that a large message of `group` was sent or dropped, so that later messages of the
+    /// group need not wait for it.
     pub(crate) fn large_left(&self, class: Class, group: Option<GroupId>) {
         if let Some(group) = group {
             self.queues.lock()[class as usize].forget_large(group);
@@ -320,7 +321,7 @@ mod tests {
             let writer = scope.spawn(|| {
                 // The writer owns the sender, so that its panic ends the wait for a report.
                 let (report, mut taken, mut large) = (report, VecDeque::new(), None);
-                // It polls without a pause, to take a message while the push is still under way.
+                // Poll without pausing, to take a message while its push is still in progress.
                 while !is_over.load(Ordering::Acquire) {
                     outbox.take(Class::Data, &mut taken, &mut large, false);
                     for message in taken.drain(..) {
@@ -342,7 +343,7 @@ mod tests {
         assert_eq!(account.used_bytes(), 0);
     }
 
-    /// The request came while the peer ran a newer release than now.
+    /// The request arrived before the peer was rolled back to an older release.
     #[test]
     fn queued_replies_are_converted_for_an_older_release() {
         let outbox = Outbox::new(1 << 20, 64 << 10, None, PeerMetrics::new());

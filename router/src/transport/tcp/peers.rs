@@ -18,13 +18,13 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
-/// The peers at one time.
+/// A snapshot of the transport's peers.
 #[derive(Default)]
 pub(crate) struct PeerSet {
     pub(crate) listed: BTreeMap<NodeId, Arc<Peer>>,
     /// Nodes that have left the cluster.
     pub(super) removed: BTreeSet<NodeId>,
-    /// The cluster has gone on after the loss of most nodes.
+    /// True if the cluster has been through a forced recovery.
     pub(super) has_recovered: bool,
 }
 
@@ -44,7 +44,8 @@ impl PeerSet {
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
     pub(crate) incarnation: u64,
-    /// Empty: not known yet. `None`: the node is no longer a peer, and all tasks end.
+    /// The peer's address, which is empty if not known yet. `None` means that the node is no longer
+    /// a peer, which ends all its tasks.
     pub(super) address: watch::Sender<Option<String>>,
     pub(crate) outbox: Outbox,
     /// Index of the runtime on which all tasks of this peer run.
@@ -54,11 +55,12 @@ pub(crate) struct Peer {
     pub(crate) came_back: [Notify; Class::COUNT],
     /// By class: ends the reader of a connection that was replaced by a newer one.
     pub(super) readers: Mutex<[Reader; Class::COUNT]>,
-    /// The highest format that it reads, from its last handshake; 0 before the first.
+    /// The highest format that the peer reads, from its last handshake. 0 before the first.
     pub(super) reads: AtomicU8,
-    /// Its last answer was that this node was removed from the cluster.
+    /// True if the peer's last response was that this node was removed from the cluster.
     pub(super) refuses_as_removed: AtomicBool,
-    /// It has answered, or its port was closed: it is known whether it accepts this node.
+    /// True once the peer has responded or its port was found closed, so that it is known whether
+    /// it accepts this node.
     pub(super) was_heard: AtomicBool,
     pub(super) live_starts: LiveStarts,
     pub(super) status: Mutex<Status>,
@@ -67,9 +69,9 @@ pub(crate) struct Peer {
 /// The reader of an incoming connection.
 #[derive(Default)]
 pub(super) struct Reader {
-    /// The start of the peer that has opened it; `None`: there was none yet.
+    /// The start of the peer that opened the connection. `None` if there was no connection yet.
     start: Option<Start>,
-    /// Ends it.
+    /// Signal that stops the reader.
     end: Arc<Notify>,
 }
 
@@ -92,7 +94,7 @@ impl Peer {
         end
     }
 
-    /// Ends the readers of other starts than this one.
+    /// Stops the readers of connections from any start other than `start`.
     pub(super) fn end_readers_but(&self, start: Start) {
         let readers = self.readers.lock();
         let others = readers.iter().filter(|reader| reader.start != Some(start));
@@ -101,7 +103,7 @@ impl Peer {
 
     /// Returns once the node is no longer a peer.
     pub(crate) async fn removed(&self) {
-        // The sender is a part of this value, so it exists.
+        // Cannot fail: `self` owns the sender.
         let _ = self.address.subscribe().wait_for(Option::is_none).await;
     }
 

@@ -1,12 +1,14 @@
-//! Detects that the whole process was paused, for example with its virtual machine. The cluster may have given this node
-//! up in the meantime, so results are withheld from callers until the peers have answered again.
+//! Detects that the whole process was paused, for example with its virtual machine. The cluster may
+//! have declared this node lost in the meantime, so results are withheld from callers until the
+//! peers have responded again.
 //!
 //! The pause is measured by the wall clock, because monotonic clocks stop while a machine is suspended. A wall clock that
 //! is set forward looks like a pause, and delays responses once.
 //!
-//! Invariant: the first thread that asks after a pause detects it, so the order in which threads resume does not matter.
+//! Invariant: the first thread that checks after a pause detects it, so the order in which threads
+//! resume does not matter.
 //!
-//! What is absent: stopping a node that was given up (see [`core`](super::core)).
+//! What is absent: stopping a node that was declared lost (see [`core`](super::core)).
 
 use super::clock::wall_us;
 use super::peers::PeerSet;
@@ -18,23 +20,25 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How often the process notes that it runs.
+/// How often the process records that it is running.
 const INTERVAL: LongWait = LongWait::from_secs(1);
 
-/// After such a pause the process has stood still. Nodes are given up after ten seconds of silence at the earliest.
+/// A gap of at least this length counts as a process pause. Nodes are declared lost after ten
+/// seconds of silence at the earliest.
 const PAUSE_MIN: LongWait = LongWait::from_secs(8);
 
-/// A peer that has not answered by then counts as away. Only the next keepalive may show that it has closed the connection.
+/// How long to wait for the peers after a pause, before silent peers count as unreachable. Only the
+/// next keepalive may reveal that a peer has closed the connection.
 const PEERS_AWAITED: Duration = Duration::from_secs(3);
 
-/// When the process last ran, and whether it has heard of its peers since it stood still.
+/// Tracks when the process last ran, and whether it has heard from its peers since its last pause.
 pub(crate) struct PauseDetector {
-    /// Microseconds since the Unix epoch.
+    /// When the process last ran, in microseconds since the Unix epoch.
     ran_at_us: AtomicU64,
-    /// The process began, or went on after a standstill.
+    /// When the process started or last resumed from a pause.
     woke_at: Mutex<Instant>,
     awaits_peers: AtomicBool,
-    /// A peer has said that the cluster has gone on without this node.
+    /// True if a peer has reported that the cluster was recovered without this node.
     pub(super) is_given_up: AtomicBool,
 }
 
@@ -48,7 +52,7 @@ impl PauseDetector {
         }
     }
 
-    /// The time since the start of the process, or since its last standstill.
+    /// The time since the process started or last resumed from a pause.
     pub(super) fn awake_for(&self) -> Duration {
         self.woke_at.lock().elapsed()
     }
@@ -58,7 +62,7 @@ impl PauseDetector {
             >= PAUSE_MIN.get()
     }
 
-    /// Notes that the process runs, until the task is cancelled.
+    /// Periodically records that the process is running, until the task is cancelled.
     pub(super) async fn watch(&self, peers: &ArcSwap<PeerSet>) {
         loop {
             sleep(INTERVAL.get()).await;
@@ -66,7 +70,8 @@ impl PauseDetector {
         }
     }
 
-    /// The process runs. If it stood still before, what its peers have said until then no longer counts.
+    /// Records that the process is running. After a pause, all earlier responses of the peers are
+    /// disregarded.
     pub(super) fn note_running(&self, peers: &ArcSwap<PeerSet>) {
         let mut woke_at = self.woke_at.lock();
         if self.was_paused() {
@@ -94,7 +99,8 @@ impl PauseDetector {
     }
 }
 
-/// True once every peer has answered since the start or the last standstill, or could not be reached.
+/// True once every peer has responded since the start or the last process pause, or could not be
+/// reached.
 pub(super) fn has_heard_all(peers: &PeerSet) -> bool {
     peers.listed.values().all(|peer| peer.was_heard.load(Acquire) || peer.address().is_empty())
 }

@@ -19,7 +19,7 @@ pub struct PeerStatus {
     pub connected: [bool; Class::COUNT],
     /// Whether the peer's connections to this node are open, in the same order.
     pub inbound: [bool; Class::COUNT],
-    /// The start number of its directory at the last handshake; `None` before the first.
+    /// The peer's start number at the last handshake. `None` before the first.
     pub boot: Option<u64>,
     /// The peer's wall clock minus this node's, in microseconds, measured by round trips; `None` without a
     /// connection.

@@ -26,7 +26,8 @@ pub(super) struct PeerTasks {
     runtimes: Vec<Handle>,
     /// `None` once the transport has stopped.
     scope: Option<TaskScope>,
-    /// By node and class: the last writer, which a later one waits for.
+    /// The latest writer task for each node and class. A new writer waits until its predecessor has
+    /// ended.
     writers: BTreeMap<(NodeId, Class), JoinHandle<()>>,
 }
 
@@ -35,7 +36,7 @@ impl PeerTasks {
         PeerTasks { runtimes, scope: Some(scope), writers: BTreeMap::new() }
     }
 
-    /// Starts nothing from now on.
+    /// Prevents any further task from being started.
     pub(super) fn stop(&mut self) {
         self.scope = None;
     }
@@ -121,7 +122,7 @@ impl PeerTasks {
             let writer = outbound::run(shared.clone(), peer.clone(), class);
             let writer = shared.watch("the writer of a peer connection", async move {
                 if let Some(former) = former {
-                    // An error means that it was cancelled, so that it has ended too.
+                    // An error means that the former writer was cancelled, so it has ended too.
                     let _ = former.await;
                 }
                 writer.await;

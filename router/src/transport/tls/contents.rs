@@ -10,12 +10,13 @@ use rustls::sign::SigningKey;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-/// The certificate of the node, and those between it and the authority. The names are those of the files in a secret of
-/// Kubernetes.
+/// The file with the node's certificate and the intermediate certificates up to the certificate
+/// authority. The file names are those of a Kubernetes TLS secret.
 pub const CERTIFICATE: &str = "tls.crt";
-/// The private key of the certificate.
+/// The file with the private key of the certificate.
 pub const KEY: &str = "tls.key";
-/// The authorities that the node trusts; several while they are exchanged.
+/// The file with the certificate authorities that the node trusts. It has several during a CA
+/// rotation.
 pub const AUTHORITIES: &str = "ca.crt";
 
 /// Why certificates cannot be used.
@@ -39,7 +40,7 @@ impl CertsError {
     }
 }
 
-/// The bytes of the three files.
+/// The contents of the certificate, key and CA files.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Contents {
     /// [`CERTIFICATE`].
@@ -55,9 +56,9 @@ pub(super) struct Certificates {
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) key: PrivateKeyDer<'static>,
     pub(super) authorities: RootCertStore,
-    /// The same with their times of validity, which the store drops.
+    /// The CA certificates themselves, with their validity periods, which `RootCertStore` drops.
     pub(super) authority_certificates: Vec<CertificateDer<'static>>,
-    /// The end of the validity of the first one.
+    /// When the first certificate of the chain expires.
     pub(super) expires: SystemTime,
 }
 
@@ -74,10 +75,12 @@ impl Contents {
     }
 }
 
-/// A PEM file without what editors and `cat` do to it: UTF-16, byte order marks, carriage returns, indentation, and a
-/// missing line end between two parts. PEM parsers silently skip a part whose first line has any of these.
+/// Normalizes a PEM file by undoing what editors and `cat` do to it: UTF-16, byte order marks,
+/// carriage returns, indentation, and a missing newline between two sections. PEM parsers silently
+/// skip a section whose first line has any of these.
 pub fn plain_pem(file: &[u8]) -> Vec<u8> {
-    // PEM is ASCII. Without the other bytes, marks are gone and UTF-16 has become ASCII too.
+    // PEM is ASCII. Dropping all other bytes and NULs removes byte order marks and turns UTF-16
+    // into ASCII.
     let letters = file.iter().filter(|byte| byte.is_ascii() && **byte != 0);
     let text: String = letters.map(|byte| char::from(*byte)).collect();
     let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
@@ -89,7 +92,7 @@ pub fn plain_pem(file: &[u8]) -> Vec<u8> {
 ///
 /// # Errors
 ///
-/// What is wrong and what to do, as the words that follow the name of the file.
+/// A message that says what is wrong and what to do, phrased to follow the file's name.
 pub fn signing_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, String> {
     rustls::crypto::ring::sign::any_supported_type(&private_key(pem)?).map_err(|_| {
         "has a key of an unsupported kind: use RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519".to_owned()
@@ -108,7 +111,7 @@ fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     })
 }
 
-/// The authorities in the file of that name.
+/// Parses the certificate authorities in the contents of `ca.crt`.
 pub(super) fn store(pem: &[u8]) -> Result<RootCertStore, CertsError> {
     let mut store = RootCertStore::empty();
     for certificate in certificates(AUTHORITIES, pem)? {

@@ -17,9 +17,9 @@ const VERSION: u8 = 0xa0;
 fn fields(mut certificate: &[u8]) -> Option<[&[u8]; 3]> {
     let mut signed = take(&mut certificate, SEQUENCE)?;
     let mut fields = take(&mut signed, SEQUENCE)?;
-    // Version 1 has no such field.
+    // The version field is optional: version 1 certificates lack it.
     take(&mut fields, VERSION);
-    // Serial number, algorithm.
+    // Skip the serial number and the signature algorithm.
     for tag in [INTEGER, SEQUENCE] {
         take(&mut fields, tag)?;
     }
@@ -27,7 +27,7 @@ fn fields(mut certificate: &[u8]) -> Option<[&[u8]; 3]> {
     Some([next()?, next()?, next()?])
 }
 
-/// The encoded names of a certificate in DER. `None` if that is malformed.
+/// The encoded issuer and subject of a certificate in DER. `None` if the certificate is malformed.
 pub(super) fn issuer_and_subject(certificate: &[u8]) -> Option<(&[u8], &[u8])> {
     fields(certificate).map(|[issuer, _, subject]| (issuer, subject))
 }

@@ -1,8 +1,9 @@
 //! TLS of a node's connections: to other nodes, to clients, and to operators.
 //!
-//! A node has a certificate, its key, and the authorities that it trusts: see [`contents`]. Between
-//! nodes both sides show a certificate ([`nodes`]); clients verify that of the node, and may show one of a user
-//! ([`users`]). A node verifies its own as they will ([`own_certificate`]), also before it takes up a new one ([`renewal`]).
+//! A node has a certificate, its key, and the certificate authorities that it trusts: see
+//! [`contents`]. Nodes use mutual TLS with each other ([`nodes`]). Clients verify the node's
+//! certificate, and may present a user certificate ([`users`]). A node verifies its own certificate
+//! as its peers will ([`own_certificate`]), also before it switches to a new one ([`renewal`]).
 //!
 //! Invariants:
 //!
@@ -43,11 +44,12 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use users::ClientVerifier;
 
-/// A TLS session begins with this byte, and no other protocol of the node does.
+/// The first byte of a TLS handshake. No other protocol of the node begins with it.
 const HANDSHAKE: u8 = 0x16;
 /// How long a client may take for its handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// For how long a node tries TLS where plain text is permitted too.
+/// Timeout for a TLS handshake with a peer before falling back to plain text, where that is
+/// permitted.
 const ATTEMPT_MAX: Duration = Duration::from_secs(1);
 
 /// Reads the present certificates.
@@ -66,32 +68,33 @@ struct TlsState {
     warnings: ArcSwap<Vec<String>>,
 }
 
-/// What follows from the present certificates.
+/// The TLS configurations derived from the current certificates.
 struct Configs {
     contents: Contents,
     own: OwnCertificate,
-    /// For nodes that call.
+    /// The server configuration for incoming connections from other nodes.
     nodes: Arc<ServerConfig>,
-    /// For calls to other nodes.
+    /// The client configuration for outgoing connections to other nodes.
     calls: Arc<ClientConfig>,
-    /// For clients and operators.
+    /// The server configuration for clients and operators.
     clients: Arc<ServerConfig>,
-    /// Knows the users of their certificates.
+    /// Maps client certificates to users.
     guests: Arc<ClientVerifier>,
 }
 
 /// Who connects to a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Callers {
-    /// Nodes of the same cluster: they must show a certificate.
+    /// Nodes of the same cluster, which must present a certificate.
     Nodes,
     /// Clients and operators.
     Clients,
 }
 
 impl Tls {
-    /// Uses the certificates that `read` returns, now and later, for a node of `cluster`. If `permits_plain`, its ports
-    /// take plain text too, and the node falls back to it.
+    /// Uses the certificates that `read` returns, now and on later reloads, for a node of
+    /// `cluster`. With `permits_plain`, the node's ports accept plain text too, and its outgoing
+    /// connections fall back to it.
     ///
     /// # Errors
     ///
@@ -123,17 +126,19 @@ impl Tls {
         self.0.is_some()
     }
 
-    /// The earliest end among the node's certificate, its intermediates and its authority.
+    /// The earliest expiry among the node's certificate, its intermediates and its certificate
+    /// authority.
     pub fn expires(&self) -> Option<SystemTime> {
         Some(self.0.as_ref()?.current.load().own.expires())
     }
 
-    /// A sentence for the operator if that end is near.
+    /// A warning for the operator if the node's certificate chain expires soon.
     pub fn reminder(&self) -> Option<String> {
         self.0.as_ref()?.current.load().own.reminder()
     }
 
-    /// All reasons for which other nodes or clients would refuse the certificate now, if `node` shows it.
+    /// All reasons for which other nodes or clients would refuse the certificate now, if `node`
+    /// presented it.
     pub fn objections(&self, node: Option<NodeId>) -> Vec<Objection> {
         self.0.as_ref().map(|it| it.current.load().own.objections(node)).unwrap_or_default()
     }
@@ -143,8 +148,9 @@ impl Tls {
         self.0.as_ref().is_some_and(|it| !it.current.load().own.names_host(host))
     }
 
-    /// Takes a connection that was accepted. Plain text is returned as it is: if it is not permitted, the caller
-    /// refuses it in the protocol of the port.
+    /// Completes the TLS handshake of an accepted connection, if it begins one. A plain-text
+    /// connection is returned as it is: if that is not permitted, the caller refuses it in the
+    /// port's own protocol.
     ///
     /// # Errors
     ///
@@ -187,7 +193,7 @@ impl Tls {
         Ok(session.into())
     }
 
-    /// Connects to another node of the cluster, without a delay for small messages.
+    /// Connects to another node of the cluster, with `TCP_NODELAY` set.
     ///
     /// # Errors
     ///
@@ -243,7 +249,8 @@ impl Configs {
             .with_client_cert_verifier(verifier.clone())
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(unusable)?;
-        // Connections between nodes last, and a ticket would be one more write.
+        // Send no session tickets: connections between nodes are long-lived, and a ticket would be
+        // an extra write.
         nodes.send_tls13_tickets = 0;
         let calls = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -271,7 +278,7 @@ impl Configs {
     }
 }
 
-/// The algorithms.
+/// The cryptography provider for rustls.
 #[expect(
     deprecated,
     reason = "the provider with post-quantum algorithms needs more than a C compiler to build"
@@ -285,7 +292,7 @@ fn provider() -> Arc<CryptoProvider> {
 ///
 /// # Errors
 ///
-/// [`CertsError`] if they cannot be used.
+/// [`CertsError`] if the certificate authorities cannot be used.
 pub fn client(authorities: &[u8]) -> Result<Arc<ClientConfig>, CertsError> {
     client_with(&Contents { authorities: authorities.to_vec(), ..Contents::default() })
 }
@@ -314,7 +321,7 @@ mod tests {
     use parking_lot::Mutex;
     use rcgen::{CertificateParams, IsCa, Issuer, KeyPair, SanType};
 
-    /// Files whose certificate is signed by an authority of their own.
+    /// Certificate files for `uri`, signed by a newly created certificate authority.
     fn files(uri: &str) -> Contents {
         let [authority, node] = [(); 2].map(|()| KeyPair::generate().unwrap());
         let mut params = CertificateParams::default();

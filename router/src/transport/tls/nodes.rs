@@ -1,10 +1,12 @@
 //! How nodes verify each other's certificates.
 //!
-//! A certificate of a node has the address `flotilla://CLUSTER/node`, or `flotilla://CLUSTER/node/3` for one node
-//! only. Host names do not count: they change, and a node that joins has no id yet.
+//! A node certificate has the URI `flotilla://CLUSTER/node`, or `flotilla://CLUSTER/node/3` if it
+//! is bound to one node. Host names are ignored, because they change. The form without an id exists
+//! because a joining node has no id yet.
 //!
-//! Expired certificates work for another month, and those of the future at once: a restart at night must not cost
-//! the majority, and clocks are compared over these very connections.
+//! Expired certificates are accepted for another month, and certificates that are not yet valid
+//! immediately. A restart at night must not cost the quorum, and clocks are compared over these
+//! very connections.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -24,13 +26,13 @@ use std::time::Duration;
 /// For how long an expired certificate still works.
 const GRACE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// Verifies the certificates of nodes that call, and of those that are called.
+/// Verifies the certificates of other nodes, on both incoming and outgoing connections.
 #[derive(Debug)]
 pub(super) struct Verifier {
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
     callers: Arc<dyn ClientCertVerifier>,
-    /// The address of any node of the cluster.
+    /// The URI that identifies any node of the cluster.
     name: String,
 }
 
@@ -68,7 +70,8 @@ impl Verifier {
         leniently(now, |now| self.verify_chain_at(end_entity, intermediates, now))
     }
 
-    /// The same as clients do it: all of the chain must be valid at `now`.
+    /// Verifies the certificate chain strictly, as clients do: the whole chain must be valid at
+    /// `now`.
     pub(super) fn verify_chain_at(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -80,7 +83,7 @@ impl Verifier {
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)
     }
 
-    /// Refuses certificates that the authority has given to others than nodes of the cluster.
+    /// Refuses certificates that the authority has issued to anyone but nodes of this cluster.
     pub(super) fn check_name(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         match names(certificate)?.iter().any(|name| place(&self.name, name).is_some()) {
             true => Ok(()),
@@ -89,19 +92,21 @@ impl Verifier {
     }
 }
 
-/// The address of any node of `cluster`.
+/// The certificate URI that identifies any node of `cluster`.
 pub(super) fn name_of(cluster: &str) -> String {
     format!("flotilla://{cluster}/node")
 }
 
-/// The addresses (URI) in a certificate.
+/// The URI names in a certificate.
 pub(super) fn names(certificate: &CertificateDer<'_>) -> Result<Vec<String>, Error> {
     let parsed = webpki::EndEntityCert::try_from(certificate)
         .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
     Ok(parsed.valid_uri_names().map(str::to_owned).collect())
 }
 
-/// For which node of the cluster with the address `any` a certificate with the address `name` is: 0 for all of them.
+/// Parses the node id from the certificate URI `name`, given the cluster's generic node URI `any`.
+/// Returns 0 if the certificate is valid for all nodes, and `None` if it is not a node URI of the
+/// cluster.
 fn place(any: &str, name: &str) -> Option<u64> {
     match name.strip_prefix(any)? {
         "" => Some(0),
@@ -109,14 +114,15 @@ fn place(any: &str, name: &str) -> Option<u64> {
     }
 }
 
-/// The node of `cluster` for which `certificate` is, if it is for one only.
+/// The node of `cluster` to which `certificate` is bound, if it is bound to a single node.
 pub(super) fn node_of(certificate: &CertificateDer<'_>, cluster: &str) -> Option<u64> {
     let (names, any) = (names(certificate).ok()?, name_of(cluster));
     let places: Vec<u64> = names.iter().filter_map(|name| place(&any, name)).collect();
     places.iter().min().copied().filter(|node| *node > 0)
 }
 
-/// Verifies a certificate now, or at the end of its validity if that was not long ago.
+/// Verifies a certificate at `now`, or else at the end of its validity if it expired recently, or
+/// at the start if it is not yet valid.
 fn leniently<T>(now: UnixTime, verify: impl Fn(UnixTime) -> Result<T, Error>) -> Result<T, Error> {
     match verify(now) {
         Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }))

@@ -1,7 +1,8 @@
-//! Verifies a node's own certificate with the verifiers of the other side, and finds when its chain ends.
+//! Verifies a node's own certificate as its peers and clients would, and finds when its chain
+//! expires.
 //!
-//! Open connections hide a bad certificate until the next restart. So it is verified when it is given: in both roles
-//! of a connection between nodes, and as clients do.
+//! Open connections hide a bad certificate until the next restart. So the certificate is verified
+//! when it is loaded: in both roles of a connection between nodes, and as clients do.
 //!
 //! What is absent: host names, which only clients know, and authorities that others trust and this node does not.
 
@@ -19,45 +20,47 @@ use std::time::{Duration, SystemTime};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Operators are reminded so long before the end, as by the alert `FlotillaCertificateEnds`.
+/// Operators are warned this long before the certificate chain expires, as by the alert
+/// `FlotillaCertificateEnds`.
 const REMINDER: Duration = Duration::from_secs(14 * DAY.as_secs());
 
 /// No verifier follows a longer chain.
 const CHAIN_MAX: usize = 8;
 
-/// The node that shows a certificate.
+/// The node that presents a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// Its id, if it has one already.
+    /// The node's id, if it has one already.
     pub node: Option<NodeId>,
-    /// True if it connects to other nodes.
+    /// True if the node connects to other nodes.
     pub has_peers: bool,
 }
 
 impl Holder {
-    /// One of which nothing is known.
+    /// A node about which nothing is known: it has no id, and may have peers.
     pub const ANY: Holder = Holder { node: None, has_peers: true };
 }
 
-/// One step of the verification.
+/// One of the checks that a node's certificate must pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     /// An authority of the cluster has signed the certificate, for use by a server.
     AsServer,
-    /// The same for use by a client, as which a node connects to others.
+    /// An authority of the cluster has signed the certificate for use by a client, the role in
+    /// which a node connects to other nodes.
     AsClient,
-    /// It has the address of the cluster's nodes.
+    /// The certificate has the URI of the cluster's nodes.
     Cluster,
-    /// It is not for another node only.
+    /// The certificate is not bound to another node.
     Node,
-    /// All of its chain is valid now. Only clients are that strict.
+    /// The whole certificate chain is valid now. Only clients are that strict.
     Time,
 }
 
-/// Why others will refuse a certificate. Its text has the file, the cause and the remedy.
+/// Why peers or clients will refuse a certificate. Its text has the file, the cause and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Objection {
-    /// What has failed.
+    /// The check that failed.
     pub check: Check,
     /// The cause and the remedy.
     pub reason: String,
@@ -77,7 +80,7 @@ impl fmt::Display for Objection {
     }
 }
 
-/// The part of a chain that ends first.
+/// The part of a certificate chain that expires first.
 #[derive(Clone, Copy, Debug)]
 struct End {
     at: SystemTime,
@@ -105,12 +108,12 @@ impl OwnCertificate {
         OwnCertificate { chain, verifier, cluster, end }
     }
 
-    /// The earliest end among the certificate, its intermediates and its authority.
+    /// The earliest expiry among the certificate, its intermediates and its certificate authority.
     pub(super) fn expires(&self) -> SystemTime {
         self.end.at
     }
 
-    /// All reasons for which others would refuse the certificate now.
+    /// All reasons for which peers or clients would refuse the certificate now.
     pub(super) fn objections(&self, node: Option<NodeId>) -> Vec<Objection> {
         let (own, others, now) = (&self.chain[0], &self.chain[1..], UnixTime::now());
         let as_server = self.verifier.verify_chain(own, others, now).err();
@@ -161,7 +164,7 @@ impl OwnCertificate {
         }
     }
 
-    /// A sentence if a part of the chain ends soon.
+    /// A warning if a part of the certificate chain expires soon.
     pub(super) fn reminder(&self) -> Option<String> {
         let End { at, part, remedy } = self.end;
         let left = at.duration_since(SystemTime::now()).ok().filter(|left| *left < REMINDER)?;
@@ -182,7 +185,7 @@ impl OwnCertificate {
     /// The host names of this certificate for which `next` is not valid.
     pub(super) fn hosts_missing_in(&self, next: &OwnCertificate) -> Vec<String> {
         let Ok(parsed) = webpki::EndEntityCert::try_from(&self.chain[0]) else { return Vec::new() };
-        // Any label stands for a wildcard.
+        // Test a wildcard name with an arbitrary label in place of the `*`.
         let is_missing = |name: &&str| !next.names_host(&name.replace('*', "any"));
         parsed.valid_dns_names().filter(is_missing).map(str::to_owned).collect()
     }
@@ -209,8 +212,9 @@ fn reason(error: &Error, usage: &str) -> String {
     }
 }
 
-/// Follows the issuers from the node's certificate upwards. Other authorities in the file do not count: an old one may
-/// stay there after an exchange.
+/// Finds the part of the chain that expires first, following the issuers up from the node's
+/// certificate. Other authorities in the file do not count, since an old one may remain there after
+/// a CA rotation.
 fn first_end(certificates: &Certificates, provider: &Arc<CryptoProvider>) -> End {
     let Certificates { chain, authority_certificates: authorities, expires, .. } = certificates;
     let subject = |it: &CertificateDer<'_>| issuer_and_subject(it).map(|names| names.1.to_vec());
@@ -233,7 +237,7 @@ fn first_end(certificates: &Certificates, provider: &Arc<CryptoProvider>) -> End
         let Some((issuer, _)) = names else { break };
         let named = issuers.iter().filter(|(it, _)| subject(it).is_some_and(|it| it == issuer));
         let ends = named.filter_map(|(it, words)| Some((expiry(it)?, *it, *words)));
-        // Verifiers try each of them, so the one that lasts longest counts.
+        // Verifiers try every matching issuer, so the one that expires last counts.
         let Some((at, next, (part, remedy))) = ends.max_by_key(|(at, ..)| *at) else { break };
         if at < first.at {
             first = End { at, part, remedy };

@@ -1,4 +1,4 @@
-//! Takes up new certificates while a node runs, and remembers what its operator should know about them.
+//! Reloads certificates while a node runs, and keeps warnings about them for the operator.
 //!
 //! Invariant: new files replace the present ones only if they pass every check that the present ones pass.
 
@@ -8,26 +8,28 @@ use super::{Configs, Tls, TlsState};
 use flotilla_shard::process::long_wait::LongWait;
 use std::sync::Arc;
 
-/// Interval of looking for new certificates.
+/// Interval at which the certificate files are checked for changes.
 const RELOAD_INTERVAL: LongWait = LongWait::from_secs(10);
 
 const NOT_USED: &str = "new certificates are not used, and the former ones still are";
 
-/// Files that were refused.
+/// Certificate files that were rejected on reload.
 struct RejectedFiles {
     contents: Contents,
-    /// Set when they are seen for the second time. Before, they may have been replaced only in part.
+    /// The warning for the operator. It is set only when the same files are seen a second time,
+    /// since at first they may have been replaced only in part.
     report: Option<String>,
 }
 
 impl Tls {
-    /// Takes up new certificates soon after they are written, for as long as it is polled. Files that do not belong
-    /// together change nothing: they are usually replaced one after the other.
+    /// Reloads changed certificate files periodically, for as long as the future is polled. Files
+    /// that do not match each other are ignored, since they are usually replaced one after the
+    /// other.
     pub async fn watch(self) {
         self.watch_for(Arc::new(|| Holder::ANY)).await;
     }
 
-    /// As [`Tls::watch`], for the node that `holder` describes. That function may block.
+    /// Like [`Tls::watch`], for the node that `holder` describes. `holder` may block.
     pub async fn watch_for(self, holder: Arc<dyn Fn() -> Holder + Send + Sync>) {
         let Some(certified) = self.0 else { return };
         let mut refused = None;
@@ -40,14 +42,16 @@ impl Tls {
         }
     }
 
-    /// What the operator should do about the certificates, a sentence each, as of the last look of [`Tls::watch`].
+    /// Warnings for the operator about the certificates, one sentence each, as of the last check by
+    /// [`Tls::watch`].
     pub fn warnings(&self) -> Vec<String> {
         self.0.as_ref().map(|certified| certified.warnings.load().to_vec()).unwrap_or_default()
     }
 }
 
 impl TlsState {
-    /// Reads the files once. Takes and returns those that were refused at the last look.
+    /// Checks the certificate files once. `before` has the files rejected at the previous check,
+    /// and the result has the files rejected now.
     fn look(&self, holder: Holder, before: Option<RejectedFiles>) -> Option<RejectedFiles> {
         let refused = match self.renewed(holder) {
             Ok(None) => None,
@@ -78,7 +82,7 @@ impl TlsState {
     fn take_up(&self, configs: Configs) {
         tracing::info!("took up new certificates");
         configs.log_objections();
-        // Names are also dropped on purpose, so this refuses nothing.
+        // Only warn: host names may also be dropped on purpose.
         let hosts = self.current.load().own.hosts_missing_in(&configs.own).join(", ");
         if !hosts.is_empty() {
             tracing::warn!(hosts, "clients that use these names refuse the new {CERTIFICATE}");
@@ -101,7 +105,8 @@ impl TlsState {
             let known = current.own.objections(holder.node);
             let mut objections = renewed.own.objections(holder.node);
             objections.retain(|new| known.iter().all(|old| old.check != new.check));
-            // A node without others never acts as a client, and its authority may issue nothing but serverAuth.
+            // A node without peers never acts as a TLS client, and its authority may issue only
+            // `serverAuth` certificates.
             objections.retain(|new| holder.has_peers || new.check != Check::AsClient);
             match objections.first() {
                 Some(first) => Err(CertsError { file: CERTIFICATE, problem: first.problem() }),

@@ -26,13 +26,13 @@ pub enum Stream {
 #[derive(Debug)]
 pub struct Session {
     tls: TlsStream<Socket>,
-    /// The node for which the other side's certificate is; `None`: for any.
+    /// The node to which the peer's certificate is bound. `None` if it is valid for any node.
     node: Option<NodeId>,
-    /// The user for whom it is.
+    /// The user that the client's certificate names, if any.
     user: Option<String>,
 }
 
-/// A socket that can be taken out from under its session for a moment.
+/// A socket that can be temporarily detached from its TLS session, to move it to another runtime.
 #[derive(Debug)]
 pub struct Socket(Option<TcpStream>);
 
@@ -58,7 +58,7 @@ impl Session {
         Session { tls, node, user: None }
     }
 
-    /// Looks whether the client has shown the certificate of a user.
+    /// Records the user that the client's certificate names, if any.
     pub(super) fn find_user(&mut self, guests: &ClientVerifier) {
         let chain = self.tls.get_ref().1.peer_certificates();
         self.user = chain.and_then(|chain| guests.user_of(chain));
@@ -85,7 +85,8 @@ impl Stream {
         matches!(self, Stream::Encrypted(_))
     }
 
-    /// The node for which the other side's certificate is; `None`: for any.
+    /// The node to which the peer's certificate is bound. `None` if it is not bound to one node, or
+    /// there is no certificate.
     pub fn certified(&self) -> Option<NodeId> {
         match self {
             Stream::Plain(_) => None,
@@ -93,7 +94,7 @@ impl Stream {
         }
     }
 
-    /// The user whose certificate the client has shown.
+    /// The user whose certificate the client has presented.
     pub fn user(&self) -> Option<&str> {
         match self {
             Stream::Plain(_) => None,
@@ -106,7 +107,7 @@ impl Stream {
         self.certified().is_none_or(|certified| certified == node)
     }
 
-    /// Both directions, to be used at the same time.
+    /// Splits the connection into its two directions, which can be used concurrently.
     pub fn split(&mut self) -> (ReadHalf<'_>, WriteHalf<'_>) {
         match self {
             Stream::Plain(stream) => {
@@ -136,7 +137,7 @@ impl Stream {
     }
 }
 
-/// A connection on its way to another runtime.
+/// A connection that is detached from its runtime, to be attached to another.
 #[derive(Debug)]
 pub struct Detached {
     socket: std::net::TcpStream,
@@ -198,7 +199,7 @@ impl WriteHalf<'_> {
     }
 }
 
-/// Passes a call on to the connection, whatever kind it has.
+/// Delegates a call to the underlying plain or encrypted stream.
 macro_rules! pass_on {
     ($this:expr, $plain:path, $encrypted:path, $stream:ident => $call:expr) => {
         match $this.get_mut() {
@@ -304,7 +305,7 @@ impl AsyncWrite for Session {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut tls = Pin::new(&mut self.get_mut().tls);
-        // What the session still holds goes first.
+        // Flush the data that the TLS session still buffers first.
         ready!(tls.as_mut().poll_flush(context))?;
         tls.poll_shutdown(context)
     }
@@ -338,10 +339,11 @@ impl AsyncWrite for Socket {
     }
 }
 
-/// Says what to do about an error of a session. Others are returned as they are.
+/// Adds advice for the operator to a TLS error. Other errors are returned unchanged.
 pub fn explain(error: io::Error) -> io::Error {
     if error.kind() == io::ErrorKind::UnexpectedEof {
-        // The words for it are about attacks that the node's protocols notice themselves.
+        // Drop the text from rustls: it warns of truncation attacks, which the node's protocols
+        // detect themselves.
         return io::ErrorKind::UnexpectedEof.into();
     }
     let found = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());

@@ -1,6 +1,8 @@
-//! Certificates of clients: one with the address `flotilla://CLUSTER/user/NAME` logs in as this user.
+//! Client certificates: a certificate with the URI `flotilla://CLUSTER/user/NAME` logs the client
+//! in as that user.
 //!
-//! Clients need none, and one of another authority says nothing: programs may send what they have.
+//! Clients need no certificate, and a certificate from another authority is ignored, since programs
+//! may send whichever they have.
 
 use super::nodes::names;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -13,12 +15,12 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
 use std::sync::Arc;
 
-/// Takes any certificate, and tells whose it is.
+/// Accepts any client certificate, and determines the user that it names.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     algorithms: WebPkiSupportedAlgorithms,
     known: Arc<dyn ClientCertVerifier>,
-    /// What precedes the name of a user of the cluster.
+    /// The URI prefix before a user's name in certificates of this cluster.
     prefix: String,
 }
 

@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 /// Maximum length of a view. The bootstrap's `check_options` keeps split keys far below.
 pub(crate) const VIEW_BYTES_MAX: usize = 8 << 20;
 
-/// What is read of a caller that lacks a certificate, only to tell it so.
+/// Maximum bytes read from a caller that lacks a required certificate, which is only going to be
+/// refused.
 const REFUSED_VIEW_BYTES_MAX: usize = 64 << 10;
 
 /// The longest view that is read from the caller on `stream`.
@@ -94,7 +95,7 @@ impl View {
 }
 
 impl BootstrapState {
-    /// Later states have a higher rank.
+    /// The position of this state in the bootstrap. Later states have a higher rank.
     pub(crate) fn rank(&self) -> u8 {
         match self {
             BootstrapState::Blank => 0,

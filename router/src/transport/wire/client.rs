@@ -1,13 +1,13 @@
 //! The handshake of a client without data: it asks for admission, and the node describes its cluster.
 //!
-//! The client decides whether that is the cluster which it wants, so that its request needs no fields.
+//! The client checks whether that is the cluster it wants, so its request needs no fields.
 
 use bytes::Bytes;
 use flotilla_shard::codec::lossy_text;
 use flotilla_shard::{DecodeError, NodeId, Reader, codec};
 
-/// The payload of a client's request. Redis and HTTP servers answer at the end of a line, so that a wrong port shows at once
-/// and not by a timeout.
+/// The payload of a client's handshake request. Redis and HTTP servers respond at the end of a
+/// line, so a wrong port is detected immediately instead of by a timeout.
 pub(crate) const CLIENT_HELLO: &[u8] = b"\r\n\r\n";
 
 /// A node's answer to a client that it admits.
@@ -16,7 +16,7 @@ pub(crate) struct ClientWelcome {
     pub(crate) node: NodeId,
     pub(crate) cluster_id: u128,
     pub(crate) cluster_name: String,
-    /// The settings that the node shares with others, encoded as for them.
+    /// The node's cluster-wide settings, in the same encoding as for other nodes.
     pub(crate) settings: Bytes,
 }
 
@@ -27,7 +27,8 @@ impl ClientWelcome {
         codec::to_bytes(self)
     }
 
-    /// Ignores the rest, which a later release may add: programs are upgraded after their clusters.
+    /// Ignores trailing bytes, which a later release may add: applications are upgraded after their
+    /// clusters.
     pub(crate) fn decode(payload: Bytes) -> Result<ClientWelcome, DecodeError> {
         Reader::new(payload).take()
     }

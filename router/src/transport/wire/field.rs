@@ -13,8 +13,8 @@ use flotilla_shard::{
     Writer,
 };
 
-/// Implements [`Codec`] for types that have the functions `encode` and `decode`. Behind each: its least
-/// length, and what it may have beyond that.
+/// Implements [`Codec`] for types that have `encode` and `decode` functions. Each type is followed
+/// by its minimum encoded length, and a function for its length beyond that.
 macro_rules! fields {
     ($($field:ty: $bytes_min:expr, $payload_bytes:expr;)*) => {$(
         impl Codec for $field {
@@ -53,7 +53,7 @@ impl Codec for Report {
         Report::encode(self, out);
     }
 
-    /// Ignores the rest, which a later release may add.
+    /// Ignores trailing bytes, which a later release may add.
     fn decode(input: &mut Reader) -> Result<Report, DecodeError> {
         let report = Report::decode(input)?;
         input.take_rest();
@@ -70,7 +70,8 @@ fn entry_bytes(entry: &Option<Entry>, value_bytes: impl Fn(&Bytes) -> usize) -> 
     entry.as_ref().map_or(0, |entry| value_bytes(&entry.value)) + 16
 }
 
-/// Approximate length of an encoded result. Values of reads count as `value_bytes` returns.
+/// Approximate length of an encoded result. `value_bytes` gives the length to count for each value
+/// of a read.
 pub(super) fn result_bytes(
     result: &Result<Answer, Refusal>,
     value_bytes: impl Fn(&Bytes) -> usize + Copy,

@@ -195,7 +195,7 @@ fn check_length(buffer: &[u8], frame_bytes_max: usize) -> Result<usize, FrameErr
     Ok(length)
 }
 
-/// The received part of a message that is sent in pieces.
+/// The reassembly buffer for a message that is sent in pieces.
 ///
 /// The message begins with its length. Space for all of it is reserved at once, so that each piece is
 /// copied once on arrival and read buffers can be reused. Joining the pieces at the end would take twice
@@ -342,7 +342,7 @@ mod tests {
         }
     }
 
-    /// A length alone reserves no more than the maximum of a message.
+    /// An announced length alone reserves no more than the maximum message size.
     #[test]
     fn what_is_announced_is_bounded() {
         let mut assembly = Assembly::new(1 << 20);

@@ -14,7 +14,8 @@
 //! * The envelope and the refusal have the same layout in all protocol versions, so that any two releases
 //!   can report that they differ.
 //!
-//! What is absent: encryption and authentication. A peer port needs a trusted network.
+//! What is absent: encryption and authentication, which the TLS session around the handshake
+//! provides (`tls`). Without TLS, a peer port needs a trusted network.
 
 use super::message::{Class, node_name};
 use crate::transport::start_history::{OldCopy, Start};
@@ -40,20 +41,23 @@ pub(crate) enum Kind {
     Welcome = 2,
     Refused = 3,
     BootstrapView = 4,
-    /// From a node that belongs to no cluster yet.
+    /// A join request from a node that belongs to no cluster yet.
     Join = 5,
     Admitted = 6,
-    /// About the starts of a node, and the answer. Only between releases that read format 11.
+    /// An inquiry about the starts of a node, answered by `Finding`. Only between releases that
+    /// read format 11.
     Inquiry = 7,
     Finding = 8,
-    /// About settings that should be the same on all nodes, and the answer. As above.
+    /// A request for the settings that should be the same on all nodes, answered by `Settings`.
+    /// Only between releases that read format 11.
     SettingsQuestion = 9,
     Settings = 10,
-    /// From a client without data, and the answer. Releases that do not read format 17 refuse it as malformed.
+    /// The request of a client without data, answered by `ClientWelcome`. Releases that do not read
+    /// format 17 refuse it as malformed.
     ClientHello = 11,
     ClientWelcome = 12,
-    /// As `Join`, in the place of the node that has the same address. Releases that do not read format 20 refuse it as
-    /// malformed.
+    /// Like `Join`, but replaces the node that has the same address. Releases that do not read
+    /// format 20 refuse it as malformed.
     JoinInPlace = 13,
 }
 
@@ -70,11 +74,11 @@ pub(crate) struct Hello {
 /// Identity of a running node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Its node id.
+    /// The node's id.
     pub node: NodeId,
-    /// The random identity of its data directory.
+    /// The random number that identifies the node's data directory.
     pub incarnation: u64,
-    /// The present start of that directory.
+    /// The node's current start.
     pub start: Start,
 }
 
@@ -106,11 +110,12 @@ pub enum RefusalReason {
     OldCopy,
     /// The cluster does not admit the new node.
     NotAdmitted,
-    /// Another start of the dialer is alive: one of the two runs on a copy of the data directory.
+    /// Another process with the dialer's node id is alive. One of the two runs on a copy of the
+    /// data directory.
     Rival,
-    /// The cluster has gone on without the dialer after the loss of most nodes.
+    /// A forced recovery has declared the dialer lost.
     GivenUp,
-    /// A client needs a certificate, or another one.
+    /// The client has no certificate, or an unsuitable one.
     NeedsCertificate,
     /// A reason of a newer release.
     Other(u8),
@@ -164,7 +169,7 @@ impl RefusalReason {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct HandshakeRefusal {
-    /// For programs.
+    /// The kind of refusal, for programs to match on.
     pub reason: RefusalReason,
     /// For people: the problem and what to do, from the acceptor's point of view.
     pub text: String,
@@ -197,7 +202,7 @@ pub enum HandshakeError {
         "its release reads formats up to {theirs}, and the cluster was upgraded to {risen}: run a newer release there"
     )]
     OlderFormat {
-        /// The highest format that it reads.
+        /// The highest format that the other side reads.
         theirs: Format,
         /// The format of the cluster.
         risen: Format,
@@ -205,7 +210,7 @@ pub enum HandshakeError {
     /// The data directory of the other side is an old copy.
     #[error("{0}")]
     OldCopy(#[from] OldCopy),
-    /// Another start of the other side's node is alive.
+    /// Another process with the other side's node id is alive.
     #[error(
         "another start of {name} is alive{place}: this one runs on a copy of its data directory, or on the \
          original of a copy. Only one of them can belong to the cluster: stop the other one. To try something \
@@ -216,10 +221,11 @@ pub enum HandshakeError {
     Rival {
         /// The node.
         node: NodeId,
-        /// Where the other start is reached; empty if unknown.
+        /// The address of the other process. Empty if unknown.
         address: String,
     },
-    /// The data directory of the other side is an old copy, and its replicas still take part.
+    /// The other side's data directory is a stale copy, and its replicas have not yet stopped
+    /// taking part in their groups.
     #[error(
         "the data directory of {name} is an old copy: {name} is admitted as soon as its replicas take part in \
          nothing any more",
@@ -252,7 +258,7 @@ pub enum HandshakeError {
         node: NodeId,
         /// The incarnation in this node's list.
         expected: u64,
-        /// The incarnation that it sent.
+        /// The incarnation that the dialed node sent.
         found: u64,
     },
     /// Another node responded.
@@ -484,7 +490,7 @@ pub(crate) fn read_welcome(
     Ok((answered, greeting.reads))
 }
 
-/// The formats of a node: the newest that it reads, and the one to which the cluster has risen.
+/// The formats of a node: the newest that it reads, and the one to which the cluster is upgraded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Formats {
     pub newest: Format,
@@ -524,24 +530,26 @@ pub(crate) fn judge_format(
 /// What an acceptor's list of nodes says about a dialer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// It is a peer.
+    /// The dialer is a peer.
     Listed {
-        /// The incarnation that it must have.
+        /// The incarnation that the dialer must have.
         incarnation: u64,
     },
-    /// It has left the cluster, and never returns.
+    /// The dialer has left the cluster, and can never rejoin.
     Removed,
-    /// The same, and most nodes were lost once: it may have a majority of the old ones on its side.
+    /// The dialer has left a cluster that has been through a forced recovery. It may form a
+    /// majority with other former nodes.
     GivenUp,
-    /// It is not listed yet.
+    /// The dialer is not listed yet.
     Unknown,
 }
 
-/// What to do with a machine whose node is refused for good. No node can tell whether its data are still needed.
+/// Advice for a machine whose node is refused permanently. No node can tell whether the machine's
+/// data is still needed.
 const JOIN_AGAIN: &str = "start it with an empty data directory and --join to add this machine again. Keep the old directory until `flotilla \
      status` says Healthy and no keys are missing: it may have their last copy, which `flotilla backup create --data-dir` reads";
 
-/// What a node says that was removed from its cluster.
+/// The message that a node reports after it was removed from its cluster.
 pub fn removal_notice(node: NodeId) -> String {
     format!("{} was removed from the cluster: {JOIN_AGAIN}", node_name(node))
 }

@@ -1,8 +1,8 @@
-//! Questions about the starts of a node, with their answers: which of two living starts is the real one, and
-//! what an old copy of a data directory has forgotten.
+//! Inquiries about the starts of a node, and their responses. They determine which of two live
+//! processes is the real node, and whether a data directory is a stale copy.
 //!
-//! An inquiry is a request of its own, or an acceptor's question to a dialer before the welcome. The format is
-//! specified in `docs/internals/formats/peer-protocol.md`.
+//! An inquiry is sent on a connection of its own, or by an acceptor to a dialer before the welcome.
+//! The format is specified in `docs/internals/formats/peer-protocol.md`.
 
 use super::handshake::{Greeting, HandshakeError, Identity, Kind, write_greeting};
 use crate::transport::start_history::Start;
@@ -12,16 +12,16 @@ use flotilla_shard::{Codec, DecodeError, FRAMES_NEWEST, Reader, Writer, codec};
 use std::io;
 use tokio::io::AsyncWrite;
 
-/// Most starts in a question, so that it fits into a handshake message.
+/// Maximum number of starts in an inquiry, so that it fits into a handshake message.
 const MET_MAX: usize = 256;
 
-/// A question about a start of a node: to that node itself, or to others.
+/// An inquiry about a new start of a node, sent to that node itself or to other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Inquiry {
     pub cluster_id: u128,
-    /// The node, and the start that was not met before.
+    /// The node, with the new start that is in question.
     pub who: Identity,
-    /// Other starts of the node that were met before.
+    /// Other starts of the node that were seen before.
     pub met: Vec<Start>,
 }
 
@@ -42,11 +42,14 @@ impl Codec for Start {
 /// The answer to an [`Inquiry`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Finding {
-    /// Nothing is wrong with the start. The last other one that the responder has met.
+    /// Nothing is wrong with the start. `met` is the last other start of the node that the
+    /// responder has seen.
     Good { met: Option<Start> },
-    /// Another start of the node is alive, at this address; empty: where the question was asked.
+    /// Another start of the node is alive, at this address. An empty address means the address to
+    /// which the inquiry was sent.
     Rival { address: String },
-    /// The node gives up what its directory has forgotten: ask again.
+    /// The node is still giving up the replica state that its stale directory has lost. Retry
+    /// later.
     Later,
 }
 
@@ -73,7 +76,7 @@ mod start_or_zero {
 }
 
 impl Inquiry {
-    /// Adds a start that was met before.
+    /// Adds a start of the node that was seen before.
     pub(crate) fn add(&mut self, met: Start) {
         if met != self.who.start && !self.met.contains(&met) && self.met.len() < MET_MAX {
             self.met.push(met);

@@ -1,7 +1,7 @@
 //! Messages between nodes, and their encoding within a frame.
 //!
-//! [`PeerMessage`] defines the messages, the table below it their bytes, and `forward/inbound.rs` what the
-//! receiver does with them.
+//! [`PeerMessage`] defines the messages, the table below it their bytes, and
+//! `router/src/inbound.rs` what the receiver does with them.
 //!
 //! Keys, values and log entries of a decoded message are slices of its frame. Copy them to keep them for
 //! long, since a slice keeps the whole frame in memory.
@@ -21,10 +21,11 @@ use flotilla_shard::{
 };
 use std::time::Duration;
 
-/// The kind of a piece of another message. It is not in the table of [`kinds`].
+/// The message kind of a fragment of another message. It is not in the table of [`kinds`].
 pub(crate) const FRAGMENT: u8 = 5;
 
-/// Stands for the questions to servers where messages of a group stay in order. No shard has this id.
+/// A pseudo group id that keeps RPC requests in order, like the messages of one group. No shard has
+/// this id.
 const QUESTIONS: GroupId = GroupId(u64::MAX);
 
 /// The bytes that every message has: length and kind.
@@ -74,7 +75,7 @@ pub struct ForwardedRequest {
     pub operation: Operation,
     /// The required consistency of a read.
     pub consistency: Consistency,
-    /// The name of a write; ignored for reads.
+    /// The request id (session and sequence number) of a write. Ignored for reads.
     pub origin: Origin,
     /// Time until the caller's deadline. Sent in whole milliseconds, rounded up.
     pub timeout: Duration,
@@ -106,9 +107,9 @@ mod milliseconds_up {
 /// A message between two nodes.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PeerMessage {
-    /// From one replica of a group to another. May be lost: Raft repeats it.
+    /// A Raft message from one replica of a group to another. May be lost: Raft resends it.
     Raft(GroupMessage),
-    /// From one lane to all lanes of the other node. May be lost: it is repeated.
+    /// A heartbeat from one lane to all lanes of the other node. May be lost: it is resent.
     LaneHeartbeat(LaneHeartbeat),
     /// The sender's state in the agreement on the data format. May be lost: it is repeated.
     Formats(Report),
@@ -138,48 +139,50 @@ pub enum PeerMessage {
         /// The key at which the scan continues; `None`: the cursor is unknown or was dropped.
         next: Option<Bytes>,
     },
-    /// From a server of one node to that of another. May be lost.
+    /// An RPC request from a service of one node to the same service of another. May be lost.
     Question {
-        /// Chosen by the sender.
+        /// The id of the RPC, chosen by the sender.
         id: u64,
-        /// What it asks.
+        /// The request's payload.
         question: Bytes,
     },
     /// The response to [`PeerMessage::Question`]. May be lost.
     Answer {
-        /// The id of the question.
+        /// The id of the RPC request.
         id: u64,
-        /// The answer; empty if no server runs there.
+        /// The response's payload. Empty if the node has no handler for the request.
         answer: Bytes,
     },
-    /// From one snapshot service to another. May be lost: it is repeated.
+    /// A message from one node's snapshot service to another's. May be lost: it is resent.
     Snapshot(SnapshotMessage),
-    /// About the existence of a replica. May be lost: it is repeated.
+    /// A note about the creation or removal of a replica. May be lost: it is resent.
     Note(ReplicaNote),
     /// The newest list of nodes that the sender knows. May be lost: it is repeated.
     Nodes(NodeList),
-    /// Shards that the sender leads. May be lost: they are repeated.
+    /// Reports of shards that the sender leads. May be lost: they are resent.
     Shards(Vec<ShardReport>),
-    /// From the planner to a leader of these shards. May be lost: they are repeated.
+    /// Replica placements from the planner to the leader of these shards. May be lost: they are
+    /// resent.
     Placements(Vec<Placement>),
     /// The sender's peer address, if it is not the listed one. May be lost: it is repeated.
     Address(String),
     /// The newest list of users that the sender knows. May be lost: it is repeated.
     Users(UserList),
-    /// What the sender has measured. May be lost: it is repeated.
+    /// The load statistics that the sender has measured. May be lost: they are resent.
     Figures {
-        /// The sender.
+        /// The statistics of the sending node.
         node: NodeStats,
-        /// Some of the shards that it leads.
+        /// The statistics of some shards that the sender leads.
         shards: Vec<ShardStats>,
     },
-    /// From the planner to the leader of these shards. May be lost: they are repeated.
+    /// Orders from the planner to the leader of these shards. May be lost: they are resent.
     Orders(Vec<Order>),
-    /// From a node to a client without data, after each change. Lost only with the connection.
+    /// Tells a client without data which groups the sender leads, after each change. Lost only with
+    /// the connection.
     Leading {
-        /// The format to which the cluster has risen.
+        /// The format to which the cluster is upgraded.
         risen: Format,
-        /// True if it is about to rise.
+        /// True if a format upgrade is imminent.
         is_rising: bool,
         /// All groups that the sender leads.
         groups: Vec<GroupId>,
@@ -198,13 +201,14 @@ impl From<OutboundMessage> for PeerMessage {
     }
 }
 
-/// A [`codec!`] table of the messages with one more column: the format from which on nodes read the message.
+/// A [`codec!`] table of the messages with one more column: the oldest format whose nodes can read
+/// the message.
 macro_rules! kinds {
     ($($tag:tt $since:ident => $name:ident $fields:tt $(size $size:tt)?,)+) => {
         codec! { enum PeerMessage { $($tag => $name $fields $(size $size)?,)+ } }
 
         impl PeerMessage {
-            /// The format from which on nodes read such a message.
+            /// The oldest format whose nodes can read this kind of message.
             fn since(&self) -> Format {
                 match self {
                     $(PeerMessage::$name { .. } => $since,)+
@@ -237,8 +241,9 @@ kinds! {
 }
 
 impl PeerMessage {
-    /// Removes the parts that a release which reads formats up to `reads` does not know. False: nothing is
-    /// left. Older releases would treat an unknown kind as damage.
+    /// Downgrades the message for a release that reads formats up to `reads`, by removing the parts
+    /// that it does not know. Returns false if the message cannot be sent at all. Older releases
+    /// would treat an unknown kind as corruption.
     pub fn fit(&mut self, reads: Format) -> bool {
         if self.since() > reads.max(FORMAT_OLDEST) {
             return false;
@@ -295,8 +300,8 @@ impl PeerMessage {
         self.payload_len().saturating_add(OVERHEAD_BYTES)
     }
 
-    /// True for a reply whose values alone are longer than `bytes_max`, which saves encoding it. One
-    /// request may have read many values.
+    /// True for a reply whose values alone are longer than `bytes_max`, so that it can be refused
+    /// without encoding it. One request may have read many values.
     pub(crate) fn carries_more_than(&self, bytes_max: usize) -> bool {
         match self {
             PeerMessage::Reply { result, .. } => result_bytes(result, Bytes::len) > bytes_max,
@@ -333,7 +338,8 @@ impl PeerMessage {
     }
 }
 
-/// Replaces an operation by one that a release which reads formats up to `reads` knows. False: there is none.
+/// Replaces an operation by an equivalent that a release reading formats up to `reads` knows.
+/// Returns false if there is none.
 fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
     if reads < flotilla_shard::FORMAT_20 && !remove_aliases(operation, reads) {
         return false;
@@ -347,7 +353,7 @@ fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
             *operation = Operation::GetMany { keys: std::mem::take(keys) };
             true
         }
-        // No shard has locks while such a node is a member.
+        // Marks are not needed: no shard has locks while a node without transactions is a member.
         Operation::GetMarked { keys, bytes_max, keys_only } if reads < FORMAT_19 => {
             let (keys, bytes_max, keys_only) = (std::mem::take(keys), *bytes_max, *keys_only);
             *operation = Operation::GetWithin { keys, bytes_max, keys_only };
@@ -367,7 +373,8 @@ fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
     }
 }
 
-/// Lets a read name its keys as they are stored. False if the release would take one for the name of a page.
+/// Replaces key aliases in a read by the keys as they are stored, for an older release. Returns
+/// false if that release would mistake a key for the name of a collection page.
 fn remove_aliases(operation: &mut Operation, reads: Format) -> bool {
     let keys = match operation {
         Operation::Get { key } => std::slice::from_mut(key),

@@ -3,20 +3,21 @@
 //! A client that waits for its replies limits itself, so a request that finds no room waits for its
 //! turn. It is refused only if its turn does not come in time, or if too much waits already.
 //!
-//! Turns are fair by bytes between shards, and between the small and the large requests of a shard
-//! (start-time fair queueing): a request begins where the one before it in its line ends, but not
-//! before what is served now, and the earliest begin is next. So a small read passes large writes,
-//! and the requests of a quiet shard those of a busy one.
+//! Admission is fair by bytes between shards, and between the small and the large requests of a
+//! shard (start-time fair queueing). Each such flow is a FIFO line. A request's virtual start time
+//! is the finish time of its predecessor in the line, but not before the current virtual time; the
+//! earliest start is served next. So a small read overtakes large writes, and the requests of a
+//! quiet shard overtake those of a busy one.
 //!
 //! Invariants:
 //!
-//! * A waiting request holds nothing that others wait for. If its turn has come and it is not polled,
-//!   it loses its permit again.
-//! * A dropped [`Waiting`] leaves its place, or returns its permit, at once.
-//! * No newcomer passes the requests that wait in its line.
-//! * No request waits beside free bytes: who returns bytes then looks for waiting requests, and who
-//!   begins to wait then looks for free bytes. [`Budget::tend`] looks too, for bytes that become
-//!   free without a permit.
+//! * A waiting request holds nothing that others wait for. If it is granted a permit and not
+//!   polled, it loses the permit again.
+//! * A dropped [`Waiting`] leaves the queue, or returns its permit, at once.
+//! * A new request never overtakes the requests that wait in its line.
+//! * No wakeup is lost: returning bytes checks for waiting requests afterwards, and enqueueing
+//!   checks for free bytes afterwards. [`Budget::tend`] checks too, for bytes that are freed
+//!   without a permit.
 //! * No permit is dropped while the queue is locked: dropping it locks the queue.
 //!
 //! What is absent: clocks (the callers pass the time), and the rules for admission (the parent
@@ -31,10 +32,10 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// Smaller requests have lines of their own.
+/// Requests of at least this size queue separately from a shard's smaller requests.
 const LARGE_BYTES_MIN: u64 = 4 << 10;
 
-/// Clients send less while waiting requests hold this fraction of the memory for requests.
+/// Backpressure on clients starts when waiting requests hold the memory budget divided by this.
 const PACKED_PART: u64 = 8;
 
 /// A request whose turn has come loses its permit if it is not polled for this long.
@@ -43,16 +44,17 @@ const FETCHED_WITHIN: Duration = Duration::from_millis(250);
 /// What admission decides about a request.
 #[derive(Debug)]
 pub enum Admission {
-    /// It may go on.
+    /// The request may proceed.
     Admitted(Permit),
-    /// It waits for its turn.
+    /// The request is queued until there is capacity.
     Waits(Waiting),
-    /// Too much waits already.
+    /// The wait queue is full.
     Refused,
 }
 
-/// A request that waits for its turn: the future of its permit, or of `None` if it has lost its place.
-/// It loses it when it has waited for too long, and when it does not fetch its permit.
+/// A queued request: a future that resolves to its permit, or to `None` if the request was removed
+/// from the queue. That happens when it waits too long, or is not polled in time to fetch its
+/// permit.
 #[derive(Debug)]
 #[must_use = "a permit that is not fetched is lost"]
 pub struct Waiting {
@@ -62,7 +64,7 @@ pub struct Waiting {
     until: Instant,
 }
 
-/// A shard's number, and whether these are its large requests.
+/// Identifies a FIFO line: the shard's counter index, and whether the line is for large requests.
 type LineKey = (u32, bool);
 
 /// The requests that wait, and those that have not fetched their permits.
@@ -70,27 +72,29 @@ type LineKey = (u32, bool);
 pub(super) struct Queue {
     next_id: u64,
     lines: BTreeMap<LineKey, Line>,
-    /// Lines in which requests wait, by the begin of their first one; without those that are passed.
+    /// Non-empty lines, ordered by the virtual start time of their first request. Excludes skipped
+    /// lines (`is_passed`).
     order: BTreeSet<(u64, LineKey)>,
-    /// The begin of the request that had its turn last.
+    /// The current virtual time: the start time of the request that was admitted last.
     served: u64,
     states: BTreeMap<u64, RequestState>,
     /// Number of requests that wait, and their bytes.
     count: usize,
     bytes: u64,
-    /// None waits for a shorter time than this.
+    /// A lower bound on the deadlines of the waiting requests.
     earliest: Option<Instant>,
 }
 
-/// Requests that wait behind each other.
+/// A FIFO of waiting requests.
 #[derive(Debug, Default)]
 struct Line {
-    /// By ascending id.
+    /// The waiting requests, by ascending id.
     places: VecDeque<QueuedRequest>,
-    /// The begin of the first one.
+    /// The virtual start time of the first request.
     begin: u64,
     bytes: u64,
-    /// Its shard holds its share of the budget. It has requests then, whose ends are noticed.
+    /// The line is skipped because its shard holds its full share of the budget. The shard then has
+    /// requests in flight, whose completion clears this flag.
     is_passed: bool,
 }
 
@@ -104,7 +108,7 @@ struct QueuedRequest {
 #[derive(Debug)]
 enum RequestState {
     Waits(Option<Waker>),
-    /// Its turn has come; noticed by [`Budget::tend`] at this time.
+    /// The request was granted a permit. The time is when [`Budget::tend`] first saw it unfetched.
     Admitted(Permit, Option<Instant>),
 }
 
@@ -142,13 +146,13 @@ impl Queue {
             }
         }
         if self.count == 0 {
-            // No request is left that fairness concerns.
+            // The queue is empty, so the fairness state can be reset.
             (self.lines, self.served, self.earliest) = Default::default();
         }
         Some(place)
     }
 
-    /// Ends a request that waits. Returns whom to wake.
+    /// Fails a waiting request and returns its waker.
     fn lose(&mut self, key: LineKey, at: usize) -> Option<Waker> {
         let place = self.take_out(key, at)?;
         match self.states.remove(&place.id) {
@@ -157,7 +161,7 @@ impl Queue {
         }
     }
 
-    /// Gives permits to the requests whose turn it is while there is room. Returns whom to wake.
+    /// Grants permits in fair order while there is capacity. Returns the wakers to call.
     fn serve(&mut self, budget: &Budget) -> Vec<Waker> {
         let mut woken = Vec::new();
         while let Some(&(begin, key)) = self.order.first() {
@@ -180,7 +184,7 @@ impl Queue {
         woken
     }
 
-    /// Passes a line whose shard holds its share, until that changes.
+    /// Sets whether a line is skipped because its shard holds its full share.
     fn set_passed(&mut self, key: LineKey, is_passed: bool) {
         let Some(line) = self.lines.get_mut(&key) else { return };
         if line.places.is_empty() || line.is_passed == is_passed {
@@ -193,7 +197,7 @@ impl Queue {
         };
     }
 
-    /// Ends the requests that have waited for too long. Returns whom to wake.
+    /// Fails the waiting requests whose deadline has passed. Returns the wakers to call.
     fn expire(&mut self, now: Instant) -> Vec<Waker> {
         let mut woken = Vec::new();
         if self.earliest.is_none_or(|earliest| earliest > now) {
@@ -234,7 +238,8 @@ impl Queue {
     }
 }
 
-/// A permit that returns without having been used. As finished work it would raise the measured pace.
+/// Marks a permit as unused before it is returned. Counted as finished work, it would inflate the
+/// measured throughput.
 fn unused(mut permit: Permit) -> Permit {
     permit.note_unserved();
     permit
@@ -291,7 +296,7 @@ impl Budget {
         self.shared.waiting.load(SeqCst) != 0
     }
 
-    /// True if requests that wait hold a noticeable part of the memory.
+    /// True if waiting requests hold at least an eighth of the memory budget.
     pub fn is_packed(&self) -> bool {
         self.shared.waiting_bytes.load(Relaxed) >= self.shared.bytes_max / PACKED_PART
     }
@@ -317,7 +322,7 @@ impl Budget {
             woken.extend(queue.serve(self));
             (unfetched, woken)
         });
-        // The bytes go to those that still wait.
+        // Dropping the permits passes their bytes to the requests that still wait.
         drop(unfetched);
     }
 
@@ -334,7 +339,7 @@ impl Budget {
         });
     }
 
-    /// Gives returned bytes of the group `number` to those that wait for them.
+    /// Grants the bytes that group `number` has returned to waiting requests.
     pub(super) fn pass_on(&self, number: u32) {
         self.change(|queue| {
             [false, true].into_iter().for_each(|large| queue.set_passed((number, large), false));
@@ -342,7 +347,7 @@ impl Budget {
         });
     }
 
-    /// Changes the queue, and then wakes those that `change` returns.
+    /// Runs `change` with the queue locked, then calls the wakers that it returns.
     fn change<T>(&self, change: impl FnOnce(&mut Queue) -> (T, Vec<Waker>)) -> T {
         let mut queue = self.shared.queue.lock();
         let (result, woken) = change(&mut queue);
@@ -357,7 +362,7 @@ impl Budget {
 }
 
 impl Waiting {
-    /// When it loses its place.
+    /// The deadline at which the request is removed from the queue.
     pub fn until(&self) -> Instant {
         self.until
     }
@@ -393,7 +398,7 @@ impl Drop for Waiting {
                 if let Some(at) = at {
                     queue.take_out(self.line, at);
                 }
-                // The next one may need less.
+                // The next request in the line may be small enough to fit.
                 return (state, queue.serve(&self.budget));
             }
             (state, Vec::new())

@@ -1,4 +1,4 @@
-//! Turns of waiting requests: their order, their end, and that none is forgotten.
+//! Tests of the admission queue: fair order, expiry, and no lost wakeups.
 
 use super::*;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::thread;
 
 const LONG: Duration = Duration::from_secs(60);
 
-/// A budget of a few requests of 100 KB, and one such permit that uses it up.
+/// A budget of 100 KB, and a permit that uses all of it.
 fn full() -> (Budget, Permit) {
     let budget = Budget::new(100_000);
     let all = budget.acquire(100_000).expect("nothing is held");
@@ -19,7 +19,7 @@ fn admit(budget: &Budget, group: u64, bytes: u64) -> Admission {
     budget.admit(Some(GroupId(group)), bytes, || Instant::now() + LONG)
 }
 
-/// A request that finds no room.
+/// Submits a request that must be queued.
 fn wait(budget: &Budget, group: u64, bytes: u64) -> Waiting {
     match admit(budget, group, bytes) {
         Admission::Waits(waiting) => waiting,
@@ -42,7 +42,7 @@ fn a_request_without_room_waits_and_no_later_one_passes_it() {
     let mut second = wait(&budget, 1, 30_000);
     assert!(poll(&mut first).is_pending() && budget.is_crowded());
     drop(all);
-    // It waits for more than is left.
+    // The third request needs more bytes than are left.
     let mut third = wait(&budget, 1, 60_000);
     let Poll::Ready(Some(permit)) = poll(&mut first) else { panic!("it is its turn") };
     assert!(is_admitted(&mut second) && poll(&mut third).is_pending());
@@ -93,7 +93,7 @@ fn a_dropped_request_leaves_its_place_and_its_permit() {
     let mut third = wait(&budget, 3, 50_000);
     drop(second);
     drop(all);
-    // It has its turn, and is dropped before it knows.
+    // The first request holds a permit, and is dropped before it is polled.
     assert_eq!(budget.used_bytes(), 100_000);
     let finished = || budget.shared.finished_bytes.load(Relaxed);
     let before = finished();
@@ -103,7 +103,7 @@ fn a_dropped_request_leaves_its_place_and_its_permit() {
     assert_eq!((budget.used_bytes(), budget.is_crowded()), (0, false));
 }
 
-/// A future that is not polled must not keep others from going on.
+/// A future that is not polled must not block other requests.
 #[test]
 fn a_permit_that_is_not_fetched_goes_to_the_next() {
     let (budget, all) = full();
@@ -180,7 +180,8 @@ fn no_request_is_forgotten_beside_free_bytes() {
                             let mut context = Context::from_waker(&waker);
                             match Pin::new(&mut waiting).poll(&mut context) {
                                 Poll::Ready(permit) => break permit,
-                                // Without `tend`: only returned permits wake it.
+                                // `tend` is never called, so only a returned permit wakes the
+                                // thread.
                                 Poll::Pending => thread::park(),
                             }
                         },

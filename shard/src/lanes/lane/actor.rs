@@ -22,7 +22,8 @@ use std::task::Poll;
 /// Events for one group, in order.
 pub(crate) struct EventBatch {
     pub(crate) events: Vec<Event>,
-    /// Read after the events, and before any of their effects is performed.
+    /// The current time, read after the events arrived and before any of their effects is
+    /// performed.
     pub(crate) now: Now,
 }
 
@@ -30,7 +31,7 @@ impl Message for EventBatch {
     type Result = ();
 }
 
-/// The node stops: completes all waiting requests.
+/// Stops the replica and completes all its waiting requests.
 pub(crate) struct Close;
 
 impl Message for Close {
@@ -42,7 +43,7 @@ pub(crate) struct ReplicaActor {
     replica: Replica,
     lane: Rc<Lane>,
     slot: Rc<GroupSlot>,
-    /// The time at which the last events were handled, until the turn that follows at once.
+    /// The time at which the last events were handled, kept for the turn that follows at once.
     handled_at: Option<Now>,
 }
 

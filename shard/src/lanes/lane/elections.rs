@@ -1,28 +1,30 @@
-//! The pace at which the replicas of a lane campaign.
+//! A rate limit for the campaigns of a lane's replicas.
 //!
-//! Thousands of elections at once take longer than an election timeout, so each would be repeated
-//! before it has ended, without an end. A replica whose timeout has passed therefore waits for its
-//! turn. To Raft that is a longer timeout, which is always safe.
+//! Thousands of simultaneous elections take longer than an election timeout, so each would restart
+//! before it ends, indefinitely. A replica whose timeout has passed therefore waits for a token (a
+//! "turn") from a token bucket. To Raft that is a longer timeout, which is always safe.
 //!
 //! Invariants:
 //!
-//! * No replica waits while few campaign, and none waits for ever while busy ones leave room.
-//! * Idle groups never use up the turns that busy ones would need if a node failed now.
+//! * No replica waits while few campaign, and no idle one starves as long as busy groups leave
+//!   tokens over.
+//! * Idle groups never use up the tokens that busy groups would need if a node failed now.
 
 use flotilla_raft::Time;
 use flotilla_storage::GroupId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Turns that each tick adds. One that is late adds a single one.
+/// Campaign tokens added per tick. A late tick adds only one.
 const TURNS_PER_TICK: usize = 12;
 
-/// The most turns that are saved up for idle groups, and those that are kept for busy ones.
+/// The bucket's capacity: campaign tokens for idle groups, and further tokens reserved for busy
+/// groups.
 const IDLE_TURNS_MAX: usize = 512;
 const BUSY_TURNS_MAX: usize = 1024;
 
-/// Preferred replicas go first, as if they had waited this much longer: each other winner would
-/// have to transfer its leadership later.
+/// Preferred replicas campaign first, as if they had waited this much longer: any other winner
+/// would have to transfer its leadership later.
 const PREFERENCE: Duration = Duration::from_secs(20);
 
 /// How urgent the campaign of a replica is.
@@ -32,14 +34,14 @@ pub(super) enum Urgency {
     Busy,
     /// The group is idle, and this replica should lead it.
     Preferred,
-    /// All others.
+    /// The group is idle, and this replica is not its preferred leader.
     Idle,
 }
 
-/// The replicas that wait for their turn.
+/// The token bucket for campaigns, and the replicas that wait for a token.
 pub(super) struct Elections {
     turns: usize,
-    /// In the order of their turns; idle ones after all busy ones.
+    /// Waiting replicas in the order in which they may campaign; idle groups after all busy ones.
     waiting: BTreeSet<(bool, Time, GroupId)>,
 }
 
@@ -48,7 +50,7 @@ impl Elections {
         Elections { turns: IDLE_TURNS_MAX + BUSY_TURNS_MAX, waiting: BTreeSet::new() }
     }
 
-    /// The replica of `group` wants to campaign from `now` on.
+    /// Queues the replica of `group`, which wants to campaign from `now` on.
     pub(super) fn wait(&mut self, group: GroupId, urgency: Urgency, now: Time) {
         let at = if urgency == Urgency::Idle { now + PREFERENCE } else { now };
         self.waiting.insert((urgency != Urgency::Busy, at, group));
@@ -58,7 +60,8 @@ impl Elections {
         !self.waiting.is_empty()
     }
 
-    /// Gives out the turns of one tick. `take` returns false if the replica no longer needs its turn.
+    /// Refills the bucket for one tick, and hands out tokens. `take` returns false if the replica
+    /// no longer needs one.
     pub(super) fn tick(&mut self, is_late: bool, mut take: impl FnMut(GroupId) -> bool) {
         let added = if is_late { 1 } else { TURNS_PER_TICK };
         self.turns = (self.turns + added).min(IDLE_TURNS_MAX + BUSY_TURNS_MAX);
@@ -75,7 +78,7 @@ impl Elections {
 mod tests {
     use super::*;
 
-    /// The groups that get a turn at one tick; those below `needed_from` decline.
+    /// Runs one tick and returns the groups that may campaign. Groups below `needed_from` decline.
     fn tick(elections: &mut Elections, needed_from: u64) -> Vec<u64> {
         let mut taken = Vec::new();
         elections.tick(false, |group| {

@@ -1,23 +1,26 @@
-//! Tells the replicas of a lane whether their node may lead, and whether it is reluctant.
+//! Tells the replicas of a lane whether their node may lead, and whether it prefers other nodes as
+//! leaders (is reluctant).
 //!
-//! Each leader that hears of it hands over, and each follower wakes its leader. Thousands of those
-//! at once would overload the lanes of all nodes, so idle replicas get it in turns, leaders first.
+//! On such a change each leader transfers its leadership, and each follower wakes its leader.
+//! Thousands of these at once would overload the lanes of all nodes, so idle replicas are notified
+//! a few per tick, leaders first.
 //!
-//! Invariant: a replica that gets a tick, and so may campaign, gets it before.
+//! Invariant: a replica is notified before its next tick, at which it could campaign.
 
 use super::{Batches, GroupSlot, Lane};
 use crate::lanes::lane::actor::EventBatch;
 use crate::replica::effects::{Event, Now};
 
-/// Idle replicas that get it at once.
+/// Number of idle replicas that are notified at once when the node's eligibility changes.
 const TOLD_AT_ONCE: usize = 256;
 
-/// Those that get it at each later tick. Followers are in no hurry, and their leaders stay awake.
+/// Number of idle replicas that are notified at each later tick. Followers are not urgent, and
+/// their leaders stay awake.
 const LEADERS_PER_TICK: usize = 24;
 const FOLLOWERS_PER_TICK: usize = 1;
 
 impl Lane {
-    /// The node's reasons not to lead have changed, after the events in `earlier`.
+    /// Handles a change of the node's reasons not to lead, after delivering the `earlier` events.
     pub(super) fn eligibility_changed(&self, earlier: &mut Batches) {
         self.deliver(earlier, self.now());
         let (now, slots) = (self.now(), self.slots.borrow());
@@ -34,7 +37,7 @@ impl Lane {
         self.tick_by(now.time);
     }
 
-    /// Tells those whose turn it is at a tick.
+    /// Notifies the next idle replicas in the queue, at a tick.
     pub(super) fn drain_eligibility_queue(&self, now: &Now, is_late: bool) {
         let Some((leads, _)) = self.eligibility_queue.borrow().last().copied() else { return };
         self.tell_next(if leads && !is_late { LEADERS_PER_TICK } else { FOLLOWERS_PER_TICK }, now);
@@ -55,7 +58,8 @@ impl Lane {
         }
     }
 
-    /// The events that the replica of `slot` lacks. It must get them.
+    /// The eligibility events that the replica of `slot` has not received. They are marked as sent,
+    /// so the caller must deliver them.
     pub(super) fn eligibility_events(&self, slot: &GroupSlot) -> Vec<Event> {
         let (may_lead, is_reluctant) = (self.shared.may_lead(), self.shared.is_reluctant());
         let may = (slot.may_lead.replace(may_lead) != may_lead).then_some(Event::MayLead(may_lead));

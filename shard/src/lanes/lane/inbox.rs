@@ -27,26 +27,28 @@ pub(crate) enum LaneEvent {
     AllReplicas(Box<dyn Fn() -> Event + Send>),
     /// The node's reasons not to lead have changed.
     Eligibility,
-    /// [`Event::Unreachable`] for the replicas that it concerns.
+    /// Sends [`Event::Unreachable`] to the replicas that are affected by a broken connection to
+    /// this node.
     Unreachable(NodeId),
-    /// Each is an [`Event::Request`] for its group. Like the next two, they come in large numbers, and are
-    /// shorter than events.
+    /// Each request becomes an [`Event::Request`] for its group. Like `Messages` and `Durable`,
+    /// this variant exists because its items are numerous and smaller than events.
     Requests(Vec<Request>),
-    /// Each is an [`Event::Message`] of this node for its group.
+    /// Raft messages from the given node. Each becomes an [`Event::Message`] for its group.
     Messages(NodeId, Vec<GroupMessage>),
     /// The journal has completed these tickets.
     Durable(Vec<(GroupId, u64)>),
 
     Open(Box<Wiring>, Vec<ReplicaStart>, oneshot::Sender<()>),
-    /// A replica begins to live here: its birth record, and the replica.
+    /// Starts a new replica: its creation record, and its start state.
     StartReplica(Bytes, Box<ReplicaStart>),
-    /// The replica of this group ends, and its data are deleted.
+    /// Stops the replica of this group and deletes its data.
     RemoveReplica(GroupId),
     /// The store has deleted the rows of this group.
     RowsRemoved(GroupId),
     /// Heartbeats and replies of a node's lanes.
     LaneHeartbeats(NodeId, Vec<LaneHeartbeat>),
-    /// A read with a large reply while too many are in flight.
+    /// A read that was deferred because its reply is large and too many large replies are in
+    /// flight.
     ReadDeferred(Box<ColdRead>),
     /// All deferred reads have been tried again.
     DeferredReadsTried,
@@ -59,10 +61,10 @@ impl LaneEvent {
     }
 }
 
-/// The ticket of a death. Replicas never use it: they count from 1.
+/// The journal ticket of a replica's removal record. Replicas never reach it: they count from 1.
 pub(super) const REMOVAL_TICKET: u64 = u64::MAX;
 
-/// The memory of larger batches of messages is not kept for the next.
+/// A message buffer with more capacity than this is freed instead of reused.
 const SPARE_EVENTS_MAX: usize = 1024;
 
 /// The queue of messages for a lane.

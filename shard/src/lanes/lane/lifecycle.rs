@@ -21,24 +21,25 @@ use flotilla_storage::GroupId;
 use flotilla_storage::journal::{Change, Write};
 use std::rc::Rc;
 
-/// Decides about replicas that begin or end on this node. Called on lanes: must not block.
+/// Receives the events that decide whether replicas are created or removed on this node. Called on
+/// lanes, so it must not block.
 pub(crate) trait LifecycleEvents: Send + Sync {
     /// `from` has sent a Raft message to a replica that this node does not host.
     fn addressed(&self, from: NodeId, group: GroupId, replica: ReplicaId);
     /// `from` has sent a note about a group that has no replica here.
     fn noted(&self, from: NodeId, note: ReplicaNote);
-    /// A new group begins with its only replica here.
+    /// A new group is to be created, with its only replica on this node.
     fn founded(&self, descriptor: Descriptor);
     /// The group has removed its replica on this node.
     fn removed(&self, group: GroupId, replica: ReplicaId);
-    /// The journal has recorded the death of the group's replica.
+    /// The journal has recorded the removal of the group's replica.
     fn journal_done(&self, group: GroupId);
     /// The store has removed the rows of the group.
     fn store_done(&self, group: GroupId);
 }
 
 impl Lane {
-    /// Starts a replica that has never lived, with `record` as its first one in the journal.
+    /// Starts a newly created replica, with `record` as its first record in the journal.
     pub(super) fn start_replica(self: &Rc<Self>, record: Bytes, start: ReplicaStart) {
         let group = start.meta.descriptor.group;
         if self.closed.get() || self.is_halted() || self.slots.borrow().contains_key(&group) {
@@ -54,7 +55,7 @@ impl Lane {
         self.host(vec![start]);
     }
 
-    /// The death of the group's replica is durable in the journal.
+    /// Reports that the removal of the group's replica is durable in the journal.
     pub(super) fn journal_has_removed(&self, group: GroupId) {
         self.shared
             .lifecycle_events()
@@ -68,7 +69,7 @@ impl Lane {
             .inspect(|lifecycle_events| lifecycle_events.store_done(group));
     }
 
-    /// Ends the replica of `group`, and deletes its data.
+    /// Stops the replica of `group`, and deletes its data.
     pub(super) fn remove_replica(self: &Rc<Self>, group: GroupId) {
         let slot = self.slots.borrow_mut().remove(&group);
         self.shared.withdraw(group);
@@ -82,7 +83,7 @@ impl Lane {
                 }
                 lane.forget(&slot);
             }
-            // Everything that the replica still had to write precedes its death.
+            // Everything that the replica still had to write precedes its removal record.
             lane.with_effects(|effects| {
                 effects.journal.push(Write {
                     group,

@@ -19,7 +19,7 @@
 //!
 //! Invariants:
 //!
-//! * One timer per lane; a group that needs no tick gets none, and is not looked at.
+//! * One timer per lane; a group that needs no tick gets none, and is not polled.
 //! * After a halt no effect leaves the lane: no acknowledgement, no vote.
 //!
 //! What is absent: the logic of groups (`replica`), and the assignment of groups to lanes
@@ -87,14 +87,15 @@ pub(crate) struct Lane {
     trimmed_at: Cell<Instant>,
     schedule: RefCell<Schedule>,
     elections: RefCell<Elections>,
-    /// Replicas that may not know yet whether the node may lead, and whether they led. The last one is next.
+    /// Replicas that may still have to be told whether the node may lead, each with whether it was
+    /// a leader. Served from the end.
     eligibility_queue: RefCell<Vec<(bool, GroupId)>>,
-    /// The lane leaves out ticks until then, unless it is roused.
+    /// The lane skips ticks until this time, unless it is woken.
     idle_until: Cell<Time>,
     wake_timer: Notify,
     /// Requests have arrived since the last tick.
     has_requests: Cell<bool>,
-    /// What the replicas held after their last turns.
+    /// The total load of the lane's replicas, as of their last turns.
     load: RefCell<LaneLoad>,
     /// The last round of freezes that this lane has carried out.
     frozen_round: Cell<u64>,
@@ -106,7 +107,8 @@ pub(crate) struct Lane {
     is_retrying_reads: Cell<bool>,
     /// The node is stopping: requests are refused.
     closed: Cell<bool>,
-    /// The replicas were notified that the node's data is an old copy. Those that begin later are new.
+    /// The replicas were notified that the node's data is an old copy. Replicas created later are
+    /// not affected.
     notified_of_old_copy: Cell<bool>,
     /// Heartbeats on behalf of all groups.
     liveness: Rc<Liveness>,
@@ -203,15 +205,16 @@ impl Lane {
                 }
                 self.sort(event, count, &mut batches);
             }
-            // Read once for all: it is later than these events, and earlier than their effects.
+            // Read the clock once for the whole batch: after these events arrived, and before their
+            // effects.
             self.deliver(&mut batches, self.now());
         }
     }
 
     /// Adds `event`, one of `count` that have arrived, to the batches of its groups.
     fn sort(self: &Rc<Self>, event: LaneEvent, count: usize, batches: &mut Batches) {
-        // Of many groups most get one event at a time, and events are large: no spare capacity. A group
-        // that is alone gets all of them.
+        // With many groups most get one event at a time, and events are large, so reserve no spare
+        // capacity. The first group may be the only one, so it gets capacity for all events.
         let room = if batches.is_empty() { count } else { 1 };
         let mut add = |group, event| {
             if let Event::Request(request) = &event {
@@ -270,7 +273,7 @@ impl Lane {
         }
     }
 
-    /// The groups whose replicas a broken connection concerns.
+    /// The groups whose replicas must be told of a broken connection.
     fn sending(&self) -> Vec<GroupId> {
         let slots = self.slots.borrow();
         slots.iter().filter(|(_, slot)| slot.is_sending.get()).map(|(group, _)| *group).collect()
@@ -303,7 +306,7 @@ impl Lane {
         }
     }
 
-    /// True if the replica gets `events` later.
+    /// Holds `events` back if the replica does not need them yet. True if it did.
     fn postpone(&self, slot: &GroupSlot, events: &[Event], now: &Now) -> bool {
         let mut postponed = slot.postponed.borrow_mut();
         let mut is_postponed = false;
@@ -356,7 +359,7 @@ impl Lane {
 
     /// Publishes a replica's descriptor, which has changed.
     pub(super) fn publish(&self, replica: &Replica) {
-        // A replica that is ending is not published any more.
+        // A replica that is being removed is no longer published.
         if self.slots.borrow().contains_key(&replica.group()) {
             self.shared.publish(&[SharedStatus::new(replica.report(), replica.status())]);
         }
@@ -394,7 +397,7 @@ impl Lane {
         status
     }
 
-    /// The replica of `slot` has had its last turn.
+    /// Removes a stopped replica from the lane's schedule and load.
     fn forget(&self, slot: &GroupSlot) {
         self.schedule.borrow_mut().remove(slot.place);
         self.load.borrow_mut().exclude(&slot.held());

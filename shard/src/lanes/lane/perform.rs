@@ -25,8 +25,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Number of point reads in one job of the read pool: enough to make the hand-over cheap, few
-/// enough to use all of the pool's threads.
+/// Number of point reads in one job of the read pool: enough to amortize the dispatch, few enough
+/// to use all of the pool's threads.
 const COLD_READS_PER_JOB: usize = 32;
 
 /// The most rows that one search for expired rows reads.
@@ -46,7 +46,7 @@ pub struct Wiring {
     pub checkpoints: CheckpointHandle,
     /// Reads rows below the memtables.
     pub pool: Arc<ReadPool>,
-    /// Runs programs of clients; `None`: this node runs none.
+    /// The interpreter for calls; `None` if this node runs no calls.
     pub calls: Option<Arc<dyn RunCalls>>,
     /// Sends messages to other nodes.
     pub outbox: Arc<dyn Outbox>,
@@ -223,7 +223,7 @@ fn spawn_cold(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<ColdRead>, were_de
     let inbox = inbox.clone();
     let (outbox, metrics): (Arc<dyn Outbox>, _) = (wiring.outbox.clone(), wiring.metrics.clone());
     let budget = wiring.budget.clone();
-    // All other operations are bounded.
+    // Only reads of unbounded length run as long jobs.
     let is_long = reads.iter().any(|read| read.is_long());
     let work = move || {
         let mut effects = Effects::default();
@@ -246,7 +246,7 @@ fn spawn_cold(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<ColdRead>, were_de
             }
         }
         if were_deferred {
-            // After the reads that were deferred again.
+            // Sent last, so that it arrives after the reads that were deferred again.
             inbox.put(LaneEvent::DeferredReadsTried);
         }
         for (node, outbound) in by_node(effects.outbound) {

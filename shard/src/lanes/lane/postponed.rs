@@ -1,9 +1,9 @@
 //! Events that a replica gets later, because they change nothing yet.
 //!
-//! Waking a replica costs more than most events: with a thousand groups its memory is in no cache. So
-//! a leader learns of acknowledgements when they commit something, and of the others with its next
-//! event. A follower that has written what it got from its leader is not woken at all: its lane sends
-//! the acknowledgement that the replica has prepared.
+//! Waking a replica costs more than most events: with a thousand groups its memory is in no CPU
+//! cache. So a leader is woken for acknowledgements only when they commit something, and gets the
+//! rest with its next event. A follower that has persisted its leader's entries is not woken at
+//! all: its lane sends the acknowledgement that the replica has prepared.
 //!
 //! Invariants:
 //!
@@ -25,11 +25,12 @@ use flotilla_raft::{
 use flotilla_storage::GroupId;
 use std::time::Duration;
 
-/// The completion of an answered write may wait this long: until then only a follower's memory depends
-/// on it.
+/// How long a follower's notice of a persisted write may be postponed once the lane has
+/// acknowledged the write. Only the follower's memory use depends on it.
 const ANSWERED_MAX: Duration = Duration::from_secs(1);
 
-/// More events than these never wait: a peer that repeats itself must not fill the memory.
+/// Maximum number of postponed events per replica: a peer that repeats itself must not fill the
+/// memory.
 const EVENTS_MAX: usize = 8;
 
 /// An accepted append, as one replica reports it to another.
@@ -42,7 +43,7 @@ struct Acknowledgement {
 }
 
 impl Acknowledgement {
-    /// `None` for all other messages.
+    /// The acknowledgement in `message`; `None` unless it is an accepted append.
     fn of(from: ReplicaId, to: ReplicaId, message: &Message) -> Option<Acknowledgement> {
         match *message {
             Message::AppendReply { term, outcome: AppendOutcome::Accepted { matched } } => {
@@ -71,7 +72,7 @@ impl Acknowledgement {
 enum PostponedEvent {
     Persisted(Ticket),
     Answered(Ticket),
-    /// And the node that sent it.
+    /// A follower's acknowledgement, and the node that sent it.
     Acknowledged(NodeId, Acknowledgement),
 }
 
@@ -79,20 +80,21 @@ enum PostponedEvent {
 #[derive(Debug)]
 pub struct PostponedEvents {
     group: GroupId,
-    /// What the replica needs at once.
+    /// The events that the replica needs without delay.
     awaits: Awaits,
-    /// The replica, and the node of the leader that it answers.
+    /// For the prepared acknowledgement: this replica's id, and the node of its leader.
     answers: Option<(ReplicaId, NodeId)>,
     waiting: Vec<(Time, PostponedEvent)>,
 }
 
 impl PostponedEvents {
-    /// None, for the replica of `group`.
+    /// An empty queue for the replica of `group`.
     pub fn new(group: GroupId) -> PostponedEvents {
         PostponedEvents { group, awaits: Awaits::Everything, answers: None, waiting: Vec::new() }
     }
 
-    /// The replica has handled all its events, and its turn has ended.
+    /// Records which events the replica awaits. Call it after the replica has handled all its
+    /// events and its turn has ended.
     pub fn note(&mut self, replica: &Replica) {
         if planted(Mutation::KeepPreparedAnswer) && matches!(self.awaits, Awaits::Write { .. }) {
             return;
@@ -103,8 +105,8 @@ impl PostponedEvents {
         }
     }
 
-    /// Keeps `events`, which arrived at `now`, for later if the replica does not need them now.
-    /// False: it must get them, after those that wait.
+    /// Postpones `events`, which arrived at `now`, if the replica does not need them yet. If it
+    /// returns false, the caller must deliver them, after the postponed ones.
     pub fn postpone(&mut self, now: Time, events: &[Event], effects: &mut Effects) -> bool {
         // Several at a time are rare, and worth a wake-up.
         let [event] = events else { return false };
@@ -143,7 +145,8 @@ impl PostponedEvents {
         true
     }
 
-    /// The replica is about to get an event: from now on it gets all, until [`PostponedEvents::note`].
+    /// Stops postponing until the next [`PostponedEvents::note`], because the replica is about to
+    /// get an event.
     pub fn interrupt(&mut self) {
         if !planted(Mutation::KeepPreparedAnswer) {
             self.awaits = Awaits::Everything;

@@ -1,14 +1,15 @@
-//! When the groups of a lane need its clock, and which of them want to search for expired rows.
+//! When each group of a lane needs its next tick, and which groups want to search for expired rows.
 //!
-//! A lane looks at this at every tick, however many groups it has, and busy groups change their times at every
-//! turn. So the times lie side by side in blocks, and a tick reads only the blocks in which one may be due.
+//! A lane checks the schedule at every tick, however many groups it has, and busy groups change
+//! their due times at every turn. So the times are kept in an array of blocks, and a tick reads
+//! only the blocks in which a group may be due.
 
 use flotilla_raft::Time;
 use flotilla_storage::GroupId;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-/// Places in a block.
+/// Number of groups per block of the schedule.
 const BLOCK: usize = 64;
 
 /// The times at which groups are due.
@@ -18,7 +19,7 @@ pub(super) struct Schedule {
     /// For each block: none of its groups is due before this time.
     earliest: Vec<Time>,
     free: Vec<usize>,
-    /// The group at each place; `None`: the place is free.
+    /// The group at each index; `None` if the index is free.
     groups: Vec<Option<GroupId>>,
     reaping: BTreeSet<GroupId>,
     /// The group that was last searched for expired rows; the next one follows it.
@@ -26,7 +27,7 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// Adds `group`, and returns its place.
+    /// Adds `group`, and returns its index in the schedule.
     pub(super) fn add(&mut self, group: GroupId) -> usize {
         let place = self.free.pop().unwrap_or_else(|| {
             self.due_at.push(Time::NEVER);
@@ -38,7 +39,7 @@ impl Schedule {
         place
     }
 
-    /// The group at `place` has ended.
+    /// Removes the group at index `place`.
     pub(super) fn remove(&mut self, place: usize) {
         self.due_at[place] = Time::NEVER;
         if let Some(group) = self.groups[place].take() {
@@ -47,13 +48,13 @@ impl Schedule {
         }
     }
 
-    /// The group at `place` is due at `at`.
+    /// Sets the due time of the group at index `place`.
     pub(super) fn set(&mut self, place: usize, at: Time) {
         self.due_at[place] = at;
         self.earliest[place / BLOCK] = self.earliest[place / BLOCK].min(at);
     }
 
-    /// The group at `place` is due at `at`, or before.
+    /// Moves the due time of the group at index `place` to `at`, unless it is already earlier.
     pub(super) fn set_no_later(&mut self, place: usize, at: Time) {
         self.set(place, self.due_at[place].min(at));
     }

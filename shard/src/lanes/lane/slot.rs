@@ -1,4 +1,4 @@
-//! A lane's copy of the replica's state that it needs without a message to the actor.
+//! The part of a replica's state that its lane caches, to read it without a message to the actor.
 
 use crate::descriptor::{Epoch, NodeId};
 use crate::format::Format;
@@ -21,7 +21,8 @@ use std::time::{Duration, Instant};
 /// does not disturb a group that has a leader already, which refuses the pre-vote.
 const CAMPAIGN_EARLY_FOR: Duration = Duration::from_secs(2);
 
-/// The interval between its attempts: connections to the other replicas may not be up at first.
+/// The interval between a preferred replica's early campaigns: connections to the other replicas
+/// may not be up at first.
 const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A lane's entry for one group.
@@ -31,10 +32,10 @@ pub(crate) struct GroupSlot {
     next_tick: Cell<Time>,
     /// See [`Replica::election`].
     election: Cell<Option<(Time, Time)>>,
-    /// The replica waits for its turn to campaign, and gets no ticks meanwhile.
+    /// Set while the replica waits for the election rate limit. It gets no Raft ticks meanwhile.
     waits_as: Cell<Option<Urgency>>,
     is_preferred: bool,
-    /// What the replica knows about its node.
+    /// The node's eligibility to lead, as last sent to the replica.
     pub(super) may_lead: Cell<bool>,
     pub(super) is_reluctant: Cell<bool>,
     waiting_until: Cell<Option<Instant>>,
@@ -46,9 +47,9 @@ pub(crate) struct GroupSlot {
     wants_to_freeze: Cell<bool>,
     can_freeze: Cell<bool>,
     is_merging: Cell<bool>,
-    /// The latest round of the next freeze, and the time of the last one.
+    /// The round by which the memtable must next be frozen, and the time of the last freeze.
     freeze_by: Cell<(u64, Instant)>,
-    /// Its place in the lane's schedule.
+    /// The group's index in the lane's schedule.
     pub(super) place: usize,
     status: Arc<PublishedStatus>,
     /// The epoch of the published descriptor.
@@ -77,7 +78,8 @@ impl GroupSlot {
             wants_to_freeze: Cell::new(false),
             can_freeze: Cell::new(false),
             is_merging: Cell::new(false),
-            // Those that are never among the largest do not all freeze in the same round.
+            // Stagger the rounds, so that memtables that are never among the largest do not all
+            // freeze together.
             freeze_by: Cell::new((
                 freeze_round + FREEZE_ROUNDS_MAX + replica.group().0 % FREEZE_ROUNDS_MAX,
                 now.instant,
@@ -109,7 +111,7 @@ impl GroupSlot {
         self.status.role() == Role::Leader
     }
 
-    /// `None` unless the replica is about to campaign, and must have a turn for that.
+    /// The priority of the replica's campaign; `None` unless a campaign is due.
     fn urgency(&self, now: Time) -> Option<Urgency> {
         let (at, busy_until) = self.election.get()?;
         let is_early = self.campaign_at.get() <= now && self.status.leader_node().is_none();
@@ -117,7 +119,8 @@ impl GroupSlot {
         (at <= now || is_early).then_some(if now < busy_until { Urgency::Busy } else { idle })
     }
 
-    /// Begins to wait for a turn to campaign, if that is due and the replica does not wait yet.
+    /// Starts waiting for the election rate limit, if a campaign is due and the replica is not
+    /// waiting yet.
     pub(super) fn begin_wait(&self, now: Time) -> Option<Urgency> {
         if self.waits_as.get().is_some() {
             return None;
@@ -126,7 +129,7 @@ impl GroupSlot {
         self.waits_as.get()
     }
 
-    /// True if the replica was waiting for its turn.
+    /// Ends the wait for the election rate limit. True if the replica was waiting.
     pub(super) fn end_wait(&self) -> bool {
         self.waits_as.take().is_some()
     }
@@ -160,7 +163,7 @@ impl GroupSlot {
         self.leader.replace(leader) != leader
     }
 
-    /// Passes `events` to the replica, if it has not ended.
+    /// Passes `events` to the replica, unless it has stopped.
     pub(super) fn send(&self, events: EventBatch) {
         if let Some(address) = &*self.address.borrow() {
             self.postponed.borrow_mut().interrupt();
@@ -174,12 +177,12 @@ impl GroupSlot {
             || self.waiting_until.get().is_some_and(|until| until <= now.instant)
     }
 
-    /// True if events have waited long enough.
+    /// True if postponed events are due for delivery.
     pub(super) fn is_late(&self, now: Time, heartbeat: Duration) -> bool {
         self.postponed.borrow().due_at(heartbeat).is_some_and(|at| at <= now)
     }
 
-    /// When the lane has to look at this group again, as far as is known now.
+    /// When the lane has to check this group next, as far as is known now.
     pub(super) fn due_at(&self, now: &Now, options: &LaneOptions) -> Time {
         let waiting = self.waiting_until.get();
         let waiting = waiting.map(|at| now.time + at.saturating_duration_since(now.instant));
@@ -199,7 +202,7 @@ impl GroupSlot {
         self.held().pressure_bytes
     }
 
-    /// The same, or 0 if the memtable cannot be frozen now.
+    /// Like `pressure_bytes`, but 0 if the memtable cannot be frozen now.
     pub(super) fn freezable_bytes(&self) -> u64 {
         if self.can_freeze.get() { self.pressure_bytes() } else { 0 }
     }
@@ -209,7 +212,8 @@ impl GroupSlot {
         self.held.get()
     }
 
-    /// False if neither a round of freezes nor the limits for logs concern the replica.
+    /// True if the replica has a memtable to freeze or a log over the limits. Other replicas are
+    /// skipped by rounds of freezes and by log trimming.
     pub(super) fn holds_any(&self, conditions: &Conditions) -> bool {
         self.wants_to_freeze.get() || self.must_trim(conditions)
     }

@@ -21,16 +21,18 @@ use tokio::time::MissedTickBehavior;
 /// How often groups are asked to compact their logs while these are too large.
 const TRIM_INTERVAL: Duration = Duration::from_millis(500);
 
-/// After a request on any lane, all ticks take place for this long: they pace admission and writes.
+/// After a request on any lane, no tick is skipped for this long, because ticks pace admission and
+/// writes.
 const REQUESTS_EXPECTED: Duration = Duration::from_millis(200);
 
-/// When memtables are full, the largest are frozen: one part in this many of all rows, or a little more.
+/// When memtables are full, the largest are frozen until they cover at least the total size divided
+/// by this.
 const FREEZE_PARTS: u64 = 8;
 
 /// Each memtable is frozen after this many rounds at the latest. Until then the journal keeps its commands.
 pub(super) const FREEZE_ROUNDS_MAX: u64 = 16;
 
-/// What the replicas get at a tick.
+/// The work that one tick distributes to replicas.
 struct TickWork {
     now: Now,
     /// The groups that can no longer rely on the heartbeats of lanes, in order.
@@ -51,21 +53,23 @@ impl TickWork {
 pub(super) struct FreezePlan {
     /// The number of the present round.
     pub(super) round: u64,
-    /// In a new round: those with at least this need for a checkpoint.
+    /// Set in a new round: freeze the memtables with at least this checkpoint pressure.
     pub(super) bytes_min: Option<u64>,
-    /// Those that are older than this.
+    /// Freeze the memtables that are older than this.
     pub(super) age_max: Duration,
 }
 
 impl FreezePlan {
-    /// True for a memtable with this need for a checkpoint. One that is only old waits while an earlier one
-    /// of its shard is being merged: a full one may need that place, and its writes would have to wait.
+    /// True if a memtable with the checkpoint pressure `bytes` is to be frozen. One that is merely
+    /// old waits while an earlier memtable of its shard is being merged: a full one may need the
+    /// place among the frozen memtables, and its writes would stall.
     pub(super) fn takes(&self, bytes: u64, is_old: bool, is_merging: bool) -> bool {
         self.bytes_min.is_some_and(|min| bytes >= min) || is_old && !is_merging
     }
 }
 
-/// The least of the largest `sizes` that together are one part in [`FREEZE_PARTS`] of all; at least 1.
+/// The size threshold that selects the largest `sizes`, which together make up one part in
+/// [`FREEZE_PARTS`] of the total. At least 1.
 pub(super) fn least_of_largest(mut sizes: Vec<u64>) -> u64 {
     sizes.sort_unstable_by(|a, b| b.cmp(a));
     let mut wanted = sizes.iter().sum::<u64>() / FREEZE_PARTS;
@@ -78,8 +82,8 @@ pub(super) fn least_of_largest(mut sizes: Vec<u64>) -> u64 {
 }
 
 impl Lane {
-    /// Does what is due. A lane that `is_late` for its tick is overloaded, and puts off what idle groups
-    /// need.
+    /// Does the lane's periodic work. If the tick `is_late`, the lane is overloaded, and defers
+    /// work for idle groups.
     pub(super) fn tick(self: &Rc<Self>, is_late: bool) {
         if self.is_halted() && !self.closed.get() {
             // Callers in this process get a reply; nothing is sent to other nodes.
@@ -135,8 +139,8 @@ impl Lane {
         groups
     }
 
-    /// The memtables to freeze. A round takes only the largest, a part of all, while the others grow: so
-    /// each checkpoint has more changes for each row that it writes again, and less to do at once.
+    /// Chooses the memtables to freeze. A round takes only the largest, while the others keep
+    /// growing. That lowers write amplification, and keeps each checkpoint short.
     fn next_to_freeze(&self) -> FreezePlan {
         let round = self.shared.freeze_round();
         let is_new = self.frozen_round.replace(round) != round;
@@ -146,8 +150,8 @@ impl Lane {
         FreezePlan { round, bytes_min, age_max: self.shared.options.checkpoint_age_max }
     }
 
-    /// Gives the replica what it needs at this tick. Returns the need for a checkpoint that ends, because
-    /// its memtable is frozen now.
+    /// Sends the replica its events for this tick. Returns the checkpoint pressure that is relieved
+    /// because its memtable is frozen now.
     fn visit(&self, group: GroupId, slot: &GroupSlot, visit: &TickWork) -> u64 {
         let heartbeat = self.shared.options.heartbeat_interval;
         let now = visit.now;
@@ -173,7 +177,7 @@ impl Lane {
         if freezes { slot.pressure_bytes() } else { 0 }
     }
 
-    /// Notes when `slot` needs the lane's clock next.
+    /// Schedules the next tick for `slot`.
     pub(super) fn schedule(&self, slot: &GroupSlot, now: &Now) {
         let at = slot.due_at(now, &self.shared.options);
         self.schedule.borrow_mut().set(slot.place, at);
@@ -195,8 +199,8 @@ impl Lane {
         self.schedule.borrow_mut().wants_to_reap(group, wants);
     }
 
-    /// Notifies all replicas once it is known that the node runs on an old copy of its data:
-    /// replicas that have not noticed have lost as much as the others.
+    /// Notifies all replicas once the node is known to run on an old copy of its data. Replicas
+    /// that have not detected this themselves are affected too.
     pub(super) fn mark_old_copy(&self) {
         let is_open = self.wiring.borrow().is_some();
         if !self.shared.is_old_copy() || !is_open || self.notified_of_old_copy.replace(true) {
@@ -237,7 +241,7 @@ impl Lane {
             let until = self.next_work(now);
             if until > now + tick_interval {
                 self.idle_until.set(until);
-                // Elapsed or not, the next tick follows.
+                // The next tick follows whether the timeout elapsed or the timer was woken.
                 let _ = tokio::time::timeout(until.since(now), self.wake_timer.notified()).await;
                 self.idle_until.set(Time(0));
                 interval.reset_immediately();
@@ -260,7 +264,7 @@ impl Lane {
         if needs_ticks { now } else { schedule.earliest().min(self.liveness.next_tick()) }
     }
 
-    /// A tick is needed at `at`.
+    /// Wakes the lane's timer if it would sleep past `at`.
     pub(super) fn tick_by(&self, at: Time) {
         if at < self.idle_until.get() {
             self.idle_until.set(Time(0));
@@ -268,7 +272,7 @@ impl Lane {
         }
     }
 
-    /// Requests have arrived.
+    /// Records that requests have arrived, and resumes regular ticks.
     pub(super) fn note_requests(&self) {
         self.has_requests.set(true);
         self.tick_by(Time(0));

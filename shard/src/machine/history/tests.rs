@@ -17,7 +17,7 @@ enum Action {
     /// One command in each shard.
     Write(Vec<(u8, bool)>),
     Clear(u8, u8),
-    /// The shards meet at this key from now on.
+    /// Moves the boundary between the two shards to this key.
     Move(u8),
     Restart(usize),
     Trim(usize, usize),
@@ -105,7 +105,7 @@ impl World {
         self.shards[giver].0.keep(&[left]);
     }
 
-    /// False if the watcher has fallen behind.
+    /// Lets the watcher read from shard `at`. False if it has fallen behind the kept history.
     fn read(&mut self, at: usize, bytes_max: usize) -> bool {
         let Some(part) = self.range_of(at).clip(self.seen.range()) else { return true };
         let (history, version) = &self.shards[at];
@@ -148,7 +148,7 @@ impl World {
         true
     }
 
-    /// True if the watcher has got through.
+    /// Runs `actions`, then reads to the end. True if the watcher never fell behind.
     fn live(&mut self, actions: Vec<Action>) -> bool {
         let last = [0, 1].map(|at| Action::Read(at, usize::MAX));
         actions.into_iter().chain(last).all(|action| self.act(action))

@@ -1,7 +1,7 @@
-//! The clock of a shard's log: it gives commands their stamps, and keys expire by it.
+//! The clock of a shard's log: it timestamps commands, and keys expire by it.
 //!
 //! Wall clocks can be set, and differ between nodes. So a shard has its own clock, which advances
-//! at the speed of its leader's steady clock: followers synchronize with it through the leader's
+//! at the speed of its leader's monotonic clock. Followers synchronize with it through the leader's
 //! messages, and the next leader continues it.
 //!
 //! Invariants:
@@ -18,12 +18,12 @@ use crate::replica::effects::Now;
 use flotilla_raft::Time;
 use std::time::Duration;
 
-/// A clock that is ahead of the median is slowed down by this fraction: keys live longer by as
+/// A clock that is ahead of the median is slowed by one part in this many. Keys live longer by as
 /// much.
 const SLOWER: u64 = 100;
 
-/// A clock that is behind is sped up by only this fraction, which is within the normal drift of
-/// clocks: a lock that ends early may be held twice.
+/// A clock that is behind is sped up by only one part in this many, which is within normal clock
+/// drift: a lock that expires early may be held twice.
 const FASTER: u64 = 2_000;
 
 /// A correction covers at most this much elapsed time: the median was compared now, not during the
@@ -37,7 +37,7 @@ const AHEAD_MAX_MS: i64 = 600_000;
 
 const MILLISECOND: u64 = 1_000_000;
 
-/// See the module's documentation.
+/// A replica's copy of the shard's clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LogClock {
     /// The last reading; `None`: not known since the start of the process.
@@ -47,22 +47,22 @@ pub(crate) struct LogClock {
 #[derive(Clone, Copy, Debug)]
 struct ClockReading {
     at: Time,
-    /// The time that it was set to, milliseconds since the Unix epoch. A u64 of nanoseconds since
-    /// the epoch would end in 2554, and wall clocks have shown later years.
+    /// The time to which the clock was last set, in milliseconds since the Unix epoch. A u64 of
+    /// nanoseconds since the epoch would overflow in 2554, and wall clocks have shown later years.
     set_ms: u64,
-    /// The time elapsed since it was set.
+    /// The time elapsed since the clock was set.
     nanos: u64,
 }
 
 impl LogClock {
-    /// True if it can be read.
+    /// True once the clock is set, and can be read.
     pub(crate) fn is_set(&self) -> bool {
         self.last.is_some()
     }
 
     /// Synchronizes with the leader's clock, which showed `ms` at most `age_max` ago, if that is
-    /// known. The leader's time counts: if the clocks of replicas differed, keys would end early
-    /// when the next one leads. But a message that was in flight for long must not set this clock
+    /// known. The leader's time wins: if the clocks of replicas differed, keys would expire early
+    /// under the next leader. But a message that was delayed in flight must not set this clock
     /// back.
     pub(crate) fn sync(&mut self, now: &Now, ms: u64, age_max: Option<Duration>) {
         let shown_ms = self.read(now, ms);
@@ -82,9 +82,9 @@ impl LogClock {
     /// Starts the clock after a restart: at the median of the wall clocks plus the logged offset.
     /// The time that the shard was down has really passed.
     ///
-    /// If the two middle clocks differ, one is wrong: the one behind the end of the log,
+    /// If the two median clocks differ, one is wrong: the one that is behind the log's last time,
     /// `floor_ms`, or else the later one, because keys that live too long do less harm than locks
-    /// that end too early.
+    /// that expire too early.
     pub(crate) fn start(&mut self, at: Time, middle_ms: [u64; 2], ahead_ms: i64, floor_ms: u64) {
         let ahead_ms = if ahead_ms > AHEAD_MAX_MS { 0 } else { ahead_ms };
         let [earlier, later] = middle_ms.map(|wall_ms| wall_ms.saturating_add_signed(ahead_ms));
@@ -116,12 +116,12 @@ impl LogClock {
         Some(shown_ms.max(floor_ms))
     }
 
-    /// How much of the next millisecond had passed when the clock was last read, in nanoseconds.
+    /// The elapsed fraction of the current millisecond at the last reading, in nanoseconds.
     pub(crate) fn begun_nanos(&self) -> u64 {
         self.last.map_or(0, |last| last.nanos % MILLISECOND)
     }
 
-    /// 1 if any of it had passed, else 0.
+    /// The elapsed fraction of the current millisecond, rounded up: 0 or 1.
     pub(crate) fn begun_ms(&self) -> u64 {
         u64::from(self.begun_nanos() > 0)
     }

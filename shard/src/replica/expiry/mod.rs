@@ -2,15 +2,15 @@
 //!
 //! | file or folder | subject |
 //! | --- | --- |
-//! | `log_clock` | the shard's clock, which gives log entries their stamps |
+//! | `log_clock` | the shard's clock, which timestamps log entries |
 //! | `read_clock` | the times by which a read judges expiry |
 //!
 //! Invariants:
 //!
 //! * A row counts as expired only once the log says so: a read that finds a row whose expiry time
-//!   has passed since the last stamp waits for an entry with the time. So a renewal that is in
-//!   flight takes effect first.
-//! * A leader stamps nothing before it knows the shard's clock: from its predecessor or, if all
+//!   has passed since the last logged timestamp waits for an entry with the current time. So a
+//!   renewal that is in flight takes effect first.
+//! * A leader timestamps nothing before it knows the shard's clock: from its predecessor or, if all
 //!   replicas were restarted, from the wall clocks of the nodes.
 //! * Only the log removes rows. A search merely proposes a removal; rows that were rewritten
 //!   meanwhile stay.
@@ -40,7 +40,8 @@ use std::time::Duration;
 /// compared, which normally happens as soon as nodes are connected.
 const COMPARED_MAX: Duration = Duration::from_secs(2);
 
-/// How often it checks.
+/// How often a leader that lacks the shard's clock checks whether the wall clocks have been
+/// compared.
 const COMPARED_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The clock's offset from the wall clocks is logged when it has changed by this much.
@@ -52,10 +53,10 @@ const AHEAD_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a search through the whole shard that found nothing.
 const IDLE_PAUSE: Duration = Duration::from_secs(30);
 
-/// Pause after one that found expired rows.
+/// Pause after a search through the whole shard that found expired rows.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The clock and the search of a replica.
+/// A replica's copy of the shard's clock, and the state of its search for expired rows.
 #[derive(Default)]
 pub(super) struct ExpiryState {
     pub(super) clock: LogClock,
@@ -93,8 +94,8 @@ impl ExpiryState {
 }
 
 impl Replica {
-    /// The shard's clock, for a stamp. Only for a leader that is settled; proposals of others are
-    /// refused by Raft.
+    /// The shard's clock, as the timestamp for a command. Only valid on a settled leader; Raft
+    /// refuses the proposals of other replicas.
     pub(super) fn stamp_ms(&mut self, now: &Now) -> u64 {
         let floor_ms = self.machine.clock_floor_ms();
         if planted(Mutation::StampByWallClock) {
@@ -126,8 +127,8 @@ impl Replica {
         now.median_ms().map_or(self.machine.ahead_ms(), difference)
     }
 
-    /// The times by which a read judges expiry. If the time was logged for the read, the log is
-    /// final.
+    /// The times by which a read judges expiry. With `is_timed` the time was logged for this read,
+    /// so the log alone decides.
     pub(super) fn read_clock(&mut self, now: &Now, is_timed: bool) -> ReadClock {
         let clock_ms = self.expiry.clock.read(now, self.machine.stamp_ms());
         let mut revealed_ms = self.machine.revealed_ms(clock_ms.unwrap_or(0));
@@ -143,7 +144,8 @@ impl Replica {
         }
     }
 
-    /// The same for a local read: the replica's own estimate of the time decides.
+    /// The times by which a local read judges expiry: the replica's own estimate of the time
+    /// decides.
     pub(super) fn local_read_clock(&mut self, now: &Now) -> ReadClock {
         let clock = self.read_clock(now, true);
         let guess_ms = || {
@@ -241,7 +243,7 @@ impl Replica {
         }
         let clock = match self.expiry.waiting_since {
             Some(waiting_since) if !self.expiry.knows_time() => waiting_since + COMPARED_INTERVAL,
-            // One that sleeps checks it with its heartbeats.
+            // A quiescent leader checks the offset with its heartbeats instead.
             _ if self.tracks_offset() && !self.raft.is_asleep() => {
                 self.expiry.looked_at + AHEAD_INTERVAL
             }
@@ -262,7 +264,7 @@ impl Replica {
         searches || self.leads() && !self.expiry.knows_time() || self.must_log_offset(now)
     }
 
-    /// True if the search for expired rows, or that for dead pages, should continue.
+    /// True if the search for expired rows, or the sweep for orphaned pages, should continue.
     pub fn wants_to_reap(&self, now: &Now) -> bool {
         self.wants_expired(now) || self.wants_to_sweep(now)
     }
@@ -295,7 +297,8 @@ impl Replica {
         if !self.leads_settled() {
             return;
         }
-        // Without an alias such a row stays until a checkpoint drops it.
+        // A key that looks like a page needs an alias. Before format 20 there are none, so such a
+        // row stays until a checkpoint drops it.
         let is_addressable =
             |key: &Bytes| self.machine.format() >= FORMAT_20 || !pages::is_name(key);
         let keys: Vec<Bytes> = keys.into_iter().filter(is_addressable).map(pages::alias).collect();
@@ -306,7 +309,7 @@ impl Replica {
         }
         self.expiry.rest = rest;
         if !keys.is_empty() {
-            // If the proposal fails, the next search finds them again.
+            // If the proposal fails, the next search finds the keys again.
             let mut write = Write::Reap { keys };
             if let Ok(position) = self.propose_write(now, &Origin::default(), &mut write) {
                 self.expiry.removed_at = position.index;

@@ -17,9 +17,10 @@ pub struct ReadClock {
     /// The log's clock; `None` while it is not known. Only an entry in the log can decide whether a
     /// row that expires between the two times still exists: it may have been renewed.
     pub clock_ms: Option<u64>,
-    /// 1 if a part of the next millisecond has passed too: see [`LogClock`](super::LogClock).
+    /// 1 if a fraction of the next millisecond has also elapsed, else 0: see
+    /// [`LogClock`](super::LogClock).
     pub begun_ms: u64,
-    /// The log as of now is final, whatever the clock shows.
+    /// The log alone decides expiry for this read, whatever the clock shows.
     pub is_final: bool,
     /// The offset of the log's clock from clients' wall clocks, if it is large enough to matter:
     /// see [`shift_ms`].
@@ -41,7 +42,7 @@ impl ReadClock {
             && self.clock_ms.is_none_or(|clock_ms| row.is_expired(clock_ms))
     }
 
-    /// True if the last stamp in the log is older than `late_ms`.
+    /// True if the last timestamp in the log is more than `late_ms` old.
     pub fn is_late(&self, late_ms: u64) -> bool {
         !self.is_final
             && self
@@ -56,7 +57,7 @@ impl ReadClock {
         entry.convert_times(clock_ms, self.shift_ms);
     }
 
-    /// The same for all times in the outcome of a write.
+    /// Converts all times in the outcome of a write for clients.
     pub(crate) fn convert_outcome(&self, outcome: &mut WriteOutcome) {
         outcome.for_each_entry(&mut |entry| self.convert_times(entry));
         if let WriteOutcome::Transaction(TransactionOutcome::Locked(locked)) = outcome {

@@ -54,20 +54,22 @@ use next_step::{TargetPlacement, final_members, is_majority, next_members, previ
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How often a leader on the way to other members looks whether it can take the next step. A learner
-/// has caught up if it has everything that was committed at the previous look.
+/// How often a leader that is changing members checks whether it can take the next step. A learner
+/// has caught up if it has everything that was committed at the previous check.
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How often a replica that knows of its removal asks whether it may end.
+/// How often a replica that has applied its own removal asks the voters whether it may delete its
+/// data.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Restores count up from the latest in steps of 2³². This one is far above those that the lost voters may have seen.
+/// How far a forced recovery skips restore numbers. They normally grow in steps of 2³², so this is
+/// far above any that the lost voters may have seen.
 const RESTORES_SKIPPED: u64 = 1 << 48;
 
 /// The members that a replica knows, and a leader's plan for them.
 #[derive(Default)]
 pub(super) struct Membership {
-    /// The node of each replica that was ever named here: a replica never moves.
+    /// The node of each replica that this one has ever heard of. A replica never moves.
     nodes: BTreeMap<ReplicaId, NodeId>,
     target: Option<TargetPlacement>,
     /// Members that have reported the loss of their state to this leader.
@@ -75,13 +77,14 @@ pub(super) struct Membership {
     next_step_at: Time,
     /// The applied members are final and do not include this replica.
     is_removed: bool,
-    /// It has ended, and only waits for its lane to drop it.
+    /// The replica was removed, and only waits for its lane to drop it.
     pub(super) has_ended: bool,
-    /// The highest version of members that was ever in the log.
+    /// The highest membership version that was ever in the log.
     version: u64,
     /// The last members that came into the log, and their index. Another leader may have removed the entry.
     logged: Option<(Index, Members)>,
-    /// The commit index at the previous look; `None` if this leader has not looked since it got its plan.
+    /// The commit index at the previous check; `None` if this leader has not checked since it got
+    /// its plan.
     committed_before: Option<Index>,
 }
 
@@ -107,31 +110,33 @@ impl Membership {
         self.nodes.get(&replica).copied()
     }
 
-    /// Notes where these members are.
+    /// Records the nodes of these members.
     pub(super) fn learn(&mut self, members: &Members) {
         self.nodes.extend(members.all().into_iter().map(|member| (member.replica, member.node)));
     }
 
-    /// A message has shown where a replica is. The log may have had another one of this id, whose
-    /// addition was never committed.
+    /// Records the node of a replica, as shown by a message. This overrides the log, which may have
+    /// had another replica with this id whose addition was never committed.
     pub(super) fn learn_node(&mut self, replica: ReplicaId, node: NodeId) {
         self.nodes.insert(replica, node);
     }
 
-    /// When the next step of a leader, or the next question of a removed replica, is due.
+    /// When a leader's next step, or a removed replica's next removal check, is due.
     pub(super) fn next_tick(&self) -> Time {
         let has_plan = self.target.is_some() || !self.lost.is_empty();
         if has_plan || self.is_removed { self.next_step_at } else { Time::NEVER }
     }
 
-    /// An entry with other members is in the log now.
+    /// Records the members in an entry that was just appended to the log, if it is a membership
+    /// change.
     pub(super) fn learn_entry(&mut self, payload: &[u8]) {
         if let Some(change) = MembersChange::of(payload) {
             self.learn_change(&change);
         }
     }
 
-    /// Another leader, or none: plans and reports were for the previous one.
+    /// Drops the plan and the reports of lost members when the leader changes: they were meant for
+    /// the previous leader.
     pub(super) fn forget_plan(&mut self) {
         self.target = None;
         self.lost.clear();
@@ -174,7 +179,8 @@ impl Replica {
     /// Takes a plan for this shard, unless it was made for other members.
     pub(super) fn set_placement(&mut self, placement: Placement) {
         let Placement { epoch, voters, learners, .. } = placement;
-        // The range changes many times a second during a handover.
+        // Compare only the membership version: the range version changes many times a second during
+        // a handover.
         let is_current = epoch.conf_version == self.descriptor().epoch.conf_version;
         if !self.leads() || !is_current || voters.is_empty() {
             return;
@@ -184,7 +190,7 @@ impl Replica {
             learners: learners.into_iter().collect(),
         };
         if self.membership.next_tick() == Time::NEVER {
-            // The previous look may be long ago.
+            // The previous check may be long ago.
             self.membership.committed_before = None;
         }
         self.membership.target = (!target.is_reached_by(&self.members())).then_some(target);
@@ -233,12 +239,13 @@ impl Replica {
         self.machine.members().map_or(Index(0), |(at, _)| *at) == self.raft.configuration_index()
     }
 
-    /// Proposes the end of joint consensus, once its beginning is applied and most of the new voters
-    /// have their rows. If they no longer answer, it proposes the previous voters instead. Raft asks for
-    /// it again and again.
+    /// Proposes leaving joint consensus, once its entry is applied and a majority of the new voters
+    /// have their rows. If the new voters stop answering, it proposes the previous voters instead.
+    /// Raft requests this repeatedly.
     pub(super) fn leave_joint(&mut self, now: &Now) -> bool {
         if self.raft.is_change_stuck(now.time) {
-            // Not the applied ones: they may be several changes old, and would give out ids again.
+            // Use the members in the log. The applied ones may be several changes old, and would
+            // reuse ids.
             let Some(members) = self.members_in_use() else { return false };
             tracing::warn!(
                 group = self.group.0,
@@ -283,7 +290,7 @@ impl Replica {
             value_bytes_max: self.options.value_bytes_max,
             change: Change::Members(Box::new(change)),
         };
-        // Raft refuses a change while it cannot be made safely; the next look tries again.
+        // Raft refuses a change while it cannot be made safely; the next check retries.
         match self.raft.propose(now.time, command.encode()) {
             Ok(position) => {
                 assert_eq!(position.index, at, "an entry names its own index");
@@ -293,8 +300,8 @@ impl Replica {
         }
     }
 
-    /// Other members are applied now; `before` are the previous ones. True if something was
-    /// proposed.
+    /// Handles a membership change that was just applied; `before` are the previous members. True
+    /// if something was proposed.
     pub(super) fn reconfigured(
         &mut self,
         now: &Now,
@@ -338,8 +345,8 @@ impl Replica {
         false
     }
 
-    /// Asks the voters whether this replica may end, if it has applied its own removal. A leader first
-    /// hands over.
+    /// Asks the voters whether this replica may delete its data, if it has applied its own removal.
+    /// A leader first transfers its leadership.
     pub(super) fn request_removal_check(&mut self, now: &Now, effects: &mut Effects) {
         if !self.membership.is_removed || self.leads() || now.time < self.membership.next_step_at {
             return;
@@ -361,8 +368,8 @@ impl Replica {
         effects.outbound.push((node, OutboundMessage::Note(note)));
     }
 
-    /// True if it is certain that the group has removed `replica`, and will not need its data: this
-    /// replica votes, has its rows, and knows of no damage that it had to leave.
+    /// True if it is certain that the group has removed `replica` and will not need its data: this
+    /// replica is a voter, has its rows, and knows of no unrepaired damage.
     fn can_spare(&self, replica: ReplicaId) -> bool {
         let Some((_, members)) = self.machine.members() else { return false };
         members.has_removed(replica)
@@ -373,8 +380,7 @@ impl Replica {
             && !self.is_replacing_rows()
     }
 
-    /// A message of another replica has arrived from `node`. Removed replicas that request votes do
-    /// not know yet that they are gone.
+    /// Tells the sender of a vote request that it was removed from the group, if that is certain.
     pub(super) fn answer_removed(
         &mut self,
         node: NodeId,
@@ -387,8 +393,8 @@ impl Replica {
         }
     }
 
-    /// A message from `node` is for `to`, another replica of the group on this node. If that is a later
-    /// one, the group has removed this replica, which has to end first.
+    /// Handles a message from `node` for the replica `to` on this node. If `to` is a later replica,
+    /// the group has removed this one, which asks for confirmation so that it can be deleted first.
     pub(super) fn make_room_for(&self, node: NodeId, to: ReplicaId, effects: &mut Effects) {
         if to > self.id {
             self.send_note(node, self.id, ReplicaNews::Question, effects);
@@ -408,7 +414,7 @@ impl Replica {
             {
                 let members = self.members();
                 if news == ReplicaNews::Unborn && self.machine.members().is_none() {
-                    // A founder begins by itself, some later than others.
+                    // Founding replicas start by themselves, some later than others.
                     return;
                 }
                 let is_new = members.learners.iter().any(|learner| learner.replica == replica)
@@ -426,19 +432,20 @@ impl Replica {
 
     /// The record of a shard to which nothing was applied, for a new learner.
     fn initial_meta(&self) -> bytes::Bytes {
-        // If the log is whole, its first entries have to be applied by the rules of the oldest format,
-        // as on all other replicas. Later ones raise it, and change the members and the range.
+        // If the log is complete, its first entries must be applied by the rules of the oldest
+        // format, as on all other replicas. Later entries upgrade the format, and change the
+        // members and the range.
         ShardMeta::new(self.machine.first_descriptor()).encode()
     }
 
-    /// A member has lost its state. It leaves the group at once; unless there is a plan, its node
-    /// gets another replica.
+    /// Replaces a member that has lost its state. It is removed from the group at once; unless
+    /// there is a plan, its node gets a new replica.
     fn replace_lost(&mut self, replica: ReplicaId, members: &Members) {
         if !self.membership.lost.insert(replica) {
             return;
         }
         self.membership.committed_before = None;
-        // The replicas of a shard that has merged end one after the other.
+        // No warning for a merged shard, whose replicas are removed one after the other.
         if !self.descriptor().range.is_empty() {
             let (group, replica) = (self.group.0, replica.0);
             tracing::warn!(group, replica, "a member has lost its state: it is replaced");
@@ -450,14 +457,15 @@ impl Replica {
         });
     }
 
-    /// The group has removed this replica: it ends, and its data are deleted.
+    /// Stops this replica, which the group has removed, and requests the deletion of its data.
     pub(super) fn end_as_removed(&mut self, effects: &mut Effects) {
         if planted(Mutation::IgnoreRemoval) {
             return;
         }
         if self.raft.installing().is_some() && !self.suspect {
-            // The rows are being replaced. The next note finds them whole. A suspect replica would never
-            // learn that they are.
+            // Wait until the snapshot is installed; a later note then removes the replica. A
+            // suspect replica does not wait, because it would never learn that the installation has
+            // ended.
             return;
         }
         self.membership.has_ended = true;
@@ -486,7 +494,7 @@ impl Replica {
         }
     }
 
-    /// What this replica has, on this `node`.
+    /// The state of this replica, which is on `node`, for a forced recovery.
     pub(super) fn describe(&self, now: &Now, node: NodeId) -> Survivor {
         let descriptor = self.descriptor().clone();
         let condition = if self.suspect {
@@ -498,10 +506,11 @@ impl Replica {
         } else {
             Condition::Whole
         };
-        // The published status forgets no leader while the replica may not campaign, for example on a full disk.
+        // Ask Raft: the published status keeps showing a leader while the replica may not campaign,
+        // for example on a full disk.
         let apart_ms = now.time.since(self.raft.took_part_until()).as_millis() as u64;
         let had_leader = self.status.lag(now.time, &descriptor).had_leader;
-        // Also a replica that lags behind hears from its leader.
+        // Contact alone proves nothing: a lagging replica hears from its leader too.
         let had_all = self.raft.commit() >= self.lag.committed().max(self.raft.known_commit());
         let contact_ms =
             if had_leader && had_all { now.wall_ms.saturating_sub(apart_ms) } else { 0 };
@@ -551,12 +560,13 @@ impl Replica {
             let next_replica = order.next_replica;
             Members { voters: vec![voter], outgoing: Vec::new(), learners, next_replica }
         };
-        // The entry that raises the shard may be in the log, and not applied without a leader.
+        // Always upgrade: an earlier entry that does so may be in the log, unapplied for lack of a
+        // leader.
         let rise = Change::RaiseFormat { format };
         let (at, previous) = (last.index.next().next(), self.raft.configuration_index());
         let change = MembersChange { at, previous, conf_version, members };
         let changes = [rise, Change::Members(Box::new(change))];
-        // It cannot know the writes of earlier sessions.
+        // An empty replica cannot know the writes of earlier sessions, so it must refuse them.
         let refuse_until_ms = (last.index == Index(0)).then_some(now.wall_ms);
         let changes = changes.into_iter().chain(self.version_skipping_changes(
             format,
@@ -578,7 +588,8 @@ impl Replica {
         }
     }
 
-    /// Restores a row with a high version, and deletes it again. Then a restore of nothing refuses sessions.
+    /// The log entries that skip versions, by restoring a row with a high version and deleting it
+    /// again. With `refuse_until_ms`, an empty restore follows that refuses earlier sessions.
     fn version_skipping_changes(
         &self,
         format: Format,

@@ -1,7 +1,7 @@
 //! The next change on the way to the planned members: a pure function.
 //!
-//! Every step can be the last for a while: the leader may change, and its successor begins with the
-//! members that it finds. So a step depends only on the present members and the plan.
+//! Any step may be the last for a while: the leader may change, and its successor starts from the
+//! members that it finds. So a step depends only on the current members and the plan.
 //!
 //! What is absent: proposing the change, and which changes Raft allows.
 
@@ -70,7 +70,8 @@ pub(super) fn next_members(
             let demoted =
                 members.voters.iter().filter(|voter| target.learners.contains(&voter.node));
             next.learners.extend(demoted);
-            // A leader that leaves with this step could not remove the others afterwards.
+            // Drop unplanned learners now: a leader that leaves with this step could not remove
+            // them afterwards.
             next.learners.retain(|learner| target.learners.contains(&learner.node));
             next.learners.sort_by_key(|learner| learner.replica);
             next
@@ -119,7 +120,7 @@ pub(super) fn final_members(members: &Members) -> Members {
     Members { outgoing: Vec::new(), ..members.clone() }
 }
 
-/// The members before joint consensus, if it is taken back. Its new voters go on receiving the log.
+/// The members that roll back a joint configuration. Its new voters become learners.
 pub(super) fn previous_members(members: &Members) -> Members {
     let voters = members.outgoing.clone();
     let others = members.all().into_iter().filter(|member| !voters.contains(member));

@@ -7,16 +7,16 @@ use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, PageId};
 use flotilla_storage::store::{Page, PageOptions, Row, StoreError, View};
 
-/// The middle of a shard is one of at most so many keys, which lie about equally far apart.
+/// Maximum number of evenly spaced keys that are sampled to find the middle of a shard.
 const SAMPLES_MAX: usize = 1024;
 
-/// The size that a row counts for besides its key and value.
+/// The overhead that is counted for a row, on top of its key and value.
 const ROW_BYTES: u64 = 16;
 
-/// The most rows of a piece: applying them delays the taker's other requests.
+/// The most rows in a piece: applying them delays the destination shard's other requests.
 const PIECE_ROWS_MAX: usize = 8192;
 
-/// `piece` with its first rows, and reduced to their keys.
+/// Fills `piece` with its first rows, and shrinks its range to the keys that they cover.
 pub(super) fn read_piece(
     view: &View,
     handover: &Handover,
@@ -38,7 +38,7 @@ pub(super) fn read_piece(
             });
             break;
         }
-        // A head without its pages travels alone.
+        // A head whose pages do not fit is the only row of its piece.
         is_full = own.is_none();
         for (key, row) in [(key, row)].into_iter().chain(own.into_iter().flatten()) {
             bytes += key.len() + row.value.len();
@@ -52,7 +52,7 @@ pub(super) fn read_piece(
     Ok(HandedPiece { range, rows, ..piece.clone() })
 }
 
-/// The pages of a row, which most have none of; `None` if they have more than `bytes_max`.
+/// All pages of a row, none unless it is a collection; `None` if they exceed `bytes_max`.
 fn all_pages(
     view: &View,
     key: &Bytes,
@@ -88,19 +88,20 @@ fn paged_bytes(row: &Row) -> u64 {
     pages::number_in(row).and_then(|_| Head::read(&row.value)).map_or(0, |head| head.paged_bytes())
 }
 
-/// The first key of the upper half of the bytes in `range`; `None` for fewer than two rows, or if it no longer `goes_on`.
+/// The key that splits `range` into halves by bytes; `None` for fewer than two rows, or if
+/// `goes_on` returns false.
 pub(super) fn find_middle(
     view: &View,
     range: &KeyRange,
     goes_on: impl Fn() -> bool,
 ) -> Result<Option<Bytes>, StoreError> {
-    // Keys with the bytes before them.
+    // Sampled keys, each with the total bytes before it.
     let mut samples: Vec<(u64, Bytes)> = Vec::new();
     let (mut total, mut gap, mut rest) = (0, 1, Some(range.clone()));
     while let Some(left) = rest {
         let page = view.page(&left, PageOptions::default())?;
         for (key, row) in &page.rows {
-            // A border must not look like the name of a page.
+            // A shard boundary must not look like the key of a page.
             let is_due = total >= samples.last().map_or(1, |(before, _)| before + gap);
             if is_due && !pages::has_marker(key) {
                 samples.push((total, Bytes::copy_from_slice(key)));

@@ -22,11 +22,11 @@
 //!
 //! Invariants of a [`ReadGrant`], under which other threads read the rows directly:
 //!
-//! * It ends no later than the lease. If the lease is given up, the grant is revoked in the same turn, before any message
-//!   about that leaves the lane.
-//! * It is revoked before an entry is applied that locks keys, moves them, or closes them for a restore, because the
-//!   reply to that entry leaves at once.
-//! * While it stands, no message reports a committed entry that the rows lack.
+//! * A grant ends no later than the lease. If the lease is given up, the grant is revoked in the
+//!   same turn, before any message about that leaves the lane.
+//! * A grant is revoked before an entry is applied that locks keys, moves them, or closes them for
+//!   a restore, because the reply to that entry leaves at once.
+//! * While a grant is valid, no message reports a committed entry that the rows lack.
 
 mod handover_pieces;
 pub(super) mod queue;
@@ -51,7 +51,8 @@ use serve::ServeOutcome;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The longest grant. Then a read comes through the lane again, which keeps the group awake.
+/// The longest duration of a direct-read grant. After it a read goes through the lane again, which
+/// keeps the group awake.
 const GRANT_MAX: Duration = Duration::from_millis(500);
 
 /// The shard's clock advances by less than this during a grant, also when it is corrected.
@@ -97,7 +98,7 @@ impl Freshness {
         }
     }
 
-    /// The rows were replaced, possibly by older ones.
+    /// Resets the freshness after the rows were replaced, possibly by older ones.
     pub(super) fn forget(&mut self) {
         *self = Freshness::default();
     }
@@ -219,7 +220,7 @@ impl Replica {
         if let Some(watched_at) = &mut read.watched_at {
             *watched_at = Index(self.apply_queue.applied().index.0 | self.log_mark());
         }
-        // The keys may have left while the read waited.
+        // The keys may have moved to another shard while the read waited.
         if let Some(refusal) = self.out_of_range(&read.operation) {
             return refuse(read.reply, read.permit, refusal, effects);
         }
@@ -257,7 +258,7 @@ impl Replica {
         effects: &mut Effects,
     ) {
         match read.operation {
-            // It has reached a lock.
+            // The page has reached a locked key, or its view is outdated: serve it again.
             Operation::Page { .. } => self.reads.wait_for(self.apply_queue.applied().index, read),
             _ => self.read_unresolved(now, read, effects),
         }
@@ -288,7 +289,8 @@ impl Replica {
         }
     }
 
-    /// A read is being served under the lease, by `clock`.
+    /// Grants direct reads to other threads if they have asked for it. Called while a read is
+    /// served under the lease, by `clock`.
     fn grant_if_wanted(&mut self, now: &Now, clock: ReadClock) {
         debug_assert!(self.leads(), "only a leader has a lease");
         let (true, Some(clock_ms)) = (self.status.grant.is_wanted(), clock.clock_ms) else {
@@ -317,7 +319,8 @@ impl Replica {
         self.raft.lease().filter(|_| shows_all).unwrap_or(Time(0))
     }
 
-    /// The next entry is about to be applied.
+    /// Revokes the direct-read grant if the next entry to apply is a step of a transaction, a
+    /// handover or a restore.
     pub(super) fn check_grant_before_entry(&mut self) {
         if self.granted_until.is_some()
             && let Some(Write::Transaction { .. } | Write::Handover(_) | Write::Restore { .. }) =
@@ -328,7 +331,7 @@ impl Replica {
         }
     }
 
-    /// A turn ends.
+    /// Revokes the direct-read grant at the end of a turn if it no longer holds until its end.
     pub(super) fn check_grant(&mut self) {
         if self.granted_until.is_some_and(|until| self.grantable_until() < until)
             && !planted(Mutation::KeepGrant)

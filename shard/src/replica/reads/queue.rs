@@ -4,8 +4,8 @@
 //! in one turn share one ReadIndex round. A round that Raft confirmed at an index is served as soon
 //! as that index is applied, from the rows of that moment, which can only be newer.
 //!
-//! A read that finds a row whose expiry time has passed since the last stamp waits once more, for
-//! an entry with the time. It is served when that entry is applied.
+//! A read that finds a row whose expiry time has passed since the last logged timestamp waits once
+//! more, for an entry with the current time. It is served when that entry is applied.
 //!
 //! What is absent: looking up rows (`serve`), and how Raft confirms a round.
 
@@ -28,14 +28,14 @@ pub struct ReadRequest {
     pub deadline: Instant,
     /// When the request entered the node.
     pub entered: Instant,
-    /// Its admission permit.
+    /// The request's admission permit.
     pub permit: Permit,
-    /// The time was logged for this read: the log is final about expired rows.
+    /// The time was logged for this read, so the log alone decides which rows have expired.
     pub is_timed: bool,
     /// For [`Operation::Watch`]: the index at which the rows are read; from then on the leader
     /// tracks absent keys. `None`: the leader does not track them yet.
     pub watched_at: Option<Index>,
-    /// What it does at a lock.
+    /// What the read does when it meets a lock.
     pub at_locks: LockPolicy,
     /// For [`Operation::GetMarked`], once it is served.
     pub marks: Option<Marks>,
@@ -44,13 +44,14 @@ pub struct ReadRequest {
 /// What a read does at a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LockPolicy {
-    /// It waits. A page first looks whether it gets so far.
+    /// Wait for the lock. A scan page first tries whether it ends before the locked keys.
     Wait,
-    /// A page that counts only if it ends before these keys. If it is served again, it waits.
+    /// A scan page that is only valid if it ends before these locked keys. If it is served again,
+    /// it waits.
     EndBefore(Box<KeyRange>),
-    /// It has waited, and goes on waiting for all locks on its keys.
+    /// The read has waited already, and keeps waiting for all locks on its keys.
     WaitForAll,
-    /// It returns the rows of before.
+    /// Ignore locks, and return the rows as they were before the transaction.
     Pass,
 }
 
@@ -92,13 +93,13 @@ impl ReadRequest {
 /// Reads by stage.
 #[derive(Debug, Default)]
 pub struct Reads {
-    /// Arrived in this turn.
+    /// Reads that arrived in this turn.
     arrived: Vec<ReadRequest>,
-    /// Waiting for Raft to confirm their round.
+    /// Reads that wait for Raft to confirm their ReadIndex round.
     in_round: BTreeMap<ReadId, Vec<ReadRequest>>,
-    /// Confirmed, waiting for their index to be applied; indexes ascend.
+    /// Confirmed reads that wait for their index to be applied, by ascending index.
     confirmed: VecDeque<(Index, Vec<ReadRequest>)>,
-    /// Waiting until the time is logged.
+    /// Reads that wait for the time to be logged.
     untimed: Vec<ReadRequest>,
     /// No deadline is earlier than this.
     deadline_min: Option<Instant>,
@@ -127,13 +128,13 @@ impl Reads {
         &mut self.confirmed[at].1
     }
 
-    /// Adds a confirmed read that needs an entry with the time.
+    /// Adds a confirmed read that must wait for a log entry with the current time.
     pub fn wait_for_time(&mut self, read: ReadRequest) {
         self.note_deadline(read.deadline);
         self.untimed.push(read);
     }
 
-    /// True if reads need an entry with the time.
+    /// True if reads need a log entry with the current time.
     pub fn needs_time(&self) -> bool {
         !self.untimed.is_empty()
     }
@@ -150,8 +151,8 @@ impl Reads {
         std::mem::take(&mut self.untimed)
     }
 
-    /// Takes out all reads that need the same leader to continue: those that wait for an entry with
-    /// the time, logged or not, those that watch keys, and steps of a backup.
+    /// Takes out all reads that cannot survive a change of leader: those that wait for an entry
+    /// with the time, logged or not, those that watch keys, and steps of a backup.
     pub fn take_timed(&mut self) -> Vec<ReadRequest> {
         let mut timed = std::mem::take(&mut self.untimed);
         for (_, reads) in &mut self.confirmed {
@@ -256,8 +257,8 @@ mod tests {
     use crate::admission::Budget;
     use tokio::sync::oneshot;
 
-    /// An entry with the time needs a quorum's disks; reads that were confirmed already must not
-    /// wait for it.
+    /// An entry with the time must be persisted by a quorum; reads that were confirmed already must
+    /// not wait for it.
     #[test]
     fn only_reads_that_need_the_time_wait_for_it() {
         let budget = Budget::new(1000);

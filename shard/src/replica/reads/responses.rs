@@ -26,33 +26,34 @@ use std::time::Duration;
 /// Smaller values are not charged individually; a page of them is bounded by its size.
 const COUNTED_BYTES_MIN: usize = 4 << 10;
 
-/// Values that callers keep may hold this fraction of the budget. Less than the fraction at which
-/// reads are deferred.
+/// Values that callers keep may hold the budget divided by this. That is below the threshold at
+/// which reads are deferred.
 const KEPT_PART: u64 = 8;
 
-/// Responses that were built and not yet taken may hold this fraction of the budget before further
-/// large ones are deferred. The size of a row is known only once it has been found.
+/// Large responses are deferred once built but unconsumed responses hold the budget divided by
+/// this. A row's size is known only once it has been read.
 const ANSWERS_PART: u64 = 4;
 
-/// Deferred reads may fill as much again, one after another in order of arrival: clients take their
-/// responses in that order, and those of later reads must not keep an earlier one waiting.
+/// The higher threshold for reads that were already deferred, which are retried in order of
+/// arrival. Clients consume responses in that order, so those of later reads must not block an
+/// earlier one.
 const DEFERRED_PART: u64 = 2;
 
-/// How long a read may be deferred for that reason.
+/// How long a read may be deferred because of its large response before it is refused.
 const DEFERRED_MAX: Duration = Duration::from_secs(2);
 
 /// Whether a large response may be built now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LargeResponse {
     Allowed,
-    /// Once fewer responses are in flight.
+    /// The response must wait until fewer are in flight.
     Deferred,
-    /// It was deferred for too long.
+    /// The read was deferred for too long.
     Refused,
 }
 
 impl LargeResponse {
-    /// For a read that entered the node `waited` ago, and may have been deferred before.
+    /// Decides for a read that entered the node `waited` ago, and may have been deferred before.
     pub(crate) fn decide(budget: &Budget, waited: Duration, was_deferred: bool) -> LargeResponse {
         let part = if was_deferred { DEFERRED_PART } else { ANSWERS_PART };
         if budget.part_bytes(Part::Reads) < budget.bytes_max() / part {

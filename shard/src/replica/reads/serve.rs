@@ -1,8 +1,8 @@
 //! Serving reads from a shard's rows: at once if they are in memory, else from a view of the store.
 //!
 //! Invariant: a row counts as expired only once the log says so. A read that finds a row whose
-//! expiry time has passed since the last stamp is returned, so that its replica logs the time
-//! first.
+//! expiry time has passed since the last logged timestamp goes back to its replica, which logs the
+//! time first.
 //!
 //! What is absent: confirming that the read is current; Raft has done that before.
 
@@ -25,13 +25,13 @@ use flotilla_storage::{GroupId, KeyRange};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Pages and counts may include rows that expired within this time after the last stamp.
+/// Pages and counts may include rows that expired within this time after the last logged timestamp.
 const LATE_MS: u64 = 100;
 
 /// The most bytes in a chunk of a backup, unless its only row is larger.
 const CHUNK_BYTES_MAX: usize = 4 << 20;
 
-/// Reads of more keys leave the lane, which has other work.
+/// A read of more keys than this goes to the read pool, so that it does not block the lane.
 const HOT_KEYS_MAX: usize = 4096;
 
 /// A read that needs rows below the memtables.
@@ -40,7 +40,7 @@ pub struct ColdRead {
     pub group: GroupId,
     /// The rows as they were when the read was confirmed.
     pub view: View,
-    /// The shard's range at that moment.
+    /// The shard's range when the read was confirmed.
     pub range: KeyRange,
     /// The times by which rows expire.
     pub clock: ReadClock,
@@ -48,9 +48,9 @@ pub struct ColdRead {
     pub request: ReadRequest,
     /// The reply is known to be large.
     pub is_large: bool,
-    /// For a chunk of a backup: the rows of its moment, instead of those of `view`.
+    /// For a chunk of a backup: the rows pinned at the backup point, which replace `view`.
     pub pinned: Option<Arc<PinnedRows>>,
-    /// For a piece of a handover: all but its rows.
+    /// For a piece of a handover: the piece without its rows.
     pub piece: Option<Box<HandedPiece>>,
 }
 
@@ -59,16 +59,16 @@ pub struct ColdRead {
 pub enum ColdReadOutcome {
     /// The reply.
     Answered(Result<Answer, Refusal>),
-    /// The read needs a log entry first. Either a row's expiry time has passed since the last
-    /// stamp: the replica must log the time. Or a client watches an absent key: the leader must
-    /// track it first. Or a page has reached a lock.
+    /// The read goes back to its replica. Either a row's expiry time has passed since the last
+    /// logged timestamp, and the replica must log the time. Or a client watches an absent key,
+    /// which the leader must track first. Or a page has reached a lock.
     Unresolved,
 }
 
 /// The result of trying to serve a read from memory.
 #[expect(clippy::large_enum_variant, reason = "it is taken apart at once")]
 pub enum ServeOutcome {
-    /// It was served from memory.
+    /// The read was served from memory.
     Now {
         /// Where the reply goes.
         reply: Reply,
@@ -77,7 +77,7 @@ pub enum ServeOutcome {
         /// The reply.
         result: Result<Answer, Refusal>,
     },
-    /// It needs the store, or has to wait.
+    /// The read needs the store, or has to wait.
     Cold(ColdRead),
     /// As [`ColdReadOutcome::Unresolved`].
     Unresolved(ReadRequest),
@@ -151,15 +151,16 @@ pub fn serve(
     ServeOutcome::Cold(ColdRead { group, view, range, clock, request, is_large, pinned, piece })
 }
 
-/// Locks and marks are those of this moment, so the rows must be too. A single one may be newer: it was current at some
-/// time since.
+/// The view for a cold read. Locks and marks were taken at this moment, so the rows are fixed at it
+/// too. A single-key read may see a newer row, which was still current at some time during the
+/// read.
 fn view_for(machine: &Machine, request: &ReadRequest) -> View {
     let view = machine.shard().view();
     let is_single = matches!(request.operation, Operation::Get { .. });
     if is_single || request.at_locks == LockPolicy::Pass { view } else { view.fixed() }
 }
 
-/// True if a backup is being restored where `operation` reads.
+/// True if `operation` reads keys into which a backup is being restored.
 fn is_closed(machine: &Machine, operation: &Operation) -> bool {
     machine.restoring().is_some_and(|it| operation.reads_in(&it.range))
         && !planted(Mutation::ReadHalfRestored)
@@ -169,10 +170,10 @@ fn restoring(machine: &Machine) -> Answer {
     Answer::Restoring { format: machine.format(), restores: Box::new(machine.restores().clone()) }
 }
 
-/// Several rows from memory.
+/// The result of looking up several keys in memory.
 enum MemoryLookup {
     Values(Vec<Option<Entry>>),
-    /// A row needs an entry with the time.
+    /// A row's expiry is undecided until the time is logged.
     Unresolved,
     /// A row is not in memory.
     Below,
@@ -196,7 +197,7 @@ fn hot_values(machine: &Machine, keys: &[bytes::Bytes], clock: ReadClock) -> Mem
     MemoryLookup::Values(values)
 }
 
-/// The most bytes of values that a read of many keys returns, and whether it wants none.
+/// The most bytes of values that a multi-key read may return, and whether it wants keys only.
 fn limits(operation: &Operation) -> (u64, bool) {
     match operation {
         Operation::GetWithin { bytes_max, keys_only, .. }
@@ -256,7 +257,7 @@ fn entry(row: Row, clock: ReadClock) -> Option<Entry> {
 }
 
 impl ColdRead {
-    /// True if it may take so long that other reads must not wait for it.
+    /// True if the read may take so long that other reads must not queue behind it.
     pub(crate) fn is_long(&self) -> bool {
         match &self.request.operation {
             Operation::Count { .. } | Operation::Handover(HandoverQuery::Middle) => true,
@@ -270,17 +271,18 @@ impl ColdRead {
     /// Runs the read. May block on the disk.
     pub fn run(&self) -> ColdReadOutcome {
         match self.find() {
-            // The replica checks its range again.
+            // Keys have left the shard since the view was taken, so the replica must check its
+            // range again.
             _ if self.pinned.is_none() && self.view.has_lost_keys() => ColdReadOutcome::Unresolved,
             Ok(Some(answer)) => ColdReadOutcome::Answered(Ok(answer)),
             Ok(None) => ColdReadOutcome::Unresolved,
-            // The store was reopened, and the rows of that moment are gone.
+            // The store was reopened, and the view's rows are gone.
             Err(Refusal::Storage(_)) if self.view.is_outdated() => ColdReadOutcome::Unresolved,
             Err(refusal) => ColdReadOutcome::Answered(Err(refusal)),
         }
     }
 
-    /// `None` if a log entry is needed first.
+    /// Looks up the answer; `None` if the read must go back to its replica.
     fn find(&self) -> Result<Option<Answer>, Refusal> {
         let clock = self.clock;
         Ok(Some(match &self.request.operation {
@@ -361,7 +363,7 @@ impl ColdRead {
     fn find_many(&self, keys: &[Bytes]) -> Result<Option<Answer>, Refusal> {
         let (bytes_max, keys_only) = limits(&self.request.operation);
         let Some(rows) = self.view.get_many_within(keys, bytes_max, keys_only)? else {
-            // How many more there are was not read.
+            // The real size is unknown, since reading stopped at the limit.
             return Err(Refusal::TooLarge { bytes: bytes_max.saturating_add(1), bytes_max });
         };
         if rows.iter().flatten().any(|row| self.clock.is_expiry_unknown(row)) {

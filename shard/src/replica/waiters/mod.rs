@@ -9,10 +9,12 @@
 //!
 //! Invariants:
 //!
-//! * A waiter is here only while this replica leads and has all its keys.
-//! * After [`Waiters::give_turns`] every open queue has a turn in progress, and every turn ends after [`TURN_MAX`].
+//! * A waiter is queued only while this replica leads and has all its keys.
+//! * After [`Waiters::give_turns`] every open queue has a turn in progress, and every turn ends
+//!   after [`TURN_MAX`].
 //! * A waiter that found nothing keeps its place.
-//! * Each request gets exactly one reply. It holds no memory of the admission budget while it waits.
+//! * Each request gets exactly one reply. It holds no memory of the admission budget while it
+//!   waits.
 //!
 //! What is absent: what a client does in its turn.
 
@@ -31,17 +33,19 @@ use std::time::Duration;
 /// The longest wait of a request, whatever its deadline is.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A waiter that does not report on its turn within this time is passed over: its node may be dead.
+/// A waiter that does not report on its turn within this time is skipped: its node may be dead.
 const TURN_MAX: Duration = Duration::from_millis(500);
 
-/// A waiter keeps its places for this long after an answer.
+/// After an answer, a waiter keeps its places in the queues for this long, until its next request.
 const RETURN_MAX: Duration = Duration::from_secs(5);
 
-/// So many turns in a row are given one at a time, so that the elements go out in the order of the waiters. After that
-/// turns overlap, or a busy queue would hand out one element for each commit.
+/// Number of consecutive turns that are given one at a time, so that elements go out in the order
+/// of the waiters. After that turns overlap, or a busy queue would hand out only one element per
+/// commit.
 const SINGLE_TURNS: usize = 4;
 
-/// The most memory for the waiters of a shard, and what a place takes besides its names.
+/// The most memory for the waiters of a shard, and the overhead counted for each key that a waiter
+/// is queued on.
 const BYTES_MAX: usize = 64 << 20;
 const PLACE_BYTES: usize = 256;
 
@@ -57,12 +61,12 @@ pub(super) struct Waiters {
     dirty: BTreeSet<QueueName>,
     /// Each waiter once, by [`Waiter::due`].
     timers: BTreeSet<(Time, u64)>,
-    /// The highest ticket or number of a turn that was given or seen.
+    /// The highest ticket or turn number that was issued or seen.
     last_number: u64,
     bytes: usize,
     /// The version of the shard's range when the keys were last checked against it.
     range_version: u64,
-    /// To be sent.
+    /// Answers that are still to be sent.
     answers: Vec<(Reply, Result<Answer, Refusal>)>,
 }
 
@@ -71,27 +75,29 @@ struct Waiter {
     queue: Bytes,
     takes: u32,
     ticket: u64,
-    /// Its node, if that is another process.
+    /// The waiter's node, if that is another process.
     node: Option<NodeId>,
     reply: Option<Reply>,
-    /// When it gets its answer; without `reply`, when it is forgotten.
+    /// When the waiter is answered at the latest; without `reply`, when it is dropped.
     until: Time,
-    /// By the positions of their keys: the number, and [`WaitQueue::changes`] at the beginning.
+    /// The waiter's turns in progress, by the index of their key: the turn's number, and
+    /// [`WaitQueue::changes`] at its start.
     turns: BTreeMap<u32, (u64, u64)>,
-    /// Counts only while it has turns.
+    /// When the waiter's turns time out. Only meaningful while it has any.
     turns_until: Time,
 }
 
 #[derive(Default)]
 struct WaitQueue {
-    /// Those without a turn, by ticket and id, with the position of this key among theirs.
+    /// The waiters without a turn, by ticket and id, each with the index of this key among its
+    /// keys.
     waiting: BTreeMap<(u64, u64), u32>,
     turns: usize,
-    /// The elements that these turns may take.
+    /// Number of elements that the turns in progress may take.
     claimed: u64,
     changes: u64,
     is_open: bool,
-    /// The waiters that have left in their turn since it was last closed.
+    /// Number of waiters that have left during their turn since the queue was last closed.
     served: usize,
 }
 
@@ -104,7 +110,7 @@ impl Waiter {
         (self.keys[at as usize].clone(), self.queue.clone())
     }
 
-    /// The answer to its request, if one waits.
+    /// Builds the answer to the waiter's pending request, if it has one.
     fn answer(&mut self, now: Time) -> Option<(Reply, Result<Answer, Refusal>)> {
         let reply = self.reply.take()?;
         self.until = now + RETURN_MAX;
@@ -124,7 +130,8 @@ impl WaitQueue {
         self.claimed -= u64::from(takes);
     }
 
-    /// True if a waiter that `takes` so much may begin a turn. `elements` is `None` if their number is unknown.
+    /// True if a waiter that `takes` this many elements may start a turn. `elements` is the key's
+    /// element count, `None` if unknown.
     fn has_turn(&self, takes: u32, elements: Option<u64>) -> bool {
         let has_more = takes == 0 || elements.is_some_and(|elements| self.claimed < elements);
         self.turns == 0 || (self.served >= SINGLE_TURNS && self.turns < self.served && has_more)
@@ -159,7 +166,7 @@ impl Waiters {
         self.wake(now, machine, effects);
     }
 
-    /// Answers the waiters whose keys have changed, or whose time is over.
+    /// Answers the waiters whose keys have changed, or whose wait has timed out.
     pub(super) fn poll(&mut self, now: &Now, machine: &mut Machine, effects: &mut Effects) {
         if !self.is_empty() {
             self.wake(now, machine, effects);
@@ -217,15 +224,15 @@ impl Waiters {
         self.timers.first().map_or(Time::NEVER, |(due, _)| *due)
     }
 
-    /// True if the waiter has its places already, or there is memory for them.
+    /// True if the waiter is already queued, or there is memory to queue it.
     fn has_room(&self, wait: &Wait) -> bool {
         wait.step == WaitStep::Leave
             || self.by_id.contains_key(&wait.waiter)
             || self.bytes + bytes_of(&wait.keys, &wait.queue) <= BYTES_MAX
     }
 
-    /// Takes a request that may wait `until` then. New tickets follow the wall clock, so that those of earlier leaders
-    /// are lower.
+    /// Handles a waiter's request, which may be held up to `until`. New tickets follow the wall
+    /// clock, so that those of earlier leaders are lower.
     pub(super) fn request(
         &mut self,
         now: Time,
@@ -251,7 +258,7 @@ impl Waiters {
         }
         self.found_nothing(wait.waiter, tried, now);
         self.change(wait.waiter, |waiter, answers| {
-            // An earlier copy of the request.
+            // Answer an earlier attempt of the request, if one is pending.
             answers.extend(waiter.answer(now));
             waiter.node = if let Reply::Peer { node, .. } = reply { Some(node) } else { None };
             waiter.reply = Some(reply);
@@ -320,7 +327,8 @@ impl Waiters {
         });
     }
 
-    /// Forgets a waiter. A request of it that waits gets `refusal`, or its ticket, with which it can come again.
+    /// Removes a waiter. Its pending request gets `refusal`, or else its ticket, with which it can
+    /// queue again.
     fn remove(&mut self, id: u64, has_left: bool, refusal: Option<&Refusal>) {
         let Some(mut waiter) = self.by_id.remove(&id) else { return };
         self.timers.remove(&(waiter.due(), id));
@@ -372,14 +380,16 @@ impl Waiters {
         }
     }
 
-    /// Passes over the waiters whose turns have lasted too long, and forgets those that have not come again.
+    /// Removes the waiters whose turns have timed out, and those that have sent no new request in
+    /// time.
     pub(super) fn expire(&mut self, now: Time) {
         let due = self.timers.iter().take_while(|(due, _)| *due <= now);
         for id in due.map(|(_, id)| *id).collect::<Vec<_>>() {
             let Some(waiter) = self.by_id.get(&id).filter(|it| it.reply.is_none()) else {
                 continue;
             };
-            // If its node is dead, the others of that node would each take as long. If it lives, they come again.
+            // Also remove the queued waiters of the same node. If it is dead, each would time out
+            // in turn; if it is alive, they queue again.
             let queues = waiter.turns.keys().filter_map(|at| self.queues.get(&waiter.name(*at)));
             let others = queues.flat_map(|queue| queue.waiting.keys().map(|(_, id)| *id));
             let is_beside = |other: &u64| {
@@ -392,8 +402,8 @@ impl Waiters {
         }
     }
 
-    /// Gives the turns that are due, and answers the requests that have one or wait no longer. `elements` returns the
-    /// number of elements of a key, or `None` if that is unknown.
+    /// Gives the turns that are due, and answers the requests that got a turn or have timed out.
+    /// `elements` returns the number of elements of a key, or `None` if that is unknown.
     fn give_turns(&mut self, now: Time, elements: impl Fn(&Bytes) -> Option<u64>) {
         while let Some(name) = self.dirty.pop_first() {
             if self.queues.get(&name).is_some_and(|queue| queue.is_open) {
@@ -406,14 +416,15 @@ impl Waiters {
             }
         }
         debug_assert_eq!(self.timers.len(), self.by_id.len(), "each waiter has one timer");
-        // Only now, so that a waiter whose keys were filled together begins with the one that it prefers.
+        // Answer only after all turns are given, so that a waiter whose keys were filled together
+        // starts with the key that it prefers.
         let due = self.timers.iter().take_while(|(due, _)| *due <= now);
         for id in due.map(|(_, id)| *id).collect::<Vec<_>>() {
             self.change(id, |waiter, answers| answers.extend(waiter.answer(now)));
         }
     }
 
-    /// False if the queue has no more turns to give.
+    /// Gives the next turn of a queue. False if the queue has no more to give.
     fn give_turn(&mut self, now: Time, name: &QueueName, elements: Option<u64>) -> bool {
         let Some(queue) = self.queues.get_mut(name) else { return false };
         let Some((&(ticket, id), &at)) = queue.waiting.first_key_value() else { return false };
@@ -447,7 +458,7 @@ impl Waiters {
     }
 }
 
-/// The number of elements of `key`, as far as memory tells.
+/// The number of elements of `key`; `None` if that cannot be told from the rows in memory.
 fn elements(machine: &Machine, key: &Bytes) -> Option<u64> {
     match machine.shard().lookup(key) {
         Lookup::Row(row) if Kind::of(row.flags) == Kind::String => Some(0),

@@ -5,7 +5,7 @@ use super::*;
 struct Scene {
     waiters: Waiters,
     now: Time,
-    /// Of every key.
+    /// The number of elements of every key.
     elements: Option<u64>,
     keys: Vec<Bytes>,
     takes: u32,

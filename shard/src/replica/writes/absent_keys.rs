@@ -1,10 +1,10 @@
 //! Tracking of watched keys that hold no value, for optimistic transactions.
 //!
 //! A transaction must fail if a watched key was written since. For a key with a value, its version
-//! shows that. A key that was absent, was written and deleted is absent again, and no row shows it:
-//! replicas drop deleted rows at different times. So the leader remembers for which watched keys it
-//! has proposed a value, and decides about a transaction before it proposes it. The log carries the
-//! decision, and replicas apply it like any other guard ([`Guard::NEVER`]).
+//! shows that. A key that was absent, then written and deleted, is absent again, and no row shows
+//! it: replicas drop tombstones at different times. So the leader remembers for which watched keys
+//! it has proposed a value, and decides about a transaction before it proposes it. The log carries
+//! the decision, and replicas apply it like any other guard ([`Guard::NEVER`]).
 //!
 //! One index is kept for each watched key: no later entry gives the key a value. It starts with the
 //! last entry in the log when the key was first watched, and moves with each proposal of a value.
@@ -35,8 +35,8 @@ const KEPT_MIN: Duration = Duration::from_secs(300);
 /// The absent keys that clients watch on this leader. Reset when the leadership changes.
 #[derive(Debug, Default)]
 pub struct AbsentKeys {
-    /// By the hash of the key: no later entry gives it a value. Keys with the same hash fail each
-    /// other's transactions.
+    /// By the hash of the key: the index after which no entry gives the key a value. Keys with the
+    /// same hash fail each other's transactions.
     recent: BTreeMap<u64, Index>,
     /// Keys that were watched earlier; dropped when `recent` replaces them.
     older: BTreeMap<u64, Index>,

@@ -9,15 +9,17 @@
 //!
 //! Invariants:
 //!
-//! * A write that is refused before its proposal certainly has no effect. One whose deadline passes afterwards ends as
-//!   `maybe_committed`.
+//! * A write that is refused before its proposal certainly has no effect. One whose deadline passes
+//!   afterwards ends as `maybe_committed`.
 //! * Whether a watched key has stayed absent is decided here, and logged: see `absent_keys`.
-//! * Back-pressure acts here, and nowhere after a proposal: writes wait for their share of what the store can sustain
-//!   (`throttle`), and are refused while the disk is full.
-//! * The writes of a shard keep their order while they wait: a lock is not released before the writes that it protects.
-//! * A write fails for a damaged row only when all entries before it are applied. So no earlier attempt of it is still to
-//!   take effect, and no earlier write repairs the row.
-//! * A format is proposed only after every member of the cluster has marked its data directory for it.
+//! * Backpressure acts here, and nowhere after a proposal: writes wait for their share of what the
+//!   store can sustain (`throttle`), and are refused while the disk is full.
+//! * The writes of a shard keep their order while they wait: a lock is not released before the
+//!   writes that it protects.
+//! * A write fails for a damaged row only when all entries before it are applied. So no earlier
+//!   attempt of it can still take effect, and no earlier write repairs the row.
+//! * A format is proposed only after every node of the cluster has marked its data directory for
+//!   it.
 //!
 //! What is absent: outcomes (`consensus`), serving reads (`reads`), and rows that are found damaged after the proposal
 //! (`machine::damaged_rows`).
@@ -45,69 +47,72 @@ use proposals::{PendingProposal, ProposalId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The bits of an absence above its index tell so many logs apart.
+/// An absence version carries, above its log index, a mark of the log that it refers to. These are
+/// the mark's bit position and the number of distinct marks.
 const LOG_MARK_SHIFT: u32 = 46;
 const LOG_MARKS: u64 = (1 << 17) - 2;
 
-/// Bytes of a write in a bundle beyond its key and value, about.
+/// Approximate size of a bundled write, without its key and value.
 const WRITE_OVERHEAD_BYTES: usize = 48;
 
-/// Larger writes have an entry of their own: memtables do not copy large values, and one of them would
-/// keep the whole bundle in memory.
+/// Writes larger than this get an entry of their own: memtables do not copy large values, so one of
+/// them would keep the whole bundle in memory.
 const BUNDLED_WRITE_BYTES_MAX: u64 = 8 << 10;
 
-/// The most keys whose rows are read at the same time.
+/// The most keys whose rows are read at the same time for queued writes.
 const CHECKED_KEYS_MAX: usize = 256;
 
-/// The most reads at the same time. While they are under way, nothing is looked up for writes that arrive.
+/// The most row reads in flight for queued writes. At this limit, newly arriving writes are not
+/// checked.
 const ROW_READS_MAX: usize = 2;
 
-/// The most queued writes that are looked at behind one that waits for its rows.
+/// The most queued writes that are checked behind a write that waits for its rows.
 const LOOK_AHEAD_WRITES: usize = 256;
 
 /// The pause after rows could not be read.
 const ROW_READ_PAUSE: Duration = Duration::from_millis(20);
 
-/// The serials of these reads have this bit; those of the apply queue do not.
+/// This bit is set in the serials of row reads for queued writes, and clear in those of the apply
+/// queue.
 const OWN_SERIALS: u64 = 1 << 63;
 
-/// True for the steps of a backup that do not choose its rows.
+/// True for all steps of a backup but `Pin`, which alone chooses the rows.
 fn is_past_pin(operation: &Operation) -> bool {
     matches!(operation, Operation::Cut { step, .. } if !matches!(step, CutStep::Pin))
 }
 
-/// What has to happen before the next queued writes can be proposed.
+/// The result of checking which rows the queued writes need before they can be proposed.
 #[derive(Default)]
 struct NeededRows {
-    /// So many can be proposed now.
+    /// Number of writes at the front of the queue that can be proposed now.
     ready: usize,
-    /// The keys of rows that are not being read yet.
+    /// The keys of needed rows that are not being read yet.
     keys: BTreeSet<Bytes>,
     /// The number of writes that wait for rows.
     waiting: usize,
-    /// The first of the others needs a damaged row.
+    /// The first write after the ready ones needs a damaged row.
     is_damaged: bool,
 }
 
-/// The reads for queued writes.
+/// The row reads by which a sole voter checks queued writes before it proposes them.
 #[derive(Default)]
 pub(super) struct RowChecks {
     /// The number of reads so far.
     reads: u64,
-    /// Those under way, by serial.
+    /// The reads in flight, by serial.
     reading: BTreeMap<u64, PendingRowRead>,
     /// No read before this time, because the last one failed.
     retry_at: Time,
-    /// One of the rows is damaged: they are read one by one.
+    /// One of the rows is damaged, so rows are read one by one to find it.
     one_by_one: bool,
-    /// The number of queued writes that wait for rows, as far as they were looked at.
+    /// The number of queued writes that wait for rows, as far as they were checked.
     waiting: usize,
 }
 
-/// A read under way.
+/// A row read in flight.
 struct PendingRowRead {
     keys: Vec<Bytes>,
-    /// The last freeze before it.
+    /// The index of the last freeze before the read. A later freeze makes its result stale.
     frozen_through: Index,
 }
 
@@ -127,7 +132,8 @@ impl RowChecks {
     }
 }
 
-/// A proposal to raise the shard's format. One per term is enough: a leader loses no entry of its own term.
+/// A proposal to upgrade the shard's format. One per term is enough: a leader loses no entry of its
+/// own term.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct FormatProposal {
     term: Term,
@@ -144,7 +150,7 @@ impl Replica {
         {
             self.locks.ends.push_back(request);
         } else if request.operation.is_write() {
-            // Proposed at the end of the turn, together with those that come meanwhile.
+            // Proposed at the end of the turn, together with the writes that arrive meanwhile.
             self.queued_writes.push_back(request);
         } else if matches!(request.operation, Operation::Wait(_)) {
             if !self.leads() {
@@ -170,7 +176,7 @@ impl Replica {
     fn refusal(&self, now: &Now, request: &Request) -> Option<Refusal> {
         let descriptor = self.machine.descriptor();
         if self.membership.has_ended {
-            // Not as suspect: a router that takes it for the only replica would report a loss.
+            // Not `Suspect`: a router that takes this for the only replica would report data loss.
             return Some(Refusal::GroupNotFound);
         }
         if self.suspect {
@@ -245,8 +251,8 @@ impl Replica {
         proposed
     }
 
-    /// How many of the next queued writes may be proposed, as far as the store can follow. Those that only
-    /// delete go on a little longer.
+    /// How many of the next queued writes the throttle lets through now. Delete-only writes have an
+    /// extra allowance.
     fn allowed(&self, now: &Now) -> usize {
         let is_delete = |request: &&Request| match &request.operation {
             Operation::Write(write) => write.is_delete_only(),
@@ -259,14 +265,15 @@ impl Replica {
                 self.queued_writes.iter().take(BUNDLED_WRITES_MAX).take_while(is_delete).count()
             }
             true => 0,
-            // They are refused.
+            // A replica that does not lead lets all writes through, to be refused.
             false => usize::MAX,
         }
     }
 
-    /// True while no more rows may get into memory, because the store does not follow at all. Only the size
-    /// of all of them counts: a shard whose frozen memtables wait to be merged goes on writing to the next one. If
-    /// its rows in the store are damaged, they wait for ever, and must not fill the node's memory.
+    /// True while a leader must add no more rows to memory, because the store does not keep up at
+    /// all. Only the node's total counts: a shard whose frozen memtables wait to be merged keeps
+    /// writing to the next one. The exception is a shard whose stored rows are damaged: its
+    /// memtables are never merged, and must not fill the node's memory.
     fn awaits_merge(&self, now: &Now) -> bool {
         let shard = self.machine.shard();
         let is_stuck = || shard.is_damaged() && shard.frozen_count() >= 2;
@@ -292,8 +299,9 @@ impl Replica {
             && self.raft.known_commit() > self.apply_queue.applied().index
     }
 
-    /// The cluster's lists, which are swapped in the meta group, are small, and may have to change before any key can be
-    /// deleted: in a recovery, or at the end of a merge.
+    /// True if `write` must be refused on a full disk. Compare-and-swaps of the cluster's lists in
+    /// the meta group are exempt: they are small, and may be needed before any key can be deleted,
+    /// in a recovery or at the end of a merge.
     fn needs_room(&self, write: &Write) -> bool {
         let is_list = self.group == META_GROUP
             && matches!(write, Write::CompareAndSwap { .. })
@@ -306,7 +314,7 @@ impl Replica {
         let Request { operation, origin, deadline, entered, sent, permit, reply, .. } = request;
         let Operation::Write(mut write) = operation else { unreachable!("reads are not proposed") };
         if self.machine.format() < write.format() && self.leads() {
-            // The router knows that the cluster has risen: this shard is about to.
+            // The router knows that the cluster is upgraded, so this shard is about to be.
             refuse(reply, permit, Refusal::Busy { retry_after: self.options.retry_after }, effects);
             return false;
         }
@@ -326,7 +334,8 @@ impl Replica {
             refuse(reply, permit, Refusal::Storage(reason), effects);
             return false;
         }
-        // A backup needs each key in some shard.
+        // Give no keys away while a backup drains locks, since it needs each key in some shard, or
+        // while legacy keys still have to be renamed.
         if let Write::Handover(step) = &write
             && let HandoverStep::Give(_, keys) = &**step
             && (self.backup_points.is_draining(now)
@@ -384,14 +393,15 @@ impl Replica {
         self.propose_stamped(now, stamp_ms, origin, write)
     }
 
-    /// Marks the indexes at which absent keys are watched as those of this log: the key may be in another shard when its
-    /// guard is decided.
+    /// The mark that ties the index of a watched absence to this shard's log. The key may be in
+    /// another shard by the time its guard is decided.
     pub(super) fn log_mark(&self) -> u64 {
         let mark = (self.group.0 % LOG_MARKS + 1) << LOG_MARK_SHIFT;
         if self.machine.format() >= FORMAT_19 { mark } else { 0 }
     }
 
-    /// See [`AbsentKeys::decide`](absent_keys::AbsentKeys::decide). An absence in another log counts as ended.
+    /// See [`AbsentKeys::decide`](absent_keys::AbsentKeys::decide). An absence observed in another
+    /// shard's log counts as ended.
     pub(super) fn decide_absences(&self, guards: &mut [Guard]) {
         for guard in guards.iter_mut() {
             let Some(raft::Index(marked)) = guard.absent_at() else { continue };
@@ -420,13 +430,15 @@ impl Replica {
         write: &Write,
     ) -> Result<raft::Position, raft::ProposeError> {
         let payload = Command::encode_write(origin, stamp_ms, self.options.value_bytes_max, write);
-        // A single value may come from a node with a higher limit. Several are bounded by the one here.
+        // A single value may come from a node with a higher limit. Writes with several values are
+        // bounded by this node's limit.
         let bytes_max = match write {
             Write::Batch { .. }
             | Write::Atomic { .. }
             | Write::Conditional { .. }
             | Write::Steps { .. } => self.entry_bytes_max(),
-            // What the anchor has taken fits elsewhere, too.
+            // A release is exempt: rows that fitted into the anchor's entry fit into the other
+            // shards' too.
             Write::Transaction { step, .. }
                 if !matches!(**step, TransactionStep::Release { .. }) =>
             {
@@ -450,8 +462,8 @@ impl Replica {
         Ok(position)
     }
 
-    /// The longest entry that all replicas can store: those of earlier releases have files for the longest
-    /// value.
+    /// The longest entry that all replicas can store. Earlier releases size their journal files for
+    /// the longest value.
     pub(super) fn entry_bytes_max(&self) -> usize {
         let ReplicaOptions { value_bytes_max, entry_bytes_max, .. } = self.options;
         let is_old = self.machine.format() < FORMAT_19;
@@ -530,8 +542,8 @@ impl Replica {
         bytes.sum::<usize>() + 2 * WRITE_OVERHEAD_BYTES
     }
 
-    /// Proposes the next `count` queued writes as one entry. True if that is possible; else they are
-    /// refused.
+    /// Proposes the next `count` queued writes as one entry. If that fails, it refuses them and
+    /// returns false.
     fn propose_bundle(&mut self, now: &Now, count: usize, effects: &mut Effects) -> bool {
         debug_assert!(self.is_settled(), "a new leader proposes nothing for clients");
         let (stamp_ms, shift_ms) = (self.stamp_ms(now), self.shift_ms(now));
@@ -583,8 +595,8 @@ impl Replica {
         }
     }
 
-    /// The number of queued writes, from the first on, that may be proposed now. Has the rows read that the
-    /// others need.
+    /// The number of writes at the front of the queue that may be proposed now. Starts reading the
+    /// rows that the remaining writes need.
     fn checked_writes(&mut self, now: &Now, effects: &mut Effects) -> usize {
         if self.has_other_voters() || !self.leads() {
             return self.queued_writes.len();
@@ -636,7 +648,8 @@ impl Replica {
             let Operation::Write(write) = &request.operation else { continue };
             let (mut waits, mut may_fail) = (false, false);
             write.for_each_read(&mut |key| {
-                // A write with many cold rows comes here once for each read.
+                // A write with many cold rows passes here once for each read, so stop looking up
+                // keys once a read is full.
                 let has_enough = waits && needed.keys.len() >= CHECKED_KEYS_MAX;
                 if !has_enough && matches!(shard.lookup(key), Lookup::Below) {
                     match known.get(key) {
@@ -666,7 +679,8 @@ impl Replica {
         needed
     }
 
-    /// The write needs a row that is damaged. An earlier attempt may have been applied when it was sound.
+    /// Fails a write that needs a damaged row. If an earlier attempt was applied while the row was
+    /// intact, its reply is returned instead.
     fn fail_for_damage(&self, request: Request, effects: &mut Effects) {
         assert!(self.has_applied_all(), "an earlier entry could repair the row");
         let outcome = match self.machine.look_up(&request.origin) {
@@ -720,8 +734,8 @@ impl Replica {
         }
     }
 
-    /// Proposes `format` if this replica leads and its shard has a lower one. To be called again
-    /// until the shard has risen: the leadership may change.
+    /// Proposes `format` if this replica leads and its shard has a lower one. Call it again until
+    /// the shard is upgraded, since the leadership may change.
     pub(super) fn raise_format(&mut self, now: &Now, format: Format) {
         let proposing = Some(FormatProposal { term: self.raft.term(), format });
         let is_needed = self.machine.format() < format && self.proposed_format != proposing;

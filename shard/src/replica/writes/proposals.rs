@@ -30,22 +30,22 @@ pub struct PendingProposal {
     pub entered: Instant,
     /// When this attempt was passed to the lane.
     pub sent: Instant,
-    /// Which write it is.
+    /// The write's request id.
     pub name: WriteName,
-    /// When it was proposed.
+    /// When the write was proposed.
     pub proposed: Instant,
-    /// Its admission permit, returned with the reply.
+    /// The write's admission permit, returned with the reply.
     pub permit: Permit,
 }
 
 /// Identifies a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProposalId {
-    /// The index of its entry.
+    /// The index of the proposal's entry.
     pub index: u64,
-    /// The term of its entry.
+    /// The term of the proposal's entry.
     pub term: u64,
-    /// Its place among the writes of the entry.
+    /// The write's index among the writes of its entry.
     pub part: u32,
 }
 
@@ -59,7 +59,7 @@ pub struct Proposals {
     orphans: BTreeMap<ProposalId, PendingProposal>,
     /// No deadline is earlier than this.
     deadline_min: Option<Instant>,
-    /// Indexes up to which the log was committed, each with the moment, until they are applied.
+    /// Commit indexes that are not applied yet, each with the time at which it was reached.
     commits: VecDeque<(u64, Instant)>,
 }
 
@@ -192,7 +192,7 @@ impl Proposals {
         self.current.len() + self.orphans.len()
     }
 
-    /// True if there are none.
+    /// True if there are no proposals.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

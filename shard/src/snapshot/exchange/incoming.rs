@@ -25,7 +25,7 @@ use std::time::Duration;
 /// message, and those that were reported to a replica, which may still request them.
 const REMEMBERED_MAX: usize = 1024;
 
-/// With less free space on the disk no transfer starts.
+/// No transfer starts while the disk has less free space than this.
 const FREE_BYTES_MIN: u64 = 16 << 20;
 
 pub(crate) struct IncomingTransfers {
@@ -36,7 +36,7 @@ pub(crate) struct IncomingTransfers {
     metrics: SnapshotMetrics,
     receivers: BTreeMap<IncomingId, Receiver>,
     installed: VecDeque<IncomingId>,
-    /// Reported to a replica as ready, and dropped since.
+    /// Transfers that were reported to a replica as ready, and dropped since.
     withdrawn: VecDeque<(IncomingId, Position)>,
 }
 
@@ -148,7 +148,8 @@ impl IncomingTransfers {
                 || (offer.term == known.offer().term
                     && from == known.from()
                     && offer.transfer > known.offer().transfer);
-            // The replica for which it was has ended, and will not ask for its installation.
+            // The known transfer was for a replica that has been removed, and will never ask to
+            // install it.
             let is_left_over = offer.to > known.offer().to && !known.is_settling();
             if !is_left_over && (!is_newer || known.is_complete() || known.is_settling()) {
                 return Err(DeclineReason::Busy);
@@ -248,7 +249,7 @@ impl IncomingTransfers {
         self.carry_out(now, key, actions, out);
     }
 
-    /// Messages to `node` can be sent again.
+    /// Reports the progress of all transfers from `node`, to which messages can be sent again.
     pub(crate) fn connected(&mut self, now: Duration, node: NodeId, out: &mut Vec<Action>) {
         let known = self.receivers.iter().filter(|((from, _), _)| *from == node);
         let actions: Vec<(IncomingId, Vec<ReceiverAction>)> =

@@ -15,10 +15,11 @@ use flotilla_raft::{Position, ReplicaId, Term};
 use flotilla_storage::{GroupId, KeyRange};
 use std::time::Duration;
 
-/// Identifies one transfer: the run of the sending node, and a counter. Never reused by that node.
+/// Identifies one transfer by the sending node's process run and a counter. Never reused by that
+/// node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransferId {
-    /// The run of the sender's data directory.
+    /// The number of the sender's process run on its data directory.
     pub boot: u64,
     /// Counted by the sender from 1 in that run.
     pub number: u64,
@@ -39,7 +40,7 @@ pub struct Offer {
     pub transfer: TransferId,
     /// The group.
     pub group: GroupId,
-    /// The replica that is to install it; any other must decline.
+    /// The replica that is to install the snapshot; any other must decline.
     pub to: ReplicaId,
     /// The sender's term as leader.
     pub term: Term,
@@ -59,13 +60,13 @@ codec! { struct Offer { transfer, group, to, term, position, range, rows, resume
 /// Why a receiver declines a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeclineReason {
-    /// It receives as many as it can already.
+    /// The receiver already has its maximum number of incoming transfers.
     Busy,
-    /// Its replica does not need it.
+    /// The receiver's replica does not need the snapshot.
     NotWanted,
-    /// Its disk has no space for it.
+    /// The receiver's disk has no space for the snapshot.
     DiskFull,
-    /// It cannot write now, or is stopping.
+    /// The receiver cannot write now, or is stopping.
     Unavailable,
 }
 
@@ -257,7 +258,7 @@ impl SnapshotMessage {
 }
 
 impl DeclineReason {
-    /// All, in the order of their codes.
+    /// All reasons, in the order of their codes.
     pub const ALL: [DeclineReason; 4] = [
         DeclineReason::Busy,
         DeclineReason::NotWanted,
@@ -277,7 +278,7 @@ impl DeclineReason {
 }
 
 impl AbortReason {
-    /// All, in the order of their codes.
+    /// All reasons, in the order of their codes.
     pub const ALL: [AbortReason; 9] = [
         AbortReason::Cancelled,
         AbortReason::Superseded,

@@ -56,7 +56,7 @@ pub(crate) struct PinnedExport {
 pub(crate) enum ExportError {
     /// The rows of this generation are damaged.
     Damaged { generation: u64 },
-    /// There is no checkpoint of them yet, or the disk cannot be read now.
+    /// The rows have no checkpoint yet, or the disk cannot be read now.
     Unavailable,
 }
 
@@ -89,7 +89,7 @@ pub(crate) struct OutgoingTransfers {
     waiting: VecDeque<QueuedTransfer>,
     running: BTreeMap<TransferId, ActiveTransfer>,
     rate: RateLimiter,
-    /// The transfer that was served last: the others read first.
+    /// The transfer that was served last, for round-robin reading.
     served: TransferId,
 }
 
@@ -136,14 +136,14 @@ impl OutgoingTransfers {
             if running.order.term >= order.term {
                 return;
             }
-            // It belongs to an earlier leadership.
+            // The running transfer belongs to an earlier leadership.
             self.give_up(*transfer, AbortReason::Superseded, out);
         }
         self.waiting.push_back(QueuedTransfer { order, not_before: now });
         self.pump(now, out);
     }
 
-    /// The replica no longer leads.
+    /// Cancels the transfers of `group`, whose replica no longer leads.
     pub(crate) fn cancel(&mut self, now: Duration, group: GroupId, out: &mut Vec<Action>) {
         self.waiting.retain(|waiting| waiting.order.group != group);
         let running = self.running.iter().filter(|(_, running)| running.order.group == group);
@@ -189,7 +189,7 @@ impl OutgoingTransfers {
         self.metrics.in_progress.with_label_values(&[OUT]).set(self.running.len() as i64);
     }
 
-    /// Reports the position after which the log must stay to the replica.
+    /// Tells the replica after which position its log must be kept.
     fn report_pins(&self, group: GroupId, out: &mut Vec<Action>) {
         let senders = self.running.values().filter(|running| running.order.group == group);
         let positions =
@@ -353,7 +353,7 @@ impl OutgoingTransfers {
         self.report_pins(group, out);
     }
 
-    /// Messages to `node` can be sent again.
+    /// Asks for the progress of all transfers to `node`, to which messages can be sent again.
     pub(crate) fn connected(&mut self, now: Duration, node: NodeId, out: &mut Vec<Action>) {
         let senders = self.running.values_mut().filter_map(|running| running.sender.as_mut());
         for sender in senders.filter(|sender| sender.to() == node) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The burst that is allowed after a pause, as a part of the bytes per second.
+/// The burst that is allowed after a pause, expressed as time at the full rate.
 const BURST: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]

@@ -208,7 +208,7 @@ impl Receiver {
         }
     }
 
-    /// True if the same offer was repeated.
+    /// True if `offer` is a repeat of this transfer's offer.
     fn is_same(&self, offer: &Offer) -> bool {
         let resumed = self.offer.resumed;
         Offer { resumed, ..offer.clone() } == self.offer
@@ -342,7 +342,7 @@ impl Receiver {
                 self.abort(AbortReason::TimedOut)
             }
             Phase::Ready(_) if still => self.abort(AbortReason::TimedOut),
-            // The store always reports.
+            // No timeout while the store works: it always reports back.
             _ => Vec::new(),
         }
     }

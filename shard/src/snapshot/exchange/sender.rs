@@ -217,7 +217,7 @@ impl Sender {
         }
         let written = self.kept.front().map_or(self.next, |kept| kept.number);
         if from_chunk < written {
-            // Sent before the receiver wrote the latest chunks.
+            // A stale message, sent before the receiver wrote the latest chunks.
             return SenderStep::default();
         }
         let missing = self.kept.iter().filter(|kept| kept.number >= from_chunk);

@@ -67,7 +67,7 @@ enum Job {
 pub(super) struct Node {
     pub(super) exchange: Exchange,
     pub(super) boot: u64,
-    /// On disk.
+    /// The rows on the node's disk.
     pub(super) shards: BTreeMap<GroupId, Content>,
     exports: BTreeMap<TransferId, Export>,
     imports: BTreeMap<IncomingId, Import>,
@@ -155,7 +155,7 @@ impl TestNetwork {
         self.want_for(from, to, ReplicaId(to), group);
     }
 
-    /// The same for a follower with this id.
+    /// Like `want`, for a follower with this replica id.
     pub(super) fn want_for(&mut self, from: u64, to: u64, replica: ReplicaId, group: u64) {
         let group = GroupId(group);
         self.node(from).wanted.insert((group, replica), NodeId(to));

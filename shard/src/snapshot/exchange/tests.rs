@@ -127,7 +127,7 @@ fn a_crash_of_either_end_anywhere_is_harmless() {
     }
 }
 
-/// Crashes, cuts, silent loss and changing contents, at random.
+/// Crashes, broken connections, silent loss and changing contents, at random.
 #[test]
 fn it_ends_well_whatever_happens_on_the_way() {
     for seed in 1..=300 {
@@ -431,7 +431,7 @@ fn a_request_to_install_a_dropped_snapshot_gets_a_reply() {
     assert_eq!(count(&network, 2, "install failed"), 1);
 }
 
-/// A replica ends while a snapshot for it is ready: it never asks for the installation.
+/// A replica is removed while a snapshot for it is ready, so it never asks for the installation.
 #[test]
 fn a_new_replica_does_not_wait_for_the_snapshot_of_the_one_before() {
     let mut network = pair(21, 3);

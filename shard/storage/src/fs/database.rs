@@ -24,7 +24,7 @@ pub(crate) struct DatabaseFile {
 }
 
 impl DatabaseFile {
-    /// `path`: where `file` was opened.
+    /// Wraps `file`. `path` is where it was opened, and appears in errors.
     pub(crate) fn new(file: File, path: &Path) -> io::Result<DatabaseFile> {
         let own = file.try_clone().map_err(naming(path))?;
         let backend = FileBackend::new(own).map_err(io::Error::other).map_err(naming(path))?;

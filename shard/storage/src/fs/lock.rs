@@ -32,7 +32,7 @@ impl fmt::Debug for DirectoryLock {
 /// Reason why a directory cannot be locked.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// The lock is in use.
+    /// Another process, or another engine of this process, holds the lock.
     #[error(
         "{} is in use by another process or another engine of this one: stop it, or give this \
          one a directory of its own",

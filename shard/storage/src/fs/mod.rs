@@ -42,7 +42,7 @@ pub trait FileSystem: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// [`io::ErrorKind::NotFound`] when there is none.
+    /// [`io::ErrorKind::NotFound`] when the file does not exist.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
     /// Creates an empty file. Its name is durable only after [`FileSystem::sync_dir`].
@@ -71,14 +71,14 @@ pub trait FileSystem: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// [`io::ErrorKind::NotFound`] when there is none.
+    /// [`io::ErrorKind::NotFound`] when the file does not exist.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Makes the names in `dir` durable: creations, renames and removals so far.
     ///
     /// # Errors
     ///
-    /// After an error it is unknown which names are durable.
+    /// Errors of the disk. After an error it is unknown which directory entries are durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
     /// Makes the name of a file or directory durable, like [`FileSystem::sync_dir`] on its parent.
@@ -103,11 +103,12 @@ pub trait FileSystem: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// [`LockError::Held`] when the lock is in use.
+    /// [`LockError::Held`] when another process or engine holds the lock.
     fn try_lock(&self, dir: &Path) -> Result<DirectoryLock, LockError>;
 }
 
-/// An open file. Each call states its position: there is no cursor, so readers share one handle.
+/// An open file. Every read and write takes an explicit offset: there is no cursor, so readers can
+/// share one handle.
 pub trait File: Send + Sync {
     /// Fills `buffer` from `offset` and returns the number of bytes read, which is smaller only at
     /// the end of the file.
@@ -164,7 +165,8 @@ pub trait File: Send + Sync {
     fn set_len(&self, len: u64) -> io::Result<()>;
 }
 
-/// Adds `path` to the text of an error, which otherwise names no file.
+/// Returns a function that prefixes an IO error's message with `path`; IO errors otherwise name no
+/// file.
 pub(crate) fn naming(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

@@ -13,7 +13,7 @@ use redb::StorageBackend;
 
 use super::{DatabaseFile, OpenBackend, naming};
 
-/// Unit of changed data in memory.
+/// Granularity of the overlay: changed data is kept in memory in blocks of this size.
 const BLOCK_BYTES: u64 = 4096;
 
 /// Opens the store file at `path` read-only. Writes are visible through the same backend only, and
@@ -34,7 +34,7 @@ pub(crate) struct Overlay {
 }
 
 impl Overlay {
-    /// `file` is neither written nor locked.
+    /// Creates an empty overlay on `file`, which is neither written nor locked.
     pub(crate) fn new(file: Box<dyn StorageBackend>) -> io::Result<Overlay> {
         let len = file.len()?;
         let changes = Changes { blocks: BTreeMap::new(), len, file_len: len };
@@ -52,7 +52,8 @@ struct Changes {
 }
 
 impl Changes {
-    /// True if these bytes come from the file.
+    /// True if the overlay has not changed the `bytes` bytes at `offset`, so they can be read
+    /// directly from the file.
     fn is_unchanged(&self, offset: u64, bytes: u64) -> bool {
         let (first, behind) = (offset / BLOCK_BYTES, (offset + bytes).div_ceil(BLOCK_BYTES));
         offset + bytes <= self.file_len && self.blocks.range(first..behind).next().is_none()
@@ -73,7 +74,8 @@ impl Changes {
     }
 }
 
-/// Blocks that `bytes` bytes from `offset` on overlap: number, start within the block, and length.
+/// Splits the `bytes` bytes at `offset` at block boundaries. Yields block number, start within the
+/// block, and length.
 fn pieces(offset: u64, bytes: usize) -> impl Iterator<Item = (u64, usize, usize)> {
     let mut at = offset;
     let end = offset + bytes as u64;

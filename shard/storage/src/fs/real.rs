@@ -119,7 +119,7 @@ impl Drop for LockedFile {
 ///
 /// # Errors
 ///
-/// When the operating system cannot determine it.
+/// When the operating system cannot determine the free space.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let found = rustix::fs::statvfs(path)?;
     Ok(found.f_bavail.saturating_mul(found.f_frsize))
@@ -230,8 +230,8 @@ mod tests {
         assert!(matches!(nowhere, Err(LockError::Io { .. })));
     }
 
-    /// Programs that embed a node may start other programs, which share its open files between fork
-    /// and exec.
+    /// A program that embeds a node may spawn child processes. Between fork and exec they share its
+    /// open files, including the lock file.
     #[test]
     fn a_lock_is_released_although_a_forked_process_has_its_file_open() {
         let dir = tempfile::tempdir().unwrap();

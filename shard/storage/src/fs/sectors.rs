@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// Size of these reads.
+/// Size of the page-by-page reads that follow a failed read.
 const PAGE_BYTES: u64 = 4096;
 
 /// Largest unit that the operating system caches.
@@ -20,7 +20,8 @@ const CACHED_BYTES_MAX: u64 = 2 << 20;
 ///
 /// # Errors
 ///
-/// Errors of the disk for a sector in that range, but not next to it.
+/// Errors of the disk for a sector within the requested range. A bad sector next to the range
+/// causes no error.
 pub(crate) fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     let has_dropped = Cell::new(false);
     let read = |buffer: &mut [u8], offset| fill(file, buffer, offset);
@@ -36,12 +37,12 @@ pub(crate) fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result
     result
 }
 
-/// Drops the beginning of a file from the cache, so that the next read comes from the disk. It
-/// contains a page of a database that is written in place. After a failed sync, of this process or
-/// an earlier one, the cache may differ from the disk.
+/// Drops the beginning of a file from the page cache, so that the next read comes from the disk.
+/// The beginning holds the database's header page, which is written in place. After a failed fsync,
+/// by this process or an earlier one, the cached page may differ from the disk.
 pub(crate) fn forget_start(file: &File) {
-    // Only clean pages are dropped. This sync may fail: a failed sync is the reason for dropping
-    // the pages.
+    // Sync first, because only clean pages are dropped. Ignore an error: a failed sync is the very
+    // reason for dropping the pages.
     let _ = file.sync_data();
     advise(file, 0, CACHED_BYTES_MAX, Advice::DontNeed);
 }
@@ -103,7 +104,7 @@ fn advise(file: &File, start: u64, len: u64, advice: Advice) {
 #[cfg(not(target_os = "linux"))]
 fn advise(_file: &File, _start: u64, _len: u64, _advice: Advice) {}
 
-/// Kind of advice.
+/// Page cache advice, as for `fadvise`.
 #[derive(Clone, Copy)]
 enum Advice {
     Normal,
@@ -119,7 +120,8 @@ mod tests {
     fn only_what_contains_the_bad_sector_is_refused() {
         const BAD: u64 = 70_000;
         let bad_page = BAD / PAGE_BYTES * PAGE_BYTES..(BAD / PAGE_BYTES + 1) * PAGE_BYTES;
-        // Like a kernel that has cached everything as one unit, until that is dropped.
+        // Mimics a kernel that caches the whole file as one unit: all reads fail until the cache is
+        // dropped.
         let is_cached = Cell::new(true);
         let read = |buffer: &mut [u8], offset: u64| {
             let end = offset + buffer.len() as u64;

@@ -1,16 +1,16 @@
 //! Plans, seals and writes batches.
 //!
-//! Staging cannot fail, so a round is always assembled as a whole; only writing needs the disk. If
-//! the disk has no space, the sealed batches stay queued in order, and the next attempt continues
-//! at the same place.
+//! Staging cannot fail, so a round (the writes of one call, in one or more batches) is always
+//! assembled as a whole; only writing needs the disk. If the disk is full, the sealed batches stay
+//! queued in order, and the next attempt continues at the same offset.
 //!
 //! Invariants:
 //!
-//! * A batch that was not written completely is written again at the same place with the same
-//!   sequence, never elsewhere: sequences are unique.
-//! * Nothing is synced while a round is written in part.
-//! * The last block of a segment is reserved for a marker. So even on a full disk a batch can
-//!   announce that segments were freed, which makes them usable.
+//! * A batch that was not written completely is written again at the same offset with the same
+//!   sequence number, never elsewhere: sequence numbers are unique.
+//! * Nothing is synced while a round is partly written.
+//! * The last block of a segment is reserved for a marker (a batch without records). So even on a
+//!   full disk a batch can announce that segments were freed, which makes them reusable.
 
 use super::core::Journal;
 use super::error::JournalError;
@@ -20,8 +20,8 @@ use super::index::{JournalIndex, Location, Run, SingleKind, SingleRecord};
 use super::plan::{Plan, Sealed};
 
 impl Journal {
-    /// Makes room in the staged batch for a record of `payload_bytes`: seals it if it is full, and
-    /// plans the next segment if necessary.
+    /// Makes room for a record of `payload_bytes`: seals the staged batch if it is full, and plans
+    /// a switch to the next segment if necessary.
     pub(super) fn plan_for(&mut self, payload_bytes: usize) {
         if self.stage.records().is_empty() && self.sealed.is_empty() {
             self.plan = Plan { room: self.segments.room(), ..Plan::default() };
@@ -37,13 +37,13 @@ impl Journal {
         }
     }
 
-    /// True if a record of `payload_bytes` fits without using the reserve.
+    /// True if a record of `payload_bytes` can be written without using the journal's reserve file.
     pub(super) fn has_room_for(&mut self, payload_bytes: usize) -> Result<bool, JournalError> {
         let room = match self.stage.records().is_empty() && self.sealed.is_empty() {
             true => self.segments.room(),
             false => self.plan.room,
         };
-        // Staged and sealed batches may already need the prepared segment.
+        // Staged and sealed batches may already have claimed the preallocated next segment.
         let takes_next = self.plan.rolls || self.sealed.iter().any(|batch| batch.rolls);
         if self.stage.bytes_with(payload_bytes) <= room {
             return Ok(true);
@@ -62,7 +62,8 @@ impl Journal {
         !self.stage.records().is_empty() || self.is_held()
     }
 
-    /// Completes the staged batch. `continues`: the next batch continues the round.
+    /// Completes the staged batch and queues it for writing. `continues`: the next batch belongs to
+    /// the same round.
     fn seal(&mut self, continues: bool) {
         let bytes = self.stage.bytes();
         let stage = std::mem::replace(&mut self.stage, std::mem::take(&mut self.spare_stage));
@@ -77,7 +78,7 @@ impl Journal {
         self.plan.room -= bytes;
     }
 
-    /// Ends the round: seals the staged batch, and writes all sealed ones.
+    /// Ends the round: seals the staged batch and writes all sealed batches.
     pub(super) fn flush(&mut self) -> Result<(), JournalError> {
         if !self.stage.records().is_empty() {
             self.seal(false);
@@ -102,8 +103,8 @@ impl Journal {
     fn write_one(&mut self, batch: &mut Sealed) -> Result<(), JournalError> {
         let mut rounds = self.sealed.iter().take_while(|next| !next.starts_round);
         if batch.starts_round && (batch.rolls || rounds.any(|next| next.rolls)) {
-            // Before any part of the round is written, because a partly written round prevents
-            // syncs.
+            // Allocate the next segment before any part of the round is written: allocation may
+            // need a sync, and a partly written round must not be synced.
             self.reserve_next(batch.first_record)?;
         }
         if batch.rolls {
@@ -113,8 +114,8 @@ impl Journal {
         self.write_batch(&mut batch.stage, batch.first_record, batch.continues)
     }
 
-    /// Allocates the next segment by all means: a new file, the reserve, or freed segments that no
-    /// batch has announced yet.
+    /// Allocates the next segment from any source: a new file, the reserve file, or freed segments
+    /// that first have to be announced by a marker.
     fn reserve_next(&mut self, first_record: u64) -> Result<(), JournalError> {
         let full = match self.segments.prepare(true) {
             Err(full @ JournalError::Full { .. }) => full,
@@ -136,9 +137,9 @@ impl Journal {
         Ok(())
     }
 
-    /// Writes a batch at the current position. [`JournalError::Full`] changes nothing: the next
-    /// attempt writes the same sequence at the same place and overwrites any partial data. There is
-    /// no sync in between, so recovery finds at most a torn tail.
+    /// Writes a batch at the current position. After [`JournalError::Full`] the state is unchanged:
+    /// the next attempt writes the same sequence number at the same offset and overwrites any
+    /// partial data. There is no sync in between, so recovery finds at most a torn tail.
     fn write_batch(
         &mut self,
         stage: &mut Stage,
@@ -148,7 +149,7 @@ impl Journal {
         let sequence = self.chain.last_batch + 1;
         let active = self.segments.active().number;
         let oldest = self.segments.oldest();
-        // An empty active segment begins with this batch.
+        // If the oldest segment is the active one and still empty, the log begins with this batch.
         let (oldest_batch, oldest_record) = if oldest.number == active && self.segments.is_empty() {
             (sequence, first_record)
         } else {
@@ -253,7 +254,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Writes and syncs a marker, unless there is nothing to prove or a round is held.
+    /// Writes and syncs a marker (a batch without records). Does not write one if the headers on
+    /// disk already record all synced data and freed segments, or if a round waits for disk space.
     pub(super) fn write_marker(&mut self) -> Result<(), JournalError> {
         if self.is_held() {
             return Ok(());
@@ -262,7 +264,8 @@ impl Journal {
         if !self.is_unproven() {
             return Ok(());
         }
-        // Every segment has a block for one marker; the next one goes to the next segment.
+        // Every segment reserves a block for one marker. If that block is used, the marker goes to
+        // the next segment.
         if self.segments.marker_room() < batch_bytes(0, 0) as u64 {
             self.roll()?;
         }
@@ -278,8 +281,8 @@ impl Journal {
         result
     }
 
-    /// Writes and syncs the first batch of this boot: a marker, or the records that recovery
-    /// staged.
+    /// Writes and syncs the first batch after opening the journal: an empty marker batch, or the
+    /// records that recovery staged.
     pub(super) fn write_boot_batch(&mut self) -> Result<(), JournalError> {
         if self.stage.records().is_empty() {
             self.write_marker_at(self.chain.next_record)?;

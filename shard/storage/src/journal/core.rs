@@ -1,8 +1,8 @@
-//! The synchronous core: rounds of writes become batches, batches go to segments, and one sync
-//! covers all.
+//! The synchronous core of the journal: rounds of writes become batches, batches are appended to
+//! segments, and one fsync covers them all.
 //!
-//! The caller repeats `write`, `sync`, report, [`Journal::maintain`]. In production the journal
-//! thread does so, in a simulation the test.
+//! The caller loops: `write`, `sync`, report the writes as durable, [`Journal::maintain`]. In
+//! production the caller is the journal thread, in a simulation the test.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -26,47 +26,48 @@ use super::{
 };
 use crate::GroupId;
 
-/// The end of the log, as the next batch header states it.
+/// State at the end of the log, from which the next batch header is built.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Chain {
     pub boot_nonce: u64,
     pub boot_first: u64,
     pub boot_previous: u64,
-    /// Sequence of the last batch written.
+    /// Sequence number of the last batch written.
     pub last_batch: u64,
-    /// CRC of its header; 0 = none or unknown.
+    /// Header CRC of the last batch written; 0 = none or unknown.
     pub last_crc: u32,
-    /// Sequence of the next record.
+    /// Sequence number of the next record.
     pub next_record: u64,
-    /// Highest batch sequence that a sync covered.
+    /// Highest batch sequence number that an fsync has covered.
     pub synced_through: u64,
-    /// `synced_through` and `oldest_segment` of the last batch written.
+    /// `synced_through` and `oldest_segment` as recorded in the header of the last batch written.
     pub said_synced_through: u64,
     pub said_oldest_segment: u64,
-    /// Last batch with records.
+    /// Sequence number of the last batch that contains records.
     pub last_with_records: u64,
 }
 
-/// A segment whose live records are being rewritten.
+/// A segment whose live records are being copied to the end of the log, so that it can be freed.
 pub(super) struct Rewrite {
     pub segment: u64,
-    /// Groups with live records in it when it was chosen, in descending order. Sealed segments get
-    /// no new records, so the list stays complete.
+    /// Groups that had live records in the segment when it was chosen, in descending order. Sealed
+    /// segments get no new records, so the list stays complete.
     pub groups: Vec<GroupId>,
     /// Number of failed reads.
     pub unread: u32,
-    /// No further attempt before [`Journal::retry_unread`].
+    /// A read has failed; the rewrite pauses until [`Journal::retry_unread`].
     pub waits: bool,
 }
 
 /// Statistics of a journal since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JournalStats {
-    /// Segments that hold batches.
+    /// Number of segments that hold batches.
     pub segments: u64,
     /// Bytes of all files, spares included.
     pub disk_bytes: u64,
-    /// Bytes of live records. If they outgrow the disk, more checkpoints and compaction are needed.
+    /// Bytes of live records, which replay would need. If they outgrow the disk, more checkpoints
+    /// and log compaction are needed.
     pub live_bytes: u64,
     /// [`JournalOptions::total_bytes_target`] while the files exceed it and rewriting cannot free
     /// enough, because too much is live; else 0.
@@ -79,15 +80,16 @@ pub struct JournalStats {
     pub rewritten_bytes: u64,
     /// Damaged records found by recovery or while rewriting.
     pub corrupt_records: u64,
-    /// The last attempt found no space on the disk: a round is held, or writes use up the reserve.
+    /// The last attempt found the disk full: a round waits for space, or writes are consuming the
+    /// reserve file.
     pub full: bool,
 }
 
 /// The journal of a node. One owner writes; [`Journal::reader`] returns readers for other threads.
 ///
-/// Writes are durable only after [`Journal::sync`] returned. [`JournalError::EntryTooLarge`] has no
-/// effect. After [`JournalError::Full`] the journal holds the writes, in order, and the next
-/// [`Journal::sync`] tries again. After any other error every call fails with
+/// Writes are durable only after [`Journal::sync`] returned. [`JournalError::EntryTooLarge`] leaves
+/// the journal unchanged. After [`JournalError::Full`] the journal keeps the writes queued, in
+/// order, and the next [`Journal::sync`] retries them. After any other error every call fails with
 /// [`JournalError::Stopped`]: the content of the disk is unknown until the journal is opened again.
 pub struct Journal {
     pub(super) options: JournalOptions,
@@ -95,7 +97,7 @@ pub struct Journal {
     pub(super) shared: Arc<RwLock<JournalIndex>>,
     pub(super) heads: HashMap<GroupId, GroupHead>,
     pub(super) stage: Stage,
-    /// Destination of the batches in preparation.
+    /// Planned position of the staged batch.
     pub(super) plan: Plan,
     /// Completed batches that are not written yet, in order.
     pub(super) sealed: VecDeque<Sealed>,
@@ -133,25 +135,27 @@ impl Journal {
         std::mem::take(&mut self.suspected)
     }
 
-    /// Writes a round, in order, without syncing. After a crash either all of it survives or
-    /// nothing.
+    /// Writes `writes` as one round, in order, without syncing. A round is atomic: after a crash
+    /// either all of it survives or nothing.
     ///
     /// # Errors
     ///
     /// [`JournalError::EntryTooLarge`]: the journal is unchanged. [`JournalError::Full`]: the
-    /// journal holds the round, which must not be passed in again; [`Journal::sync`] continues with
+    /// journal keeps the round queued, so it must not be passed in again; [`Journal::sync`] writes
     /// it when there is space. Any other error stops the journal.
     ///
     /// # Panics
     ///
-    /// If a group does not exist or is created twice, if entries leave a gap or begin at or below
-    /// the base, or if a state is longer than [`STATE_BYTES_MAX`]: these are errors of the caller.
+    /// If a group does not exist or is created twice, if entries leave a gap or begin in the
+    /// compacted part of the log, or if a state is longer than [`STATE_BYTES_MAX`]: these are bugs
+    /// in the caller.
     pub fn write(&mut self, writes: &[Write]) -> Result<(), JournalError> {
         self.check_running()?;
         let segment_bytes = self.needed_bytes(writes)?;
         let mut result = Ok(());
         if segment_bytes > self.options.segment_bytes {
-            // A leader with longer segments has sent the entry.
+            // The entry exceeds this node's segment size: it comes from a leader with larger
+            // segments.
             self.options.segment_bytes = segment_bytes;
             result = self.segments.lengthen(segment_bytes);
         }
@@ -163,12 +167,12 @@ impl Journal {
     ///
     /// # Errors
     ///
-    /// [`JournalError::Full`] while there is no space for a held round: nothing is synced, and a
-    /// later call tries again. Any other error stops the journal: writes since the last sync must
-    /// not be reported durable, now or after another attempt.
+    /// [`JournalError::Full`] while there is no space for a queued round: nothing is synced, and a
+    /// later call retries. Any other error stops the journal: writes since the last sync must not
+    /// be reported durable, now or after a retry.
     pub fn sync(&mut self) -> Result<(), JournalError> {
         self.check_running()?;
-        // Sync only whole rounds: a part of one must never count as proven.
+        // Sync only complete rounds: recovery must never find part of a round recorded as synced.
         let mut result = self.write_sealed();
         if !planted(Mutation::AcknowledgeBeforeSync) {
             result = result.and_then(|()| self.sync_and_free());
@@ -176,8 +180,10 @@ impl Journal {
         self.stop_on_error(result)
     }
 
-    /// Proves the last batch with records by a synced marker, unless it is proven. Call this when
-    /// idle and before closing. A full disk leaves the batch unproven.
+    /// Writes and syncs a marker (an empty batch) as proof that the last batch with records was
+    /// synced, unless such proof exists. Recovery then treats damage to that batch as corruption,
+    /// not as a torn tail. Call this when idle and before closing. On a full disk the batch stays
+    /// unproven.
     ///
     /// # Errors
     ///
@@ -191,7 +197,7 @@ impl Journal {
         self.stop_on_error(result)
     }
 
-    /// True if a round waits for space.
+    /// True if a round of writes is queued and waits for disk space.
     pub fn is_held(&self) -> bool {
         !self.sealed.is_empty()
     }
@@ -220,8 +226,8 @@ impl Journal {
         result
     }
 
-    /// The length of a segment that has room for each of the writes. Rejects oversized entries before
-    /// anything is written.
+    /// Returns the segment size that the largest entry in `writes` needs. Rejects oversized entries
+    /// before anything is written.
     fn needed_bytes(&self, writes: &[Write]) -> Result<u64, JournalError> {
         let mut needed = 0;
         for write in writes {
@@ -330,8 +336,8 @@ impl Journal {
         }
     }
 
-    /// Stages the record that the group has lost content, unless there is one. The damage itself may be gone
-    /// from the files soon.
+    /// Stages a record that marks the group as having lost data, unless it has that mark already.
+    /// The mark is needed because the damaged segment may soon be freed.
     pub(super) fn stage_lost(&mut self, group: GroupId) {
         let head = self.head(group);
         head.suspect = true;
@@ -340,13 +346,14 @@ impl Journal {
         }
     }
 
-    /// Stages the record that lifts the mark of a suspect group.
+    /// Stages the record that clears a group's suspect mark.
     pub(super) fn stage_lifted(&mut self, group: GroupId) {
         self.head(group).suspect = false;
         self.stage_bytes(group, Kind::Suspect, None, 0, FLAG_LIFTED, &[]);
     }
 
-    /// Stages a record without entries. A copy keeps the original's `order`.
+    /// Stages a record that contains no log entries. A copy of a record passes the original's
+    /// `order`.
     pub(super) fn stage_bytes(
         &mut self,
         group: GroupId,
@@ -360,7 +367,8 @@ impl Journal {
         self.stage_record(new, payload.len(), |body| body.extend_from_slice(payload));
     }
 
-    /// Stages any record as the next one of its group. Seals the batch first if it is full.
+    /// Stages a record of any kind and links it to the previous record of its group. Seals the
+    /// batch first if it is full.
     pub(super) fn stage_record(
         &mut self,
         mut record: NewRecord,

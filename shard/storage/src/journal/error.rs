@@ -1,4 +1,4 @@
-//! Errors of the journal, with advice in their texts.
+//! Errors of the journal. Their messages tell the operator what to do.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,12 +7,13 @@ use crate::GroupId;
 
 /// An error of the journal.
 ///
-/// All except [`JournalError::EntryTooLarge`] and [`JournalError::Full`] are final for this
-/// [`Journal`](super::Journal): the content of the disk is unknown until it is opened again.
+/// All errors except [`JournalError::EntryTooLarge`] and [`JournalError::Full`] are fatal for this
+/// [`Journal`](super::Journal): the content of the disk is unknown until the journal is opened
+/// again.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum JournalError {
-    /// The disk has no space for the next segment. The journal holds the writes; syncing again
-    /// continues with them.
+    /// The disk has no space for the next segment. The journal keeps the writes queued, and the
+    /// next sync retries them.
     #[error(
         "no space for the journal in {}: {bytes_needed} bytes are needed for the next segment; \
          free space on this file system or move the data directory to a larger one: {}",
@@ -37,7 +38,7 @@ pub enum JournalError {
         /// Message of the operating system.
         message: String,
     },
-    /// A place where the log may continue cannot be read: it may contain acknowledged entries.
+    /// A block at which the log may continue is unreadable, and may contain acknowledged entries.
     /// Nothing was changed.
     #[error(
         "journal {} cannot be read at byte {offset}, where its end may be; nothing was changed: \
@@ -78,7 +79,7 @@ pub enum JournalError {
         /// The problem.
         reason: String,
     },
-    /// Another version of the format wrote the directory.
+    /// The journal's directory was written in another version of the format.
     #[error(
         "{} has journal format version {found}, this program reads version {supported}: start it \
          with the program that wrote it",
@@ -126,7 +127,7 @@ pub enum ReadError {
         group: GroupId,
         /// First requested index.
         index: u64,
-        /// The log begins after this index.
+        /// Index up to which the log is compacted.
         base: u64,
     },
     /// The log ends before the first requested index.

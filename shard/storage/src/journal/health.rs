@@ -1,7 +1,8 @@
-//! State of the journal, for deciding which requests the node admits.
+//! Health of the journal, as input for the node's admission control.
 //!
-//! Written by the journal's thread and by submitters, read from any thread; all but the times of
-//! rounds without a lock. Each value is correct by itself; together they are not a snapshot.
+//! Written by the journal thread and by submitters, read from any thread. Only the timings of
+//! rounds need a lock. Each value is correct by itself; together they are not a consistent
+//! snapshot.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,24 +12,26 @@ use parking_lot::Mutex;
 
 use super::JournalStats;
 
-/// The times of so many rounds are kept. A write that was slow because of this disk is in one of the last few.
+/// Number of recent rounds whose timings are kept. A write that this disk slowed down is in one of
+/// the last few rounds.
 const ROUNDS_KEPT: usize = 512;
 
-/// The moments of one round: a batch and its sync.
+/// Timestamps of one journal round: a batch and its fsync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoundTimes {
-    /// The last of its writes was submitted.
+    /// When the last write of the round was submitted.
     pub submitted: Instant,
-    /// The batch was written.
+    /// When the batch had been written.
     pub written: Instant,
-    /// It was durable.
+    /// When the fsync completed.
     pub synced: Instant,
 }
 
-/// State of a journal. Shared by reference counting: [`super::JournalHandle::health`].
+/// Health of a journal: full disk, latency and size. Shared by reference counting:
+/// [`super::JournalHandle::health`].
 #[derive(Debug)]
 pub struct JournalHealth {
-    /// Reference for all times.
+    /// The instant from which stored times are measured.
     origin: Instant,
     is_full: AtomicBool,
     /// Microseconds from `origin` to the submission of the oldest write that is not durable yet,
@@ -49,7 +52,7 @@ impl Default for JournalHealth {
 }
 
 impl JournalHealth {
-    /// State of an idle journal.
+    /// Creates the health of an idle journal.
     pub fn new() -> JournalHealth {
         JournalHealth {
             origin: Instant::now(),
@@ -63,8 +66,8 @@ impl JournalHealth {
         }
     }
 
-    /// True while the disk has no space for the journal, or the journal uses its reserve: admit no
-    /// new writes. Ends by itself when there is space again.
+    /// True while the disk has no space for the journal, or the journal is using its reserve: the
+    /// caller should admit no new writes. Becomes false by itself when there is space again.
     pub fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
     }
@@ -78,15 +81,15 @@ impl JournalHealth {
         }
     }
 
-    /// The first round with a write that was submitted at `submitted` or later; `None` if that round is not
-    /// complete, or forgotten.
+    /// Timestamps of the first round with a write that was submitted at `submitted` or later;
+    /// `None` if that round is not complete yet, or too old to be kept.
     pub fn round_with(&self, submitted: Instant) -> Option<RoundTimes> {
         let rounds = self.rounds.lock();
         let at = rounds.partition_point(|round| round.submitted < submitted);
         rounds.get(at).copied().filter(|_| at > 0 || rounds.len() < ROUNDS_KEPT)
     }
 
-    /// The mean time of the latest syncs that have ended after `since`; `None` if none has.
+    /// Mean duration of the recent fsyncs that ended after `since`; `None` if there are none.
     pub fn sync_time(&self, since: Instant) -> Option<Duration> {
         let rounds = self.rounds.lock();
         let latest = || rounds.iter().rev().take_while(|round| round.synced > since);
@@ -104,15 +107,17 @@ impl JournalHealth {
         self.total_bytes.load(Ordering::Relaxed)
     }
 
-    /// Target size of all files, while they exceed it and too much is live: the groups should
-    /// compact their logs further until this is `None` again.
+    /// Returns the target size of all journal files while they exceed it and too much is live to
+    /// free segments. The groups should then compact their logs further, until this returns `None`
+    /// again.
     pub fn oversized(&self) -> Option<u64> {
         Some(self.oversized.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
-    /// Sets whether the journal keeps a reserve. `false` soon deletes it and the spare segments, to
-    /// make space for other data on the same disk, such as a checkpoint, which frees more than it
-    /// takes. `true` recreates it when there is space.
+    /// Sets whether the journal keeps its reserve file. After `false` the journal soon deletes the
+    /// reserve and the spare segments. That makes space for other data on the same disk, such as a
+    /// checkpoint, which frees more than it takes. After `true` it recreates the reserve when there
+    /// is space.
     pub fn want_reserve(&self, wanted: bool) {
         self.is_reserve_wanted.store(wanted, Ordering::Relaxed);
     }
@@ -147,10 +152,11 @@ impl JournalHealth {
         }
     }
 
-    /// Records the times of a round that is durable.
+    /// Records the timestamps of a round that is durable.
     pub(super) fn timed(&self, mut round: RoundTimes) {
         let mut rounds = self.rounds.lock();
-        // A large write waits for later ones, and the list must stay sorted.
+        // Later small writes can overtake a large write. Clamp the submission time to keep the list
+        // sorted.
         round.submitted =
             rounds.back().map_or(round.submitted, |it| it.submitted.max(round.submitted));
         if rounds.len() == ROUNDS_KEPT {

@@ -92,7 +92,7 @@ impl JournalMetrics {
     ///
     /// # Errors
     ///
-    /// If a name is taken in `registry`.
+    /// If `registry` already has a metric with one of the names.
     pub fn register(&self, registry: &Registry) -> Result<(), prometheus::Error> {
         let collectors: [Box<dyn Collector>; 12] = [
             Box::new(self.write_duration_seconds.clone()),
@@ -114,13 +114,15 @@ impl JournalMetrics {
         Ok(())
     }
 
-    /// The number of syncs, and the seconds that they and the writes before them took.
+    /// Returns the number of fsyncs, and the total seconds spent in them and in the writes before
+    /// them.
     pub fn syncs(&self) -> (u64, f64) {
         let (writes, syncs) = (&self.write_duration_seconds, &self.sync_duration_seconds);
         (syncs.get_sample_count(), writes.get_sample_sum() + syncs.get_sample_sum())
     }
 
-    /// Adds the difference between `before` and `now`.
+    /// Advances the counters by the difference between `before` and `now`, and sets the gauges from
+    /// `now`.
     pub(super) fn update(&self, before: &JournalStats, now: &JournalStats) {
         self.bytes_written_total.inc_by(now.bytes_written - before.bytes_written);
         self.rewritten_bytes_total.inc_by(now.rewritten_bytes - before.rewritten_bytes);
@@ -136,7 +138,7 @@ fn duration(name: &str, help: &str) -> Histogram {
     histogram(name, help, 100e-6, 16)
 }
 
-/// Buckets that double from `start`.
+/// Creates a histogram with `count` buckets that double from `start`.
 fn histogram(name: &str, help: &str, start: f64, count: usize) -> Histogram {
     let buckets = exponential_buckets(start, 2.0, count).expect("valid constants");
     Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets)).expect("a valid name")

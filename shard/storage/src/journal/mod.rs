@@ -8,20 +8,20 @@
 //!
 //! Invariants:
 //!
-//! * Writes that were reported durable survive any crash. Others may survive too, but in order: if
-//!   a round survives, so do all earlier ones.
-//! * A round survives as a whole or not at all.
+//! * Writes that were reported durable survive any crash. Other writes may survive too, but in
+//!   order: if a round survives, so do all earlier rounds.
+//! * A round (the changes of one `write` call) survives as a whole or not at all.
 //! * A failed write or sync stops the journal: the page cache can no longer be trusted. A full disk
-//!   does not: the journal holds the writes until there is space.
+//!   does not: the journal keeps the writes queued until there is space.
 //! * Damage affects only the groups whose records it hit, never the process. A group that may have
-//!   lost content is marked *suspect*, durably.
-//! * A record that supersedes another one lies behind it on disk, and segments are freed oldest
+//!   lost data is durably marked *suspect*.
+//! * A record that supersedes another one comes after it on disk, and segments are freed oldest
 //!   first. So no record outlives the one that superseded it.
 //!
-//! What is absent: the meaning of the data. Terms are labels; states and birth records are opaque
-//! bytes. Consensus decides which entry may replace which, and what a suspect group may still do.
-//! The size of the log is not limited: live bytes shrink only by [`Change::Compact`] and
-//! [`Change::Death`].
+//! What is absent: the meaning of the data. Terms are labels; hard states and the metadata of
+//! groups are opaque bytes. Consensus decides which entry may replace which, and what a suspect
+//! group may still do. The size of the log is not limited: live bytes shrink only by
+//! [`Change::Compact`] and [`Change::Death`].
 //!
 //! | Module | Subject |
 //! | --- | --- |

@@ -7,49 +7,53 @@ use super::JournalError;
 /// Batches begin and end on multiples of this: the unit in which disks lose and tear writes.
 pub const BLOCK_BYTES: usize = 4096;
 
-/// Smallest segment: room for a few batches.
+/// Minimum segment size: enough for a few batches.
 pub const SEGMENT_BYTES_MIN: u64 = 16 * BLOCK_BYTES as u64;
 
-/// Largest segment: recovery reads one into memory, and offsets are 32 bits.
+/// Maximum segment size: recovery reads a whole segment into memory, and offsets have 32 bits.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
-/// Use of the disk by the journal.
+/// Options of the journal: its use of the disk, and what recovery may accept.
 #[derive(Clone, Debug)]
 pub struct JournalOptions {
-    /// Size of a segment file; a multiple of [`BLOCK_BYTES`]. Bounds what recovery holds in memory at
-    /// a time. A longer entry lengthens it, as long as the entry is needed.
+    /// Size of a segment file; a multiple of [`BLOCK_BYTES`]. Bounds what recovery holds in memory
+    /// at a time. An entry that does not fit raises the segment size, also across restarts as long
+    /// as the entry is live.
     pub segment_bytes: u64,
-    /// A larger batch is continued in another one under the same sync. Limits the encoding buffer.
+    /// Maximum size of a batch; limits the encoding buffer. A larger round is split into several
+    /// batches under the same fsync.
     pub batch_bytes_max: u64,
-    /// Freed segments to keep for reuse: a sync of a file that was written before is twice as fast
-    /// as of a growing one. Further ones are deleted, and also those for which `total_bytes_target`
-    /// has no room.
+    /// Maximum number of freed segments kept for reuse: an fsync of a previously written file is
+    /// twice as fast as that of a growing file. Further freed segments are deleted, as are spares
+    /// that would exceed `total_bytes_target`.
     pub spare_segments_max: usize,
-    /// Size of the file `reserve`, in segments. It becomes the next segment when the disk has no
-    /// space for another, so that hard states, deletes and compactions can still be written. 0 =
-    /// none.
+    /// Size of the file `reserve`, in segments; 0 = no reserve. The file becomes the next segment
+    /// when the disk is full, so that hard states, deletes and log compactions can still be
+    /// written.
     pub reserve_segments: u32,
     /// With more segments than this, the oldest segment is rewritten and freed if at most a quarter
     /// of it is live.
     pub rewrite_segments_min: usize,
-    /// Target size of all files together: batches, spares, the next segment and the reserve. Before
-    /// it is reached, the oldest segment is rewritten, as long as less than two thirds of all bytes
-    /// are live. A good value is a quarter more than the total that groups may keep of their logs.
-    /// Not a hard limit, because only compaction frees live bytes: while there are too many,
-    /// [`JournalHealth::oversized`](super::JournalHealth::oversized) requests it.
+    /// Target size of all files together: segments in use, spares, the next segment and the
+    /// reserve. When the files approach it, the oldest segment is rewritten, as long as less than
+    /// two thirds of all bytes are live. A good value is a quarter more than the total log size
+    /// that groups may retain. Not a hard limit, because only log compaction frees live bytes:
+    /// while there are too many, [`JournalHealth::oversized`](super::JournalHealth::oversized)
+    /// requests compaction.
     pub total_bytes_target: u64,
-    /// Most live bytes rewritten with one batch (a single larger record is still rewritten), so
-    /// that rewriting does not delay other writes.
+    /// Maximum live bytes rewritten per batch (a single larger record is still rewritten), so that
+    /// rewriting does not delay other writes.
     pub rewrite_bytes_max: u64,
-    /// How long the thread waits with an empty queue before it proves the last batch with a marker.
+    /// Idle time after which the journal thread writes a marker, an empty batch that proves to
+    /// recovery that the last batch was synced.
     pub idle_marker_after: Duration,
-    /// Distinguishes this opening of the journal from every other one; `None` = random. Simulations
-    /// set it to be repeatable.
+    /// Nonce that distinguishes this opening of the journal from every other one; `None` = random.
+    /// Simulations set it to be deterministic.
     pub boot_nonce: Option<u64>,
-    /// Opens a journal whose end cannot be read. All groups are then suspect.
+    /// Opens the journal even if the end of its log is unreadable. All groups are then suspect.
     pub accept_lost_end: bool,
-    /// Lifts the marks of groups that were marked as suspect, unless they have lost content: an operator
-    /// accepts what they may have forgotten.
+    /// Clears the suspect marks of groups, except of groups that have certainly lost data. With
+    /// this option an operator accepts any data loss that the groups may have had.
     pub lift_marks: bool,
 }
 

@@ -13,7 +13,7 @@ pub(super) struct Plan {
     pub goes_on: bool,
 }
 
-/// A batch that is complete except for its header.
+/// A batch that is complete except for its header, and waits to be written.
 pub(super) struct Sealed {
     pub stage: Stage,
     pub first_record: u64,

@@ -1,8 +1,9 @@
 //! Assigns writes to rounds: small ones together, large ones in rounds of their own.
 //!
-//! A round becomes durable as a whole, so a small write in the same round as a large one would wait
-//! for all of its bytes. Here it waits for at most one large write: the one in flight when it
-//! arrives. Large writes alternate with rounds of small ones, so neither starves the other.
+//! A round becomes durable as a whole, so a small write in the same round as a large write would
+//! wait for all of the large write's bytes. With separate rounds a small write waits for at most
+//! one large write: the one in flight when it arrives. Large writes alternate with rounds of small
+//! writes, so neither kind starves.
 //!
 //! Invariants:
 //!
@@ -18,9 +19,11 @@ use std::time::Instant;
 use super::{Change, Write};
 use crate::GroupId;
 
-/// Payload bytes from which a group's part of a submission counts as large.
+/// Threshold in payload bytes at which a group's part of a submission counts as large and gets a
+/// separate round.
 pub(super) const LARGE_BYTES: u64 = 256 << 10;
-/// Payload bytes after which a round accepts no more submissions and no second large part.
+/// Payload bytes at which a round is full: it accepts no more submissions and no further large
+/// writes.
 pub(super) const ROUND_BYTES: u64 = 4 << 20;
 
 /// Writes that a lane submitted together.
@@ -67,11 +70,11 @@ struct LargeWrites {
     submitted: Instant,
 }
 
-/// Large writes in the queue, and later writes of the same groups.
+/// Queue of large writes, and of later writes of the same groups, which must stay behind them.
 #[derive(Default)]
 pub(super) struct WriteQueue {
     waiting: VecDeque<LargeWrites>,
-    /// Number of queued parts per group.
+    /// Number of queued `LargeWrites` per group.
     groups: BTreeMap<GroupId, usize>,
 }
 
@@ -86,7 +89,8 @@ impl WriteQueue {
         self.waiting.front().map(|large| large.submitted)
     }
 
-    /// Adds the small writes of `submission` to `round` and queues the others.
+    /// Adds the small writes of `submission` to `round`. Queues the large writes, and the writes of
+    /// groups that already have queued writes.
     pub(super) fn take(&mut self, submission: Submission, round: &mut Round) {
         let Submission { lane, writes, submitted } = submission;
         let bytes: u64 = writes.iter().map(payload_bytes).sum();
@@ -116,8 +120,8 @@ impl WriteQueue {
         }
     }
 
-    /// Moves the oldest queued part into the empty `round`, and further ones as long as they are
-    /// small enough together.
+    /// Moves the oldest queued `LargeWrites` into the empty `round`, and further ones as long as
+    /// the total stays within `ROUND_BYTES`.
     pub(super) fn next(&mut self, round: &mut Round) {
         while let Some(LargeWrites { bytes, .. }) = self.waiting.front()
             && (round.writes.is_empty() || round.bytes + bytes <= ROUND_BYTES)
@@ -174,7 +178,7 @@ mod tests {
         queue.take(submission(0, vec![append(1, 1, 8 << 20), append(2, 1, 10)]), &mut round);
         queue.take(submission(1, vec![append(3, 1, 8 << 20), append(4, 1, 10)]), &mut round);
         assert_eq!(tickets(&mut round), [(0, 2, 1), (1, 4, 1)]);
-        // Writes behind a large one of their own group stay behind it.
+        // Writes that follow a large write of their own group do not overtake it.
         queue.take(submission(0, vec![append(1, 2, 10), append(2, 2, 10)]), &mut round);
         assert_eq!(tickets(&mut round), [(0, 2, 2)]);
         queue.next(&mut round);

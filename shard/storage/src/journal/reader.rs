@@ -72,8 +72,8 @@ impl JournalReader {
         let mut entries: Vec<LogEntry> = Vec::new();
         let mut bytes = 0;
         let mut next = from;
-        // The position that failed last. A second failure there means damage; at another position
-        // it was a race.
+        // The position of the last failed read. A second failure at the same position means damage.
+        // If the position has changed, the read raced with a rewrite.
         let mut failed: Option<Location> = None;
         while next <= to_inclusive {
             let (run, file) = match self.locate(group, next) {

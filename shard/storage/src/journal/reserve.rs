@@ -1,17 +1,18 @@
-//! The reserve for a full disk, as the owner of the journal controls it.
+//! Methods with which the journal's owner manages the reserve file, which holds space for a full
+//! disk.
 
 use super::core::Journal;
 use super::error::JournalError;
 
 impl Journal {
-    /// Sets whether there should be a reserve; initially `true`. Takes effect with the next
-    /// [`Journal::tend_reserve`].
+    /// Sets whether the journal should keep a reserve file; initially `true`. Takes effect with the
+    /// next [`Journal::tend_reserve`].
     pub fn want_reserve(&mut self, wanted: bool) {
         self.segments.reserve.want(wanted);
     }
 
-    /// Creates the reserve, or deletes it together with the spare segments, according to
-    /// [`Journal::want_reserve`]. Call this periodically: nothing else creates it.
+    /// Creates the reserve file, or deletes it together with the spare segments, according to
+    /// [`Journal::want_reserve`]. Call this periodically: nothing else creates the reserve.
     ///
     /// # Errors
     ///
@@ -23,9 +24,9 @@ impl Journal {
         self.stop_on_error(result).map(|_| ())
     }
 
-    /// While a round waits for space: deletes the reserve and the spare segments if there should be
-    /// none, or if even reserved space cannot be written. On copy-on-write file systems only free
-    /// space helps.
+    /// Call this while a round waits for disk space. Deletes the reserve file and the spare
+    /// segments if no reserve is wanted, or if even allocated space cannot be written. On
+    /// copy-on-write file systems only free space helps.
     ///
     /// # Errors
     ///

@@ -1,8 +1,8 @@
 //! Frees segments, and rewrites live records so that their segments can be freed.
 //!
-//! All of this runs on the writer, so no write can supersede a record between the check that it is
-//! live and its copy. A copy keeps the original's order, so recovery never prefers it to a newer
-//! record.
+//! All of this runs on the writer thread, so no write can supersede a record between the check that
+//! it is live and its copy. A copy keeps the original's order, so recovery never prefers it to a
+//! newer record.
 
 use flotilla_mutation::{Mutation, planted};
 
@@ -16,11 +16,11 @@ use super::reader::{PayloadError, read_payload};
 use super::segments::Pace;
 use crate::GroupId;
 
-/// Factor by which more is rewritten per batch while the files exceed their target.
+/// Multiplier of the rewrite budget per batch while the files exceed their target size.
 const OVERSIZED_HASTE: u64 = 8;
 
-/// Attempts to read unreadable records of a segment before they are given up. Attempts are at least
-/// a second apart.
+/// Number of failed reads in a segment after which its unreadable records count as lost. Attempts
+/// are at least a second apart.
 const READ_ATTEMPTS_MAX: u32 = 60;
 
 /// A live record in the segment that is being rewritten.
@@ -33,11 +33,11 @@ enum LiveRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CopyResult {
     Done,
-    /// Continue with the next step.
+    /// The byte budget of this step is used up; continue in the next step.
     BudgetEnded,
-    /// Continue when there is space.
+    /// The disk is full; continue when there is space.
     DiskFull,
-    /// A record could not be read, perhaps only for now.
+    /// A record could not be read; the error may be transient.
     Unread,
 }
 
@@ -46,7 +46,7 @@ impl Journal {
     /// new file with zeros, and rewrites a part of the oldest segment. Copies become durable with
     /// the next sync, like any write.
     ///
-    /// True if more work can be done immediately.
+    /// Returns true if more work can be done immediately.
     ///
     /// # Errors
     ///
@@ -60,7 +60,8 @@ impl Journal {
 
     fn maintain_step(&mut self) -> Result<bool, JournalError> {
         if self.segments.wants_next() {
-            // The reserve is for held rounds, not for maintenance, which can wait.
+            // Do not use the reserve: it is for rounds of writes that wait for space, and
+            // maintenance can wait.
             ignore_full(self.segments.prepare(false))?;
         }
         ignore_full(self.segments.fill_ahead())?;
@@ -73,8 +74,9 @@ impl Journal {
         }
     }
 
-    /// Sets how much is written. Unless it is busy, the journal gives space back: it deletes spare files, and
-    /// [`Journal::maintain`] frees sparse segments however few they are.
+    /// Sets the recent write rate. Unless the rate is `Busy`, the journal gives space back: it
+    /// deletes spare files, and [`Journal::maintain`] frees sparse segments even if there are only
+    /// a few segments.
     pub(super) fn set_pace(&mut self, pace: Pace) -> Result<(), JournalError> {
         self.check_running()?;
         let result = self.segments.set_pace(pace);
@@ -107,15 +109,16 @@ impl Journal {
         let is_many = self.segments.count() > self.options.rewrite_segments_min
             || self.segments.is_starved()
             || self.segments.should_shrink();
-        // A truncated segment counts as a whole one: it blocks freeing the ones behind it.
+        // Count a truncated segment at full size: however small, it blocks freeing the segments
+        // after it.
         let bytes = oldest.bytes.max(self.options.segment_bytes);
         let sparse = is_many && usage.live_bytes * 4 <= bytes;
         let oversized = self.is_oversized() && shared.space.live_bytes() * 3 < log_bytes * 2;
         (usage.live_records > 0 && (sparse || oversized)).then_some(oldest.number)
     }
 
-    /// Part of the target that is available for batches. The rest is for the reserve, the next
-    /// segment, and a freed one that is not announced yet.
+    /// Part of the target size that is available for segments with batches. The rest is for the
+    /// reserve, the next segment, and one freed segment that is not reusable yet.
     fn room_for_batches(&self) -> u64 {
         let beside = 2 * self.options.segment_bytes + self.segments.reserve.bytes();
         self.options.total_bytes_target.saturating_sub(beside)
@@ -132,7 +135,8 @@ impl Journal {
         if dense && self.is_oversized() { self.options.total_bytes_target } else { 0 }
     }
 
-    /// Copies at most `rewrite_bytes_max` of the oldest segment. True if there is more.
+    /// Copies a bounded amount of live records from the oldest segment: `rewrite_bytes_max`, or a
+    /// multiple while the files exceed their target. Returns true if more can be copied at once.
     fn rewrite_step(&mut self) -> Result<bool, JournalError> {
         if self.rewrite.is_none() {
             let Some(segment) = self.rewrite_target() else {
@@ -144,7 +148,7 @@ impl Journal {
         let Some(mut rewrite) = self.rewrite.take_if(|rewrite| !rewrite.waits) else {
             return Ok(false);
         };
-        // Freeing must be faster than writing.
+        // While the files exceed their target, freeing must outpace writing.
         let haste = if self.is_oversized() { OVERSIZED_HASTE } else { 1 };
         let mut budget = self.options.rewrite_bytes_max.saturating_mul(haste);
         while let Some(group) = rewrite.groups.last().copied() {
@@ -160,9 +164,8 @@ impl Journal {
         Ok(false)
     }
 
-    /// Allows [`Journal::maintain`] another attempt at a record that could not be read, and
-    /// therefore not be rewritten. Call at intervals of a second or more; after a minute of
-    /// failures the record is given up.
+    /// Lets [`Journal::maintain`] retry a record that it could not read for rewriting. Call at
+    /// intervals of a second or more; after a minute of failures the record counts as lost.
     pub fn retry_unread(&mut self) {
         if let Some(rewrite) = &mut self.rewrite {
             rewrite.waits = false;
@@ -183,7 +186,7 @@ impl Journal {
             })
             .map(|(group, _)| *group)
             .collect();
-        // Sort, because the order of a hash map varies between runs and that of the log must not.
+        // Sort, because hash map order varies between runs and the log must be deterministic.
         groups.sort_unstable_by(|a, b| b.cmp(a));
         groups
     }
@@ -255,7 +258,7 @@ impl Journal {
         Ok(CopyResult::Done)
     }
 
-    /// Stages the live entries of a record.
+    /// Stages a copy of the live entries of a record.
     fn stage_copy(&mut self, group: GroupId, run: &Run, payload: &[u8]) {
         let length_of = |at: usize| u32_at(payload, at * ENTRY_HEADER_BYTES + 8) as usize;
         let from = (run.first - run.record_first) as usize;
@@ -324,12 +327,13 @@ impl Journal {
     }
 }
 
-/// Number of live records that a freed segment may have: none.
+/// Number of live records that a segment may still have when it is freed: zero, unless a test has
+/// planted a bug.
 fn dispensable_records() -> u64 {
     if planted(Mutation::FreeLiveSegment) { 3 } else { 0 }
 }
 
-/// The order of a copy is that of its original.
+/// The `order` for a copy: that of its original, unless a test has planted a bug.
 fn order_of_copy(original: u64) -> Option<u64> {
     (!planted(Mutation::CopySupersedesNewer)).then_some(original)
 }

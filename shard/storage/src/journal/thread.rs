@@ -2,18 +2,19 @@
 //!
 //! The thread takes all queued writes, writes them as one round, syncs once, and reports to each
 //! lane once. While it syncs, the next round accumulates. Large writes get rounds of their own,
-//! alternating with rounds of small ones. Between rounds the thread does a bounded amount of
-//! maintenance, and when idle it proves the last batch.
+//! alternating with rounds of small writes. Between rounds the thread does a bounded amount of
+//! maintenance. When idle it writes a marker batch, which proves to recovery that the last batch
+//! was synced.
 //!
 //! Invariants:
 //!
-//! * A write is reported only after the sync that covers it returned.
+//! * A write is reported only after the fsync that covers it returned.
 //! * Reports of one group are in the order of its submissions.
-//! * After a failed write or sync every lane gets one failure report, and no writes are reported
-//!   any more.
-//! * A full disk is not a failure: the round waits, and so does everything behind it.
+//! * After a failed write or fsync every lane gets one failure report, and no more writes are
+//!   reported.
+//! * A full disk is not a failure: the round waits, and so do all later writes.
 //!
-//! What is absent: a limit on the queue. Admission of requests limits it.
+//! What is absent: a limit on the queue. Admission control bounds it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,21 +30,23 @@ use super::{
 };
 use crate::GroupId;
 
-/// Interval of attempts to write a round that waits for space.
+/// Retry interval for a round that waits for disk space.
 const FULL_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval of checks of the reserve.
+/// Interval at which the thread checks whether to create or delete the reserve file.
 const RESERVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The journal is quiet if it writes less than one part in [`QUIET_SHARE`] of a segment in this time, and idle
-/// below one in [`IDLE_SHARE`]. A node that refuses writes for a full disk soon is.
+/// Interval over which the write rate is measured. The journal is quiet if it writes less than
+/// 1/[`QUIET_SHARE`] of a segment in this time, and idle below 1/[`IDLE_SHARE`]. A node that
+/// refuses writes because its disk is full soon gets there.
 const QUIET_INTERVAL: Duration = Duration::from_secs(3);
 const QUIET_SHARE: u64 = 32;
 const IDLE_SHARE: u64 = 1024;
 
-/// Receives the reports for a lane. Called on the journal thread: must not block.
+/// Callbacks through which the journal reports to one lane. Called on the journal thread, so they
+/// must not block.
 pub trait Completion: Send + Sync {
-    /// Reports writes of this lane as durable, those of one group in the order of submission.
-    /// Called at most once per sync.
+    /// Reports writes of this lane as durable, by group and ticket; the writes of one group in the
+    /// order of submission. Called at most once per sync.
     fn durable(&self, done: &[(GroupId, u64)]);
 
     /// Reports that the journal stopped: writes not reported so far will never be reported durable.
@@ -75,18 +78,18 @@ impl JournalHandle {
         let _ = self.sender.send(Message::Submit(submission));
     }
 
-    /// As [`JournalHandle::health`], without another reference.
+    /// Like [`JournalHandle::health`], but borrows instead of cloning the `Arc`.
     pub fn health_ref(&self) -> &JournalHealth {
         &self.health
     }
 
-    /// State of the journal, readable from any thread.
+    /// Health of the journal, readable from any thread.
     pub fn health(&self) -> Arc<JournalHealth> {
         Arc::clone(&self.health)
     }
 }
 
-/// The running thread.
+/// Owns the running journal thread. Dropping it shuts the thread down.
 pub struct JournalThread {
     sender: Sender<Message>,
     /// Set on shutdown: a round that waits for space is abandoned after one more attempt.
@@ -137,9 +140,9 @@ impl JournalThread {
         (handle, JournalThread { sender, is_stopping, thread: Some(thread) })
     }
 
-    /// Makes all submitted writes durable, reports them, proves the last batch and ends the thread.
-    /// On a full disk, a round without space is abandoned: it is not reported, and may or may not
-    /// survive the restart.
+    /// Makes all submitted writes durable, reports them, writes a final marker batch and ends the
+    /// thread. On a full disk, a round without space is abandoned: it is not reported, and may or
+    /// may not survive the restart.
     ///
     /// # Errors
     ///
@@ -188,9 +191,9 @@ struct Worker {
     is_stopping: Arc<AtomicBool>,
     reserve_tended: Option<Instant>,
     reread: Option<Instant>,
-    /// When the present [`QUIET_INTERVAL`] began, and the bytes written until then.
+    /// Start of the current [`QUIET_INTERVAL`], and the bytes written before it.
     measured: (Instant, u64),
-    /// Values at the last update of the metrics.
+    /// The journal's statistics at the last update of the metrics.
     stats: JournalStats,
     queue: WriteQueue,
     round: Round,
@@ -203,7 +206,7 @@ enum NextStep {
     /// No small writes are queued, but large ones are.
     Large,
     Shutdown,
-    /// Nothing is queued. There may be maintenance, or the last batch to prove.
+    /// Nothing is queued. The thread may do maintenance, or write a marker batch.
     Idle,
 }
 
@@ -246,7 +249,7 @@ impl Worker {
                 NextStep::Idle => {
                     if has_more_to_maintain {
                         has_more_to_maintain = self.maintain()?;
-                        // Rewritten records without space are held like any round.
+                        // If the disk is full, the copied records stay queued like any other round.
                         match self.journal.sync() {
                             Err(JournalError::Full { .. }) => self.journal.yield_reserve()?,
                             result => result?,
@@ -282,8 +285,8 @@ impl Worker {
         }
     }
 
-    /// Adds queued submissions to the round, up to a limit, as more would only delay the reports.
-    /// True if a shutdown request followed.
+    /// Adds queued submissions to the round, up to a size limit: a larger round would only delay
+    /// the reports. Returns true if a shutdown request was received.
     fn gather(&mut self, first: Submission) -> bool {
         self.queue.take(first, &mut self.round);
         while self.round.bytes < ROUND_BYTES.min(self.journal.options.batch_bytes_max) {
@@ -342,8 +345,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Retries the held round until it is written and synced. Nothing else is written or reported
-    /// meanwhile.
+    /// Retries the round that found the disk full until it is written and synced. Nothing else is
+    /// written or reported meanwhile.
     fn wait_for_space(&mut self) -> Result<(), JournalError> {
         tracing::error!("the disk is full: the journal holds new writes until there is space");
         loop {
@@ -364,7 +367,7 @@ impl Worker {
         }
     }
 
-    /// Periodically creates or deletes the reserve as configured, and allows another attempt at
+    /// Periodically creates or deletes the reserve file as configured, and allows a retry of
     /// unreadable records.
     fn tend_reserve(&mut self) -> Result<(), JournalError> {
         let now = Instant::now();
@@ -383,7 +386,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Periodically decides whether the journal is quiet or idle. True if it has just been found so.
+    /// Measures the write rate once per `QUIET_INTERVAL` and passes it to the journal. Returns true
+    /// if this call has found the journal quiet or idle.
     fn look_whether_quiet(&mut self) -> Result<bool, JournalError> {
         let (since, before) = self.measured;
         if since.elapsed() < QUIET_INTERVAL {
@@ -417,7 +421,8 @@ impl Worker {
         while !self.queue.is_empty() {
             self.commit_large()?;
         }
-        // If there is no space, only copies of durable records are held.
+        // A full disk is no error here: only copies of records that are already durable can still
+        // be queued.
         match self.journal.sync() {
             Err(JournalError::Full { .. }) => return Ok(()),
             result => result?,
@@ -434,7 +439,7 @@ impl Worker {
 }
 
 impl Drop for Worker {
-    /// A panic must not leave lanes waiting forever.
+    /// Reports a panic of the journal thread to all lanes, which would otherwise wait forever.
     fn drop(&mut self) {
         if !self.has_ended && thread::panicking() {
             let error = JournalError::Stopped { cause: PANICKED.to_string() };
@@ -445,8 +450,9 @@ impl Drop for Worker {
     }
 }
 
-/// Raises the thread's priority. On a saturated machine, it would otherwise wait for a time slice
-/// after each disk write, forty times longer. Needs a privilege; optional.
+/// Raises the thread's priority. On a saturated machine the thread would otherwise wait for a time
+/// slice after each disk write, which takes forty times longer. Needs a privilege; failure is
+/// ignored.
 fn raise_priority() {
     // Only Linux has priorities per thread; elsewhere this would affect the whole process.
     #[cfg(target_os = "linux")]

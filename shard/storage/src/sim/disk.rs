@@ -12,7 +12,8 @@ pub const BLOCK_BYTES: usize = 4096;
 
 type Block = Arc<[u8; BLOCK_BYTES]>;
 
-/// Versions of a dirty block to keep. Older ones are dropped, as if a disk were never that slow.
+/// Number of versions of a dirty block that are kept. Older versions are dropped, which assumes
+/// that no disk lags that far behind.
 const VERSIONS_MAX: usize = 4;
 
 /// Content of a file. Absent blocks read as zero.
@@ -113,7 +114,7 @@ impl Disk {
         }
     }
 
-    /// Counts a change towards the scheduled crash.
+    /// Counts a modifying operation towards the scheduled crash, and fails once the crash is due.
     pub(super) fn start_change(&mut self) -> io::Result<()> {
         self.check_alive()?;
         if let Some(left) = &mut self.fail_after {
@@ -132,7 +133,7 @@ impl Disk {
         self.name_changes.entry(dir).or_default().push(change);
     }
 
-    /// Counts an allocation towards the scheduled full disk.
+    /// Counts an allocation towards the scheduled disk-full fault, and fails once the fault is due.
     fn take_space(&mut self) -> io::Result<()> {
         match &mut self.full_after {
             Some(0) => Err(io::ErrorKind::StorageFull.into()),
@@ -197,8 +198,8 @@ impl Disk {
         }
     }
 
-    /// Frees files without a name, now or after a crash. Open handles still work on real systems;
-    /// here they fail, so that no code can depend on them.
+    /// Frees files that have no name, neither now nor after a crash. On real systems open handles
+    /// of such files still work; here they fail, so that no code can depend on that.
     fn forget_unnamed(&mut self) {
         let mut named: BTreeSet<u64> = self.names.values().copied().collect();
         named.extend(self.durable_names.values());
@@ -250,7 +251,7 @@ impl Disk {
 
     pub(super) fn write(&mut self, inode: u64, bytes: &[u8], offset: u64) -> io::Result<()> {
         if let Err(full) = self.take_space() {
-            // Like a real disk, it may run out of space during the write.
+            // Like on a real disk, part of the data may be written before the space runs out.
             let written = self.below(bytes.len() + 1);
             self.write_whole(inode, &bytes[..written], offset)?;
             return Err(full);
@@ -336,7 +337,7 @@ impl Disk {
 
     pub(super) fn set_len(&mut self, inode: u64, len: u64) -> io::Result<()> {
         self.reserve(inode, len)?;
-        // The part behind the new end must read as zero if the file grows again.
+        // The part after the new end must read as zero if the file grows again.
         let old = self.len(inode);
         if len < old {
             let boundary = len.next_multiple_of(BLOCK_BYTES as u64).min(old);
@@ -382,9 +383,11 @@ impl Disk {
         }
     }
 
-    /// Combines durable blocks with random later versions.
+    /// Applies a power loss to one file: each dirty sector keeps its durable content or a random
+    /// later version.
     fn crash_inode(&mut self, inode: &mut Inode) {
-        // Usually a whole file is late or on time; mixtures within a file are rarer.
+        // `mood` 0 loses all unsynced writes of the file, 1 keeps all of them, and 2 and 3 choose
+        // at random.
         let mood = self.below(4);
         for (number, versions) in std::mem::take(&mut inode.dirty) {
             let mut block = match inode.durable.get(&number) {
@@ -414,7 +417,7 @@ impl Disk {
         inode.reserved = inode.len.next_multiple_of(BLOCK_BYTES as u64);
     }
 
-    /// Chooses the version of a sector; `None` = the durable one.
+    /// Chooses which version of a sector survives a crash; `None` = the durable version.
     fn choose(&mut self, mood: usize, versions: usize) -> Option<usize> {
         match mood {
             0 => None,

@@ -51,13 +51,14 @@ impl SimFs {
         }
     }
 
-    /// Power loss: see the module documentation. Ends all other faults except a full disk.
+    /// Simulates a power loss: see the module documentation. Ends all other faults except a full
+    /// disk.
     pub fn crash(&self) {
         self.state.disk.lock().crash();
         self.state.resumed.notify_all();
     }
 
-    /// Process death: handles and locks are gone, the page cache stays.
+    /// Simulates the death of the process: handles and locks are gone, the page cache stays.
     pub fn kill(&self) {
         self.state.disk.lock().kill();
         self.state.resumed.notify_all();
@@ -224,7 +225,7 @@ struct SimLock {
 impl Drop for SimLock {
     fn drop(&mut self) {
         let mut disk = self.state.disk.lock();
-        // A dead process has lost its lock, and it may be in use again by now.
+        // After a crash or kill the lock is already released, and a new process may hold it by now.
         if disk.generation == self.generation {
             disk.locks.remove(&self.dir);
         }

@@ -1,10 +1,11 @@
-//! What all shards of a store have in common: the redb file, and the memory for merged memtables.
+//! The state that all shards of a store share: the redb file, and the cache of memtables that are
+//! already merged.
 
 use super::file::RedbFile;
 use super::memtable::merged::MergedMemtables;
 use super::metrics::StoreMetrics;
 
-/// The lower part of a [`Store`](super::Store), which knows no shards.
+/// The lower layer of a [`Store`](super::Store), which has no references to shards.
 pub(crate) struct StoreCore {
     redb: RedbFile,
     merged: MergedMemtables,

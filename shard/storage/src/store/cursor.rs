@@ -1,7 +1,8 @@
-//! An ordered scan of a shard: memtables and redb merged, deletions left out.
+//! An ordered scan of a shard: merges memtables and redb, and skips deleted keys.
 //!
-//! Sources are ordered from the newest memtable to redb; of equal keys the newest source wins.
-//! Memtables are read in chunks at the pinned version, each chunk under one short hold of the lock.
+//! Sources are ordered from the newest memtable to redb; for equal keys the newest source wins.
+//! Memtables are read in chunks at the pinned version, and their lock is held only briefly for each
+//! chunk.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,14 +18,15 @@ use super::memtable::{Cell, PinnedMemtable};
 use super::row::Row;
 use crate::range::KeyRange;
 
-/// Keys read from a memtable under one hold of its lock, which takes about ten microseconds.
+/// Number of keys read from a memtable per acquisition of its lock; that takes about ten
+/// microseconds.
 const CHUNK_KEYS: usize = 128;
 
 /// One memtable in a scan.
 struct MemtableSource {
     pinned: PinnedMemtable,
     chunk: VecDeque<(Key, Cell)>,
-    /// Where the next chunk begins (in reverse: ends). `None`: the memtable is exhausted.
+    /// The part of the range that has not been read yet. `None`: the memtable is exhausted.
     rest: Option<KeyRange>,
 }
 
@@ -53,7 +55,7 @@ struct RedbSource {
 
 /// A scan of the rows of a range, at one version.
 pub(crate) struct Cursor {
-    /// Newest first.
+    /// The memtables, newest first.
     sources: Vec<MemtableSource>,
     redb: Option<RedbSource>,
     /// Range deletions of all memtables that have any.
@@ -127,12 +129,13 @@ impl Cursor {
         }
     }
 
-    /// Takes the next key of the memtables out of all sources that contain it. `None` if it is
-    /// deleted.
+    /// Removes the next memtable key from all sources that contain it, and returns its newest row.
+    /// `None` if the key is deleted.
     fn take_newest(&mut self) -> Option<(Bytes, Row)> {
         let mut taken: Option<(Key, Cell)> = None;
         let mut next: Option<usize> = None;
-        // The first source with the extreme key is the newest that has it.
+        // Find the first source with the smallest key (in reverse: the largest). It is the newest
+        // source that has this key.
         for (position, source) in self.sources.iter().enumerate() {
             let Some((key, _)) = source.chunk.front() else { continue };
             let beats = next.is_none_or(|best| {

@@ -23,7 +23,7 @@ pub enum StoreError {
     /// Another process (or another store of this one) has the file open.
     #[error("store file is in use by another process; stop it, or choose another data directory")]
     InUse,
-    /// The file is not a store of a format that this program can read.
+    /// The file is not a store in a format that this program can read.
     #[error("store format is {found}, this program reads {supported}; use a matching version")]
     Format {
         /// The format found in the file.
@@ -31,7 +31,7 @@ pub enum StoreError {
         /// The format that this program supports.
         supported: u32,
     },
-    /// The file as a whole cannot be read, and with it no shard.
+    /// The file as a whole is unreadable, so no shard can be read.
     #[error(
         "store file cannot be read: {what}; every shard of this node must get its rows again from \
          elsewhere"
@@ -40,14 +40,14 @@ pub enum StoreError {
         /// Description of the damage.
         what: String,
     },
-    /// Data of one shard is not what was written. Other shards are not affected.
+    /// Data of one shard differs from what was written. Other shards are not affected.
     #[error("store is corrupt: shard {group}, table {table}: {what}; restore this replica")]
     Corrupt {
         /// The shard whose data is damaged.
         group: GroupId,
         /// The table in the redb file, by name.
         table: String,
-        /// The mismatch.
+        /// Description of the mismatch.
         what: String,
     },
     /// redb reported an error while reading or preparing a write. Nothing was changed.
@@ -66,8 +66,8 @@ pub enum StoreError {
         /// The panic's message.
         message: String,
     },
-    /// A commit failed: it may or may not have taken effect. Only reopening the file shows which;
-    /// the checkpointer does that.
+    /// A commit failed: it may or may not have taken effect. Only reopening the file shows the
+    /// outcome; the checkpointer does that.
     #[error("a commit has an unknown outcome: {source}; the store must be opened again")]
     UnknownOutcome {
         /// The error that made the outcome unknown.
@@ -82,13 +82,13 @@ pub enum StoreError {
         /// The reason why it is closed.
         why: String,
     },
-    /// The rows of an import do not match those that were sent, or a disk failure interrupted it.
-    /// No part of the import is visible; it has to start again.
+    /// The rows of an import do not match the rows that were sent, or a disk failure interrupted
+    /// the import. No part of it is visible; it has to start again.
     #[error("import of shard {group} failed: {what}; start it again")]
     Import {
         /// The shard that the rows were for.
         group: GroupId,
-        /// The mismatch, or the failure.
+        /// Description of the mismatch or the failure.
         what: String,
     },
     /// A thread could not be started.
@@ -148,7 +148,8 @@ impl StoreError {
     pub(crate) fn is_structural(&self) -> bool {
         match self {
             Self::Corrupt { .. } | Self::Panicked { .. } => true,
-            // Rows that are loaded come from a scan: if they are out of order, the stored rows are.
+            // `UnorderedKey` counts as damage: loaded rows come from a scan, so the stored rows
+            // must be out of order.
             Self::Database { source, .. } => {
                 matches!(
                     **source,
@@ -164,7 +165,7 @@ impl StoreError {
         }
     }
 
-    /// True if the error only follows from an earlier one and does not name its cause.
+    /// True if the error is only a consequence of an earlier error and does not name the cause.
     pub(crate) fn is_consequence(&self) -> bool {
         match self {
             Self::UnknownOutcome { source } => source.is_consequence(),
@@ -181,8 +182,8 @@ impl StoreError {
         }
     }
 
-    /// True if the error comes from a part of the file that belongs to no shard. For a file that
-    /// has been read before.
+    /// True if the error indicates damage in a part of the file that belongs to no shard. Only
+    /// valid for a file that has been read successfully before.
     pub(crate) fn is_of_whole_file(&self) -> bool {
         match self {
             Self::UnknownOutcome { source } => source.is_of_whole_file(),
@@ -191,8 +192,8 @@ impl StoreError {
         }
     }
 
-    /// The same error as one of the whole file, if it may be damage: for errors outside of any
-    /// shard.
+    /// Converts an error that may indicate damage into `Unreadable`; other errors are unchanged.
+    /// For errors outside of any shard.
     pub(crate) fn of_whole_file(self) -> StoreError {
         let not_a_database = |error: &io::Error| {
             matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
@@ -215,7 +216,8 @@ impl StoreError {
         if unreadable { StoreError::Unreadable { what: self.to_string() } } else { self }
     }
 
-    /// The same error as one of `group`, if it may be damage.
+    /// Converts an error that may indicate damage into `Corrupt` for `group`; other errors are
+    /// unchanged.
     pub(crate) fn of_shard(self, group: GroupId, table: impl FnOnce() -> String) -> StoreError {
         match self {
             Self::Corrupt { .. } => self,
@@ -230,7 +232,7 @@ impl StoreError {
     pub(crate) fn database(doing: &'static str, source: impl Into<redb::Error>) -> StoreError {
         match source.into() {
             redb::Error::DatabaseAlreadyOpen => StoreError::InUse,
-            // redb returns these for every handle from before the failure or the reopening.
+            // redb returns these errors for every handle that predates a failure or a reopening.
             redb::Error::DatabaseClosed | redb::Error::PreviousIo => StoreError::Reopened,
             source => StoreError::Database { doing, source: Arc::new(source) },
         }

@@ -1,4 +1,5 @@
-//! A scan of the keys of clients: it passes over the stored [pages](crate::pages) without reading them.
+//! A scan of client keys: it skips the stored collection [pages](crate::pages) without reading
+//! them.
 
 use std::sync::Arc;
 
@@ -12,15 +13,16 @@ use super::row::Row;
 use crate::pages;
 use crate::range::KeyRange;
 
-/// As [`Cursor`], without pages.
+/// Like [`Cursor`], but skips the key range of collection pages.
 pub(crate) struct KeysCursor {
     current: Option<Cursor>,
-    /// Begins the scan on the other side of the pages. Most scans end before.
+    /// Starts the second part of the scan, on the other side of the pages' range. Lazy, because
+    /// most scans end earlier.
     beyond: Option<Box<dyn FnOnce() -> Cursor>>,
 }
 
 impl KeysCursor {
-    /// See [`Cursor::new`]. Unless the shard `allows_pages`, it passes over nothing.
+    /// See [`Cursor::new`]. If `allows_pages` is false, nothing is skipped.
     pub(crate) fn new(
         pinned: Vec<PinnedMemtable>,
         redb: Option<&Arc<ShardRows>>,

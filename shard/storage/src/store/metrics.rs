@@ -32,7 +32,7 @@ pub struct StoreMetrics {
     pub(crate) reads_from_redb: IntCounter,
     pub(crate) corruptions_total: IntCounter,
     pub(crate) read_pool_panics_total: IntCounter,
-    /// Not exported.
+    /// Progress of checkpoints. Not exported to Prometheus.
     pub(crate) progress: CheckpointProgress,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct MemtableGauges {
     pub(crate) merged_bytes: IntGauge,
 }
 
-/// The levels of large shards.
+/// Metrics of the LSM levels of large shards.
 #[derive(Clone, Debug)]
 pub(crate) struct LevelMetrics {
     pub(crate) merges_total: IntCounter,
@@ -169,12 +169,12 @@ impl StoreMetrics {
         }
     }
 
-    /// Checkpoints completed.
+    /// Number of completed checkpoints.
     pub fn checkpoints_total(&self) -> u64 {
         self.checkpoints_total.get()
     }
 
-    /// Registers everything with `registry`.
+    /// Registers all metrics with `registry`.
     ///
     /// # Errors
     ///

@@ -18,27 +18,29 @@
 //! * Rows, applied index, version, extents and meta of a shard change in one commit.
 //! * A frozen memtable is dropped only after a snapshot that includes its commit is published; a
 //!   reader loads the memtables first and the snapshot second. So no reader misses a row.
-//! * Readers never see half a command. Point reads see the newest state, pages one pinned version.
+//! * Readers never see half a command. Point reads see the newest state; a page of a scan sees one
+//!   pinned version.
 //! * All data from redb is verified: each row has a checksum over key and value.
-//! * redb first, journal second: the journal is compacted only after the checkpoint was reported.
+//! * The journal is compacted only after the checkpoint was reported as durable in redb.
 //!
-//! All rows of a shard leave as an [`Export`] and arrive as an [`Import`], which replaces them in
-//! one commit. Damage of one shard does not affect others; after a disk failure the store retries
-//! until the disk recovers.
+//! To transfer a shard, all its rows are read as an [`Export`] and written as an [`Import`], which
+//! replaces the old rows in one commit. Damage of one shard does not affect others; after a disk
+//! failure the store retries until the disk recovers.
 //!
 //! What is absent: the log, leadership, the meaning of terms (labels here), and clocks: callers
 //! pass in the time. `docs/internals/formats/store.md` describes the bytes on disk.
 //!
-//! * `core`: what all shards have in common.
-//! * `shard`, `stack`, `view`, `cursor`, `keys_cursor`, `row`: one shard for its writer and its readers.
+//! * `core`: the state that all shards share.
+//! * `shard`, `stack`, `view`, `cursor`, `keys_cursor`, `row`: one shard for its writer and its
+//!   readers.
 //! * `pinned_rows`, `transfer_cursor`: all rows of a shard at one version, for a backup.
 //! * `memtable`: rows in memory.
 //! * `file`: the redb file and its published snapshot.
 //! * `checkpoint`: from frozen memtables into redb.
-//! * `levels`: merging what checkpoints of large shards have added.
-//! * `maintenance`: damage, reopening, and giving space back.
+//! * `levels`: merging the LSM levels that checkpoints of large shards add.
+//! * `maintenance`: damage, reopening, and reclaiming space.
 //! * `transfer`: all rows of a shard to and from other nodes.
-//! * `panics`: those of redb, caught without the program's panic hook.
+//! * `panics`: catches panics of redb, bypassing the program's panic hook.
 //! * `read_pool`: threads for reads that may wait for the disk.
 
 use std::collections::HashMap;
@@ -113,7 +115,7 @@ pub struct Store {
 struct StoreShared {
     core: Arc<StoreCore>,
     damaged: Vec<DamagedShard>,
-    /// The newest handles of each shard.
+    /// The shared state of each shard's newest handles.
     shards: Mutex<HashMap<GroupId, Weak<ShardShared>>>,
 }
 
@@ -125,9 +127,9 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// [`StoreError::InUse`] if another process has it open, [`StoreError::Format`] if it has
-    /// another format, [`StoreError::Unreadable`] if it is damaged as a whole, [`StoreError::File`]
-    /// or [`StoreError::Database`] if the disk fails.
+    /// [`StoreError::InUse`] if another process has the store open, [`StoreError::Format`] if the
+    /// file has another format, [`StoreError::Unreadable`] if it is damaged as a whole,
+    /// [`StoreError::File`] or [`StoreError::Database`] if the disk fails.
     pub fn open(
         dir: &Path,
         options: StoreOptions,
@@ -136,8 +138,8 @@ impl Store {
         Ok(Store::assemble(RedbFile::open(dir, options, metrics)?))
     }
 
-    /// Moves the file in `dir` aside after [`StoreError::Unreadable`], and opens an empty one. The
-    /// old file is renamed to `store.redb.damaged-1`, or the next free number, and never read
+    /// Moves the file in `dir` aside after [`StoreError::Unreadable`], and opens an empty store.
+    /// The old file is renamed to `store.redb.damaged-1`, or the next free number, and never read
     /// again.
     ///
     /// # Errors
@@ -200,11 +202,11 @@ impl Store {
     /// [`Shard::meta`] returns `meta`.
     ///
     /// If the record of the group is damaged, its rows exist but cannot be read: a lookup of a key
-    /// that is not in its memtables is [`StoreError::Corrupt`], and its memtables are never merged.
-    /// An import replaces it by a sound shard; [`Store::abandon`] gives its rows up.
+    /// that is not in its memtables returns [`StoreError::Corrupt`], and its memtables are never
+    /// merged. An import replaces the damaged shard; [`Store::abandon`] discards its rows.
     ///
-    /// If the group was removed, wait for [`CheckpointCompletion::removed`] first: rows of an
-    /// earlier shard would be lost in silence.
+    /// If the group was removed, wait for [`CheckpointCompletion::removed`] first; otherwise rows
+    /// would be lost silently.
     ///
     /// # Panics
     ///
@@ -222,7 +224,8 @@ impl Store {
     ///
     /// If the store does not contain the shard in this state.
     pub fn open_shard(&self, state: &ShardState, range: KeyRange) -> Shard {
-        // Levels may have been merged since, which changes no row.
+        // Compare only applied index and version: levels may have been merged since, which changes
+        // the record but no row.
         let is_same = |known: &Arc<ShardState>| {
             (known.applied, known.version) == (state.applied, state.version)
         };
@@ -232,7 +235,7 @@ impl Store {
     }
 
     /// Closes and reopens the file after a disk error. Older views return [`StoreError::Reopened`]
-    /// from then on. The checkpointer does this by itself; readers that meet an error may request
+    /// from then on. The checkpointer does this by itself; readers that get an error may request
     /// it.
     ///
     /// # Errors
@@ -242,8 +245,9 @@ impl Store {
         self.redb().reopen()
     }
 
-    /// Closes the file now, so that it can be opened again although readers are left. Their reads from the disk
-    /// fail from then on; their memtables are freed with them. The [`Checkpointer`] must have ended.
+    /// Closes the file now, so that it can be opened again although readers remain. Their reads
+    /// from the disk fail from then on; the memtables that they hold are freed when they are
+    /// dropped. The [`Checkpointer`] must have ended.
     pub fn close(&self) {
         self.redb().close_all();
         self.release_merged_memtables();
@@ -254,18 +258,21 @@ impl Store {
         self.redb().snapshot().states().map(|state| state.bytes).sum()
     }
 
-    /// Bytes of new rows that fit into the file without taking more of the disk, because its
-    /// content was larger before. Unless the file records it ([`Shard::record_peak`]), that is estimated for
-    /// the time before it was opened: checkpoints make a file take up to twice the size of its rows.
+    /// Bytes of new rows that fit into the file without taking more disk space, because it once
+    /// held more rows. Unless the file records its peak ([`Shard::record_peak`]), the peak from
+    /// before it was opened is estimated as half its size: checkpoints make a file take up to twice
+    /// the size of its rows.
     pub fn reusable_bytes(&self) -> u64 {
         let redb = self.redb();
         let peak = redb.file_io.live_bytes_max();
-        // What the file has given back from its end is free space of the disk.
+        // Cap the peak at the file's size: space that was truncated from its end already counts as
+        // free disk space.
         let within = |Space { taken, .. }| peak.clamp(taken / 2, taken);
         redb.file.space().map_or(peak, within).saturating_sub(self.live_bytes())
     }
 
-    /// Memory of the memtables that are not in redb yet, less the space that a running checkpoint has already taken for them.
+    /// Memory of the memtables that are not in redb yet, minus the disk space that a running
+    /// checkpoint has already taken for them.
     pub fn unwritten_bytes(&self) -> u64 {
         let unmerged = u64::try_from(self.metrics().memtables.unmerged_bytes.get()).unwrap_or(0);
         let Some((before, memory)) = *self.redb().writing.lock() else { return unmerged };
@@ -297,14 +304,14 @@ impl Store {
         self.shared.core.merged()
     }
 
-    /// Creates the newest handles of a shard in this state.
+    /// Creates a shard in this `state`, and registers it as the group's newest.
     pub(crate) fn attach(&self, range: KeyRange, state: &ShardState) -> Shard {
         let shard = Shard::new(self.shared.core.clone(), range, state);
         self.shared.shards.lock().insert(state.group, Arc::downgrade(shard.shared()));
         shard
     }
 
-    /// The shard was removed: a later one of the same group has other handles.
+    /// Forgets the handles of a removed shard. A later shard of the same group gets new handles.
     pub(crate) fn unregister(&self, group: GroupId) {
         self.shared.shards.lock().remove(&group);
     }

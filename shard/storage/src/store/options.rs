@@ -8,21 +8,23 @@ pub struct StoreOptions {
     /// Memory for merged memtables that stay readable above redb. They hold the latest writes,
     /// which are often read next.
     pub merged_bytes_max: u64,
-    /// Files that take no more of the disk are not compacted, however little they contain.
+    /// A file that takes no more disk space than this is not compacted, however little it contains.
     pub compact_file_bytes_min: u64,
-    /// The reserve of the disk. A compaction leaves it free, and near it all levels are merged.
+    /// Free disk space to keep in reserve. A compaction of the file leaves it free, and near this
+    /// limit all levels are merged.
     pub free_bytes_min: u64,
-    /// A checkpoint of more rows than this is split into several commits: during a commit the rows
-    /// that it writes take their space twice.
+    /// A checkpoint that writes more bytes than this may be split into several commits: during a
+    /// commit the rows that it writes take their space twice.
     pub slice_bytes_min: u64,
     /// All rows of a file up to this length are verified when it is opened.
     pub scrub_file_bytes_max: u64,
-    /// A larger shard has levels, of tables of about this size. Keep it below half of `cache_bytes`:
-    /// within a transaction, redb writes whatever exceeds that twice.
+    /// Target size of a table in an LSM level; only shards larger than this get levels. Keep it
+    /// below half of `cache_bytes`: within a transaction, redb writes whatever exceeds that twice.
     pub piece_bytes: u64,
-    /// More levels above the base of a shard than this are joined.
+    /// Maximum number of levels above the base of a shard; more are merged with each other.
     pub levels_max: usize,
-    /// A store has existed here: a file that is missing or seems new is damaged.
+    /// Set if a store is known to have existed here: a file that is missing or seems new then
+    /// counts as damaged.
     pub must_exist: bool,
 }
 

@@ -1,11 +1,13 @@
 //! Panics of redb: they become errors, and the program's own panic hook does not see them.
 //!
-//! redb panics on some damaged files. The store catches that and goes on, but Rust calls the panic hook before
-//! anything is caught, and the hook of most services ends the process. So a hook of this module stands in front
-//! of the program's: it keeps panics that are about to be caught here, and passes on all others.
+//! redb panics on some damaged files. The store catches the panic and continues, but Rust calls the
+//! panic hook before anything is caught, and the hook of most services ends the process. So this
+//! module installs its own hook in front of the program's: it swallows panics that are about to be
+//! caught here, and passes on all others.
 //!
-//! A program may set its hook at any time, which removes this one. Therefore [`shield_hook`] is called again
-//! whenever a panic becomes likely: when a file is opened, and when a damaged page is found.
+//! A program may set its own hook at any time, which removes this module's hook. Therefore
+//! [`shield_hook`] is called again whenever a panic becomes likely: when a file is opened, and when
+//! a damaged page is found.
 //!
 //! What is absent: panics of the engine itself. They are bugs that stop the node, and the program should see
 //! them.
@@ -21,14 +23,15 @@ type Hook = Box<dyn Fn(&PanicHookInfo<'_>) + Sync + Send>;
 thread_local! {
     /// True while a panic of this thread would be caught by [`catch`].
     static IS_CATCHING: Cell<bool> = const { Cell::new(false) };
-    /// Where the panic began that is being caught.
+    /// Source location of the panic that is being caught.
     static PLACE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Our hook, if it has been set: its address, and a sign that it still exists.
+/// This module's panic hook, if it has been set: its address, and a weak reference that shows
+/// whether it still exists.
 static SHIELD: Mutex<(usize, Weak<()>)> = Mutex::new((0, Weak::new()));
 
-/// Runs `call`. If it panics, returns the message and the place in the source.
+/// Runs `call`. If it panics, returns the panic's message and source location.
 pub(crate) fn catch<T>(call: impl FnOnce() -> T) -> Result<T, String> {
     let outer = IS_CATCHING.replace(true);
     // After a panic the values that `call` borrows are dropped (transactions) or unchanged (reads).
@@ -54,9 +57,9 @@ pub(crate) fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     }
 }
 
-/// Puts our hook in front of the program's, unless it is there already.
+/// Installs this module's panic hook in front of the program's, unless it is there already.
 pub(crate) fn shield_hook() {
-    // Hooks cannot be changed by a thread that panics.
+    // A panicking thread cannot change the hook.
     if std::thread::panicking() {
         return;
     }
@@ -86,7 +89,7 @@ fn address(hook: &Hook) -> usize {
 
 fn note_place(panic: &PanicHookInfo<'_>) {
     let place = panic.location().map(ToString::to_string);
-    // Fails while the thread ends: then the message has to do.
+    // Fails while the thread is exiting; the message then has no location.
     let _ = PLACE.try_with(|known| known.replace(place));
 }
 
@@ -95,7 +98,7 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-    /// In one test, since all threads of a process share one hook.
+    /// All cases are in one test, since all threads of a process share one panic hook.
     #[test]
     fn the_hook_of_the_program_sees_its_own_panics_and_no_caught_one() {
         static SEEN: AtomicUsize = AtomicUsize::new(0);
@@ -118,7 +121,7 @@ mod tests {
         own();
         assert_eq!(SEEN.load(SeqCst), 2, "also when files were opened again");
 
-        // The program sets a hook while a store is open. Others may call the earlier one.
+        // The program sets a hook while a store is open. The new hook may call the previous one.
         let ours = panic::take_hook();
         panic::set_hook(Box::new(move |panic| ours(panic)));
         shield_hook();

@@ -1,10 +1,11 @@
-//! All rows of a shard at one version, readable until this is dropped.
+//! All rows of a shard at one version, readable until the pin is dropped.
 //!
-//! A [`View`](super::View) pins a version for each page; here all chunks show the same one. That has
-//! a price while it lasts: memtables stay in memory after their checkpoint, and redb cannot reuse
-//! pages that the snapshot refers to, so the file grows. The owner limits the time.
+//! A [`View`](super::View) pins a version for each page of a scan; here all chunks show the same
+//! version. That has a cost while it lasts: memtables stay in memory after their checkpoint, and
+//! redb cannot reuse pages that the snapshot refers to, so the file grows. The owner limits the
+//! duration.
 //!
-//! What is absent: when a moment is the same for several shards.
+//! What is absent: choosing a consistent point in time across several shards.
 
 use std::sync::Arc;
 
@@ -22,38 +23,39 @@ use super::transfer_cursor::TransferCursor;
 use crate::pages::{self, PageId};
 use crate::range::KeyRange;
 
-/// The most rows that a chunk considers if it leaves out old ones: the larger, the more has to be read again
-/// when something among them was deleted.
+/// Maximum number of older rows that one chunk may skip. The larger it is, the more has to be read
+/// again when one of these rows was deleted.
 const CONSIDERED_ROWS: u64 = 4096;
 
-/// The same in bytes, as a multiple of the bytes that are returned.
+/// Maximum bytes that one chunk may cover, including skipped older rows, as a multiple of its
+/// `bytes_max`.
 const CONSIDERED_BYTES: usize = 4;
 
-/// Rows that follow each other, without those that are older than a version.
+/// A chunk of consecutive rows, without the rows that are older than a given version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PinnedChunk {
     /// The rows, in the form that [`Import::write`](super::Import::write) reads.
     pub rows: Bytes,
-    /// How many others there are among them.
+    /// Number of older rows that were left out of the chunk.
     pub older: u64,
-    /// Their digest: see [`RowsCheck::digest`].
+    /// Digest of the older rows that were left out: see [`RowsCheck::digest`].
     pub digest: u64,
-    /// The last key that was considered; `None` if there are no more rows behind it.
+    /// The last key that the chunk covers; `None` if no rows follow it.
     pub last: Option<Bytes>,
 }
 
-/// The rows of a shard as they were when this was created.
+/// The rows of a shard as they were when they were pinned.
 pub struct PinnedRows {
     shard: Arc<ShardShared>,
-    /// The keys of its chunks.
+    /// The key range that chunks are read from.
     range: KeyRange,
-    /// From the newest to the oldest that is visible.
+    /// The visible memtables, newest first.
     memtables: Vec<PinnedMemtable>,
-    /// `None` if the memtables hide everything below them.
+    /// The snapshot of redb; `None` if a clear of the shard hides all rows in redb.
     snapshot: Option<Arc<ReadSnapshot>>,
-    /// The time of the view.
+    /// The time of the view that was pinned, which decides whether a collection has expired.
     now_ms: u64,
-    /// As the shard did at that moment.
+    /// Whether the shard allowed collection pages when the rows were pinned.
     allows_pages: bool,
     _pin: Arc<()>,
 }
@@ -70,23 +72,24 @@ impl PinnedRows {
         PinnedRows { range, shard, memtables, snapshot, now_ms, allows_pages, _pin }
     }
 
-    /// The same, with chunks that have only keys of `range`.
+    /// Restricts the chunks to the keys of `range`.
     pub fn within(self, range: KeyRange) -> PinnedRows {
         PinnedRows { range, ..self }
     }
 
-    /// The rows behind the key `after`, or from the first one: as many as fit into `bytes_max`, at least one.
-    /// Those with a version below `since` are counted instead of returned. Rows that have expired are included.
-    /// May read from the disk.
+    /// Reads the rows after the key `after`, or from the first row: as many as fit into
+    /// `bytes_max`, at least one. Rows with a version below `since` are counted instead of
+    /// returned. Expired rows are included. May read from the disk.
     ///
-    /// A head is followed by its [pages], under their names, unless it had expired at the time of the view: then both are
-    /// left out. A chunk never ends before the first page. So `after` is the name of a page to go on within a collection,
-    /// and its key to go on behind it.
+    /// A collection's head is followed by its [pages], under their names, unless it had expired at
+    /// the time of the view: then head and pages are left out. A chunk never ends between a head
+    /// and its first page. So pass a page's name as `after` to continue within a collection, and
+    /// the collection's key to continue after it.
     ///
     /// # Errors
     ///
     /// [`StoreError::Corrupt`] for a damaged row, [`StoreError::Reopened`] if the file was reopened
-    /// since: the rows of that moment cannot be read any more. Others if the disk fails.
+    /// since: the pinned rows cannot be read any more. Other errors if the disk fails.
     pub fn chunk(
         &self,
         after: Option<&[u8]>,
@@ -196,7 +199,7 @@ impl PinnedRows {
         Ok(found)
     }
 
-    /// Result of `read`: see [`ReadSnapshot::verified`].
+    /// Runs `read` with protection against damaged pages: see [`ReadSnapshot::verified`].
     fn verified<T>(&self, read: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
         match &self.snapshot {
             Some(snapshot) => snapshot.verified(self.shard.group, self.shard.store.metrics(), read),
@@ -272,7 +275,8 @@ mod tests {
         assert_eq!(values(&shard.view().pin_rows()), []);
     }
 
-    /// Collection 7 has a head. That of 8 is gone, and that of 9 has expired.
+    /// Collection 7 has a head. The head of collection 8 is gone, and that of collection 9 has
+    /// expired.
     #[test]
     fn pages_follow_their_living_head_in_chunks_of_any_size() {
         let directory = tempfile::tempdir().unwrap();
@@ -308,7 +312,8 @@ mod tests {
         assert_eq!(chunk::decode(&behind).unwrap().len(), 1);
     }
 
-    /// A reader who has the older rows needs only the newer ones, and can tell whether the others are the same.
+    /// A reader that already has the older rows needs only the newer rows, and can check by the
+    /// digest that its older rows still match.
     #[test]
     fn older_rows_are_counted_instead_of_returned() {
         let directory = tempfile::tempdir().unwrap();

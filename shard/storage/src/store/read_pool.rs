@@ -1,8 +1,8 @@
 //! A few threads for reads that may wait for the disk, so that lanes never do.
 //!
-//! Jobs run in the order in which they were spawned, each on the next free thread. Long jobs run
-//! when no others wait, and one thread never takes them. The queues are unbounded: callers hold a
-//! share of the node's byte budget for each job.
+//! Jobs run in the order in which they were spawned, each on the next free thread. Long jobs have
+//! lower priority than short jobs, and one thread never takes them. The queues are unbounded:
+//! callers hold a share of the node's byte budget for each job.
 //!
 //! What is absent: results. A job returns its result itself, for example through a channel.
 
@@ -16,7 +16,8 @@ use super::error::StoreError;
 use super::metrics::StoreMetrics;
 use super::panics::panic_message;
 
-/// After this many jobs a long one runs, even if others wait.
+/// Once in this many jobs, a thread prefers a long job even if short jobs wait, so that long jobs
+/// do not starve.
 const SHORT_RUN: usize = 64;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -59,18 +60,18 @@ impl ReadPool {
 
     /// Runs `job` on one of the threads; returns at once.
     ///
-    /// A job that panics is counted and logged, and the thread goes on. Unwinding drops the values
-    /// that the job held, so that a caller waiting on a channel sees it closed.
+    /// A job that panics is counted and logged, and the thread continues. Unwinding drops the
+    /// values that the job held, so that a caller waiting on a channel sees it closed.
     pub fn spawn(&self, job: impl FnOnce() + Send + 'static) {
         self.sender.send(Box::new(job)).expect("the threads live as long as the pool");
     }
 
-    /// As [`ReadPool::spawn`], for jobs that may take long and that others should not wait for.
+    /// Like [`ReadPool::spawn`], for jobs that may take long and should not delay short jobs.
     pub fn spawn_long(&self, job: impl FnOnce() + Send + 'static) {
         self.long.send(Box::new(job)).expect("the threads live as long as the pool");
     }
 
-    /// Jobs that wait for a thread.
+    /// Number of jobs that wait for a thread.
     pub fn queued(&self) -> usize {
         self.sender.len() + self.long.len()
     }
@@ -85,7 +86,8 @@ impl ReadPool {
     }
 }
 
-/// The next job, after `done` others; `None` after both queues are closed and empty.
+/// The next job for a thread that has run `done` jobs; `None` once both queues are closed and
+/// empty.
 fn next(jobs: &Receiver<Job>, long: &Receiver<Job>, done: usize) -> Option<Job> {
     let first = if done % SHORT_RUN == SHORT_RUN - 1 { long } else { jobs };
     if let Ok(job) = first.try_recv() {
@@ -94,7 +96,7 @@ fn next(jobs: &Receiver<Job>, long: &Receiver<Job>, done: usize) -> Option<Job> 
     if let Ok(job) = jobs.try_recv() {
         return Some(job);
     }
-    // Both queues are closed together, and the other one may still contain jobs.
+    // Both queues are closed together. When one reports that, the other may still contain jobs.
     select! {
         recv(jobs) -> job => job.or_else(|_| long.try_recv()).ok(),
         recv(long) -> job => job.or_else(|_| jobs.recv()).ok(),

@@ -11,15 +11,17 @@ use bytes::Bytes;
 
 use crate::range::KeyRange;
 
-/// Bit of the header's first byte after the checksum: an expiry follows the version.
+/// Flag in the kind byte of a stored row, the first byte after the checksum: an expiry follows the
+/// version.
 const HAS_EXPIRY: u8 = 1;
-/// The same byte of a deletion, which hides the row of its key in the levels below.
+/// The kind byte of a tombstone, which hides the row of its key in older levels.
 const DELETION: u8 = 2;
 
 /// A value with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// The shard's version counter when the row was written; for a restored row that of its first shard.
+    /// The shard's version counter when the row was written. A restored row keeps the version from
+    /// its original shard.
     pub version: u64,
     /// Eight bits for the layers above; the store keeps and returns them.
     pub flags: u8,
@@ -67,14 +69,15 @@ pub enum RowChange {
     DeleteRange(KeyRange),
 }
 
-/// Result of looking up a key in memtables.
+/// Result of looking up a key in a memtable or in one level of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lookup {
     /// The newest row.
     Row(Row),
-    /// The key is deleted, or the shard was emptied.
+    /// The key is deleted, or the shard was cleared.
     Absent,
-    /// No memtable mentions the key: a [`View`](super::View) has to read redb, outside of the lane.
+    /// No memtable has an entry for the key: a [`View`](super::View) has to read redb, outside of
+    /// the lane.
     Below,
 }
 
@@ -98,7 +101,7 @@ pub(crate) fn encode(key: &[u8], row: &Row, out: &mut Vec<u8>) {
     out[..4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// As [`encode`], for the deletion of `key` by the command with this version.
+/// Like [`encode`], for the tombstone of `key`, written by the command with this version.
 pub(crate) fn encode_deletion(key: &[u8], version: u64, out: &mut Vec<u8>) {
     out.clear();
     out.extend_from_slice(&[0; 4]);
@@ -130,7 +133,7 @@ impl Stored<'_> {
     }
 }
 
-/// Reads the stored form of the row under `key`, where no deletion can be.
+/// Decodes the stored form of the row under `key`. A tombstone is an error.
 ///
 /// # Errors
 ///
@@ -139,7 +142,7 @@ pub(crate) fn decode<'a>(key: &[u8], stored: &'a [u8]) -> Result<Stored<'a>, Str
     decode_entry(key, stored)?.ok_or_else(|| "a deletion lies where only rows may be".to_owned())
 }
 
-/// Reads the stored form of what a level has under `key`. `None`: a deletion.
+/// Decodes a level's stored entry under `key`. `None`: a tombstone.
 ///
 /// # Errors
 ///
@@ -168,7 +171,7 @@ pub(crate) fn decode_entry<'a>(key: &[u8], stored: &'a [u8]) -> Result<Option<St
     Ok(Some(Stored { version, flags: *flags, expires_at_ms, value }))
 }
 
-/// The value in a verified stored row if it has flags.
+/// The value of a verified stored row; `None` if the row has no flags.
 pub(crate) fn flagged_value(stored: &[u8]) -> Option<&[u8]> {
     match stored.get(4..6)? {
         [_, 0] => None,
@@ -177,8 +180,8 @@ pub(crate) fn flagged_value(stored: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// The length of the key comes first: otherwise bytes could move between key and row without
-/// changing the checksum.
+/// CRC of a stored row and its key. The key's length comes first: otherwise bytes could move
+/// between key and row without changing the checksum.
 fn checksum(key: &[u8], body: &[u8]) -> u32 {
     // The stored form of a row is the same under its key and under its alias.
     let key = crate::page_names::unaliased(key);

@@ -12,10 +12,11 @@
 //!   snapshot second finds every row in at least one of them.
 //! * Every command has a version of its own, which is never reused.
 //!
-//! A merged memtable may stay readable between the frozen ones and redb. It repeats rows of redb
-//! for faster reads, and newer memtables hide it as they hide redb.
+//! A merged memtable may stay readable between the frozen memtables and redb. It caches rows of
+//! redb for faster reads, and newer memtables hide it as they hide redb.
 //!
-//! What is absent: when to freeze. The layer above knows the log, the budget and the clock.
+//! What is absent: when to freeze. The layer above decides that, from the log, the memory budget
+//! and the clock.
 
 use std::sync::Arc;
 
@@ -56,7 +57,8 @@ impl Shard {
         &self.shared.range
     }
 
-    /// Announces the deletion of rows that live on elsewhere: see [`View::has_lost_keys`].
+    /// Announces that rows which were handed over to another shard are about to be deleted here:
+    /// see [`View::has_lost_keys`].
     pub fn note_eviction(&self) {
         self.shared.evictions.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
     }
@@ -65,7 +67,8 @@ impl Shard {
         &self.shared
     }
 
-    /// The latest meta: from creation, from the record on opening, or from [`Shard::freeze`].
+    /// The shard's latest opaque metadata: from creation, from the record on opening, or from
+    /// [`Shard::freeze`].
     pub fn meta(&self) -> &Bytes {
         &self.meta
     }
@@ -76,19 +79,21 @@ impl Shard {
         self.shared.generation
     }
 
-    /// Says that no row up to this version is a [page](crate::pages). With `None` none at all is, as in releases without
-    /// collections: every key is then stored, scanned and deleted as it is. A new handle begins with `Some(0)`.
+    /// Declares that no row up to `version` is a collection [page](crate::pages). With `None` no
+    /// row is a page, as in releases without collections: every key is then stored, scanned and
+    /// deleted unchanged. A new handle begins with `Some(0)`.
     pub fn set_pages_since(&mut self, version: Option<u64>) {
         let version = version.unwrap_or(u64::MAX);
         self.shared.pages_since.store(version, std::sync::atomic::Ordering::SeqCst);
     }
 
-    /// What the row of a key, an alias or the name of a page is kept under.
+    /// Returns the key under which the row of a client key, an alias or a page name is stored.
     pub fn stored_key<'a>(&self, key: &'a [u8]) -> &'a [u8] {
         self.shared.stored(key)
     }
 
-    /// As [`KeyRange::contains`], but a shard without pages takes no key for a name.
+    /// Like [`KeyRange::contains`], but a shard that allows no collection pages treats no key as a
+    /// page name.
     pub fn is_within(&self, key: &[u8], range: &KeyRange) -> bool {
         match pages::is_name(key) && !self.shared.allows_pages() {
             true => range.encloses(key),
@@ -108,11 +113,12 @@ impl Shard {
         older.find(|found| *found != Lookup::Below).unwrap_or(Lookup::Below)
     }
 
-    /// Applies the changes of one command, in order and atomically for readers, and returns the
-    /// version of the command, which is above those of all rows. A command without changes gets one too.
+    /// Applies the changes of one command, in order and atomically for readers. Returns the version
+    /// of the command, which is above the versions of all rows. A command without changes gets a
+    /// version too.
     ///
-    /// A command that only deletes the whole range of the shard is applied as [`Shard::clear`]. Other deletions of ranges
-    /// leave [pages](crate::pages) alone.
+    /// A command that only deletes the whole range of the shard is applied as [`Shard::clear`].
+    /// Other range deletions do not delete collection [pages](crate::pages).
     ///
     /// # Panics
     ///
@@ -121,7 +127,8 @@ impl Shard {
         self.apply_above(0, changes)
     }
 
-    /// As [`Shard::apply`], with a version above `floor`: keys come from a shard that has counted so far.
+    /// Like [`Shard::apply`], but with a version above `floor`. For keys that are handed over from
+    /// a shard whose version counter has reached `floor`.
     pub fn apply_above(&mut self, floor: u64, mut changes: Vec<RowChange>) -> u64 {
         if let [RowChange::DeleteRange(range)] = &changes[..]
             && range.covers(&self.shared.range)
@@ -193,8 +200,9 @@ impl Shard {
     /// so no later reader could see them.
     ///
     /// A shard without changes is frozen too, to advance its applied index. At most two memtables
-    /// of a shard should be frozen at a time ([`Shard::frozen_count`]): each one is one more to read.
-    /// Frozen memtables must reach the checkpointer in the order in which they were frozen.
+    /// of a shard should be frozen at a time ([`Shard::frozen_count`]), because each adds to the
+    /// cost of reads. Frozen memtables must reach the checkpointer in the order in which they were
+    /// frozen.
     pub fn freeze(&mut self, applied: (u64, u64), meta: Bytes, now_ms: u64) -> Frozen {
         let version = self.version();
         let gauges = self.shared.store.metrics().memtables.clone();
@@ -209,14 +217,15 @@ impl Shard {
         Frozen { shared: self.shared.clone(), memtable, applied, version, now_ms, meta }
     }
 
-    /// Lets the store write the changes of large shards as levels. Earlier releases cannot read its file
-    /// from then on: call this once there is no way back to them.
+    /// Lets the store write the changes of large shards as LSM levels. Earlier releases cannot read
+    /// its file from then on: call this only once a downgrade is no longer possible.
     pub fn use_levels(&self) {
         self.shared.store.redb().use_levels();
     }
 
-    /// Lets the store record the most bytes that its file has held, so that it knows the room inside of it after a
-    /// restart. Earlier releases would not keep that up to date: call this once there is no way back to them.
+    /// Lets the store record the peak of live bytes in its file, so that the reusable space inside
+    /// the file is known after a restart. Earlier releases would not keep the value up to date:
+    /// call this only once a downgrade is no longer possible.
     pub fn record_peak(&self) {
         self.shared.store.redb().record_peak();
     }
@@ -228,7 +237,7 @@ impl Shard {
         health.damage(self.shared.group, self.shared.generation).is_some()
     }
 
-    /// Memtables frozen and not yet merged into redb.
+    /// Number of memtables that are frozen and not yet merged into redb.
     pub fn frozen_count(&self) -> usize {
         self.shared.stack().frozen.len()
     }
@@ -299,9 +308,9 @@ pub struct Frozen {
     pub(crate) memtable: Arc<Memtable>,
     pub(crate) applied: (u64, u64),
     pub(crate) version: u64,
-    /// Rows that are expired at this time are left out.
+    /// Rows that are expired at this time are not written to redb.
     pub(crate) now_ms: u64,
-    /// Recorded with the rows.
+    /// Opaque metadata that is stored in the shard's record, together with the rows.
     pub(crate) meta: Bytes,
 }
 
@@ -311,7 +320,7 @@ impl Frozen {
         self.shared.group
     }
 
-    /// Index and term of the last command in it.
+    /// Index and term of the last command in the memtable.
     pub fn applied(&self) -> (u64, u64) {
         self.applied
     }
@@ -322,7 +331,8 @@ impl Frozen {
     }
 }
 
-/// Replaces names and aliases by stored keys, and takes the pages out of ranges.
+/// Replaces page names and aliases in `changes` with stored keys, and excludes the collection pages
+/// from range deletions.
 fn place_pages(shard: &ShardShared, changes: &mut Vec<RowChange>) {
     let mut at = 0;
     while let Some(change) = changes.get_mut(at) {
@@ -331,7 +341,8 @@ fn place_pages(shard: &ShardShared, changes: &mut Vec<RowChange>) {
             && pages::is_name(key)
             && shard.allows_pages()
         {
-            // It has the version that another shard gave it.
+            // A restored page keeps the version that another shard gave it, so lower `pages_since`
+            // below that version.
             let below = row.version.saturating_sub(1);
             shard.pages_since.fetch_min(below, std::sync::atomic::Ordering::SeqCst);
         }

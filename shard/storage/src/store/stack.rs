@@ -22,9 +22,10 @@ use crate::range::KeyRange;
 #[derive(Debug)]
 pub(crate) struct Stack {
     pub(crate) active: Arc<Memtable>,
-    /// Frozen and possibly not in a published snapshot yet, newest first.
+    /// Frozen memtables that may not be in a published snapshot yet, newest first.
     pub(crate) frozen: Vec<Arc<Memtable>>,
-    /// The last one merged into redb, if the memory limit allows to keep it.
+    /// The last memtable that was merged into redb, kept as a read cache if the memory limit
+    /// allows.
     pub(crate) merged: Option<Arc<Memtable>>,
 }
 
@@ -48,22 +49,24 @@ pub(crate) struct ShardShared {
     pub(crate) range: KeyRange,
     /// Generation of the rows that these handles read and write.
     pub(crate) generation: u64,
-    /// How often rows were deleted that live on elsewhere.
+    /// Number of times that rows were deleted because they were handed over to another shard.
     pub(crate) evictions: AtomicU64,
     /// See [`Shard::set_pages_since`](super::Shard::set_pages_since); `u64::MAX` stands for `None`.
     pub(crate) pages_since: AtomicU64,
     stack: RwLock<Arc<Stack>>,
     /// After the rows were replaced or removed as a whole: the last snapshot that these memtables belong to.
     last_snapshot: RwLock<Option<Arc<ReadSnapshot>>>,
-    /// Rows in redb as of the last checkpoint.
+    /// Number of rows in redb as of the last checkpoint.
     redb_rows: AtomicU64,
-    /// Per thousand keys that the last checkpoint put (deleted): how many were not (were) in redb.
+    /// From the last checkpoint, in permille: the share of puts whose key was new to redb, and the
+    /// share of deletes whose key was in redb.
     new_puts_permille: AtomicU32,
     hit_deletes_permille: AtomicU32,
 }
 
 impl ShardShared {
-    /// The memtables and the estimates of a shard in this state, with `active` as its only memtable.
+    /// Creates the shared state of a shard with the record `state`, and `active` as its only
+    /// memtable.
     pub(crate) fn new(
         store: Arc<StoreCore>,
         range: KeyRange,
@@ -88,12 +91,13 @@ impl ShardShared {
         }
     }
 
-    /// False if no row is a page. A reader must pin its rows before it asks.
+    /// False if no row of the shard can be a collection page. A reader must pin its rows before it
+    /// calls this.
     pub(crate) fn allows_pages(&self) -> bool {
         self.pages_since.load(Ordering::SeqCst) != u64::MAX
     }
 
-    /// What the row of a key, an alias or a name is kept under.
+    /// Returns the key under which the row of a client key, an alias or a page name is stored.
     #[inline]
     pub(crate) fn stored<'a>(&self, key: &'a [u8]) -> &'a [u8] {
         match pages::has_marker(key) {
@@ -103,7 +107,7 @@ impl ShardShared {
         }
     }
 
-    /// Replaces the stack by one that the writer makes of it.
+    /// Replaces the stack with the result of `change`. For the shard's writer.
     pub(crate) fn replace(&self, change: impl FnOnce(&Stack) -> Stack) {
         let mut stack = self.stack.write();
         *stack = Arc::new(change(&stack));
@@ -114,14 +118,15 @@ impl ShardShared {
         self.stack.read().clone()
     }
 
-    /// Removes a memtable from the stack. A snapshot with its rows must be published.
+    /// Removes a merged memtable from the frozen memtables. A snapshot with its rows must already
+    /// be published.
     pub(crate) fn retire(self: &Arc<Self>, memtable: &Arc<Memtable>) {
         let mut stack = self.stack.write();
         let frozen: Vec<_> =
             stack.frozen.iter().filter(|frozen| !Arc::ptr_eq(frozen, memtable)).cloned().collect();
         assert_eq!(frozen.len() + 1, stack.frozen.len(), "a memtable is retired once");
-        // The memtable merged now may overwrite rows of the one merged before, which is therefore
-        // dropped. An empty one overwrites nothing.
+        // The memtable merged now may overwrite rows of the previously merged memtable, which is
+        // therefore dropped. An empty memtable overwrites nothing.
         let merged = match memtable.is_empty() {
             true => stack.merged.clone(),
             false => Some(memtable.clone()),
@@ -135,7 +140,8 @@ impl ShardShared {
         }
     }
 
-    /// The snapshot under these memtables: the newest, or the last of their generation.
+    /// The snapshot of redb that belongs to these memtables: the newest, or the last of their
+    /// generation.
     pub(crate) fn snapshot(&self) -> Arc<ReadSnapshot> {
         let newest = self.store.redb().snapshot();
         if newest.generation(self.group) == self.generation {
@@ -205,13 +211,15 @@ impl MergedOwner for ShardShared {
 
 impl Drop for ShardShared {
     fn drop(&mut self) {
-        // Memtables that were frozen and never merged: the shard was replaced or the node stops.
+        // Uncount memtables that were frozen and never merged, because the shard was replaced or
+        // the node stops.
         let frozen = self.stack.get_mut().frozen.len();
         self.store.metrics().frozen_memtables.sub(frozen as i64);
     }
 }
 
-/// How many of the keys merged by a checkpoint were already in redb.
+/// Counts of the puts and deletes that a checkpoint merged, and of how many puts were new and how
+/// many deletes found a row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MergeTally {
     pub(crate) puts: u64,

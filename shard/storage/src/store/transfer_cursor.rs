@@ -1,7 +1,8 @@
-//! A scan of a shard for another store: each head is followed by its [pages](crate::pages), under their names.
-//! Keys that look like names come as their aliases.
+//! A scan of a shard for transfer to another store: each collection's head is followed by its
+//! [pages](crate::pages), under their names. Client keys that look like page names are returned as
+//! their aliases.
 //!
-//! Pages are reached only through their head, so those of removed collections never appear.
+//! Pages are reached only through their head, so the pages of removed collections never appear.
 
 use std::sync::Arc;
 
@@ -21,14 +22,14 @@ pub(crate) struct TransferCursor {
     pinned: Vec<PinnedMemtable>,
     redb: Option<Arc<ShardRows>>,
     keys: KeysCursor,
-    /// The key of the last head, and the rest of its pages.
+    /// The key of the last head returned, and a cursor over its remaining pages.
     pages: Option<(Bytes, Cursor)>,
     now_ms: u64,
 }
 
 impl TransferCursor {
-    /// See [`KeysCursor::new`]. Collections with pages that have expired at `now_ms` are left out: some of their pages may be
-    /// removed already.
+    /// See [`KeysCursor::new`]. Paged collections that have expired at `now_ms` are left out: some
+    /// of their pages may already be removed.
     pub(crate) fn new(
         pinned: Vec<PinnedMemtable>,
         redb: Option<Arc<ShardRows>>,
@@ -39,7 +40,8 @@ impl TransferCursor {
         TransferCursor { pinned, redb, keys, pages: None, now_ms }
     }
 
-    /// The next rows are the pages from `first` on of the collection whose head has `key`.
+    /// Makes the cursor return next the pages, from `first` on, of the collection whose head has
+    /// `key`.
     pub(crate) fn enter(&mut self, key: Bytes, first: PageId) {
         let (pinned, range) = (self.pinned.clone(), pages::from(first, false));
         let cursor = Cursor::new(pinned, self.redb.as_ref(), range, false, false, usize::MAX);

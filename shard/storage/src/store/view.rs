@@ -27,21 +27,21 @@ use super::stack::{ShardShared, Stack};
 use crate::pages::{self, PageId};
 use crate::range::KeyRange;
 
-/// A count checks whether it is still needed after this many rows: about every millisecond.
+/// Number of rows after which a count checks whether it was cancelled: about every millisecond.
 const COUNTED_AT_ONCE: usize = 4096;
 
-/// Longest wait of a read for the file to be reopened: slightly more than the longest pause between
-/// two attempts.
+/// Maximum time that a read waits for the file to be reopened: slightly more than the longest pause
+/// between two attempts to reopen it.
 const REOPENING_MAX: Duration = Duration::from_secs(3);
 
-/// Limits and direction of a page.
+/// Limits and direction of one page of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageOptions {
     /// Maximum number of rows. Zero counts as one.
     pub rows_max: usize,
     /// Maximum bytes of keys and values; the first row is returned whatever its size.
     pub bytes_max: usize,
-    /// From the range's end to its start.
+    /// Scan from the range's end to its start.
     pub reverse: bool,
     /// Leave the values empty.
     pub keys_only: bool,
@@ -53,7 +53,7 @@ impl Default for PageOptions {
     }
 }
 
-/// Rows in key order, or in reverse.
+/// One page of a scan: rows in key order, or in reverse.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
     /// Keys and their rows.
@@ -70,7 +70,8 @@ pub struct View {
     snapshot: Arc<ReadSnapshot>,
     /// Rows that are expired at this time are hidden.
     now_ms: u64,
-    /// The active memtable at the version for reads of many rows; `None`: they pin it when they begin.
+    /// For a fixed view, the pin of the active memtable. `None`: reads of many rows pin it when
+    /// they begin.
     fixed: Option<PinnedMemtable>,
     evictions: u64,
 }
@@ -80,17 +81,18 @@ impl View {
         View::load_around(shard, || {})
     }
 
-    /// Loads a view; `between` runs between the two loads, for tests.
+    /// Loads a view. For tests, `between` runs between loading the memtable stack and loading the
+    /// snapshot.
     fn load_around(shard: &Arc<ShardShared>, mut between: impl FnMut()) -> View {
         loop {
-            // The order matters: a memtable leaves the stack only after a snapshot with its rows
-            // has been published.
+            // Load the stack before the snapshot: a memtable leaves the stack only after a snapshot
+            // with its rows has been published.
             let stack = shard.stack();
             between();
             let snapshot = shard.snapshot();
-            // In between, memtables newer than the whole stack may have been frozen, merged and
-            // published. Their rows together with older ones of the stack could show half a
-            // command.
+            // Retry if the snapshot is newer than the stack. Between the two loads, newer memtables
+            // may have been frozen, merged and published, and their rows mixed with the stack's
+            // older rows could show half a command.
             let fits = snapshot
                 .state(shard.group)
                 .is_none_or(|state| state.version <= stack.active.version());
@@ -102,13 +104,14 @@ impl View {
     }
 
     /// The view as of `now_ms`, in milliseconds since the Unix epoch by the shard's clock: rows
-    /// that expire then or earlier are hidden. Without this no row is.
+    /// that expire then or earlier are hidden. Without this call no row is hidden.
     pub fn at(self, now_ms: u64) -> View {
         View { now_ms, ..self }
     }
 
-    /// The view whose reads see the present version, however late they run. If the store is reopened and
-    /// the shard has changed meanwhile, they fail: see [`View::is_outdated`].
+    /// Fixes the view at the current version: its reads see that version, however late they run. If
+    /// the store is reopened and the shard has changed meanwhile, they fail: see
+    /// [`View::is_outdated`].
     pub fn fixed(self) -> View {
         View { fixed: Some(self.stack.active.pin()), ..self }
     }
@@ -119,12 +122,14 @@ impl View {
         self.fixed.as_ref().is_some_and(|fixed| fixed.version() != present)
     }
 
-    /// True if rows were deleted since the view was taken that live on elsewhere. What was read before this call may lack them.
+    /// True if rows that were handed over to another shard have been deleted since the view was
+    /// taken. Reads before this call may have missed them.
     pub fn has_lost_keys(&self) -> bool {
         self.shard.evictions.load(Ordering::SeqCst) != self.evictions
     }
 
-    /// The visible memtables, newest first, and whether redb is visible. Only the first still changes.
+    /// Pins the visible memtables, newest first, and returns whether redb is visible. Only the
+    /// first memtable still changes.
     fn pinned(&self) -> (Vec<PinnedMemtable>, bool) {
         let (memtables, redb_visible) = self.stack.visible();
         let others =
@@ -173,7 +178,8 @@ impl View {
                 view = view.fixed();
             }
             if view.snapshot.opening() == opening || self.is_outdated() {
-                // An import has replaced the rows, or writes have: the old ones no longer exist.
+                // An import has replaced the rows, or writes have changed those of a fixed view:
+                // the old rows no longer exist.
                 break;
             }
             opening = view.snapshot.opening();
@@ -192,8 +198,8 @@ impl View {
         Ok(found.expect("no values exceed this limit"))
     }
 
-    /// As [`View::get_many`]. `None` if the values have more than `bytes_max` bytes together: no more than that is
-    /// held at a time. With `keys_only` they are left out, and count nothing.
+    /// Like [`View::get_many`], but returns `None` if the values together exceed `bytes_max`; no
+    /// more than that is held in memory. With `keys_only` values are left out and do not count.
     ///
     /// # Errors
     ///
@@ -282,7 +288,7 @@ impl View {
         }
     }
 
-    /// Result of `read` in redb: see [`ReadSnapshot::verified`].
+    /// Runs `read` on redb with protection against damaged pages: see [`ReadSnapshot::verified`].
     fn verified<T>(&self, read: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
         self.snapshot.verified(self.shard.group, self.shard.store.metrics(), read)
     }
@@ -333,8 +339,8 @@ impl View {
         self.count_while(range, || true)
     }
 
-    /// As [`View::count`], but stops when `goes_on`, which is called about every millisecond,
-    /// returns false: the count is too low then.
+    /// Like [`View::count`], but can be cancelled: `goes_on` is called about every millisecond, and
+    /// if it returns false the count stops and is too low.
     ///
     /// # Errors
     ///
@@ -361,8 +367,8 @@ impl View {
         Ok(rows)
     }
 
-    /// Keeps all rows as they are now, whatever is written later. The shard's writer must call this:
-    /// it sees all of its commands, and half of none.
+    /// Pins all rows as they are now, whatever is written later. Must be called by the shard's
+    /// writer, so that the pin includes all commands applied so far, and no partial command.
     pub fn pin_rows(&self) -> PinnedRows {
         let (pinned, redb_visible) = self.pinned();
         let snapshot = redb_visible.then(|| self.snapshot.clone());
@@ -382,7 +388,8 @@ impl View {
         Ok(KeysCursor::new(pinned, redb.as_ref(), range, reverse, keys_only, rows_max))
     }
 
-    /// What a scan reads. The active memtable comes first: its version is that of the scan.
+    /// The pinned memtables and the rows in redb that a scan reads. The active memtable comes
+    /// first: its version is that of the scan.
     fn sources(&self) -> Result<(Vec<PinnedMemtable>, Option<Arc<ShardRows>>), StoreError> {
         let (pinned, redb_visible) = self.pinned();
         let redb = match redb_visible {
@@ -392,8 +399,9 @@ impl View {
         Ok((pinned, redb))
     }
 
-    /// The lowest page of the collections from `collection` on. Adds the keys of earlier releases that lie before it and
-    /// are wanted to `keys`, and gives up when there are `keys_max`.
+    /// Returns the first stored page of the collections numbered `collection` or higher. Client
+    /// keys of earlier releases that lie before that page are added to `keys` if `is_wanted`
+    /// accepts them; the search stops when `keys` has `keys_max`.
     ///
     /// # Errors
     ///
@@ -427,8 +435,9 @@ impl View {
         Ok(page)
     }
 
-    /// The [pages](crate::pages) of a collection from `first` on, and with `goes_on` those of the following ones: as many
-    /// as `options` allow, always forwards. None are left if none are returned.
+    /// Reads the [pages](crate::pages) of a collection from `first` on, and with `goes_on` also the
+    /// pages of the following collections: as many as `options` allow, always forwards. An empty
+    /// result means that no pages are left.
     ///
     /// # Errors
     ///
@@ -554,7 +563,8 @@ mod tests {
         });
     }
 
-    /// A checkpoint that begins and ends between the two loads hides no row.
+    /// A checkpoint that runs completely between loading the stack and loading the snapshot hides
+    /// no row.
     #[test]
     fn a_row_that_moves_to_redb_while_a_view_is_loaded_is_seen() {
         let (store, mut shard) = shard();
@@ -571,7 +581,7 @@ mod tests {
         assert_eq!(view.count(&KeyRange::whole()).unwrap(), 1);
     }
 
-    /// Commands newer than all loaded memtables must not be visible in redb below them.
+    /// A view must not combine its memtables with a snapshot of redb that contains newer commands.
     #[test]
     fn a_snapshot_younger_than_the_memtables_is_not_mixed_with_them() {
         let (store, mut shard) = shard();

@@ -6,7 +6,8 @@ use proptest::prelude::*;
 
 use super::support::*;
 
-/// A small journal of two groups in several batches, proven to its end.
+/// A small journal of two groups in several batches, ending with a marker that proves them all
+/// synced.
 fn small_journal() -> SimFs {
     let fs = SimFs::new(1);
     let (mut journal, _) = open(&fs);
@@ -32,7 +33,7 @@ fn a_flipped_byte_anywhere_serves_nothing_wrong() {
         observed(&journal, &recovery)
     };
     let (mut harmless, mut harmful) = (0, 0);
-    // Every significant byte; of the long padding every 61st.
+    // Flip every significant byte, and every 61st byte of long padding.
     let padding = |at: u64| {
         let at = at as usize;
         content[at.saturating_sub(60)..(at + 60).min(content.len())].iter().all(|byte| *byte == 0)
@@ -57,7 +58,7 @@ fn a_flipped_byte_anywhere_serves_nothing_wrong() {
                 assert_eq!(&group, wanted, "byte {at}: {id} was not damaged");
                 continue;
             }
-            // The remaining data of a suspect is correct.
+            // The remaining data of a suspect group is correct.
             assert!(group.birth == wanted.birth || group.birth.is_empty());
             assert!(group.state == wanted.state || group.state.is_none());
             for index in group.base.0 + 1..=group.last() {
@@ -178,7 +179,7 @@ proptest! {
         let _ = open(&fs);
     }
 
-    /// Headers with valid checksums but hostile fields.
+    /// Headers with valid checksums but hostile field values cause no panic.
     #[test]
     fn forged_headers_never_panic(
         fields in prop::collection::vec((0usize..14, prop::sample::select(vec![

@@ -30,12 +30,13 @@ fn written() -> (SimFs, Model) {
     (fs, model)
 }
 
-/// Only the end of a log may be missing, and only of a suspect group.
+/// Checks that every group matches the model, except that a suspect group may lack the end of its
+/// log.
 fn assert_right_or_suspect(found: &Model, model: &Model, place: &str) {
     for (id, group) in found {
         let Some(expected) = model.get(id) else {
-            // The death record of the third group is lost with others: the group exists again, and
-            // must be suspect.
+            // The `Death` record of the third group was lost, together with others: the group
+            // exists again, and must be suspect.
             assert!(group.suspect, "{place}: {id} exists again");
             continue;
         };
@@ -46,7 +47,8 @@ fn assert_right_or_suspect(found: &Model, model: &Model, place: &str) {
         for (entry, index) in group.entries.iter().zip(group.base.0 + 1..) {
             let wanted = index.checked_sub(expected.base.0 + 1);
             let wanted = wanted.and_then(|position| expected.entries.get(position as usize));
-            // Below the true base, or overwritten since: old entries, but not invented ones.
+            // Entries that were compacted or overwritten may reappear, but entries are never
+            // invented.
             let old = format!("{}/{index}/1", id.0);
             let is_old = &entry.1[..] == old.as_bytes();
             assert!(wanted == Some(entry) || is_old, "{place}: {id} has {entry:?}");
@@ -54,7 +56,7 @@ fn assert_right_or_suspect(found: &Model, model: &Model, place: &str) {
     }
 }
 
-/// Number of outcomes of each kind.
+/// Number of flipped bytes, and of those that lost data.
 #[derive(Debug, Default)]
 struct Counts {
     flips: usize,
@@ -95,7 +97,8 @@ fn check_damaged(
     is_harmed
 }
 
-/// Damages each byte in turn with each mask; of padding every sixteenth byte, with the first mask.
+/// Damages each byte in turn with each mask. Of padding, only every sixteenth byte is damaged, with
+/// the first mask.
 fn flip_all(fs: &SimFs, model: &Model, masks: &[u8]) -> Counts {
     let files: Vec<(PathBuf, Vec<u8>)> = segment_paths(fs)
         .into_iter()
@@ -125,8 +128,8 @@ fn every_flipped_byte_harms_only_its_group() {
     assert!(counts.harmful > 200 && counts.flips > 5_000, "{counts:?}");
 }
 
-/// A journal with freed and recycled segments and rewritten records: of a slow group, a suspect
-/// one, and a removed one.
+/// A journal with freed and recycled segments, and with rewritten records of a slow group, a
+/// suspect group and a removed group.
 fn recycled() -> (SimFs, Model) {
     let fs = SimFs::new(1);
     let (mut journal, _) = open(&fs);
@@ -200,7 +203,8 @@ fn an_inspection_agrees_with_recovery_and_changes_nothing() {
         let seen = found.groups.iter().map(|(id, group)| (id, group.recovered.suspect));
         assert!(seen.eq(recovery.groups.iter().map(|(id, group)| (id, group.suspect))));
     }
-    // The last batch with records is not proven and is truncated, which does not count as damage.
+    // Nothing proves that the last batch with records was synced, so it is truncated as a torn
+    // tail, which does not count as damage.
     let (fs, _) = written();
     let (_, marker, _) = offsets[offsets.len() - 1];
     let (_, last, _) = offsets[offsets.len() - 2];

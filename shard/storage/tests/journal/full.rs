@@ -105,7 +105,7 @@ fn space_that_ends_at_any_step_and_returns_loses_and_doubles_nothing() {
             let (journal, recovery) = open(&fs);
             assert_eq!(recovery.corrupt, [], "step {step}, crash {crash}");
             let found = observed(&journal, &recovery);
-            // The held round survives as a whole, or not at all.
+            // The round that waited for space survives as a whole, or not at all.
             assert!(found == durable || crash && found == model, "step {step}: {found:?}");
         }
     }
@@ -136,7 +136,7 @@ fn the_reserve_takes_what_the_disk_has_no_space_for() {
     };
     assert!(matches!(&error, JournalError::Full { dir: full, .. } if *full == dir()), "{error}");
     assert!(warned_at.unwrap() + 18 < index, "warned at {warned_at:?}, full at {index}");
-    // Earlier there was room for a compaction; now there is none.
+    // The reserve had space for a log compaction; now it is used up.
     assert!(is_full(&journal.sync()));
     fs.set_capacity_bytes(None);
     journal.sync().unwrap();
@@ -174,8 +174,8 @@ fn freed_segments_are_usable_on_a_full_disk() {
     let (mut journal, _) = open(&fs);
     commit(&mut journal, &[birth(1)]);
     fs.set_capacity_bytes(Some(fs.used_bytes() + (64 << 10)));
-    // Two segments are full up to the last block for records; announcing that the first is free
-    // needs a batch.
+    // Fill two segments up to their last block for records. Announcing that the first is free then
+    // needs another batch.
     let mut index = 0;
     while journal.stats().bytes_written < 29 * 4096 {
         index += 1;
@@ -218,7 +218,7 @@ fn a_reserve_can_be_deleted_and_recreated() {
     assert!(fs.list(&dir()).unwrap().contains(&"reserve".to_string()));
 }
 
-/// The first start uses the reserve, later ones the unused space that the previous start had
+/// The first start uses the reserve; later starts use the unused space that the previous start had
 /// allocated.
 #[test]
 fn a_journal_opens_on_a_full_disk_again_and_again() {
@@ -245,7 +245,7 @@ fn a_journal_opens_on_a_full_disk_again_and_again() {
     }
 }
 
-/// Space behind the log is released, but not a torn batch that proves earlier syncs.
+/// Space after the end of the log is released, but a torn batch that proves earlier syncs is kept.
 #[test]
 fn releasing_space_keeps_proofs_of_syncs() {
     for step in 0..60 {

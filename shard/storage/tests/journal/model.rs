@@ -21,12 +21,12 @@ impl History {
         self.versions.last().unwrap()
     }
 
-    /// All rounds so far are durable.
+    /// Records that all rounds so far are durable.
     fn synced(&mut self) {
         self.versions.drain(..self.versions.len() - 1);
     }
 
-    /// The recovered state must be one of the versions; it is durable now.
+    /// Checks that the recovered state is one of the versions, and records it as durable.
     fn recovered(&mut self, seed: u64, journal: &Journal, recovery: &Recovery) {
         assert_eq!(recovery.corrupt, [], "seed {seed}");
         let found = observed(journal, recovery);
@@ -54,7 +54,8 @@ fn random_write(random: &mut StdRng, model: &Model, ticket: u64) -> Write {
         2..=24 => {
             let last = group.last();
             let index = random.random_range(group.base.0..=last + 2);
-            // Usually the entry's own term; sometimes a snapshot of another history.
+            // Usually compact with the entry's own term; sometimes with another term, as for a
+            // snapshot of a diverged log.
             let other = random.random_range(1..=6);
             let term = match group.term_at(index) {
                 Some(term) if random.random_bool(0.9) => term,

@@ -13,19 +13,20 @@ use parking_lot::Mutex;
 
 use super::support::*;
 
-/// Group 1 dies and is born again; group 2 rarely writes, so that its records are copied forward.
+/// Group 1 is repeatedly removed and created again; group 2 rarely writes, so that its records are
+/// copied forward.
 const RESTLESS: u64 = 1;
 const QUIET: u64 = 2;
 
-/// Entries that show which life of the group wrote them.
+/// Entries whose payloads show which incarnation (`life`) of the group wrote them.
 fn append_in(life: u64, from: u64, to: u64, bytes: usize) -> Change {
     let payload = |index: u64| format!("life {life}, index {index}").repeat(1 + bytes / 16);
     let entries = (from..=to).map(|index| entry(index, life, payload(index).as_bytes())).collect();
     Change::Append { state: Some(Bytes::from(format!("state {life}/{to}"))), entries }
 }
 
-/// Rounds in which group 1 lives `lives` times. Some lives end with much in the log, some after a
-/// compaction, some at once.
+/// Rounds in which group 1 is created and removed `lives` times. Some incarnations end with a long
+/// log, some after a compaction, some at once.
 fn rounds(lives: u64) -> Vec<Vec<Write>> {
     let born = |life: u64| Change::Birth { meta: Bytes::from(format!("born {life}")) };
     let mut rounds = vec![vec![birth(QUIET), append(QUIET, 1, 1, 3), state(QUIET, "quiet")]];
@@ -39,7 +40,7 @@ fn rounds(lives: u64) -> Vec<Vec<Write>> {
         }
         changes.push(vec![Change::Death]);
         if life % 4 == 0 {
-            // Death and birth in one round.
+            // Creation and removal in one round.
             changes.push(vec![born(life + 1000), Change::Death]);
         }
         let ticketed = |changes: Vec<Change>| -> Vec<Write> {
@@ -64,8 +65,9 @@ fn versions(rounds: &[Vec<Write>]) -> Vec<Model> {
     versions
 }
 
-/// The power fails at every operation of the disk in turn. The recovered state is that after the
-/// last durable round, or one that was being written: never a mixture of two lives.
+/// The power fails at every disk operation in turn. The recovered state is the state after the last
+/// durable round or after a round that was being written, never a mixture of two incarnations of
+/// the group.
 #[test]
 fn after_a_crash_a_group_has_the_state_of_one_life() {
     let rounds = rounds(24);
@@ -122,8 +124,8 @@ impl Completion for Lane {
     fn failed(&self, _: &JournalError) {}
 }
 
-/// Large writes take rounds of their own, which small ones of other groups overtake. A death waits
-/// for all that its group submitted before.
+/// Large writes get rounds of their own, which small writes of other groups overtake. A group's
+/// removal waits for all writes that the group submitted before.
 #[test]
 fn the_report_of_a_death_proves_that_all_earlier_ones_were_sent() {
     let versions_and_rounds = |rounds: Vec<Vec<Write>>| (versions(&rounds), rounds);
@@ -157,7 +159,8 @@ fn the_report_of_a_death_proves_that_all_earlier_ones_were_sent() {
         }
     }
 
-    // With a large write before it, in a queue of its own.
+    // The same with a large write before the removal, which waits in the separate queue for large
+    // writes.
     rounds = vec![
         vec![birth(1), birth(2)],
         vec![write(1, 1, append_in(1, 1, 20, 30_000))],
@@ -178,7 +181,7 @@ fn the_report_of_a_death_proves_that_all_earlier_ones_were_sent() {
     assert_eq!(Some(&observed(&journal, &recovery)), self::versions(&rounds).last());
 }
 
-/// A journal in which group 1 lives twice, a round a batch, and its expected content.
+/// A journal in which group 1 is created twice, with one batch per round, and its expected content.
 fn two_lives(ends_dead: bool) -> (SimFs, Model) {
     let fs = SimFs::new(1);
     let (mut journal, _) = open(&fs);
@@ -199,7 +202,7 @@ fn two_lives(ends_dead: bool) -> (SimFs, Model) {
 }
 
 /// Each batch is lost in turn. The group has its own content, or is suspect: the loss of its second
-/// birth must not make it look dead, or it would forget its vote.
+/// `Birth` record must not make it look removed, or it would forget its vote.
 #[test]
 fn damage_turns_no_life_into_another() {
     for ends_dead in [false, true] {
@@ -227,7 +230,7 @@ fn damage_turns_no_life_into_another() {
                 fs.crash();
             }
         }
-        // Batch 0 begins the boot. Losses before the second birth do not matter.
+        // Batch 0 is written on opening. Losses before the group's second creation do not matter.
         let harmful: &[i32] = if ends_dead { &[7, 7] } else { &[4, 4, 5, 5, 6, 6] };
         assert_eq!(suspects, harmful, "ends dead: {ends_dead}");
     }

@@ -53,7 +53,8 @@ fn everything_behind_a_hole_in_the_tail_is_truncated_too() {
     assert_eq!(recovery.groups.keys().collect::<Vec<_>>(), [&GroupId(1)]);
     assert_eq!(recovery.groups[&GroupId(1)].last_index, 3);
 
-    // The truncated tail stays truncated, although its sequences are now below the synced one.
+    // The truncated tail stays truncated, although its sequence numbers are now below the synced
+    // one.
     let (mut journal, recovery) = open(&fs);
     assert_eq!((recovery.corrupt.len(), recovery.groups.len()), (0, 1));
     commit(&mut journal, &[append(1, 2, 4, 4)]);
@@ -65,7 +66,7 @@ fn everything_behind_a_hole_in_the_tail_is_truncated_too() {
 fn a_damaged_batch_that_was_proven_is_corruption() {
     let fs = SimFs::new(1);
     three_groups(&fs);
-    // The batch of group 2; the one of group 3 proves that it was synced.
+    // Damage the batch of group 2; the batch of group 3 proves that it was synced.
     flip_batch(&fs, 0, 2);
     let (_, recovery) = open(&fs);
     assert_eq!(recovery.corrupt.len(), 1);
@@ -139,17 +140,19 @@ fn what_recovery_kept_is_rewritten_and_synced_before_it_returns() {
         let (mut journal, _) = open(&fs);
         commit(&mut journal, &[birth(1), append(1, 1, 1, 3)]);
         journal.write(&[append(1, 1, 4, 6), state(1, "unsynced")]).unwrap();
-        // The process dies, its pages stay: recovery reads them although they were never synced.
+        // The process dies but the page cache survives: recovery reads pages that were never
+        // synced.
         fs.kill();
         let (_, recovery) = open(&fs);
         assert_eq!(recovery.groups[&GroupId(1)].last_index, 6);
-        // By now the replica may have acknowledged them. The power fails.
+        // By now the replica may have acknowledged the recovered entries. The power fails.
         fs.crash();
         let (_, recovery) = open(&fs);
         assert_eq!(recovery.groups[&GroupId(1)].last_index, 6, "seed {seed}");
         assert_eq!(recovery.groups[&GroupId(1)].state.as_deref(), Some(&b"unsynced"[..]));
 
-        // Without the second opening the power failure may lose them, so the test is meaningful.
+        // Control: without the second opening, the power failure may lose the unsynced entries, so
+        // the test is meaningful.
         let fs = SimFs::new(seed);
         let (mut journal, _) = open(&fs);
         commit(&mut journal, &[birth(1), append(1, 1, 1, 3)]);
@@ -218,7 +221,7 @@ fn suspicion_is_durable() {
     fs.crash();
     let (mut journal, recovery) = open(&fs);
     assert_eq!(suspects(&recovery), [1, 3]);
-    // Only removing the group ends it, or an operator.
+    // Only removing the group, or an operator, clears the suspect mark.
     commit(&mut journal, &[write(1, 0, Change::Death), birth(1), append(1, 1, 1, 1)]);
     fs.crash();
     let (_, recovery) = open(&fs);
@@ -235,7 +238,7 @@ fn an_operator_can_lift_marks_but_no_damage() {
     }
     commit(&mut journal, &[write(1, 0, Change::Suspect), write(2, 0, Change::Suspect)]);
     drop(journal);
-    // The first batch with records of group 2.
+    // Damage the first batch with records of group 2.
     flip_batch(&fs, 0, 2);
     let lifting = || {
         let options = JournalOptions { lift_marks: true, ..options() };
@@ -265,14 +268,14 @@ fn no_operator_lifts_the_mark_of_a_real_loss() {
     for group in 1..=3 {
         commit(&mut journal, &[birth(group), append(group, 1, 1, 3)]);
     }
-    // Group 2 had been marked before it lost something.
+    // Group 2 is marked as suspect before it loses data.
     commit(&mut journal, &[write(2, 0, Change::Suspect), write(3, 0, Change::Lost)]);
     commit(&mut journal, &[append(1, 1, 4, 4)]);
     drop(journal);
     let path = segment_paths(&fs)[0].clone();
     let found = batches(&fs, &path);
     let flip = || {
-        // The first batches with records of groups 1 and 2.
+        // Damage the first batches with records of groups 1 and 2.
         for (_, offset, length) in &found[1..3] {
             fs.flip(&path, *offset, 0xff).unwrap();
             fs.flip(&path, offset + length - 1, 0xff).unwrap();
@@ -283,7 +286,7 @@ fn no_operator_lifts_the_mark_of_a_real_loss() {
         recovery.groups.iter().filter(|(_, it)| it.suspect).map(|(group, _)| group.0).collect()
     };
     assert_eq!(suspects(&open(&fs).1), [1, 2, 3]);
-    // The damage is gone from the files, as after their records were rewritten.
+    // Undo the damage, as if the damaged segments had been freed since.
     flip();
     let options = JournalOptions { lift_marks: true, ..options() };
     let (_, recovery) = Journal::open(Arc::new(fs.clone()), dir(), options).unwrap();
@@ -347,8 +350,9 @@ fn with_both_directories_lost_only_an_unbroken_chain_clears_a_group() {
     commit(&mut journal, &all);
     // The batch that will be lost: groups 1 and 2.
     commit(&mut journal, &[append(1, 1, 1, 1), append(2, 1, 1, 1)]);
-    // After it: group 1 again, whose chain of records leads into the gap; group 3, whose chain
-    // skips it. Group 4 writes nothing more, so it cannot prove that nothing is missing.
+    // After the lost batch: group 1 again, whose chain of records leads into the gap, and group 3,
+    // whose chain skips it. Group 4 writes nothing more, so it cannot prove that nothing is
+    // missing.
     commit(&mut journal, &[append(1, 1, 2, 2), append(3, 1, 1, 1)]);
     journal.prove().unwrap();
     drop(journal);
@@ -407,7 +411,7 @@ fn the_loss_of_everything_from_the_first_boots_is_reported() {
     assert!(!recovery.groups.contains_key(&GroupId(2)), "no entries are left");
     assert_eq!(recovery.corrupt.len(), 1, "{:?}", recovery.corrupt);
     assert!(recovery.corrupt[0].harmful && recovery.corrupt[0].segment.is_none());
-    // It is reported once: from now on the log begins after it.
+    // The loss is reported only once: from now on the log begins after it.
     let (_, again) = open(&fs);
     assert!(again.corrupt.is_empty() && again.groups[&GroupId(1)].suspect);
 }
@@ -464,7 +468,7 @@ fn an_entry_that_fits_no_segment_is_refused_and_nothing_is_written() {
     let fs = SimFs::new(1);
     let (mut journal, _) = open(&fs);
     commit(&mut journal, &[birth(1)]);
-    // The pages of the payload are never touched.
+    // The huge payload costs no memory, because its pages are never touched.
     let payload = vec![0; SEGMENT_BYTES_MAX as usize].into();
     let entries = vec![LogEntry { index: 1, term: 1, payload }];
     let refused =
@@ -481,7 +485,7 @@ fn an_entry_longer_than_a_segment_lengthens_the_next_ones() {
     let fs = SimFs::new(1);
     let (mut journal, _) = open(&fs);
     commit(&mut journal, &[birth(1)]);
-    // Spare, prepared and freed segments of the usual length are there.
+    // First create spare, preallocated and freed segments of the usual length.
     for index in 1..200 {
         commit(&mut journal, &[append(1, 1, index, index)]);
         commit(&mut journal, &[compact(1, index, 1)]);

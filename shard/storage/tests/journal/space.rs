@@ -8,7 +8,7 @@ use flotilla_storage::sim::SimFs;
 
 use super::support::*;
 
-/// Appends to a busy group and compacts its log, until `segments` more segments are full.
+/// Commits `batches` rounds, each of which appends to a busy group and compacts its log.
 fn fill(journal: &mut Journal, group: u64, index: &mut u64, batches: u64) {
     for _ in 0..batches {
         *index += 1;
@@ -45,8 +45,8 @@ fn a_slow_group_does_not_pin_the_disk() {
 
 #[test]
 fn a_copy_never_supersedes_what_is_newer() {
-    // A long log in an old segment is rewritten in small steps while the group continues: its tail
-    // is replaced, its state too, and its base moves, at every point of the rewriting.
+    // A long log in an old segment is rewritten in small steps while the group keeps writing. At
+    // every point of the rewrite, the group replaces its tail or its state, or compacts its log.
     for steps in 0..12 {
         for kind in 0..4 {
             let fs = SimFs::new(steps);
@@ -104,7 +104,7 @@ fn freed_files_are_recycled_and_spares_are_bounded() {
         let stats = journal.stats();
         // With more than three segments, the oldest is rewritten.
         assert!(stats.segments <= 4, "{stats:?}");
-        // Segments, two spares, and the next one.
+        // At most four segments in use, two spares, and the next segment.
         assert!(fs.used_bytes() <= 7 * (64 << 10), "{}", fs.used_bytes());
         assert_eq!(fs.used_bytes(), stats.disk_bytes);
     }
@@ -149,11 +149,12 @@ fn nothing_is_freed_before_the_superseding_record_is_durable() {
         for index in 1..=60 {
             commit(&mut journal, &[append(1, 1, index, index)]);
         }
-        // Filling with zeros syncs the file as well: it must not happen in between.
+        // Pre-fill with zeros now: that also syncs the file, which must not happen between the next
+        // writes.
         journal.maintain().unwrap();
-        // All records in the old segments are dead, but that is not synced. If the segments were
-        // freed now, the last batch could announce it and survive alone, without the death record
-        // before it.
+        // All records in the old segments are dead, but the `Death` record that makes them so is
+        // not synced. If the segments were freed now, the last batch could announce that and
+        // survive alone, without the `Death` record before it.
         journal.write(&[write(1, 0, Change::Death)]).unwrap();
         let death = segment_paths(&fs)
             .into_iter()
@@ -166,7 +167,7 @@ fn nothing_is_freed_before_the_superseding_record_is_durable() {
         journal.maintain().unwrap();
         journal.write(&[birth(2)]).unwrap();
         fs.crash();
-        // A death record has no payload: each end of its batch contains all of it.
+        // A `Death` record has no payload, so either end of its batch contains all of it.
         let left = block(&fs);
         let death_survived = left[..512] == written[..512] || left[3584..] == written[3584..];
         let (journal, recovery) = open(&fs);

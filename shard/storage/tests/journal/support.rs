@@ -47,7 +47,8 @@ pub fn segment_paths(fs: &SimFs) -> Vec<PathBuf> {
     names.iter().filter(|name| name.ends_with(".segment")).map(|name| dir().join(name)).collect()
 }
 
-/// Sequence, offset and length of the batches whose header has the right magic, in one segment.
+/// Sequence number, offset and length of each batch in one segment whose header has the right
+/// magic.
 pub fn batches(fs: &SimFs, path: &Path) -> Vec<(u64, u64, u64)> {
     let content = fs.content(path).unwrap();
     let number = |at: usize, len: usize| {

@@ -1,4 +1,4 @@
-//! Order of reports, one report per lane and sync, failure, shutdown.
+//! The journal thread: order of reports, one report per lane and sync, failure, shutdown.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -90,7 +90,7 @@ fn what_gathers_during_a_sync_shares_the_next_one() {
     let (handle, thread, lanes) = start(&fs, 2);
     fs.stall();
     handle.submit(0, vec![ticketed(0, birth(1))]);
-    // Wait until the thread syncs that round: only the thread writes.
+    // Wait until the thread has written that round and is blocked in its sync.
     eventually("the thread has written the first batch", || {
         fs.content(&segment_paths(&fs)[0]).unwrap()[4096..4100] != [0; 4]
     });

@@ -1,4 +1,5 @@
-//! A file of deleted rows shrinks while the store is in use, in steps between which other work goes on.
+//! Online compaction: a file of mostly deleted rows shrinks while the store is in use, in steps
+//! between which other work continues.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -156,7 +157,7 @@ impl Scene {
         let (disk, watch) = (Disk::default(), Arc::<Watch>::default());
         let file = Box::new(Watched(disk.clone(), watch.clone()));
         let (store, _) = Store::open_file(file, options(), StoreMetrics::new()).unwrap();
-        // The creation of the file is no compaction.
+        // Reset the counters: creating the file does not count as a compaction.
         [&watch.copies, &watch.swaps].iter().for_each(|count| count.store(0, Relaxed));
         let shards = emptied(&store, uses_levels);
         let (handle, work) = Checkpointer::without_thread(store.clone(), vec![Arc::new(Lane)]);
@@ -167,7 +168,8 @@ impl Scene {
         *self.watch.action.lock().unwrap() = Some((moment, Box::new(action)));
     }
 
-    /// Does all work; returns how many copies were begun until now, and how many were used.
+    /// Runs all pending work. Returns how many copies were begun so far, and how many replaced the
+    /// file.
     fn run(&mut self) -> (u64, u64) {
         assert!((0..1000).any(|_| self.work.turn() == NextTurn::WhenAsked), "the work ends");
         assert_eq!(self.disk.sibling_len(), None, "no copy is left");
@@ -254,7 +256,7 @@ fn checkpoints_between_all_steps_neither_wait_for_the_copy_nor_are_missing_in_it
     scene.check_durable();
 }
 
-/// More keys than the copy may remember.
+/// Changes more keys than the copy can track within its memory limit.
 #[test]
 fn a_table_with_many_changes_in_place_is_copied_again() {
     let mut scene = Scene::without_levels();
@@ -269,7 +271,7 @@ fn a_table_with_many_changes_in_place_is_copied_again() {
     scene.check_durable();
 }
 
-/// Changes in place, new tables, new levels and their merges.
+/// Random changes that cause in-place updates, new tables, new levels and their merges.
 fn random_changes(rng: &mut StdRng) -> Command {
     let count = if rng.random_range(0..8) == 0 { 40 } else { rng.random_range(1..6) };
     let change = |_| {
@@ -283,7 +285,7 @@ fn random_changes(rng: &mut StdRng) -> Command {
     Command::Changes((0..count).map(change).collect())
 }
 
-/// A copy that lacked a change would differ from the totals, and not be used.
+/// A copy that missed a change would not match the totals, and would not be used.
 #[test]
 fn a_copy_follows_random_changes() {
     for seed in 0..18 {
@@ -556,7 +558,7 @@ fn a_real_file_shrinks_under_its_readers_and_can_be_opened_again_while_they_exis
     shards.iter_mut().for_each(|shard| shard.recover(&again, &states));
 }
 
-/// The requests come more often than the delay before a compaction is long.
+/// Checkpoint requests arrive at intervals shorter than the delay before a compaction.
 #[test]
 fn a_real_file_shrinks_although_checkpoints_never_cease() {
     let dir = tempfile::tempdir().unwrap();
@@ -587,7 +589,7 @@ fn damage_of_the_copy_ends_only_the_copy() {
         let mut scene = Scene::without_levels();
         scene.copy(3);
         let copy = scene.disk.sibling().unwrap();
-        // The first byte of a page of a tree is its kind.
+        // The first byte of a B-tree page is its kind.
         let pages = (0..copy.len()).step_by(PAGE_BYTES).skip(2);
         for page in pages.filter(|page| matches!(copy.bytes(*page, 1)[..], [1 | 2])) {
             copy.flip(page + damaged, 0xff);

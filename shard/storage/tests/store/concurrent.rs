@@ -15,8 +15,8 @@ use crate::store::disk::Disk;
 use crate::store::support::{GROUP, metric, open, put};
 
 const COMMANDS: u64 = 2_000;
-/// Keys that every command writes, all with the same value: more than a scan reads under one hold
-/// of a memtable's lock.
+/// Number of keys that every command writes, all with the same value: more than a scan reads per
+/// acquisition of a memtable's lock.
 const TWINS: u64 = 300;
 
 #[derive(Default)]
@@ -134,8 +134,8 @@ fn readers_miss_nothing_and_see_no_half_command() {
     assert_eq!(shard.keys_estimate(), COMMANDS + TWINS + 1);
 }
 
-/// Two lanes, many shards: all queued memtables go into one commit, and each lane is notified of
-/// its own.
+/// Two lanes, many shards: all queued memtables go into one commit, and each lane is notified only
+/// about its own shards.
 #[test]
 fn each_lane_is_notified_about_its_own_shards() {
     struct Recorder(crossbeam_channel::Sender<Checkpointed>);
@@ -178,7 +178,7 @@ fn each_lane_is_notified_about_its_own_shards() {
 }
 
 /// The rows merged last are still read from memory, as long as the limit allows, and never hide
-/// later ones.
+/// newer rows.
 #[test]
 fn merged_memtables_answer_reads_within_their_limit() {
     let (store, _) = open(&Disk::default()).unwrap();

@@ -71,7 +71,7 @@ fn live(seed: u64, uses_levels: bool) {
             }
         }
 
-        // A new process: only the disk and the logs are left.
+        // Simulate a restart: only the disk and the logs are left.
         let elsewhere = open(&Disk::default()).unwrap().0;
         for shard in &mut shards {
             shard.shard = elsewhere.create_shard(shard.group, KeyRange::whole(), Bytes::new());
@@ -110,7 +110,7 @@ fn after_a_power_loss_applied_index_and_rows_agree() {
 fn cut_at_every_operation(before: &Disk, open: Opening, check: impl Fn(&Disk, u64)) {
     let mut rng = StdRng::seed_from_u64(7);
     for operations in 0.. {
-        // Each time another part of the unsynced data survives.
+        // Each time, a different part of the unsynced data survives.
         for _ in 0..8 {
             let disk = before.fork();
             disk.power_off_after(operations);
@@ -165,8 +165,8 @@ fn a_start_that_is_cut_short_overwrites_no_store() {
     assert_eq!(missing.len(), 0, "nothing takes its place before somebody was asked");
 }
 
-/// A compaction is interrupted: the file is complete afterwards, no page seems damaged, and no copy is
-/// left.
+/// A compaction is interrupted: the file is complete afterwards, no page seems damaged, and no copy
+/// is left.
 #[test]
 fn a_compaction_that_is_cut_short_leaves_a_sound_file() {
     const ROWS: u32 = 400;

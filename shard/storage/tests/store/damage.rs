@@ -40,8 +40,8 @@ fn whole() -> PageOptions {
     PageOptions { rows_max: usize::MAX, bytes_max: usize::MAX, ..PageOptions::default() }
 }
 
-/// Reads all rows of every shard; returns the shards with an error, and those that miss rows
-/// without one.
+/// Reads all rows of every shard. Returns the shards that gave an error, and the shards that
+/// silently lack rows.
 fn read_all(store: &Store, what: &str) -> (Vec<u64>, Vec<u64>) {
     let (mut hurt, mut silent) = (Vec::new(), Vec::new());
     for group in 1..=GROUPS {
@@ -142,7 +142,7 @@ fn a_shard_with_a_damaged_record_is_left_out_until_an_import_heals_it() {
     assert_eq!(hurt.view().get(b"new").unwrap().unwrap().value, "new", "memory still serves");
     drop(frozen);
 
-    // After a restart in between it must not count as an empty shard.
+    // After a restart the damaged shard must not count as an empty shard.
     drop((store, hurt, sound));
     let (store, _) = open(&disk).unwrap();
     assert_eq!(store.damaged().len(), 1);
@@ -172,7 +172,8 @@ fn a_shard_with_a_damaged_record_is_left_out_until_an_import_heals_it() {
     );
 }
 
-/// For the last copy: abandoning a damaged shard makes it a new one permanently.
+/// For a node with the only copy: abandoning a damaged shard permanently replaces it with a new,
+/// empty shard.
 #[test]
 fn an_abandoned_shard_is_a_new_one() {
     let disk = filled();
@@ -222,7 +223,7 @@ fn a_checkpoint_over_a_damaged_row_says_whose_it_is() {
     assert!(export.next(1 << 20).is_err(), "damage does not travel");
 }
 
-/// The damage hits a row's own checksum, and the row is overwritten: the shard is sound again.
+/// The damage hits a row's own checksum. Once the row is overwritten, the shard is intact again.
 #[test]
 fn overwriting_a_damaged_row_makes_the_shard_sound() {
     let disk = filled();

@@ -32,17 +32,18 @@ struct State {
     failing_syncs: u32,
     skipped_syncs: u32,
     full: bool,
-    /// If space is counted: the blocks that were written, and how many the disk has.
+    /// If space is counted: the blocks that were written, and the disk's capacity in blocks.
     blocks: Option<(BTreeSet<usize>, usize)>,
-    /// Full, and needs free space for overwriting too.
+    /// The disk is full and copy-on-write: even overwriting fails.
     has_no_block: bool,
     /// Number of operations until the power is lost; every later one fails.
     power_left: Option<u64>,
-    /// Power cycle; backends of earlier ones fail.
+    /// Number of the current power cycle; backends from earlier cycles fail.
     boot: u64,
     /// A new file that may replace this one.
     beside: Option<Disk>,
-    /// Gets the content when the file is replaced: its open backends go on with that.
+    /// Receives the old content when the file is replaced, so that its open backends continue to
+    /// use that content.
     unnamed: Arc<OnceLock<Disk>>,
     /// Replaced files that were kept.
     kept: Vec<Vec<u8>>,
@@ -98,14 +99,14 @@ impl Disk {
         self.state().full = full;
     }
 
-    /// Counts space from now on, of which this much is left. A file beside this one takes none.
+    /// Starts counting space, with `bytes` left free. A new file beside this one takes no space.
     pub fn leave_free(&self, bytes: u64) {
         let mut state = self.state();
         let (taken, all) = state.blocks.get_or_insert_default();
         *all = taken.len() + bytes as usize / BLOCK_BYTES;
     }
 
-    /// A full disk that never overwrites in place: it refuses all writes.
+    /// Simulates a full copy-on-write disk, which refuses all writes, even overwrites.
     pub fn set_without_a_block(&self, full: bool) {
         let mut state = self.state();
         (state.full, state.has_no_block) = (full, full);
@@ -275,7 +276,7 @@ impl StoreFile for Disk {
     }
 }
 
-/// `Vec::resize` writes byte by byte where it is not optimized.
+/// Resizes `image`. Avoids `Vec::resize`, which writes byte by byte in unoptimized builds.
 fn set_len(image: &mut Vec<u8>, len: usize) {
     image.truncate(len);
     image.append(&mut vec![0; len - image.len()]);

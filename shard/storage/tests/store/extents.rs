@@ -1,4 +1,5 @@
-//! Tables are created and dropped with the extents that name them; their numbers are never reused.
+//! Tables are created and dropped with the extents that refer to them; their numbers are never
+//! reused.
 
 use bytes::Bytes;
 use flotilla_storage::store::{Pages, ShardState, Store, TableId};
@@ -76,7 +77,7 @@ fn clearing_a_shard_reclaims_its_tables() {
     checkpoint(&store, &mut modelled);
     assert!(modelled.rows.is_empty());
 
-    // Deleting and refilling it repeatedly does not make the file grow.
+    // Clearing and refilling the shard repeatedly does not make the file grow.
     for round in 0..10 {
         modelled.apply(rows(0..5000, &"y".repeat(500)));
         modelled.apply(Command::Clear);

@@ -46,7 +46,7 @@ fn a_failed_sync_is_an_unknown_outcome_that_reopening_resolves() {
             assert_eq!(modelled.shard.frozen_count(), 0);
             modelled.check();
             if failing < 2 {
-                // A commit syncs twice: later failures hit no operation.
+                // A commit syncs twice, so only a failure of the first two syncs affects it.
                 assert!(metric(&store, "flotilla_store_reopens_total") >= 1.0);
                 // The old view returns the old row if redb has it in its cache.
                 match old_view.get(b"key-100") {
@@ -249,8 +249,8 @@ fn a_full_disk_fails_the_checkpoint_and_space_heals_it() {
     modelled.check();
 }
 
-/// The checkpointer retries, and reopens the file after each failure. Reads below the memtables
-/// succeed all the time.
+/// The checkpointer retries, and reopens the file after each failure. Reads from redb succeed
+/// throughout.
 #[test]
 fn rows_on_disk_are_read_while_it_is_full_or_fails() {
     let faults: [fn(&Disk, bool); 3] = [
@@ -285,8 +285,9 @@ fn rows_on_disk_are_read_while_it_is_full_or_fails() {
     }
 }
 
-/// On such a disk the file cannot even be opened for writing, and that error does not name the
-/// cause. A caller that knows of the full disk continues to serve reads.
+/// On a full copy-on-write disk the file cannot even be opened for writing, and that error does not
+/// name the cause. The checkpoint must report a full disk, so that its caller continues to serve
+/// reads.
 #[test]
 fn a_disk_without_a_free_block_is_reported_as_full() {
     let disk = Disk::default();
@@ -321,7 +322,8 @@ fn a_panic_while_the_file_is_closed_leaves_no_lock_behind() {
     modelled.check();
 }
 
-/// A node must start there: only its deletions free space.
+/// A node must be able to start on a completely full disk, because only its own deletions can free
+/// space.
 #[test]
 fn a_store_opens_on_a_disk_without_a_block_left() {
     let disk = Disk::default();
@@ -403,7 +405,7 @@ fn a_damaged_row_is_an_error_that_names_it_and_nothing_else_is_harmed() {
     }
     let before = |end| view.page(&KeyRange::new("", Some(end)), PageOptions::default());
     assert_eq!(before("key-041".into()).unwrap().rows.len(), 41);
-    // Its key may be damaged as well: perhaps it belongs to this range.
+    // The damaged row's key may be wrong as well, so the row may belong to this range.
     check_error(before("key-042".into()).unwrap_err());
     assert!(metric(&store, "flotilla_store_corruptions_total") >= 5.0);
 
@@ -416,7 +418,7 @@ fn a_damaged_row_is_an_error_that_names_it_and_nothing_else_is_harmed() {
         StoreError::Corrupt { table: found, .. } => assert_ne!(found, table, "it was rewritten"),
         other => panic!("{other}"),
     }
-    // A new value replaces it; until its checkpoint, scans still read the damaged row.
+    // A new value replaces the damaged row; until its checkpoint, scans still read the damaged row.
     modelled.shard.apply(vec![put("key-042", "healed")]);
     assert_eq!(modelled.shard.view().get(b"key-042").unwrap().unwrap().value, "healed");
     assert!(modelled.shard.view().count(&KeyRange::whole()).is_err());

@@ -78,7 +78,8 @@ fn files_of_others_are_refused() {
         transaction.open_table(definition).unwrap().insert("format", value).unwrap();
         transaction.commit().unwrap();
     };
-    // Even if a store must exist: it may be one of an earlier release.
+    // The error is about the format even if a store must exist: the file may be from an earlier
+    // release.
     write(Database::create(&file).unwrap(), foreign, b"value");
     for must_exist in [false, true] {
         let options = StoreOptions { must_exist, ..StoreOptions::default() };

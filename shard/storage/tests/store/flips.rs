@@ -27,7 +27,7 @@ pub fn filled() -> Disk {
     filled_with(StoreOptions::default(), false)
 }
 
-/// The same shards with levels: two above the base, and tables of a few rows.
+/// The shards of `filled`, but with three levels above the base, and tables of a few rows.
 pub fn filled_with_levels() -> Disk {
     let disk = filled_with(StoreOptions { piece_bytes: 1 << 10, ..StoreOptions::default() }, true);
     let (store, _) = open(&disk).unwrap();
@@ -66,7 +66,8 @@ fn filled_with(options: StoreOptions, uses_levels: bool) -> Disk {
 /// without an error.
 fn read(store: &Store, group: u64) -> Result<bool, String> {
     let Some(state) = store.state(GroupId(group)) else {
-        // Damage reported on opening. If the record's key is damaged, its group is unknown.
+        // The damage must have been reported on opening. If the record's key is damaged, its group
+        // is unknown.
         let is_told = !store.damaged().is_empty();
         return if is_told { Ok(true) } else { Err(format!("{group} is not there")) };
     };
@@ -163,8 +164,8 @@ fn judge_flips(pristine: &Disk, options: StoreOptions) {
     assert!(harmless > 100 && errors > 100 && unreadable > 10, "{counts}");
 }
 
-/// A search for the begin or the end of a range ends beside a damaged key, where others may be that belong
-/// to it or do not.
+/// The search for the start or end of a range may stop beside a damaged key, and so include or miss
+/// rows by mistake.
 #[test]
 fn a_scan_that_ends_beside_a_damaged_key_is_right_or_an_error() {
     let options =
@@ -178,7 +179,7 @@ fn a_scan_that_ends_beside_a_damaged_key_is_right_or_an_error() {
             let beside = [key(row - 1), key(row), key(row + 1)].concat();
             for at in pristine.find(beside.as_bytes()) {
                 let disk = pristine.fork();
-                // The first byte of the key between the others, or one of its digits.
+                // Damage the first byte of the middle key, or one of its digits.
                 disk.flip(at + 8 + if row % 2 == 0 { 0 } else { 6 }, 1 << (row % 4));
                 let (store, states) =
                     Store::open_file(disk.file(), options, StoreMetrics::new()).unwrap();
@@ -204,7 +205,7 @@ fn a_scan_that_ends_beside_a_damaged_key_is_right_or_an_error() {
 #[test]
 fn no_damaged_store_is_taken_for_a_new_one() {
     let pristine = filled();
-    // The number of entries in each page.
+    // Damage the entry count of each page.
     for at in (2..pristine.len()).step_by(4096) {
         let disk = pristine.fork();
         disk.flip(at, 1 << (at % 8));

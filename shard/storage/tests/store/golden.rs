@@ -1,4 +1,5 @@
-//! The golden bytes of rows between nodes: the chunks of snapshots and backups, and the digest that verifies them.
+//! Golden bytes of rows in transfer between nodes: the chunks of snapshots and backups, and the
+//! digest that verifies them.
 
 use bytes::Bytes;
 use flotilla_storage::store::{
@@ -40,7 +41,7 @@ fn chunks_keep_their_bytes() {
     golden::check(env!("CARGO_MANIFEST_DIR"), "tests/store/golden.txt", |file| {
         let stored = rows_of(&file.bytes("snapshot.chunk", chunk).into()).unwrap();
         let read = stored.iter().map(|(key, stored)| (key.clone(), row_of(key, stored).unwrap()));
-        // A snapshot has a page under its stored key, behind all other rows.
+        // A snapshot has a collection page under its stored key, after all other rows.
         let mut expected = rows();
         let (name, page) = expected.remove(2);
         expected.push((name.slice_ref(pages::stored(&name)), page));

@@ -64,7 +64,7 @@ pub fn load(export: &mut Export, import: &Import, chunk_bytes: usize) -> Result<
     step(|done| import.verify(end, done))
 }
 
-/// Replaces the rows of `group` behind `handle` by those in `source`.
+/// Replaces the rows of `group` in the store of `handle` with its rows in `source`.
 pub fn transfer(
     source: &Store,
     handle: &CheckpointHandle,
@@ -254,7 +254,8 @@ fn memtables_from_before_a_swap_are_never_merged_after_it() {
 
     old.apply(vec![put("key", "late"), put("late", "late")]);
     handle.submit(0, vec![old.freeze((51, 1), Bytes::new(), 0)]);
-    // The old handles return the old rows, in memory and in redb; the new ones the new rows.
+    // The old handles return the old rows, from memory and from redb; the new handles return the
+    // new rows.
     let values = |view: View| {
         let rows = everything(&view).into_iter();
         rows.map(|(key, row)| format!("{key:?}={:?}", row.value)).collect::<Vec<_>>().join(" ")
@@ -336,7 +337,7 @@ fn checkpoints_go_on_between_the_chunks() {
     let import = handle.import(GROUP, KeyRange::whole());
     let (sender, steps) = crossbeam_channel::unbounded();
     let mut chunks = 0;
-    // Submits all chunks at once, and checkpoints behind them.
+    // Submit all chunks at once, and a checkpoint after them.
     while let Some(chunk) = export.next(10_000).unwrap() {
         let sender = sender.clone();
         import.write(chunk, Box::new(move |done| sender.send(done.is_ok()).unwrap()));

@@ -87,7 +87,7 @@ fn a_failing_disk_ends_the_loading_and_delays_the_swap() {
     let _sent = filled(&source, "new", 300, 20);
     let before = Disk::default();
     drop(filled(&open(&before).unwrap().0, "old", 100, 10));
-    // In parallel, because each pauses while its disk fails.
+    // Run the cases in parallel, because each pauses while its disk fails.
     let (interrupted, delayed) = std::thread::scope(|scope| {
         let cases = (0..12).flat_map(|skipped| [1, 2, 7].map(|failing| (skipped, failing)));
         let cases: Vec<_> = cases
@@ -141,7 +141,7 @@ fn transfer_with_failing_syncs(
     (interrupted, delayed)
 }
 
-/// Begins an import of all rows, changed by `change`.
+/// Attempts an import of all rows, after `change` has altered its chunks or its totals.
 fn attempt(
     source: &Store,
     import: &Import,

@@ -1,4 +1,5 @@
-//! Large shards: checkpoints write what has changed, and merging gives room and order back.
+//! LSM levels of large shards: checkpoints write only what has changed, and merging reclaims space
+//! and reduces the levels.
 
 use bytes::Bytes;
 use flotilla_storage::store::{
@@ -70,7 +71,7 @@ fn a_checkpoint_writes_what_has_changed_and_merging_makes_one_level_of_it() {
     assert!(tables.len() > 20, "{} tables", tables.len());
 }
 
-/// A row that has expired hides the older one below it for ever, through every kind of merge.
+/// An expired row hides the older row of its key permanently, through every kind of merge.
 #[test]
 fn an_expired_row_never_brings_back_the_one_below() {
     let disk = Disk::default();
@@ -133,7 +134,8 @@ fn deleted_rows_make_room_for_others() {
     while work.turn() == NextTurn::Now {}
 }
 
-/// Deleting many small ranges costs a deletion for each row in them, and whole tables nothing.
+/// A range deletion costs a tombstone for each row in the range, but nothing for tables that it
+/// covers completely.
 #[test]
 fn deleted_ranges_hide_the_rows_of_all_levels() {
     let disk = Disk::default();
@@ -155,7 +157,8 @@ fn deleted_ranges_hide_the_rows_of_all_levels() {
     modelled.check();
 }
 
-/// Imported rows lie in one table, which steps cut into small ones; its space comes back meanwhile.
+/// Imported rows lie in one table, which merge steps split into small tables, freeing its space as
+/// they go.
 #[test]
 fn an_imported_table_is_merged_in_steps() {
     let (source, _) = open(&Disk::default()).unwrap();
@@ -207,8 +210,8 @@ fn small_shards_have_no_levels() {
     large.check();
 }
 
-/// A shard with one level above a base of one table, as releases without levels left it. The stored form of the
-/// row with the value `damaged` is changed at this distance from it.
+/// A shard with one level above a base of one table, as releases without levels left it. In the row
+/// with the value `damaged`, the byte `distance` bytes before the value is flipped.
 fn with_damaged_row(damaged: &str, distance: usize) -> (Disk, Store, Shard) {
     let disk = Disk::default();
     let (store, _) = open(&disk).unwrap();
@@ -263,7 +266,8 @@ fn a_range_with_a_damaged_row_is_not_deleted_by_guess() {
     }
 }
 
-/// A row with a damaged checksum counts differently than it did when its table was written.
+/// A row with a damaged checksum contributes differently to the totals than when its table was
+/// written.
 #[test]
 fn merging_a_damaged_row_leaves_the_others_as_they_are() {
     // The checksum lies before kind, flags and version.
@@ -284,7 +288,8 @@ fn merging_a_damaged_row_leaves_the_others_as_they_are() {
     }
 }
 
-/// Levels with a damaged row are never merged, so the newer ones are joined above them.
+/// Levels with a damaged row are never merged, so the newer levels are merged with each other above
+/// them.
 #[test]
 fn the_levels_above_a_damaged_row_stay_few() {
     for damaged in ["base 000100", "above 000900"] {
@@ -303,8 +308,8 @@ fn the_levels_above_a_damaged_row_stay_few() {
     }
 }
 
-/// Merging costs a few bytes for each that is written, and nothing while nothing is written, although each
-/// round is a new process, which does not know what the last one has merged.
+/// Write amplification stays low, and merging writes nothing while nothing changes, although each
+/// round restarts the store, which then has no record of earlier merges.
 #[test]
 fn merging_writes_few_bytes_for_one() {
     const KEYS: u32 = 20_000;
@@ -346,14 +351,15 @@ fn merging_writes_few_bytes_for_one() {
     assert!(written < 9.0 * logical, "{:.1} bytes written for one", written / logical);
 }
 
-/// Without filters each get reads all levels, and merging them may take minutes.
+/// Without Bloom filters each get reads all levels, and merging the levels may take minutes.
 #[test]
 fn after_a_start_filters_are_made_before_levels_are_merged() {
     let disk = Disk::default();
     let (store, _) = open(&disk).unwrap();
     let mut shard = store.create_shard(GROUP, KeyRange::whole(), Bytes::new());
     shard.use_levels();
-    // Enough above the base to merge it, and not so much that checkpoints would have to wait.
+    // Write enough above the base to trigger a merge, but not so much that checkpoints would have
+    // to wait for it.
     for (index, rows) in [(1, 0..2000), (2, 0..1300)] {
         shard.apply(rows.map(|row| put(key(row), format!("{index}").repeat(60))).collect());
         store.checkpoint(&[shard.freeze((index, 1), Bytes::new(), 0)]).unwrap();

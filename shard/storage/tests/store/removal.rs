@@ -1,4 +1,4 @@
-//! Shards are removed while the store is in use, and their groups begin anew.
+//! Shards are removed while the store is in use, and their groups are created again.
 
 use std::sync::Arc;
 
@@ -94,7 +94,7 @@ fn rows(value: &str) -> Vec<flotilla_storage::store::RowChange> {
     (0..ROWS).map(|row| put(format!("key-{row:03}"), format!("{value}-{row:03}"))).collect()
 }
 
-/// True if these are all rows of `value`.
+/// True if `shard` has exactly the rows that were written with `value`.
 fn holds(shard: &Shard, value: &str) -> bool {
     let found = everything(&shard.view());
     found.len() == ROWS as usize
@@ -112,7 +112,7 @@ fn a_group_begins_anew_after_its_removal() {
     old.apply(vec![put("unmerged", "old")]);
     world.handle.submit(0, vec![old.freeze((2, 1), Bytes::new(), 0)]);
     world.handle.remove(1, GROUP);
-    // Two requests of a lane are one.
+    // A repeated request from the same lane is deduplicated.
     world.handle.remove(1, GROUP);
     assert!(world.settle());
     assert_eq!(world.lanes[1].told(), [Told::Removed(GROUP)]);
@@ -166,11 +166,12 @@ fn the_memory_and_the_tables_of_a_removed_shard_are_freed() {
     assert!(world.settle());
     assert_eq!(world.handle.merged_bytes(), 0, "although the shard's handle exists");
     drop((world, old));
-    // Without another opening, which would drop orphaned tables, too.
+    // Check without reopening the store, which would also drop orphaned tables.
     assert_eq!(tables(&disk), ["shards", "store"]);
 }
 
-/// The next shard must differ from the one before in every report, on disk or not.
+/// The next shard of a group must get a new generation, so that reports can tell the two apart,
+/// whether or not the old shard reached the disk.
 #[test]
 fn a_group_without_a_record_is_removed_too() {
     let mut world = World::new(&Disk::default());
@@ -250,8 +251,8 @@ fn an_import_ends_with_the_removal_of_its_shard() {
     }
 }
 
-/// Whichever sync fails: the report comes once, after the disk has recovered, and readers of the old
-/// shard see all of its rows or an error, never an empty shard.
+/// Whichever sync fails, the removal is reported once, after the disk has recovered. Readers of the
+/// old shard see all of its rows or an error, never an empty shard.
 #[test]
 fn a_failing_disk_delays_a_removal() {
     let mut delayed = 0;
@@ -285,8 +286,8 @@ fn a_failing_disk_delays_a_removal() {
     assert!(delayed > 0);
 }
 
-/// Power losses at every operation of the disk. A removal that was reported is durable; one that was
-/// not leaves the whole shard or nothing.
+/// The power fails at every disk operation in turn. A removal that was reported is durable; an
+/// unreported removal leaves the whole shard or nothing.
 #[test]
 fn a_power_loss_leaves_a_shard_or_none() {
     let before = Disk::default();

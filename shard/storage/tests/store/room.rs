@@ -1,4 +1,5 @@
-//! Deleted rows give their space back, however little the deletions weigh and however full the disk is.
+//! The space of deleted rows is reclaimed, however small their tombstones are and however full the
+//! disk is.
 
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
@@ -68,7 +69,7 @@ impl Scene {
         Scene { shard: store.open_shard(&states[0], KeyRange::whole()), disk, store, index }
     }
 
-    /// Returns the live bytes when there is no more work.
+    /// Merges levels until there is no more work, and returns the live bytes.
     fn settle(&self) -> u64 {
         assert!(!merge_levels(&self.store, 10_000), "merging ends");
         self.store.live_bytes()
@@ -103,7 +104,7 @@ fn few_changes_that_hide_many_bytes_are_merged() {
 #[test]
 fn deletions_count_together_also_after_their_levels_were_joined() {
     let mut scene = Scene::new(StoreOptions { levels_max: 2, ..options() });
-    // Each round is too little for a merge.
+    // Each round alone deletes too little to trigger a merge.
     for round in 0..10 {
         scene.write((round..LARGE_ROWS).step_by(20).map(|row| delete(large(row))));
         scene.settle();
@@ -131,7 +132,7 @@ fn levels_are_merged_on_a_disk_with_less_room_than_a_table_takes() {
     let live = scene.settle();
     assert!(live < 5_000_000, "{live} bytes stay");
     assert_eq!(scene.rows(), u64::from(SMALL_ROWS + LARGE_ROWS / 2));
-    // The space is really there.
+    // New rows fit into the reclaimed space.
     scene.write((0..LARGE_ROWS / 5).map(|row| put(format!("new {row}"), vec![8; 3000])));
 }
 
@@ -161,7 +162,8 @@ fn an_emptied_file_is_compacted_although_less_than_the_reserve_is_free() {
     }
 }
 
-/// Urgent steps come before the filters, which are then made of tables that have lost rows.
+/// Urgent merge steps run before the Bloom filters are built, so the filters are built from tables
+/// that have already lost rows.
 #[test]
 fn an_older_view_keeps_the_rows_that_a_step_has_trimmed() {
     let mut scene = Scene::new(options());

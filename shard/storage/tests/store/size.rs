@@ -74,7 +74,7 @@ fn overwriting_everything_takes_less_than_twice_the_rows() {
     assert_eq!(store.metrics().checkpoints_total(), 8);
 }
 
-/// redb writes the part of a transaction twice that does not fit into its cache.
+/// redb writes twice whatever part of a transaction does not fit into its cache.
 #[test]
 fn a_shard_larger_than_the_cache_is_written_once() {
     const ROWS: u32 = 8_000;
@@ -103,6 +103,6 @@ fn a_shard_larger_than_the_cache_is_written_once() {
     assert!(rows.iter().all(|(_, row)| row.value[..8] == 4u64.to_be_bytes()));
     let file = std::fs::metadata(dir.path().join("store.redb")).unwrap().blocks() * 512;
     let live = store.live_bytes();
-    // Old and new rows, and pages that redb had not freed when it needed more.
+    // The file holds old and new rows, and pages that redb had not freed yet when it needed more.
     assert!(file < live * 7 / 2, "{file} bytes on the disk for {live}");
 }

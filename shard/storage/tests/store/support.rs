@@ -33,7 +33,8 @@ pub fn merge_levels(store: &Store, steps: usize) -> bool {
     (0..steps).all(|_| work.turn() == NextTurn::Now)
 }
 
-/// Merges levels until it `is_enough`; false if there is nothing left to merge before. The first steps make filters.
+/// Merges levels until `is_enough` returns true; false if the work runs out first. The first steps
+/// build Bloom filters.
 pub fn merge_levels_until(store: &Store, is_enough: impl Fn() -> bool) -> bool {
     let (_, mut work) = Checkpointer::without_thread(store.clone(), Vec::new());
     while !is_enough() {
@@ -94,7 +95,7 @@ pub struct Expected {
 pub struct Modelled {
     pub group: GroupId,
     pub shard: Shard,
-    /// Its changes may become levels.
+    /// True if the shard's checkpoints may write levels.
     pub uses_levels: bool,
     pub log: Vec<Command>,
     pub rows: BTreeMap<Bytes, Expected>,

@@ -1,5 +1,5 @@
-//! Damage that leaves rows readable but makes all writes fail: everything provably sound is copied
-//! into a new file that replaces the old one.
+//! Damage that leaves rows readable but makes all writes fail: everything that is provably intact
+//! is copied into a new file that replaces the old one.
 
 use std::sync::Arc;
 
@@ -113,7 +113,8 @@ fn is_whole(shard: &Shard) -> bool {
     read(shard).expect("an error, or what was written")
 }
 
-/// Reopens the store; returns the complete ones of the checkpointed shards, and the damaged ones.
+/// Reopens the store. Returns the checkpointed shards whose rows are complete, and the damaged
+/// shards.
 fn found_again(disk: &Disk) -> (Vec<u64>, Vec<u64>) {
     let (store, states) = open(disk).expect("it was written a moment ago");
     let is_last = states.iter().filter(|state| state.applied == (5, 1));
@@ -129,7 +130,7 @@ fn unwritable() -> Disk {
     disk
 }
 
-/// See `unwritable`; found by flipping every byte.
+/// Offset of the byte that `unwritable` flips; found by flipping every byte.
 const UNWRITABLE_AT: usize = 36_920;
 
 /// A rewritten shard is loaded in key order: a row out of order is damage of the shard, not a
@@ -140,7 +141,7 @@ fn keys_out_of_order_are_damage_of_their_shard() {
     let key = flips::key(30);
     for at in 0..disk.len() - key.len() {
         if disk.bytes(at, key.len()) == key.as_bytes() {
-            // Moves the key behind all others.
+            // Makes the key sort after all others.
             disk.flip(at, 0x10);
         }
     }
@@ -152,8 +153,8 @@ fn keys_out_of_order_are_damage_of_their_shard() {
     assert_eq!((world.damaged(), world.renewals()), (vec![1, 2], 0));
 }
 
-/// A shard that is loaded in several transactions finds its damage one by one. That is no reason to
-/// rewrite the file.
+/// When a shard is loaded in several transactions, its damaged pages are found one by one. That is
+/// no reason to rewrite the file.
 #[test]
 fn damage_in_many_places_is_met_at_once() {
     let disk = flips::filled();
@@ -184,7 +185,8 @@ fn whatever_byte_is_damaged_checkpoints_go_on_and_sound_shards_stay_sound() {
     });
 }
 
-/// A damaged row or deletion of a level must not bring back what lies below, also when levels are merged.
+/// A damaged row or tombstone in a level must not bring back an older row, even when levels are
+/// merged.
 #[test]
 fn whatever_byte_of_a_level_is_damaged_no_older_row_comes_back() {
     let options =
@@ -211,7 +213,8 @@ fn damage_of_any_byte_while_open_leaves_sound_shards_sound() {
     });
 }
 
-/// Runs a checkpoint for each damaged byte, one in `share` of all bytes. `open_damaged` does both.
+/// Runs a checkpoint for each damaged byte, sampling one in `share` of the bytes. `open_damaged`
+/// damages the byte and opens the store.
 fn judge_checkpoints(
     pristine: &Disk,
     share: usize,
@@ -293,8 +296,8 @@ fn without_room_for_a_second_file_it_waits() {
     assert_eq!(found_again(&disk), (vec![1, 2], vec![]));
 }
 
-/// If its key were damaged, a shard would seem to have no rows, and they would be missing in the
-/// next file.
+/// If the key of a shard's record were damaged, the shard would seem to have no rows, and they
+/// would be missing in the rewritten file.
 #[test]
 fn a_record_that_is_damaged_while_the_disk_takes_no_writes_hides_no_rows() {
     let numbers: Vec<u8> = (1..=GROUPS).flat_map(u64::to_le_bytes).collect();
@@ -424,7 +427,7 @@ fn unverifiable_shards_stay_damaged_and_the_old_file_is_kept() {
     assert_eq!(kept.len(), before.len());
     drop(world);
     assert_eq!(found_again(&disk), (vec![1], vec![2]));
-    // This stays so until the rows are imported or abandoned.
+    // The shard stays damaged until its rows are imported or abandoned.
     let (store, _) = open(&disk).unwrap();
     store.abandon(GroupId(2)).unwrap();
     let shard = store.create_shard(GroupId(2), KeyRange::whole(), Bytes::new());
@@ -447,7 +450,7 @@ fn a_damaged_orphaned_table_does_not_prevent_a_start() {
                 assert!(!merge_levels(&store, 1000), "byte {at}: the sweep does not end");
                 damaged += u64::from(metric(&store, "flotilla_store_damaged_pages_total") > 0.0);
             }
-            // It is replaced, and its shards are fetched from other nodes.
+            // A node would replace such a file, and fetch its shards from other nodes.
             Err(StoreError::Unreadable { .. } | StoreError::Format { .. }) => {}
             Err(error) => panic!("byte {at}: {error}"),
         }
@@ -540,7 +543,8 @@ fn whatever_byte_is_damaged_no_record_is_lost_or_doubled() {
     assert!(opened > 100 && damaged > 10, "{opened} {damaged}");
 }
 
-/// The facts and records in the file are damaged while it is open; those in memory are not.
+/// The properties and shard records in the file are damaged while it is open; their copies in
+/// memory are intact.
 #[test]
 fn facts_damaged_while_open_are_known_from_memory() {
     let disk = flips::filled();

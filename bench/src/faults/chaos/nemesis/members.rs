@@ -1,8 +1,8 @@
-//! Faults that change the members of the cluster: new nodes join, others leave as the manual says, or are lost
-//! for good.
+//! Faults that change the cluster's membership: nodes join, are drained and removed as the manual
+//! describes, or are lost permanently.
 //!
-//! Invariant: each of them ends when no replica has to move any more. So no second node is lost before the
-//! first one is replaced.
+//! Invariant: a membership fault ends only when no replica has to move any more. So no second node
+//! is lost before the first is replaced.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use flotilla::server::admin::nodes::NodeOrderView;
 
 use super::{Nemesis, WATCH};
 
-/// Timeout of the admission of a node, and of an order.
+/// Timeout for admitting a node, and for an operator command.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Timeout until all replicas of a node have moved.
@@ -34,7 +34,7 @@ impl Nemesis<'_> {
         Ok(id)
     }
 
-    /// Gives an order about `node` to another one, again if that cannot execute it yet.
+    /// Sends an operator command about `node` to another node, and retries until it is accepted.
     pub(super) async fn order(&mut self, node: u64, order: NodeOrderView) -> anyhow::Result<()> {
         let deadline = self.awake + ORDER_TIMEOUT;
         loop {

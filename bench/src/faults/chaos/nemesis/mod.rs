@@ -31,8 +31,8 @@ use super::tracer::Tracer;
 
 /// Interval at which the nodes are monitored.
 const WATCH: Duration = Duration::from_millis(50);
-/// Maximum time that counts per interval for timeouts of nodes: if more has passed, this program
-/// was suspended too.
+/// The most time that one monitoring interval counts towards the nodes' timeouts. If more has
+/// passed, this program was suspended too.
 const WATCH_COUNTED_MAX: Duration = Duration::from_millis(250);
 /// Interval between cuts of the same connections.
 const CUT_AGAIN: Duration = Duration::from_millis(300);
@@ -52,7 +52,7 @@ pub struct InjectedFault {
     pub begun: Instant,
     /// Time just before its removal started.
     pub ended: Instant,
-    /// The reason if it was skipped.
+    /// Why the fault was skipped, if it was.
     pub skipped: Option<String>,
 }
 
@@ -67,7 +67,7 @@ pub struct NemesisReport {
     pub notes: Vec<String>,
     /// Number of exits because of disk errors.
     pub disk_exits: u64,
-    /// Number of refusals of nodes with an empty directory.
+    /// How often a node refused to start with an empty directory.
     pub blank_refusals: u64,
     /// Number of nodes that joined.
     pub joined: u64,
@@ -78,7 +78,7 @@ struct ActiveFault {
     injected: InjectedFault,
     tracers: Vec<Tracer>,
     cut_next: Instant,
-    /// The node that joined at its start.
+    /// The node that joined when the fault began.
     joined: Option<u64>,
 }
 
@@ -87,15 +87,15 @@ pub struct Nemesis<'a> {
     cluster: &'a mut Cluster,
     network: &'a Network,
     tools: &'a Tools,
-    /// Places for nodes that join, and the arguments for their start.
+    /// Addresses and start commands reserved for nodes that join. They are started with `args`.
     spare: &'a mut VecDeque<NodePlace>,
     args: &'a ClusterArgs,
     /// The nodes that clients use.
     servers: &'a Servers,
     active: BTreeMap<usize, ActiveFault>,
-    /// Until when a node may exit because of its disk, in terms of `awake`.
+    /// For each node, until when it may exit because of disk errors, measured on the `awake` clock.
     excused: BTreeMap<u64, Duration>,
-    /// Total monitored time.
+    /// Total monitored time, without periods in which this program was suspended.
     awake: Duration,
     watched_at: Instant,
     blank: BTreeSet<u64>,
@@ -149,7 +149,7 @@ impl<'a> Nemesis<'a> {
             edges.push((planned.at, true, number));
             edges.push((planned.end(), false, number));
         }
-        // Ends sort before begins.
+        // At equal times, the end of a fault sorts before the start of another.
         edges.sort();
         for (at, begins, number) in edges {
             self.watch_until(begin + at).await?;
@@ -160,7 +160,8 @@ impl<'a> Nemesis<'a> {
             }
             .with_context(|| format!("{}", planned.fault))?;
             if planned.fault.kind.changes_members() {
-                // It waits for the cluster, which must not shorten later faults.
+                // A membership fault waits for the cluster. Shift the schedule, so that the wait
+                // does not shorten later faults.
                 begin = begin.max(Instant::now() - at);
             }
         }
@@ -195,7 +196,7 @@ impl<'a> Nemesis<'a> {
                     let violation = format!("node {node} ended by itself with {status}; {log}");
                     self.done.violations.push(violation);
                 }
-                // While syncs fail it would only exit again.
+                // Do not restart the node while its fsyncs fail: it would only exit again.
                 if !self.is_hit(node, Kind::SyncError) {
                     self.cluster.restart(node)?;
                 }
@@ -253,7 +254,8 @@ impl<'a> Nemesis<'a> {
             for node in &victims {
                 match self.hit(*node, planned).await {
                     Ok(tracer) => tracers.extend(tracer),
-                    // The tool worked in `prepare`; a failure on a busy machine is not a violation.
+                    // strace worked in `prepare`, so a failure on a busy machine skips the fault
+                    // and is not a violation.
                     Err(error) if matches!(kind, Kind::SyncError | Kind::SyncDelay) => {
                         skipped = Some(format!("{error:#}"));
                     }

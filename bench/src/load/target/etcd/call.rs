@@ -1,4 +1,4 @@
-//! One call: a request that was sent, and its reply, which arrives in pieces.
+//! One gRPC call: sends the request and assembles the reply from its chunks.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -116,7 +116,8 @@ fn gather(message: &mut Bytes, more: &mut BytesMut, data: Bytes) {
     more.extend_from_slice(&data);
 }
 
-/// Only a stream that the server refused to process is certain to have had no effect.
+/// Classifies an HTTP/2 error. Only a stream that the server refused to process is certain to have
+/// had no effect.
 fn lost(error: &h2::Error) -> Failure {
     let is_certain = error.is_remote() && error.reason() == Some(ResetReason::REFUSED_STREAM);
     let reason = match error.is_reset() {

@@ -6,7 +6,7 @@ use prost::Message;
 
 use crate::load::target::Reason;
 
-/// A byte for "not compressed", and the length in four bytes.
+/// Size of a gRPC message header: a compression flag byte and a four-byte length.
 const HEAD_BYTES: usize = 5;
 
 /// Why a call failed.
@@ -65,8 +65,8 @@ pub(super) fn status(trailers: &HeaderMap) -> Result<(), Failure> {
 }
 
 /// True for codes that etcd returns before it proposes a request to its log: invalid arguments, no
-/// permission, too many requests or no space, unknown methods, no authentication. With all others,
-/// such as UNAVAILABLE, the proposal may still be committed.
+/// permission, too many requests or no space, unknown methods, no authentication. With any other
+/// code, such as UNAVAILABLE, the proposal may still be committed.
 fn is_refusal(code: u32) -> bool {
     matches!(code, 3 | 7 | 8 | 12 | 16)
 }

@@ -1,4 +1,4 @@
-//! etcd over its v3 API: gRPC by hand over HTTP/2.
+//! A client for etcd's v3 API, with hand-written gRPC over HTTP/2.
 //!
 //! Invariants:
 //!

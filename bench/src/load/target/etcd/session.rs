@@ -93,7 +93,7 @@ enum RequestKind {
     CompareAndSwap,
     /// The read of a read-modify-write, with the write that follows.
     Read(PutRequest),
-    /// The write after it, with the value that was read.
+    /// The write of a read-modify-write, with the value that was read.
     Modify(Option<Bytes>),
 }
 
@@ -129,7 +129,7 @@ enum QueuedRequest {
 /// A client of etcd.
 pub(super) struct EtcdSession {
     addresses: Vec<SocketAddr>,
-    /// Index of the next address, modulo their number.
+    /// Index of the next address to connect to, modulo the number of addresses.
     next: usize,
     methods: Methods,
     state: State,
@@ -250,8 +250,8 @@ impl EtcdSession {
                 }
             },
             State::Ready { connection, .. } => {
-                // The result does not matter: no connection ends in order while calls are in
-                // flight.
+                // Ignore the result: while calls are in flight, any end of the connection is a
+                // failure.
                 let _ = ready!(Pin::new(connection).poll(context));
                 self.pause();
             }

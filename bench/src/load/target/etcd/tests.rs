@@ -1,4 +1,5 @@
-//! A session against a server with programmed replies that then closes the connection.
+//! Tests a session against a mock server that sends scripted replies and then closes the
+//! connection.
 
 use std::net::SocketAddr;
 
@@ -21,7 +22,7 @@ const FOUND: &[u8] =
 enum Reply {
     /// A message in two pieces, then the status 0.
     Message(&'static [u8]),
-    /// A failure by headers alone.
+    /// A failure reply that consists of headers only.
     Failure(&'static str),
     /// No reply: the connection is closed after all requests were received.
     Nothing,

@@ -16,7 +16,8 @@ use super::wire::{self, Frame};
 /// Timeout of the handshake and of each request here.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// With headers and no-responders, the server itself replies to a request without subscribers.
+/// The `CONNECT` message. With headers and no-responders enabled, the server itself replies to a
+/// request without subscribers.
 const GREETING: &str = "CONNECT {\"verbose\":false,\"pedantic\":false,\"headers\":true,\
     \"no_responders\":true,\"protocol\":1,\"lang\":\"rust\",\"name\":\"flotilla-bench\"}\r\n";
 
@@ -34,7 +35,7 @@ pub(super) struct NatsConnection {
     pub(super) stream: TcpStream,
     /// Received bytes that are not parsed yet.
     pub(super) input: BytesMut,
-    /// Ends with a dot.
+    /// The subject prefix of replies; ends with a dot.
     pub(super) inbox: Vec<u8>,
     pub(super) info: Info,
 }
@@ -49,7 +50,7 @@ impl NatsConnection {
     async fn greet(address: SocketAddr) -> anyhow::Result<NatsConnection> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        // Random without a seed: two clients with the same inbox would receive each other's
+        // Do not seed the inbox name: two clients with the same inbox would receive each other's
         // replies.
         let name = Alphanumeric.sample_string(&mut rand::rng(), 16);
         let inbox = format!("_INBOX.{name}.");

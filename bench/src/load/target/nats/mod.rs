@@ -75,7 +75,7 @@ struct StreamReplica {
 }
 
 impl StreamInfo {
-    /// True if it has a leader, and all other replicas are current.
+    /// True if the stream has a leader, and all other replicas are current.
     fn is_ready(&self) -> bool {
         match (&self.config, &self.cluster) {
             (Some(config), _) if config.num_replicas == 1 => true,

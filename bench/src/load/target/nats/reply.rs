@@ -42,7 +42,7 @@ struct StoredMessage<'a> {
     hdrs: Cow<'a, str>,
 }
 
-/// No subscriber received the request: nothing was stored.
+/// The NATS status for a request that no subscriber received. Nothing was stored.
 const NO_RESPONDERS: u16 = 503;
 
 /// The outcome of a write.

@@ -61,7 +61,7 @@ enum RequestKind {
         key: Bytes,
         value: Bytes,
     },
-    /// The write after it, with the value that was read.
+    /// The write of a read-modify-write, with the value that was read.
     Modify(Option<Bytes>),
 }
 
@@ -74,7 +74,7 @@ impl RequestKind {
 /// A client of a JetStream bucket.
 pub(super) struct NatsSession {
     addresses: Vec<SocketAddr>,
-    /// Index of the next address, modulo their number.
+    /// Index of the next address to connect to, modulo the number of addresses.
     next: usize,
     subjects: Arc<Subjects>,
     state: State,

@@ -1,4 +1,5 @@
-//! A session against a server with programmed replies that then closes the connection.
+//! Tests a session against a mock server that sends scripted replies and then closes the
+//! connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

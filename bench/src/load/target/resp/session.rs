@@ -38,7 +38,7 @@ enum CommandKind {
     Delete,
     /// The first half of a read-modify-write: the key and the value to write afterwards.
     Read(Bytes, Bytes),
-    /// Its second half, with the value that was read.
+    /// The second half of a read-modify-write, with the value that was read.
     Write(Option<Bytes>),
     /// A scan, or the rest of one.
     Scan {
@@ -58,7 +58,7 @@ impl CommandKind {
 struct InFlight {
     tag: u64,
     kind: CommandKind,
-    /// Offset of its command in the connection's output.
+    /// Offset of the command in the connection's output stream.
     begins_at: u64,
 }
 
@@ -141,7 +141,8 @@ impl RespSession {
         loop {
             self.write(context)?;
             if done.len() > had {
-                // The driver polls again at once, and the session reads then.
+                // Return the completions now: the driver polls again at once, and the session reads
+                // then.
                 return Ok(());
             }
             if self.read(context)?.is_pending() {

@@ -1,4 +1,4 @@
-//! Sessions against servers with programmed replies.
+//! Tests sessions against mock servers with scripted replies.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;

@@ -1,11 +1,11 @@
-//! Where the other nodes are.
+//! Chooses the address at which each other node is dialed.
 //!
-//! What others report about themselves counts first, then what the operator has said at this start, then the list of
-//! nodes. Each of them may be outdated: a node that calls, but is not reached where it should be, is tried at its other
-//! addresses, in turns. One that does not call is not: if this node runs on a copy of a data directory, it would disturb
-//! the originals.
+//! The order of preference is: the address that a node reports itself, the one configured for this
+//! start, the one in the node list. Any may be outdated, so a node that has connected to this one
+//! but cannot be reached is tried at its other addresses in rotation. A node that has not connected
+//! is not: if this node runs on a copy of a data directory, it would disturb the original cluster.
 //!
-//! What is absent: addresses without a node (see [`seek`](super::discovery)).
+//! What is absent: addresses that are not tied to a node id (see [`seek`](super::discovery)).
 
 use flotilla_router::cluster::membership::ListedNode;
 use flotilla_router::transport::PeerStatus;
@@ -13,16 +13,17 @@ use flotilla_shard::NodeId;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// A node that calls must be reached within this time, or is tried at its next address.
+/// If a node with an inbound connection cannot be reached for this long, its next address is tried.
 const TURN: Duration = Duration::from_secs(1);
 
 /// Chooses the address at which each other node is dialed.
 pub(super) struct Addresses {
-    /// The addresses that the operator has given to this start.
+    /// The addresses that the operator has configured for this start.
     configured: BTreeMap<NodeId, String>,
-    /// Nodes that call and are not reached, since when.
+    /// Nodes with an inbound but no outbound connection, and since when.
     unreached: BTreeMap<NodeId, Instant>,
-    /// How often a node was tried at its next address, since it has reported this one.
+    /// For each node: the address that it last reported, and the number of address rotations since
+    /// then.
     turns: BTreeMap<NodeId, (Option<String>, usize)>,
 }
 
@@ -31,7 +32,8 @@ impl Addresses {
         Addresses { configured, unreached: BTreeMap::new(), turns: BTreeMap::new() }
     }
 
-    /// The address of a node. `reported` are those that nodes have reported themselves.
+    /// The address at which to dial `node`. `reported` has the addresses that nodes have reported
+    /// themselves.
     pub(super) fn of(
         &mut self,
         node: NodeId,
@@ -54,7 +56,8 @@ impl Addresses {
         known[*turn % known.len()].clone()
     }
 
-    /// Notes which nodes are reached. True if one is tried at another address from now on.
+    /// Updates the state from the peers' connection status. True if a node is now to be dialed at
+    /// another address.
     pub(super) fn note(&mut self, peers: &[PeerStatus], now: Instant) -> bool {
         let mut changes = false;
         for peer in peers {
@@ -108,7 +111,7 @@ mod tests {
         assert_eq!(Addresses::new(none.clone()).of(TWO, &listed, &none), "listed:1");
 
         let begun = Instant::now();
-        // A node that is away, or connected, stays where it is.
+        // A node that is down, or connected, keeps its address.
         for (is_reached, is_heard) in [(false, false), (true, true), (true, false)] {
             for at in [begun, begun + 9 * TURN] {
                 assert!(!addresses.note(&[status(is_reached, is_heard)], at));

@@ -1,7 +1,7 @@
 //! A member's decision about a node that asks to join.
 //!
-//! Only a refusal that would be the same tomorrow is final. While members restart, or a node that is to be given up cannot
-//! be spared yet, the new node is asked to wait.
+//! A refusal is final only if retrying cannot help. While members restart, or the node to be
+//! replaced is still needed for a quorum, the new node is told to retry later.
 //!
 //! What is absent: the new node's side ([`crate::node::join`]), and the connection.
 
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Longest time for a decision.
+/// Timeout for deciding about a join request.
 const TIMEOUT: LongWait = LongWait::from_secs(8);
 
 impl Admission for NodeChanges {
@@ -42,7 +42,8 @@ impl Admission for NodeChanges {
 }
 
 impl NodeChanges {
-    /// Fails unless the cluster can store a list, and a new node could reach this one.
+    /// Fails unless the cluster's data format can store a node list, and a new node could reach
+    /// this node.
     async fn check_can_admit(&self) -> Result<(), HandshakeRefusal> {
         let deadline = Instant::now() + TIMEOUT.get();
         let is_ready = |changes: &NodeChanges| changes.can_change() && changes.has_address();
@@ -80,7 +81,7 @@ impl NodeChanges {
         }
         let refusal = Mutex::new(None);
         let admit = |list: &NodeList, facts: &ChangeContext| {
-            // Only the node whose shards were checked is given up.
+            // Replace the occupant only if it is still the node whose shards were checked above.
             let admitted = match takes_place && list.occupant(*incarnation, address) == occupant {
                 true => list.admit_in_place(*incarnation, address, facts),
                 false => list.admit(*incarnation, address),

@@ -1,15 +1,17 @@
-//! Whether the machine has processor time to spare. More shards use more threads, and make each request dearer.
+//! Whether the machine has idle CPU time. More shards use more threads, and make each request more
+//! expensive.
 //!
-//! What is absent: the quota of a container.
+//! What is absent: a container's CPU quota.
 
 use std::collections::VecDeque;
 
-/// The latest readings of the machine's idle time and of all its time, in ticks.
+/// The latest readings of the machine's idle and total CPU time, in ticks.
 #[derive(Default)]
 pub(super) struct CpuSaturation(VecDeque<[u64; 2]>);
 
 impl CpuSaturation {
-    /// True if less than `idle_percent` were idle since the last call, or over the last `calls`. False if the system does not say.
+    /// Takes a reading. True if the CPU was idle less than `idle_percent` of the time since the
+    /// last call, or over the last `calls` calls. False if the system does not report it.
     pub(super) fn look(&mut self, idle_percent: u8, calls: usize) -> bool {
         let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
         times(&stat).is_some_and(|now| self.observe(now, idle_percent, calls))
@@ -29,7 +31,8 @@ impl CpuSaturation {
     }
 }
 
-/// The columns are user, nice, system, idle, waiting for disks, and three more; later ones are part of the first two.
+/// Parses idle and total ticks from `/proc/stat`. The columns are user, nice, system, idle, iowait
+/// and three more; later columns are already included in the first two.
 fn times(stat: &str) -> Option<[u64; 2]> {
     let columns = stat.lines().next()?.strip_prefix("cpu ")?.split_whitespace().take(8);
     let ticks: Vec<u64> = columns.map(|it| it.parse().ok()).collect::<Option<_>>()?;

@@ -1,7 +1,7 @@
 //! Looks for members at the addresses of `--join` when a node that has joined before is started again.
 //!
-//! If all nodes of a cluster have moved, their lists have only outdated addresses. The node that answers at an address
-//! that the operator has given says which node it is.
+//! If all nodes of a cluster have moved, their node lists have only outdated addresses. So each
+//! configured address is probed, and the node that answers reports its identity.
 //!
 //! What is absent: joining, for which a directory must be empty.
 
@@ -13,12 +13,13 @@ use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::sleep;
 
-/// The first pause between two rounds. Each one is twice as long as the one before, while other nodes are missing.
+/// The initial pause between probe rounds. It doubles with each round while other nodes are not
+/// connected.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
-/// Reports where other nodes are, while some are not connected. `own` is the address on which this node listens.
-/// Never returns.
+/// Probes the `seeds` while some nodes are not connected, and records the addresses found. `own` is
+/// this node's listen address. Never returns.
 pub(super) async fn seek(
     changes: NodeChanges,
     tls: Tls,
@@ -41,7 +42,7 @@ pub(super) async fn seek(
     }
 }
 
-/// Asks at all addresses of a name.
+/// Probes every IP address to which `seed` resolves.
 async fn ask_all(changes: &NodeChanges, tls: &Tls, me: NodeIncarnation, own: &str, seed: &str) {
     let Ok(targets) = lookup_host(seed).await else { return };
     let targets: Vec<String> = targets.map(|target| target.to_string()).collect();
@@ -55,7 +56,8 @@ async fn ask_all(changes: &NodeChanges, tls: &Tls, me: NodeIncarnation, own: &st
         let is_listed =
             list.nodes.get(&found.node).is_some_and(|it| it.incarnation == found.incarnation);
         if found.node != me.node && is_listed && !changes.transport.is_connected(found.node) {
-            // A name with several addresses does not tell which node is meant.
+            // A host name with several IP addresses does not identify one node, so record the IP
+            // address.
             let address = if targets.len() == 1 { seed } else { target };
             tracing::info!(node = found.node.0, address, "found a node where --join says");
             changes.router.cluster().receive_address(found.node, address.to_owned());

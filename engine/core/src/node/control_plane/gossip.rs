@@ -1,11 +1,12 @@
-//! What this node has sent to each other node about the cluster: the lists of nodes and users, and the shards that it
-//! leads.
+//! Sends the other nodes the node list, the user list and reports of the shards that are led here,
+//! and tracks what each was sent.
 //!
 //! Everything is sent once after each connection and after each change, and again after a while, since
 //! messages may be lost. While nothing changes, the work does not grow with the number of shards.
 //!
-//! Nodes without a replica of a shard learn of its new leader only from these reports, and their clients wait until then.
-//! So changes of the shards are sent at once, by a task that never waits for the meta group.
+//! Nodes without a replica of a shard learn of its new leader only from these reports, and their
+//! clients wait until then. So shard changes are sent at once, by a task that never waits for the
+//! meta group.
 
 use super::node_list::NodeChanges;
 use flotilla_router::cluster::membership::NodeList;
@@ -18,39 +19,40 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// After this time the lists are sent again, and some of the shards.
+/// After this time the lists and some of the shard reports are sent again.
 const REPEATED_AFTER: Duration = Duration::from_secs(30);
 
-/// Most shards that are sent again at a time. They take turns.
+/// Maximum number of shard reports per periodic resend. The resends rotate through all shards.
 const REPEATED_MAX: usize = 1024;
 
-/// Most reports in one message.
+/// Maximum number of shard reports in one message.
 const REPORTS_MAX: usize = 256;
 
-/// The pause after a change was sent. Each look visits all shards, and thousands may change within seconds.
+/// The pause after sending a change, which batches changes: each check visits all shards, and
+/// thousands may change within seconds.
 const REST: Duration = Duration::from_millis(20);
 
 /// What one node was sent.
 struct SentToPeer {
     since: Instant,
     list_version: u64,
-    /// The version of the list of users; `None`: no list.
+    /// The version of the user list that was last sent; `None`: none yet.
     users_version: Option<u64>,
-    /// The shards that it is to be sent next.
+    /// The shards whose reports still have to be sent to this peer.
     unsent: BTreeSet<GroupId>,
-    /// The next repetition begins here.
+    /// The shard at which the next periodic resend begins.
     repeats_from: Bound<GroupId>,
 }
 
-/// What all nodes were sent.
+/// Tracks what each other node was sent.
 #[derive(Default)]
 pub(super) struct Gossip {
     nodes: BTreeMap<NodeId, SentToPeer>,
-    /// The shards that are led here,
+    /// The shards that are led here, with their epochs.
     led: BTreeMap<GroupId, Epoch>,
-    /// as of this value of [`Lanes::changes`].
+    /// The value of [`Lanes::changes`] when `led` was last updated.
     changes: u64,
-    /// This node's address, while the list has another one.
+    /// This node's address, while it differs from the one in the node list.
     pub(super) new_address: Option<String>,
 }
 
@@ -72,21 +74,22 @@ impl Gossip {
         let (list, users) = (changes.known(), cluster.users().list());
         for node in changes.others.get() {
             if !transport.is_connected(node) || transport.reads(node) < Some(FORMAT_10) {
-                // What was sent may be lost.
+                // Earlier messages may be lost: send everything again after the node reconnects.
                 self.nodes.remove(&node);
                 continue;
             }
             let mut messages = self.messages(node, &list, users.as_deref(), lanes);
             if !messages.is_empty() {
-                // Others need it to connect, and before that no reply reaches this node.
+                // Peers need the new address to connect; until they do, no reply reaches this node.
                 messages.extend(self.new_address.clone().map(PeerMessage::Address));
-                // What is lost is sent again.
+                // Ignore errors: lost messages are resent periodically.
                 let _ = transport.send(node, messages);
             }
         }
     }
 
-    /// Looks at the shards that are led here. Returns the reports of those that are new or have changed.
+    /// Refreshes the set of shards that are led here. Returns the reports of those that are new or
+    /// have changed.
     fn look(&mut self, lanes: &Lanes) -> Vec<ShardReport> {
         let changes = lanes.changes();
         if std::mem::replace(&mut self.changes, changes) == changes {
@@ -99,7 +102,8 @@ impl Gossip {
         self.reports(lanes, new)
     }
 
-    /// The reports of `groups`. One that is no longer led here counts as new if it is led here again.
+    /// The reports of `groups`. A group that is no longer led here is removed from `led`, so that
+    /// it counts as new if it is led here again.
     fn reports(&mut self, lanes: &Lanes, groups: BTreeSet<GroupId>) -> Vec<ShardReport> {
         let mut reports = Vec::with_capacity(groups.len());
         for group in groups {

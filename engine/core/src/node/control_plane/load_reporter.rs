@@ -1,8 +1,8 @@
-//! Measures the shards that are led here, sends their figures and the node's own to all nodes, and notes which nodes
-//! stay away.
+//! Measures the shards that are led here, sends their load statistics and the node's to all nodes,
+//! and tracks which nodes stay unreachable.
 //!
-//! Figures are sent when they change and after each connection. Since messages may be lost, the node's are repeated
-//! each period, and those of all its shards every few periods.
+//! Statistics are sent when they change and after each connection. Since messages may be lost, the
+//! node's statistics are resent every load period, and those of all its shards every few periods.
 
 use super::cpu_saturation::CpuSaturation;
 use super::placement_state::PlacementState;
@@ -15,13 +15,14 @@ use flotilla_shard::{FORMAT_19, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-/// How often the counters are read in a period: each shard's period begins when its leader or range changes.
+/// How often the counters are read per load period. Once is not enough: each shard's period begins
+/// when its leader or range changes.
 const LOOKS_PER_PERIOD: u32 = 5;
 
-/// All figures are sent again after so many looks.
+/// All shard statistics are resent after this many measurements.
 const REPEATED_LOOKS: u32 = 6 * LOOKS_PER_PERIOD;
 
-/// Most shards in one message.
+/// Maximum number of shards in one message.
 const SHARDS_MAX: usize = 1024;
 
 /// The options of a node that other nodes need for the plan.
@@ -30,7 +31,7 @@ pub(in crate::node) struct NodeTraits {
     pub(in crate::node) balances_leaders: bool,
 }
 
-/// This node's part in the figures of the cluster.
+/// Measures and publishes this node's load statistics.
 pub(super) struct LoadReporter {
     placement_state: PlacementState,
     traits: NodeTraits,
@@ -39,11 +40,11 @@ pub(super) struct LoadReporter {
     saturation: CpuSaturation,
     look_at: Instant,
     looks: u32,
-    /// The node's figures as they were last sent.
+    /// The node's statistics as they were last sent.
     own: NodeStats,
-    /// The nodes that were sent all figures, and have stayed connected.
+    /// The nodes that were sent all statistics, and have stayed connected since.
     informed: BTreeSet<NodeId>,
-    /// The nodes that were connected once, and whether they still were at the last turn.
+    /// The nodes that have ever been connected, and whether they still were at the last `turn`.
     links: BTreeMap<NodeId, bool>,
 }
 
@@ -100,7 +101,7 @@ impl LoadReporter {
         }
     }
 
-    /// Makes events of connections that were lost or have returned.
+    /// Records a diagnosis event for each connection that was lost or restored.
     fn note_links(&mut self, connected: &[NodeId], away: &[NodeId]) {
         for node in connected {
             if self.links.insert(*node, true) == Some(false) {
@@ -118,7 +119,8 @@ impl LoadReporter {
         self.placement_state.lanes.diagnosis().events.record(EventKind::Node, None, text);
     }
 
-    /// Reads the counters. Returns the figures that have changed; `None` if nothing is to be sent.
+    /// Reads the counters. Returns the shard statistics that have changed; `None` if nothing is to
+    /// be sent.
     fn look(&mut self, now: Instant, own: NodeStats) -> Option<Vec<ShardStats>> {
         let PlacementState { changes, lanes, policy } = &self.placement_state;
         let cluster = changes.router.cluster();
@@ -156,7 +158,7 @@ impl LoadReporter {
         let parts = shards.chunks(SHARDS_MAX).chain(shards.is_empty().then_some(shards));
         let message =
             |part: &[_]| PeerMessage::Figures { node: self.own.clone(), shards: part.to_vec() };
-        // What is lost is sent again.
+        // Ignore errors: lost statistics are resent periodically.
         let _ = self.placement_state.changes.transport.send(to, parts.map(message).collect());
     }
 }

@@ -72,25 +72,26 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-/// How often the thread looks for changes.
+/// How often the control plane thread polls for changes.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// How often the plan is made, and sent again.
+/// How often the placement plan is computed, and its steps are sent again.
 const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A node counts as reachable for the plan until it has been away for this long.
+/// The planner counts a node as reachable until it has been disconnected for this long.
 const AWAY_MIN: LongWait = LongWait::from_secs(15);
 
-/// How often a replica that its group seems to have removed asks about that.
+/// How often a replica that seems to have been removed from its group asks the voters to confirm
+/// that.
 const QUESTION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a node that was removed stays connected, so that it can complete its clients' requests.
 const LEAVING_TIME: Duration = Duration::from_secs(2);
 
-/// Longest time for one look at the meta group.
+/// Timeout for one request to the meta group.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The same at the start, while other nodes wait for this one.
+/// Timeout for reading the meta group at startup, while other nodes wait for this one.
 const FIRST_LOOK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The node's transport, once it has one.
@@ -104,29 +105,30 @@ pub(super) struct ControlPlaneContext {
     pub(super) lifecycle: LifecycleHandle,
     pub(super) directory: PathBuf,
     pub(super) port: PeerPort,
-    /// The peer address of this node, for others, if it is configured. Else it is that of the port.
+    /// This node's advertised peer address, if configured. Otherwise the port's local address is
+    /// used.
     pub(super) address: Option<String>,
     /// The addresses that the operator has configured for other nodes.
     pub(super) configured: BTreeMap<NodeId, String>,
-    /// Takes the reason why this node ends.
+    /// Receives the reason why this node must stop.
     pub(super) fatal: watch::Sender<Option<String>>,
-    /// Addresses at which other nodes may be.
+    /// The configured join addresses, which are probed for nodes that have moved.
     pub(super) seeds: Vec<String>,
-    /// Settings that other nodes should have too.
+    /// Settings that should be equal on all nodes, and are compared with theirs.
     pub(super) settings: SharedSettings,
-    /// Protects the connections to them.
+    /// TLS for the connections to other nodes.
     pub(super) tls: Tls,
     /// The incarnation of the data directory.
     pub(super) incarnation: u64,
-    /// The number of its starts.
+    /// The number of starts of the data directory.
     pub(super) boot: u64,
-    /// The format with which it is marked.
+    /// The data format with which the directory is marked.
     pub(super) marked: Format,
 }
 
-/// The running thread.
+/// Handle to the control plane thread.
 pub(super) struct ControlPlane {
-    /// A message has the users stored.
+    /// Dropping this sender stops the thread. A message wakes it to store the user list.
     stop: Arc<Sender<()>>,
     thread: JoinHandle<()>,
     /// Tasks that talk to other nodes.
@@ -142,22 +144,24 @@ struct ControlLoop {
     load_reporter: LoadReporter,
     planner: Planner,
     orders: PlanExecutor,
-    /// The version of the list in the directory, to which the transport is connected.
+    /// The version of the node list that is stored in the directory and applied to the transport.
     taken: u64,
-    /// The transport got the list and these addresses.
+    /// The reported addresses that the transport was last given with the node list; `None`: the
+    /// transport needs an update.
     connected: Option<BTreeMap<NodeId, String>>,
-    /// Nodes that were removed a moment ago.
+    /// Recently removed nodes, and since when. They stay connected for `LEAVING_TIME`.
     leaving: BTreeMap<NodeId, Instant>,
-    /// When each node was last connected. A plan does not give up a node that is just restarting.
+    /// When each node was last connected, so that the planner does not give up a node that is just
+    /// restarting.
     connected_at: BTreeMap<NodeId, Instant>,
     planned_at: Instant,
     questioned_at: Instant,
-    /// The address of this node that was last to be put into the list.
+    /// The address that this node last tried to write into the node list.
     announced: Option<String>,
 }
 
 impl ControlPlane {
-    /// Starts the thread. `stored` is the list in the directory.
+    /// Starts the thread. `stored` is the node list from the data directory.
     pub(super) fn start(
         mut parts: ControlPlaneContext,
         stored: Option<NodeList>,
@@ -200,7 +204,8 @@ impl ControlPlane {
             questioned_at: now,
             announced: None,
         };
-        // A cluster that has gone on without this node is asked before clients are served.
+        // Connect before clients are served: the cluster may have been force-recovered without this
+        // node.
         worker.take_list();
         worker.keep_users();
         asking.push(worker.start_spreading());
@@ -218,25 +223,25 @@ impl ControlPlane {
     pub(super) fn stop(self) {
         drop(self.stop);
         self.asking.iter().for_each(AbortHandle::abort);
-        // It reports a panic itself.
+        // The thread reports its own panic.
         let _ = self.thread.join();
     }
 }
 
-/// Has the thread store the users.
+/// Returns a callback that wakes the thread to store the user list.
 fn keeper(thread: &Arc<Sender<()>>) -> Box<impl Fn() + use<>> {
     let thread = Arc::downgrade(thread);
     Box::new(move || {
         if let Some(thread) = thread.upgrade() {
-            // Without the thread nothing is stored any more.
+            // The send fails only if the thread has ended; nothing is stored then.
             let _ = thread.send(());
         }
     })
 }
 
 impl ControlPlaneContext {
-    /// Looks for other nodes where they may be, if the operator has said that, and compares settings with them.
-    /// Also looks for new certificates.
+    /// Starts the background tasks that compare settings with other nodes, reload certificates, and
+    /// probe the join addresses, if any, for nodes that have moved.
     fn start_asking(&mut self) -> Vec<AbortHandle> {
         let Some(runtime) = self.lanes.handles().first() else { return Vec::new() };
         let settings = std::mem::take(&mut self.settings);
@@ -301,7 +306,8 @@ impl ControlLoop {
         }
     }
 
-    /// Serves no clients while nodes of another cluster take this one for a member that has lost its directory.
+    /// Refuses clients while nodes of another cluster take this node for a member that has lost its
+    /// directory.
     fn note_claims(&mut self) {
         let is_alone = self.parts.changes.others.get().is_empty();
         let claim = self.parts.port.get().and_then(|port| port.claim());
@@ -312,7 +318,7 @@ impl ControlLoop {
         self.parts.changes.known()
     }
 
-    /// Stores a new list, and connects to its nodes.
+    /// Stores a new node list, and connects to its nodes.
     fn take_list(&mut self) {
         let list = self.list();
         if list.version > self.taken && list.version > 1 {
@@ -353,7 +359,8 @@ impl ControlLoop {
             port.set_members(others.collect(), &left, list.has_recovered());
             self.connected = Some(reported);
         }
-        // Nodes that were given up are refused by now.
+        // Report the list as stored only now, when the transport refuses the nodes that were given
+        // up.
         let cluster = self.parts.changes.router.cluster();
         cluster.note_stored(self.taken);
         cluster.note_risen(self.parts.changes.risen.load(Relaxed));
@@ -373,8 +380,8 @@ impl ControlLoop {
         self.users.turn(&others);
     }
 
-    /// Tells nodes that they were removed, so that they end in order. One that is not reached learns it when
-    /// others refuse it.
+    /// Notifies removed nodes, so that they shut down cleanly. A node that cannot be reached finds
+    /// out when the others refuse it.
     fn dismiss(&mut self, list: &NodeList) {
         let NodeChanges { me, router, transport, .. } = &self.parts.changes;
         let removed = list.nodes.iter().filter(|(_, node)| node.state == MemberState::Removed);
@@ -401,8 +408,8 @@ impl ControlLoop {
         gossip.spread(changes, lanes);
     }
 
-    /// Starts this node's replica of the meta group, once in the life of a founder, when the whole
-    /// cluster can read what it stores.
+    /// Creates this founder's replica of the meta group, only once, when the whole cluster can read
+    /// its data format.
     fn found_meta_group(&self) {
         let changes = &self.parts.changes;
         let is_founder = changes.record.nodes.contains_key(&changes.me);
@@ -434,7 +441,7 @@ impl ControlLoop {
         }
     }
 
-    /// Takes the list of users in the meta group: all nodes may have lost theirs.
+    /// Reads the user list from the meta group, in case all nodes have lost their local copies.
     fn look_at_users(&self) {
         if self.parts.changes.risen.load(Relaxed) < FORMAT_WITH_USERS {
             return;
@@ -446,8 +453,8 @@ impl ControlLoop {
         }
     }
 
-    /// Asks members of groups that seem to have removed their replica on this node. Only a member's
-    /// answer ends it.
+    /// For each local replica that its group seems to have removed, asks the group's voters. Only a
+    /// member's confirmation removes the replica.
     fn question(&self) {
         let known = self.parts.changes.router.cluster();
         for (report, replica) in known.removing(&self.parts.lanes.present()) {
@@ -460,7 +467,7 @@ impl ControlLoop {
         }
     }
 
-    /// This node's address, if it has another one than listed.
+    /// This node's address, if it differs from the one in `list`.
     fn new_address(&self, list: &NodeList) -> Option<String> {
         let parts = &self.parts;
         let of_port = || {
@@ -472,7 +479,8 @@ impl ControlLoop {
         (listed.address != address).then_some(address)
     }
 
-    /// Puts this node's address into the list if it has another one: at once, and again after a while.
+    /// Writes this node's address into the node list if it differs: at once, and again after a
+    /// while if that failed.
     fn announce(&mut self) {
         let changes = &self.parts.changes;
         let Some(address) = self.new_address(&self.list()) else { return };

@@ -1,7 +1,7 @@
-//! Changes of the node list: read from the meta group, changed, and written back if nothing else has
-//! changed it.
+//! Changes the node list in the meta group by compare-and-swap.
 //!
-//! Invariant: the meta group decides between changes of one version; a newer list replaces its own.
+//! Invariant: the meta group decides between concurrent changes of one version. If a node has a
+//! newer list than the meta group, that list replaces the meta group's.
 
 use crate::background::on_own_thread;
 use crate::error::Error;
@@ -25,7 +25,8 @@ use std::time::{Duration, Instant};
 /// The row of the meta group that has the node list.
 const ROW: &[u8] = b"nodes";
 
-/// A new cluster rises to the newest data format, and lists the address of its node, within this time.
+/// Longest wait for a new cluster to upgrade to the newest data format, and to list its node's
+/// address.
 const START_AWAITED_MAX: Duration = Duration::from_secs(3);
 
 const PAUSE: Duration = Duration::from_millis(10);
@@ -35,17 +36,18 @@ const PAUSE: Duration = Duration::from_millis(10);
 pub(crate) struct NodeChanges {
     pub(in crate::node) me: NodeId,
     pub(in crate::node) record: Arc<BootstrapRecord>,
-    /// The number of copies in the cluster's first list.
+    /// The number of replicas per shard in the cluster's initial node list.
     pub(in crate::node) copies: Option<u8>,
     pub(in crate::node) router: Router,
     pub(in crate::node) transport: TransportSlot,
     pub(in crate::node) others: OtherNodes,
-    /// The format to which the cluster has risen.
+    /// The data format to which the cluster is upgraded.
     pub(in crate::node) risen: Arc<AtomicU8>,
 }
 
 impl NodeChanges {
-    /// Changes the list by `change`, which may be called several times. Returns the present list.
+    /// Applies `change` to the node list, retrying on conflicts, so `change` may be called several
+    /// times. Returns the resulting list.
     ///
     /// # Errors
     ///
@@ -57,7 +59,7 @@ impl NodeChanges {
     ) -> Result<Arc<NodeList>, Error> {
         loop {
             let (stored, version) = self.read(deadline).await?;
-            // After the loss of most nodes the meta group may go on with an older one.
+            // After a forced recovery the meta group may have an older list than this node.
             let known = self.known();
             let is_behind = stored.as_ref().is_some_and(|list| list.version < known.version);
             let list = stored.filter(|_| !is_behind).unwrap_or(known);
@@ -74,8 +76,8 @@ impl NodeChanges {
         }
     }
 
-    /// Fails unless the shards of `node` serve without it. Voters on nodes that respond may be unable to vote, so only a read
-    /// shows that.
+    /// Fails unless the shards of `node` keep a quorum without it. Each shard is probed with a
+    /// read, because a voter on a reachable node may still be unable to vote.
     pub(crate) async fn check_majorities(
         &self,
         node: NodeId,
@@ -124,7 +126,7 @@ impl NodeChanges {
         }
     }
 
-    /// True once the cluster can store a list.
+    /// True once the cluster's data format can store a node list.
     pub(super) fn can_change(&self) -> bool {
         self.risen.load(Relaxed) > FORMAT_OLDEST
     }
@@ -144,12 +146,13 @@ impl NodeChanges {
         self.known().nodes.get(&self.me).is_some_and(|own| !own.address.is_empty())
     }
 
-    /// Waits until a cluster that has just been created can store a list.
+    /// Waits until a newly created cluster is upgraded to a data format that can store a node list.
     pub(crate) async fn await_rise(&self, deadline: Instant) -> Result<(), Error> {
         self.await_start(deadline, NodeChanges::can_change).await
     }
 
-    /// Waits for what becomes true within moments after the first start.
+    /// Polls `is_true`, a condition that holds shortly after the first start, until `deadline` or
+    /// for `START_AWAITED_MAX`. A timeout is not an error.
     pub(super) async fn await_start(
         &self,
         deadline: Instant,
@@ -159,7 +162,7 @@ impl NodeChanges {
             return Ok(());
         }
         let (changes, until) = (self.clone(), deadline.min(Instant::now() + START_AWAITED_MAX));
-        // The caller may have no runtime.
+        // Sleep on a separate thread: the caller may have no tokio runtime.
         on_own_thread("flotilla-wait", move || async move {
             while !is_true(&changes) && Instant::now() < until {
                 tokio::time::sleep(PAUSE).await;
@@ -181,7 +184,7 @@ impl NodeChanges {
         self.router.cluster().shards()
     }
 
-    /// What the nodes have reported about themselves.
+    /// The load statistics that the nodes have reported.
     pub(crate) fn survey(&self) -> &StatsTable {
         self.router.cluster().survey()
     }
@@ -191,7 +194,8 @@ impl NodeChanges {
         self.others.get().into_iter().filter(|node| !self.transport.is_connected(*node)).collect()
     }
 
-    /// What decides about changes, as this node knows it.
+    /// The facts against which node list changes are validated: the shard reports and the reachable
+    /// nodes, as this node sees them.
     pub(crate) fn facts(&self, list: &NodeList) -> ChangeContext {
         let reachable = self.others.get().into_iter();
         let reachable =
@@ -213,7 +217,7 @@ fn unreachable(error: RouteError) -> Error {
 mod tests {
     use super::*;
 
-    /// The router's golden bytes have its value.
+    /// The encoding of the row's value is covered by the router's golden bytes.
     #[test]
     fn the_row_of_the_node_list_keeps_its_key() {
         assert_eq!(ROW, b"nodes");

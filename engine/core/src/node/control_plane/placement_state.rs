@@ -43,11 +43,12 @@ pub(crate) struct PlacementSnapshot<'p> {
 }
 
 impl PlacementState {
-    /// The cluster as this node knows it now. Takes time in proportion to the number of shards.
+    /// A snapshot of the planner's inputs, as this node knows them now. Linear in the number of
+    /// shards.
     pub(crate) fn situation(&self) -> PlacementSnapshot<'_> {
         let cluster = self.changes.router.cluster();
         let mut leaders = cluster.leaders();
-        // Replicas on this node know better than reports.
+        // Local replicas know their leaders more reliably than the reports do.
         let here = self.lanes.leaderships().into_iter();
         leaders.extend(here.filter_map(|shard| Some((shard.group, shard.leader?))));
         let (figures, dead) = (cluster.survey().figures(), cluster.survey().dead());
@@ -60,12 +61,12 @@ impl PlacementState {
         }
     }
 
-    /// True once the cluster has risen to the format that automatic placement needs.
+    /// True once the cluster is upgraded to the data format that automatic placement needs.
     pub(crate) fn is_possible(&self) -> bool {
         self.changes.risen.load(Relaxed) >= FORMAT_19
     }
 
-    /// True if only repairs are to be done.
+    /// True if automatic placement is paused or not yet possible, so that only repairs are planned.
     ///
     /// # Errors
     ///
@@ -78,7 +79,8 @@ impl PlacementState {
     ///
     /// # Errors
     ///
-    /// [`Error::Cluster`] if the meta group cannot be reached, or the cluster has not risen.
+    /// [`Error::Cluster`] if the meta group cannot be reached, or the cluster's data format is not
+    /// upgraded yet.
     pub(crate) async fn set_paused(&self, paused: bool, deadline: Instant) -> Result<(), Error> {
         self.changes.await_rise(deadline).await?;
         if !self.is_possible() {
@@ -103,7 +105,7 @@ impl PlacementState {
         }
     }
 
-    /// Whether placement is paused, and the state of the row that says so.
+    /// Reads whether placement is paused, and the compare-and-swap condition for changing that row.
     async fn read(&self, deadline: Instant) -> Result<(bool, Expect), Error> {
         let read = Operation::Get { key: Bytes::from_static(ROW) };
         Ok(match self.changes.router.start_meta(read, deadline).await.map_err(unreachable)? {

@@ -1,10 +1,13 @@
-//! Executes the orders of the plan for shards that are led here: transfers, splits and merges.
+//! Executes the planner's orders for shards that are led here: leadership transfers, splits and
+//! merges.
 //!
 //! Invariants:
 //!
-//! * A node executes one order of each kind at a time, and one for each shard. The plan repeats the others.
-//! * An order that fails is declined for a while, so that the plan turns to other shards.
-//! * A shard with a single key declines to split until it has another one. Its leader looks for that by itself.
+//! * A node executes at most one order of each kind at a time, and one per shard. The planner
+//!   resends the others.
+//! * An order that fails is declined for a while, so that the planner turns to other shards.
+//! * A shard with a single key declines to split until it has more keys. Its leader checks that
+//!   periodically by itself.
 
 use super::placement_state::PlacementState;
 use super::split_key::dividing_key;
@@ -17,17 +20,19 @@ use flotilla_shard::{GroupId, NodeId};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
-/// A transfer is tried so often, at this interval: the other replica must have the whole log at that moment.
+/// Attempts of a leadership transfer, `TRANSFER_INTERVAL` apart. An attempt succeeds only if the
+/// target replica has the whole log at that moment.
 const TRANSFER_TRIES: u32 = 20;
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A split or merge that takes longer goes on, but no longer keeps the node from beginning another one.
+/// A split or merge that takes longer than this continues, but no longer keeps the node from
+/// starting another.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A shard with a single key answers at once.
+/// Timeout for checking whether a shard still has a single key. Such a shard answers at once.
 const RECOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The kinds of orders that are executed side by side.
+/// The kinds of orders. One order of each kind can run at a time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OrderClass {
     Transfer,
@@ -38,23 +43,24 @@ enum OrderClass {
 /// How an order has failed.
 #[derive(Clone, Copy, Debug)]
 enum OrderFailure {
-    /// The other replica has not taken over.
+    /// The target replica did not take over the leadership.
     NotTaken,
-    /// No key divides the requests.
+    /// No split key divides the shard's load.
     Indivisible,
     /// The shard is too large, and has a single key.
     SingleKey,
-    /// The shard has neither split nor merged.
+    /// The split or merge was refused, or failed.
     Refused,
     /// Rows were copied, and then the split or merge has ended early.
     Stopped,
 }
 
-/// The orders that are being executed. They are no longer waited for when this is dropped.
+/// The orders in progress. Dropping this aborts the tasks that wait for them.
 pub(super) struct PlanExecutor {
     placement_state: PlacementState,
     running: Vec<(Order, JoinHandle<Result<bool, OrderFailure>>)>,
-    /// The look at a shard that had a single key. Its result is true if it still has.
+    /// The running check of a shard that had a single key. Its result is true if the shard still
+    /// has only one.
     recount: Option<(GroupId, JoinHandle<bool>)>,
 }
 
@@ -63,7 +69,7 @@ impl PlanExecutor {
         PlanExecutor { placement_state, running: Vec::new(), recount: None }
     }
 
-    /// Notes the orders that have ended, and begins those that were received.
+    /// Records the results of finished orders, and starts the orders that were received.
     pub(super) fn turn(&mut self, meter: &mut Meter) {
         for (order, task) in self.running.extract_if(.., |(_, task)| task.is_finished()) {
             match wait(task) {
@@ -73,7 +79,7 @@ impl PlanExecutor {
                 Err(error) if error.is_panic() => {
                     self.placement_state.lanes.halt("an order panicked")
                 }
-                // The node stops.
+                // The task was cancelled because the node is stopping.
                 Err(_) => {}
             }
         }
@@ -93,7 +99,7 @@ impl PlanExecutor {
         debug_assert!(self.running.len() <= 3, "one transfer, one split and one merge at a time");
     }
 
-    /// Looks at one shard after another of those that had a single key.
+    /// Rechecks the shards that had a single key, one at a time.
     fn recount(&mut self, meter: &mut Meter) {
         if let Some((group, task)) = self.recount.take_if(|(_, task)| task.is_finished()) {
             meter.note_single_key(Instant::now(), group, wait(task).unwrap_or(true));
@@ -103,7 +109,8 @@ impl PlanExecutor {
         {
             let router = self.placement_state.changes.router.clone();
             let deadline = Instant::now() + RECOUNT_TIMEOUT;
-            // After an error the plan orders a split again, which says what is wrong.
+            // An error counts as "can split": the planner then orders a split again, which reports
+            // the problem.
             let look = async move { router.has_middle(group, deadline).await == Ok(false) };
             self.recount = Some((group, self.placement_state.lanes.handles()[0].spawn(look)));
         }
@@ -146,7 +153,7 @@ impl OrderFailure {
     }
 }
 
-/// True if the shard has split or merged.
+/// Executes an order. Returns true if the shard has split or merged.
 async fn execute(
     placement_state: PlacementState,
     Order { group, duty, .. }: Order,
@@ -167,7 +174,7 @@ async fn execute(
     };
     match handed {
         Ok(()) => tracing::info!(group = group.0, ?duty, "a step of the plan is complete"),
-        // The plan is about to learn that.
+        // The plan was outdated; the next shard reports correct it.
         Err(HandoverError::Busy(_) | HandoverError::Apart(..)) => return Ok(false),
         Err(HandoverError::TooSmall(_)) => {
             let text = format!("finds that shard {} cannot split: it has a single key", group.0);

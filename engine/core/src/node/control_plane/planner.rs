@@ -1,9 +1,11 @@
-//! The duties of the node that leads the meta group: it makes the plan, and sends each step to its shard's leader.
+//! Runs on the leader of the meta group: computes the placement plan, and sends each step to its
+//! shard's leader.
 //!
 //! Invariants:
 //!
-//! * While the plan is empty and nothing changes, no shard is visited except at long intervals.
-//! * Empty plans take a small part of a core, however many shards there are. A change of the nodes never waits for that.
+//! * While the plan is empty and nothing changes, the shards are visited only at long intervals.
+//! * Computing empty plans takes a small fraction of a core, however many shards there are. A
+//!   change of the nodes is never delayed by that throttling.
 //!
 //! What is absent: the plan itself ([`flotilla_router::cluster::planner`]).
 
@@ -22,10 +24,11 @@ use flotilla_shard::{GroupId, META_GROUP, NodeId, Placement};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// An empty plan is made again after this time, although nothing seems to have changed.
+/// An empty plan is recomputed after this time, even if nothing seems to have changed.
 const REPEATED_AFTER: Duration = Duration::from_secs(60);
 
-/// After an empty plan, changes of shards wait this long for each shard: 500 times as long as the plan takes.
+/// After an empty plan, shard changes trigger a new plan only after this time per shard: 500 times
+/// as long as planning takes.
 const REST_PER_SHARD: Duration = Duration::from_millis(2);
 
 /// Makes and sends plans.
@@ -33,16 +36,17 @@ pub(super) struct Planner {
     placement_state: PlacementState,
     /// The last plan, if it was empty.
     idle: Option<EmptyPlan>,
-    /// This node has made the last plan, and placement was not paused.
+    /// True if this node made the last plan, and placement was not paused.
     is_automatic: bool,
-    /// The steps of the last plan, in words. Each is planned again until it is done.
+    /// The descriptions of the last plan's steps, so that each is announced only once. A step is
+    /// planned again until it is done.
     planned: BTreeSet<(GroupId, String)>,
 }
 
-/// An empty plan.
+/// The inputs and time of a plan that had no steps, which decide when to plan again.
 struct EmptyPlan {
     inputs: InputVersions,
-    /// The changes of shards and figures by then.
+    /// The change counter of shard reports and load statistics when the plan was made.
     changes: u64,
     at: Instant,
     rest: Duration,
@@ -55,7 +59,7 @@ impl EmptyPlan {
     }
 }
 
-/// Changes with everything that a plan depends on, except for the shards.
+/// The inputs of a plan other than the shards. Any difference triggers a new plan at once.
 #[derive(PartialEq, Eq)]
 struct InputVersions {
     /// The versions of the node list: in the meta group, and the newest known one.
@@ -70,17 +74,18 @@ impl Planner {
         Planner { placement_state, idle: None, is_automatic: false, planned: BTreeSet::new() }
     }
 
-    /// True while this node plans more than repairs.
+    /// True while this node plans automatic splits, merges and moves, not only repairs.
     pub(super) fn is_automatic(&self) -> bool {
         self.is_automatic
     }
 
-    /// This node does not lead the meta group.
+    /// Resets the planner when this node does not lead the meta group.
     pub(super) fn resign(&mut self) {
         (self.idle, self.is_automatic) = (None, false);
     }
 
-    /// Makes the meta group's node list known, and sends the plan for a cluster in which these nodes are `reachable`.
+    /// One planning round: refreshes the node list from the meta group, then computes and sends the
+    /// plan for a cluster in which the `reachable` nodes are up.
     ///
     /// # Errors
     ///
@@ -105,7 +110,8 @@ impl Planner {
         let list = wait(changes.change(deadline, |list, facts| {
             match situation.outlook(list, &facts.reachable, is_paused).settled().first() {
                 Some(node) => list.settled(*node),
-                // The number of copies was given to this start, and must outlast it.
+                // Store the list: the number of copies came from this start's options, and must
+                // survive a restart.
                 None if list.version == 1 && list.copies.is_some() => {
                     Ok(Some(NodeList { version: 2, ..list.clone() }))
                 }
@@ -121,7 +127,8 @@ impl Planner {
     }
 }
 
-/// Makes events of the `steps` that were not planned `before`. Returns all in words.
+/// Records a diagnosis event for each of the `steps` that was not planned `before`. Returns the
+/// descriptions of all steps.
 fn announce(
     placement_state: &PlacementState,
     situation: &PlacementSnapshot<'_>,
@@ -130,7 +137,7 @@ fn announce(
 ) -> BTreeSet<(GroupId, String)> {
     let announce = |Step { group, action, reason }: &Step| {
         let step = (*group, action.describe(&situation.shards[group]));
-        // The reason for such a step was given when it began.
+        // The reason for an unfinished step was already announced when it began.
         if !before.contains(&step) && *reason != Reason::Unfinished && *group != META_GROUP {
             let kind = match action {
                 Action::Place(_) => EventKind::Move,
@@ -146,14 +153,14 @@ fn announce(
     steps.iter().map(announce).collect()
 }
 
-/// What is lost is sent again with the next plan.
+/// Sends each step to the nodes that must execute it. Lost messages are resent with the next plan.
 fn send(placement_state: &PlacementState, situation: &PlacementSnapshot<'_>, steps: Vec<Step>) {
     let mut placements: BTreeMap<NodeId, Vec<Placement>> = BTreeMap::new();
     let mut orders: BTreeMap<NodeId, Vec<Order>> = BTreeMap::new();
     for Step { group, action, .. } in steps {
         let report = &situation.shards[&group];
         match action {
-            // The leader is one of the voters; the others ignore it.
+            // Send to all voters: one of them is the leader, and the others ignore the placement.
             Action::Place(placement) => report.members.voters.iter().for_each(|voter| {
                 placements.entry(voter.node).or_default().push(placement.clone());
             }),

@@ -1,15 +1,17 @@
-//! Finds the key that divides the requests to a shard, from a sample of them.
+//! Finds a split key that divides a shard's load, from a sample of its requests.
 
 use bytes::Bytes;
 use flotilla_shard::{GroupId, Lanes};
 use std::time::Duration;
 
-/// A sample has so many rounds of up to so many keys, so that it does not come from the pipeline of one client.
+/// A sample takes `ROUNDS` rounds of up to `ROUND_KEYS` keys, so that it does not come from one
+/// client's pipeline.
 const ROUNDS: u32 = 5;
 const ROUND_KEYS: u32 = 64;
 const ROUND_TIME: Duration = Duration::from_millis(100);
 
-/// A key that leaves a quarter of the requests to `group` on each side at least; `None` if there is none.
+/// A key that leaves at least a quarter of the requests to `group` on each side; `None` if there is
+/// none.
 pub(super) async fn dividing_key(lanes: &Lanes, group: GroupId) -> Option<Bytes> {
     let earlier = sample(lanes, group).await;
     divide(earlier, &sample(lanes, group).await)
@@ -25,8 +27,9 @@ async fn sample(lanes: &Lanes, group: GroupId) -> Vec<Bytes> {
     keys
 }
 
-/// The key that halves the `earlier` sample best, if it divides the `later` one too. Keys that only ascend have a middle
-/// in each sample, but after a split all of them would go to one half.
+/// The key that best halves the `earlier` sample, provided that it also divides the `later` one.
+/// This rejects ascending keys: each sample has a median, but after a split all requests would go
+/// to one half.
 fn divide(mut earlier: Vec<Bytes>, later: &[Bytes]) -> Option<Bytes> {
     earlier.sort_unstable();
     let borders = (1..earlier.len()).filter(|at| earlier[at - 1] != earlier[*at]);

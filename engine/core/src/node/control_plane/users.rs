@@ -1,8 +1,9 @@
-//! The list of users in the data directory, and when a node that starts may rely on it.
+//! Stores the user list in the data directory, and decides when a starting node may rely on it.
 //!
-//! Users may have been removed while the node was away. So it waits for the list of a node that serves already, or reads
-//! that of the meta group. If neither can be had, its own list counts after a while. If that is lost, it waits however
-//! long: clients get `LOADING` until then.
+//! Users may have been removed while the node was down. So it waits for the list of a node that is
+//! already serving, or reads the meta group's. If neither is available, it falls back to its stored
+//! list after a while. If the stored list is lost, the node waits indefinitely, and clients get
+//! `LOADING` meanwhile.
 
 use crate::data::lists;
 use flotilla_router::cluster::users::{UserList, Users};
@@ -11,32 +12,33 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long another node may take to report its list.
+/// How long to wait for another node to report its user list.
 const ASKING_MAX: Duration = Duration::from_millis(500);
 
-/// How long the meta group may take to answer.
+/// How long to keep trying the meta group before falling back to the stored user list.
 const LOOKING_MAX: Duration = Duration::from_secs(10);
 
-/// Pause between two looks at it.
+/// Pause between two attempts to read the user list from the meta group.
 const LOOK_PAUSE: Duration = Duration::from_millis(400);
 
-/// What a node knows at its start.
+/// The facts at a node's start that decide how it gets its user list.
 pub(super) struct UsersAtStart {
     /// The format with which the directory is marked.
     pub(super) marked: Format,
-    /// Others may have changed the users while the node was away.
+    /// True if other nodes may have changed the users while this node was down.
     pub(super) asks_others: bool,
-    /// It has founded the cluster, now or before. Others have joined one that may have had users already.
+    /// True if the node is a founder of the cluster. Any other node joined a cluster that may
+    /// already have had users.
     pub(super) is_founder: bool,
 }
 
-/// Keeps the list in the directory.
+/// Keeps the user list in the data directory up to date.
 pub(super) struct StoredUsers {
     directory: PathBuf,
     users: Arc<Users>,
-    /// The version in the directory.
+    /// The version of the user list that is stored in the directory.
     kept: Option<u64>,
-    /// There were no users when the node was last part of the cluster, if it was.
+    /// True if there were no users when the node was last part of the cluster, or it never was.
     had_none: bool,
     is_founder: bool,
     started: Instant,
@@ -72,7 +74,8 @@ impl StoredUsers {
         StoredUsers { directory, users, kept, had_none, is_founder, started: now, looked_at: now }
     }
 
-    /// True if it is time to read the list of the meta group. `others` are as in [`StoredUsers::turn`].
+    /// True if it is time to read the user list from the meta group. `others` is as in
+    /// [`StoredUsers::turn`].
     pub(super) fn must_look(&mut self, others: &[Option<Format>]) -> bool {
         let had_none = self.had_none && self.is_founder;
         let must = self.users.serial() == 0
@@ -86,11 +89,12 @@ impl StoredUsers {
         must
     }
 
-    /// The meta group has been read: whether it has a list. `None`: it does not answer.
+    /// Handles the result of reading the meta group: whether it has a user list, or `None` if it
+    /// did not answer.
     pub(super) fn looked(&mut self, has_list: Option<bool>) {
         match has_list {
             Some(true) => {}
-            // It gets one as soon as the cluster can have users.
+            // The meta group gets a list as soon as the cluster can have users, so there are none.
             Some(false) if self.had_none => self.users.receive(UserList::default()),
             Some(false) => self.users.begin(),
             None if self.started.elapsed() < LOOKING_MAX => {}
@@ -99,10 +103,12 @@ impl StoredUsers {
         }
     }
 
-    /// Stores a new list. `others` are the formats that the other nodes read; `None`: they are not connected.
+    /// Stores the user list if it has changed, or decides how to start without a reported one.
+    /// `others` has the newest format that each other node reads; `None` for a node that is not
+    /// connected.
     pub(super) fn turn(&mut self, others: &[Option<Format>]) {
         let Some(list) = self.users.list() else {
-            // No cluster with users has a node that does not know them.
+            // A cluster with a node whose release does not support users has no users.
             if others.iter().flatten().any(|reads| *reads < FORMAT_WITH_USERS)
                 || others.is_empty() && self.had_none
             {

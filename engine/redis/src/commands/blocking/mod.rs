@@ -1,18 +1,19 @@
-//! A blocking command at its client's node: it tries, waits for a turn, and tries again.
+//! Runs a blocking command on its client's node: makes an attempt, waits for a turn in the wait
+//! queues, and tries again.
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `spec` | its keys, and with whom it competes |
-//! | `queues` | its entries in the wait queues at the leaders |
+//! | `spec` | the command's keys, and the wait queue that it joins |
+//! | `queues` | the client's entries in the wait queues at the leaders |
 //!
 //! Invariants:
 //!
-//! * Only an attempt takes an element, and it is an ordinary named write. None begins once a client that has waited
-//!   is known to be gone.
-//! * An attempt under way is awaited before the timeout, `CLIENT UNBLOCK`, lost rights or the end of the server are
-//!   answered.
-//! * While others wait for one of its keys, the command takes only in its turn.
-//! * It times out only after it has found nothing.
+//! * Only an attempt takes an element. It is an ordinary write, deduplicated by its request id. No
+//!   attempt starts once a client that has waited is known to have disconnected.
+//! * An attempt in flight is awaited before replying to a timeout, `CLIENT UNBLOCK`, lost
+//!   permissions or a shutdown.
+//! * While other clients wait for one of its keys, the command takes an element only in its turn.
+//! * The command times out only after an attempt has found nothing.
 //!
 //! What is absent: the commands (`collections`), and what the leader does with an attempt (`call::attempt`).
 
@@ -37,16 +38,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// An attempt has this many times the time of other requests: if its outcome stays unknown, an element may be lost.
+/// An attempt's timeout as a multiple of the request timeout. It is longer because an element may
+/// be lost if the outcome stays unknown.
 const ATTEMPT_TIMEOUTS: u32 = 6;
 
-/// The pause before an attempt is repeated that has had no effect and has not found the keys empty.
+/// The pause before retrying an attempt that had no effect but did not find the keys empty.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// For so long a command that has not waited is executed although its client has closed its sending end.
+/// For this long, a command that has not waited yet is executed even if its client has half-closed
+/// the connection.
 const FIRST_ATTEMPT_TIME: Duration = Duration::from_millis(250);
 
-/// After so many attempts in vain at single keys, a pop over several shards locks all of them.
+/// Failed attempts on single keys before a pop over several shards locks all its keys.
 const SPREAD_ATTEMPTS: usize = 8;
 
 /// The most keys for which a command waits.
@@ -57,7 +60,7 @@ const TOO_MANY_KEYS: CommandError =
 const UNBLOCKED: CommandError =
     CommandError::fixed("UNBLOCKED client unblocked via CLIENT UNBLOCK");
 
-/// Why a command ends without a reply of a leader.
+/// Why a blocking command ends without a reply from a leader.
 enum WaitError {
     Failed(CommandError),
     Interrupted(Interrupt),
@@ -69,7 +72,7 @@ impl WaitError {
     }
 }
 
-/// A blocking command under way.
+/// A blocking command in progress.
 struct Waiter<B> {
     context: Arc<ServerContext<B>>,
     client: Arc<Client>,
@@ -78,11 +81,11 @@ struct Waiter<B> {
     arguments: Vec<Bytes>,
     spec: BlockingSpec,
     begun: Instant,
-    /// From then on no attempt is made for a client that is gone.
+    /// From this time on, no attempt is made if the client has disconnected. `None`: at any time.
     cancellable_from: Option<Instant>,
 }
 
-/// True for a command that stands alone and may block.
+/// True if the call is a single command outside a transaction, and may block.
 pub fn may_block(call: &CallPlan) -> bool {
     call.sole_command().and_then(BlockingSpec::of).is_some()
 }
@@ -168,7 +171,7 @@ impl<B: Backend> Waiter<B> {
                 AttemptResult::LeftToOthers => {}
                 attempted => return Ok(attempted),
             }
-            // Its turn comes soon, unless the others take everything.
+            // The client's turn comes soon, unless earlier waiters take all elements.
             tokio::select! {
                 biased;
                 interrupt = self.client.blocked.interrupted(Interrupt::Timeout) => {
@@ -179,7 +182,7 @@ impl<B: Backend> Waiter<B> {
         }
     }
 
-    /// Tries in each turn, until there is a reply or the wait ends.
+    /// Makes an attempt in each of the client's turns, until there is a reply or the wait ends.
     async fn wait(
         &self,
         queues: &mut WaitQueues<B>,
@@ -216,7 +219,8 @@ impl<B: Backend> Waiter<B> {
         }
     }
 
-    /// False for an error which says only that `key` has got another type: as in Redis, the client waits on.
+    /// True if `reply` ends the wait. An error that only says that `key` now has another type does
+    /// not: as in Redis, the client keeps waiting.
     async fn ends_wait(&self, reply: &Bytes, key: &Bytes) -> bool {
         let is_wrong_type = reply.starts_with(b"-WRONGTYPE");
         if !is_wrong_type || self.spec.layout != KeyLayout::Moved {
@@ -226,8 +230,9 @@ impl<B: Backend> Waiter<B> {
         self.kinds(vec![key.clone()]).await.ok().is_none_or(|kinds| kinds == [Some(Kind::List)])
     }
 
-    /// Runs the command for all its keys. A pop with keys in several shards reads which is the first that exists, and is
-    /// run for that alone: a transaction would lock them all, against pushes and against every other worker.
+    /// Makes an attempt on all keys of the command. A pop with keys in several shards first reads
+    /// which key is the first that exists, and runs on that key alone: a transaction would lock all
+    /// keys, blocking pushes and every other worker.
     async fn attempt_all(
         &self,
         is_spread: bool,
@@ -237,7 +242,7 @@ impl<B: Backend> Waiter<B> {
             let kinds = self.kinds(self.call.keys.clone()).await.map_err(WaitError::of_read)?;
             let first = kinds.iter().position(Option::is_some);
             match self.attempt(self.call.keys.get(first.unwrap_or(0)), may_take).await? {
-                // Another client was faster.
+                // Another client has emptied the key first.
                 AttemptResult::FoundNothing { .. } if first.is_some() => {}
                 attempted => return Ok(attempted),
             }
@@ -272,7 +277,8 @@ impl<B: Backend> Waiter<B> {
                 reached(self.cancellable_from).await;
             }
         };
-        // Started only if the client is not gone. Dropped, it is not repeated.
+        // The call starts only if the client is still connected. Dropping the future stops its
+        // retries.
         let done =
             async { run_call(&self.context, call, (Instant::now() + time).into_std()).await };
         let answer = tokio::select! {
@@ -288,7 +294,8 @@ impl<B: Backend> Waiter<B> {
     }
 }
 
-/// Returns at once if `time` has passed, unlike a new timer; never without one.
+/// Waits until `time`, or forever if it is `None`. Unlike a new timer, returns at once if `time`
+/// has passed.
 async fn reached(time: Option<Instant>) {
     match time {
         Some(time) if time <= Instant::now() => {}

@@ -18,10 +18,12 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::time::{Sleep, sleep};
 
-/// The time of a request that waits. The leader answers after three quarters, which shows that it lives.
+/// The timeout of one long-polling request. The leader answers after three quarters of it, to show
+/// that it is alive.
 const REQUEST_TIME: Duration = Duration::from_secs(20);
 
-/// A leader that has not got the last request by then has passed the client over anyway.
+/// The timeout of the request to leave a queue. A leader that has not received it by then has
+/// skipped the client anyway.
 const LEAVE_TIME: Duration = Duration::from_secs(1);
 
 /// The pause after a request has failed.
@@ -32,23 +34,24 @@ pub struct WaitQueues<B: Backend> {
     server: Arc<ServerContext<B>>,
     queue: Bytes,
     takes: u32,
-    /// In the order of their first keys in the command.
+    /// One entry per shard, in the order in which the command first names a key of it.
     shards: Vec<ShardWait<B::Pending>>,
 }
 
-/// The keys in one shard.
+/// The client's wait for those of its keys that lie in one shard.
 struct ShardWait<P> {
     waiter: u64,
     keys: Vec<Bytes>,
     ticket: u64,
     tried: u64,
-    /// The leader has confirmed its places, or cannot be reached.
+    /// True once the leader has confirmed the client's queue entries, or has turned out to be
+    /// unreachable.
     is_queued: bool,
     state: State<P>,
 }
 
 enum State<P> {
-    /// The leader knows nothing of it.
+    /// The client is in no wait queue at this shard's leader.
     Outside,
     Due,
     Asked(P),
@@ -57,7 +60,8 @@ enum State<P> {
 }
 
 impl<B: Backend> WaitQueues<B> {
-    /// Takes no place yet. Without a `queue` the client has one of its own.
+    /// Creates the state without joining any queue yet. If `queue` is `None`, the client gets a
+    /// private queue.
     pub fn new(
         server: Arc<ServerContext<B>>,
         keys: &[Bytes],
@@ -74,7 +78,8 @@ impl<B: Backend> WaitQueues<B> {
         self.shards.len() > 1
     }
 
-    /// Takes places in the shards where others wait for the keys already. False: there is none.
+    /// Joins the queues in the shards where other clients already wait for the keys. Returns false
+    /// if there is no such shard.
     ///
     /// # Errors
     ///
@@ -107,20 +112,22 @@ impl<B: Backend> WaitQueues<B> {
 
     fn ask(&self, at: usize, step: WaitStep, deadline: Instant) -> B::Pending {
         let ShardWait { waiter, keys, .. } = &self.shards[at];
-        // One key finds the shard, also if the others have left it.
+        // One key is enough to route the request, even if the other keys have moved to another
+        // shard.
         let keys = if step == WaitStep::Leave { keys[..1].to_vec() } else { keys.clone() };
         let wait =
             Wait { waiter: *waiter, keys, queue: self.queue.clone(), takes: self.takes, step };
         self.server.backend.start_wait(Operation::Wait(Box::new(wait)), deadline)
     }
 
-    /// Divides a part whose shard was split, and returns the number of its successors.
+    /// Regroups the keys of the entry at `at` after its shard was split. Returns the number of
+    /// entries that replace it.
     fn divide(&mut self, at: usize) -> usize {
         self.leave(at);
         let ShardWait { keys, ticket, .. } = &self.shards[at];
         let mut shards = waits_by_shard(&self.server.backend, keys, *ticket);
         if shards.len() == 1 {
-            // The map has changed again.
+            // The shard map has changed again, so split the keys in half.
             shards = keys
                 .chunks(keys.len().div_ceil(2))
                 .map(|it| ShardWait::new(it.to_vec(), *ticket))
@@ -134,7 +141,7 @@ impl<B: Backend> WaitQueues<B> {
     fn leave(&self, at: usize) {
         if !matches!(self.shards[at].state, State::Outside) {
             let asked = self.ask(at, WaitStep::Leave, Instant::now() + LEAVE_TIME);
-            // The first attempt is sent already; the task makes further ones.
+            // The request is already sent once; the task retries it.
             if let Ok(runtime) = tokio::runtime::Handle::try_current() {
                 runtime.spawn(asked);
             }
@@ -159,7 +166,8 @@ impl<B: Backend> WaitQueues<B> {
         }
     }
 
-    /// Takes all places, and waits for a turn. Calls `on_queued` once the client has them. May be dropped at any time.
+    /// Joins the queues of all keys and waits for a turn; returns its key. Calls `on_queued` once
+    /// the client is in all queues. Cancel-safe.
     pub async fn next_turn(&mut self, on_queued: impl Fn()) -> Bytes {
         poll_fn(|context| {
             let mut at = 0;
@@ -174,14 +182,15 @@ impl<B: Backend> WaitQueues<B> {
         .await
     }
 
-    /// Ready if the part has got into another state.
+    /// Polls the wait in one shard. Ready if its state has changed.
     fn poll_shard(&mut self, at: usize, context: &mut Context<'_>) -> Poll<()> {
         let shard = &mut self.shards[at];
         match &mut shard.state {
             State::HasTurn(_) => return Poll::Pending,
             State::Outside | State::Due => {
                 let ShardWait { ticket, tried, .. } = *shard;
-                // A ticket is needed before the wait, for the next leader.
+                // Get a ticket before long-polling, so that the client keeps its position at a new
+                // leader.
                 let step = WaitStep::Stay { ticket, tried, waits: ticket != 0 };
                 let asked = self.ask(at, step, Instant::now() + REQUEST_TIME);
                 self.shards[at].state = State::Asked(asked);
@@ -193,7 +202,7 @@ impl<B: Backend> WaitQueues<B> {
             State::Asked(asked) => match ready!(Pin::new(asked).poll(context)) {
                 Ok(Answer::Standing(standing)) => shard.note(standing),
                 Err(RouteError::CrossShard) if shard.keys.len() > 1 => _ = self.divide(at),
-                // The client waits on, as it would for an element.
+                // Retry after a pause: the client keeps waiting, as it would for an element.
                 Ok(_) | Err(_) => {
                     (shard.is_queued, shard.state) = (true, State::Pausing(Box::pin(sleep(PAUSE))));
                 }
@@ -231,7 +240,7 @@ impl<P> ShardWait<P> {
     }
 }
 
-/// The keys by shard, each once.
+/// Groups the keys by shard, without duplicates.
 fn waits_by_shard<B: Backend>(
     backend: &B,
     keys: &[Bytes],

@@ -1,38 +1,41 @@
-//! Where the keys of a blocking command stand, and with whom it competes for them.
+//! The positions of a blocking command's keys, and the wait queue in which it competes for them.
 //!
-//! What is absent: checking the arguments. The command does that, and one without a shape is run like any other.
+//! What is absent: validating the arguments. The command's handler does that, and a request without
+//! a `BlockingSpec` runs like any other.
 
 use crate::codec::parse_integer;
 use bytes::Bytes;
 use flotilla_shard::collection::Kind;
 use std::ops::Range;
 
-/// See the module's documentation.
+/// Describes a blocking command: the positions of its keys, and the wait queue in which it competes
+/// for them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockingSpec {
     pub layout: KeyLayout,
-    /// The positions of the keys for which it waits.
+    /// The argument indexes of the keys that the command waits for.
     pub keys: Range<usize>,
-    /// The queue in which it waits for each of them; `None` if it takes nothing from others.
+    /// The name of the queue in which the command waits on each key; `None` if it consumes nothing
+    /// that others wait for, like `XREAD`.
     pub queue: Option<Bytes>,
-    /// The most elements that it takes; 0 for streams.
+    /// The maximum number of elements that the command takes; 0 for streams.
     pub takes: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyLayout {
-    /// Keys, and a timeout.
+    /// Keys, then a timeout, as in `BLPOP`.
     Listed,
-    /// A timeout, the number of keys, the keys, and options.
+    /// A timeout, the number of keys, the keys, then options, as in `BLMPOP`.
     Counted,
-    /// A source, and a destination.
+    /// A source and a destination, as in `BLMOVE`.
     Moved,
-    /// Options, keys, and an id for each.
+    /// Options, keys, then an id for each key, as in `XREAD`.
     Streams,
 }
 
 impl BlockingSpec {
-    /// `None` unless the request may block.
+    /// The spec of a request; `None` if the request cannot block.
     pub fn of(arguments: &[Bytes]) -> Option<BlockingSpec> {
         let is = |name: &str| has_word(arguments, 0, name);
         if is("xread") || is("xreadgroup") {
@@ -55,7 +58,7 @@ impl BlockingSpec {
         if keys.is_empty() || keys.end >= arguments.len() {
             return None;
         }
-        // Behind the keys stand the side, `COUNT` and its number.
+        // The keys are followed by the end to pop from, `COUNT` and its number.
         let count = number(keys.end + 2).filter(|_| layout == KeyLayout::Counted).unwrap_or(1);
         let takes = u32::try_from(count.max(1)).unwrap_or(u32::MAX);
         Some(BlockingSpec {
@@ -82,7 +85,7 @@ impl BlockingSpec {
             };
         }
         let keys = at + 1..at + 1 + (arguments.len() - at - 1) / 2;
-        // With another id a consumer reads its history, and never waits.
+        // With an id other than `>`, a consumer reads its history and never waits.
         let reads_new = queue.is_none() || arguments[keys.end..].iter().all(|id| id == ">");
         let spec = BlockingSpec { layout: KeyLayout::Streams, keys, queue, takes: 0 };
         (waits && reads_new && !spec.keys.is_empty()).then_some(spec)

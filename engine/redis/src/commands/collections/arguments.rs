@@ -6,7 +6,8 @@ use crate::commands::numbers::parse_double;
 use crate::error::CommandError;
 use std::time::Duration;
 
-/// The argument at `index` as a number of at least `minimum`. Redis has one `error` for whatever else it is.
+/// The argument at `index` as a number of at least `minimum`. As in Redis, anything else gives the
+/// same `error`.
 pub fn at_least(
     run: &Run<'_>,
     index: usize,
@@ -17,7 +18,7 @@ pub fn at_least(
     count.filter(|count| *count >= minimum).ok_or(CommandError::fixed(error))
 }
 
-/// The number of keys that follow the argument at `index`; not more than there are arguments.
+/// Parses the `numkeys` argument at `index`, capped at the number of arguments.
 pub fn number_of_keys(run: &Run<'_>, index: usize) -> Result<usize, CommandError> {
     let count = at_least(run, index, 1, "ERR numkeys should be greater than 0")?;
     Ok(count.min(run.arguments.len() as u64) as usize)
@@ -29,27 +30,27 @@ pub fn count_to_pop(run: &Run<'_>) -> Result<Option<u64>, CommandError> {
     (run.arguments.len() > 2).then(count).transpose()
 }
 
-/// A timeout in seconds, with a fraction.
+/// Parses a timeout in seconds, which may have a fraction. `None` means no timeout.
 ///
 /// # Errors
 ///
-/// Redis's.
+/// Redis's errors for a timeout that is not a number or is negative.
 pub fn timeout_seconds(argument: &[u8]) -> Result<Option<Duration>, CommandError> {
     let invalid = CommandError::fixed("ERR timeout is not a float or out of range");
     let ms = parse_double(argument).ok_or(invalid)? * 1000.0;
-    // There Redis' conversion overflows.
+    // Redis's conversion overflows here, so it reports a negative timeout.
     if ms >= i64::MAX as f64 {
         return Err(NEGATIVE);
     }
-    // Less than a millisecond is not for ever.
+    // Round up: a timeout below a millisecond must not become 0, which means forever.
     timeout(ms.ceil() as i64)
 }
 
-/// A timeout in milliseconds.
+/// Parses a timeout in milliseconds. `None` means no timeout.
 ///
 /// # Errors
 ///
-/// Redis's.
+/// Redis's errors for a timeout that is not an integer or is negative.
 pub fn timeout_ms(argument: &[u8]) -> Result<Option<Duration>, CommandError> {
     let invalid = CommandError::fixed("ERR timeout is not an integer or out of range");
     timeout(parse_integer(argument).ok_or(invalid)?)
@@ -57,7 +58,8 @@ pub fn timeout_ms(argument: &[u8]) -> Result<Option<Duration>, CommandError> {
 
 const NEGATIVE: CommandError = CommandError::fixed("ERR timeout is negative");
 
-/// A timeout of more than a century counts as none: clocks cannot add every number.
+/// Converts milliseconds to a timeout. 0 means none, and so does a century or more, which could
+/// overflow a clock.
 fn timeout(ms: i64) -> Result<Option<Duration>, CommandError> {
     const CENTURY_MS: u64 = 100 * 365 * 24 * 3_600_000;
     let ms = u64::try_from(ms).map_err(|_| NEGATIVE)?;

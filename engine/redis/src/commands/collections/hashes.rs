@@ -1,8 +1,10 @@
 //! Hashes: `HSET`, `HGET` and the other commands on fields with values.
 //!
-//! A field is an item of [`BY_NAME`]. Its stored value is a byte with the length of a number, that number in big-endian
-//! order, and the client's value. The number keeps the order of insertion, in which Redis returns small hashes; the
-//! head has the last one. Once the hash has outgrown Redis's compact encoding, values are written without a number.
+//! A field is an item of [`BY_NAME`]. Its stored value consists of a length byte, a big-endian
+//! sequence number of that length, and the client's value. The sequence number keeps the insertion
+//! order, in which Redis returns small hashes; the collection's head stores the last one issued.
+//! Once the hash has outgrown Redis's compact encoding, values are written without a sequence
+//! number.
 
 use super::random::{WithValues, random_elements};
 use super::scan::{BY_NAME, in_order, key_of_name, name_of, scan};
@@ -42,7 +44,7 @@ pub const COMMANDS: &[Command] = commands! {
     }
 };
 
-/// The number of a stored value, and the client's value.
+/// Splits a field's stored value into its insertion sequence number and the client's value.
 fn split(stored: &[u8]) -> (&[u8], &[u8]) {
     let parts = stored.split_first().and_then(|(&bytes, rest)| rest.split_at_checked(bytes.into()));
     parts.unwrap_or_default()
@@ -77,7 +79,7 @@ fn put(hash: &mut Collection<'_>, field: &[u8], value: &[u8]) -> Result<bool, Ru
     }
     let stored = [&[place.len() as u8], place.as_slice(), value].concat();
     let is_new = hash.put(BY_NAME, &key, &stored)?.is_none();
-    // For `WATCH` the same value is a change too, as in Redis.
+    // As in Redis, writing the same value counts as a change for `WATCH`.
     hash.touch();
     let is_long = field.len().max(value.len()) > COMPACT_BYTES_MAX;
     if hash.encoding() == 0 && (is_long || hash.len(BY_NAME) > COMPACT_FIELDS_MAX) {
@@ -86,7 +88,7 @@ fn put(hash: &mut Collection<'_>, field: &[u8], value: &[u8]) -> Result<bool, Ru
     Ok(is_new)
 }
 
-/// The number of a new field, without leading zeros.
+/// Issues the insertion sequence number of a new field, in big-endian without leading zeros.
 fn next_place(hash: &mut Collection<'_>) -> Vec<u8> {
     let next = number(hash.meta()).saturating_add(1);
     let place = next.to_be_bytes()[next.leading_zeros() as usize / 8..].to_vec();

@@ -16,14 +16,15 @@ pub mod sort;
 pub mod sorted_sets;
 pub mod streams;
 
-/// Orders fields and members, and is the cursor of their scans. Part of the format.
+/// The hash of a field or member. It determines the stored order and serves as the cursor of scans,
+/// so it is part of the data format.
 pub fn hash(member: &[u8]) -> u32 {
     (flotilla_shard::pages::draw(&[member]) >> 96) as u32
 }
 
 #[cfg(test)]
 mod tests {
-    /// With another hash no stored field would be found.
+    /// If the hash function changed, no stored field would be found.
     #[test]
     fn the_hash_is_that_of_the_format() {
         let members: [&[u8]; 3] = [b"", b"a", b"a member of more than sixteen bytes"];

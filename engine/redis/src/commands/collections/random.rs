@@ -10,7 +10,7 @@ use flotilla_shard::collection::{Item, Kind};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// The option with which a command returns a value behind each name.
+/// The option that makes a command return a value after each field or member.
 #[derive(Clone, Copy)]
 pub struct WithValues {
     /// `withvalues` or `withscores`.
@@ -74,7 +74,7 @@ fn generator(run: &Run<'_>) -> SmallRng {
     SmallRng::seed_from_u64(run.seed())
 }
 
-/// The count, if there is one, and `option` if it was given.
+/// Parses the optional count. Returns it with `option`, if the request has that option.
 fn count_and_option(
     run: &Run<'_>,
     option: Option<WithValues>,

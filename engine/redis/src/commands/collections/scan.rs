@@ -1,7 +1,8 @@
-//! What `HSCAN`, `SSCAN` and `ZSCAN` share: their arguments, and a cursor over the first tree.
+//! What `HSCAN`, `SSCAN` and `ZSCAN` share: their arguments, and a cursor over the tree `BY_NAME`.
 //!
-//! The keys of that tree are the hash of a name (a field or a member) and then the name. A cursor is the smallest hash
-//! that is still to be returned, so any node can continue a scan, whatever happened to the collection meanwhile.
+//! Each key of `BY_NAME` is the hash of a name (a field or a member) followed by the name. A cursor
+//! is the smallest hash that is still to be returned, so any node can continue a scan, however the
+//! collection has changed meanwhile.
 //!
 //! Invariants:
 //!
@@ -16,7 +17,7 @@ use crate::limit::Limit;
 use bytes::Bytes;
 use flotilla_shard::collection::{Item, Kind, Tree};
 
-/// The tree in which hashes, sets and sorted sets find a name.
+/// The tree in which hashes, sets and sorted sets look up a field or member.
 pub const BY_NAME: Tree = Tree(0);
 
 /// The length of the hash with which the keys of [`BY_NAME`] begin.
@@ -29,7 +30,8 @@ const ITEMS_MAX: u64 = 100_000;
 /// keys, can be as long as values.
 const MATCH_STEPS_MAX: usize = 1 << 28;
 
-/// Sorts all items of [`BY_NAME`] of a collection with the encoding 0 into Redis's order.
+/// A function that sorts all items of [`BY_NAME`] into Redis's order, for a collection with the
+/// compact encoding (0).
 pub type ItemOrder = fn(&mut [Item]);
 
 /// The key of a field or member in [`BY_NAME`].
@@ -46,7 +48,8 @@ fn hash_of(item: &Item) -> u32 {
     item.key.first_chunk().map_or(0, |hash| u32::from_be_bytes(*hash))
 }
 
-/// All items of [`BY_NAME`], in Redis's order where it has one. Those of a large collection are read as they are used.
+/// All items of [`BY_NAME`], in Redis's order if the collection is compact. Items of a large
+/// collection are read lazily.
 pub fn in_order<'c>(
     collection: &'c Collection<'_>,
     arrange: ItemOrder,
@@ -143,7 +146,8 @@ fn matching(run: &Run<'_>, items: Vec<Item>, pattern: &[u8]) -> Result<Vec<Item>
         if name.len().saturating_mul(pattern.len()) > MATCH_STEPS_MAX {
             return Err(Limit::ScanPattern.into());
         }
-        // In Redis only the empty pattern matches the empty name, and `*`, which is not applied.
+        // In Redis the empty name matches only the empty pattern and `*`. The pattern `*` never
+        // gets here.
         if name.is_empty() == pattern.is_empty() && glob.matches(name) {
             matching.push(item);
         }

@@ -1,7 +1,8 @@
-//! `SORT` and `SORT_RO`: the elements of a list, set or sorted set in order, or values of keys that are named after them.
+//! `SORT` and `SORT_RO`: sort the elements of a list, set or sorted set, and return them or the
+//! values of keys derived from them.
 //!
-//! The keys that `BY` and `GET` make are not known before the command runs, so rights cannot be checked key by key:
-//! as in Redis, only users who may read all keys can use these options.
+//! The keys that `BY` and `GET` derive are not known before the command runs, so permissions cannot
+//! be checked key by key. As in Redis, only users who may read all keys can use these options.
 //!
 //! What is absent: locales. `ALPHA` compares bytes, as Redis does with `STORE` or in the locale `C`.
 
@@ -40,7 +41,7 @@ struct Options<'a> {
     keeps_order: bool,
     by: Option<Pattern<'a>>,
     gets: Vec<Pattern<'a>>,
-    /// The offset and the count.
+    /// The offset and the count of `LIMIT`.
     limit: Option<(i64, i64)>,
     /// The index of the argument behind `STORE`.
     destination: Option<usize>,
@@ -88,7 +89,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// The places in the result that `LIMIT` selects among `length`.
+    /// The range of positions that `LIMIT` selects in a result of `length` elements.
     fn window(&self, length: u64) -> Range<u64> {
         let (offset, count) = self.limit.unwrap_or((0, -1));
         let start = u64::try_from(offset).unwrap_or(0).min(length);
@@ -110,9 +111,9 @@ fn denied(option: &str) -> RunError {
 /// The argument of `BY` or `GET`.
 #[derive(Clone, Copy)]
 enum Pattern<'a> {
-    /// `#`.
+    /// `#`: the element itself.
     Element,
-    /// It has no `*`, and names nothing.
+    /// A pattern without `*`, which names no key.
     Nothing,
     /// `before*after` names a string, `before*after->field` a field of a hash.
     Key { before: &'a [u8], after: &'a [u8], field: Option<&'a [u8]> },
@@ -133,7 +134,7 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// What it names for this element. Keys of another type count as absent.
+    /// The value that the pattern names for `element`. Keys of another type count as absent.
     fn value(self, run: &Run<'_>, element: &Bytes) -> Result<Option<Bytes>, RunError> {
         run.check()?;
         let (key, field) = match self {
@@ -141,7 +142,7 @@ impl<'a> Pattern<'a> {
             Pattern::Nothing => return Ok(None),
             Pattern::Key { before, after, field } => ([before, element, after].concat(), field),
         };
-        // A key that is refused, as an empty one is, cannot exist.
+        // An invalid key, such as an empty one, cannot exist.
         let Ok(key) = run.scope.key(key.into()) else { return Ok(None) };
         match (run.find(&key)?, field) {
             (StoredValue::String(value), None) => Ok(Some(value)),
@@ -153,7 +154,8 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// Counts values that are kept in memory. Many elements may name the same large one.
+/// Limits the bytes of values that `SORT` keeps in memory. Many elements may refer to the same
+/// large value.
 struct MemoryBudget {
     bytes_left: usize,
 }
@@ -170,7 +172,7 @@ impl MemoryBudget {
     }
 }
 
-/// Redis reads patterns and weights as strings of C, which end at a zero byte.
+/// Truncates `text` at its first zero byte: Redis reads patterns and weights as C strings.
 fn up_to_zero(text: &[u8]) -> &[u8] {
     &text[..memchr::memchr(0, text).unwrap_or(text.len())]
 }
@@ -183,7 +185,8 @@ fn score(weight: &[u8]) -> Result<f64, CommandError> {
     score.ok_or(CommandError::fixed("ERR One or more scores can't be converted into double"))
 }
 
-/// The elements at these places in the collection's own order, or in its reverse. Sets have no reverse.
+/// The elements at positions `places` in the collection's own order, or in reverse. Sets ignore
+/// `reverse`.
 fn elements(
     source: &Collection<'_>,
     places: Range<u64>,
@@ -217,12 +220,13 @@ fn select(
         if source.kind() != Kind::Set || (options.destination.is_none() && !run.is_in_script()) {
             return elements(source, window, options.is_descending);
         }
-        // Redis does not let the order of a set reach stored data or scripts.
+        // As in Redis, sort anyway, so that stored data and scripts do not depend on a set's
+        // internal order.
         (by, is_alpha) = (Pattern::Element, true);
     }
     let (mut weighted, mut kept) = (Vec::new(), MemoryBudget::new(run));
     for element in elements(source, 0..length, false)? {
-        // Equal numbers are ordered by their elements, equal texts are not.
+        // Ties between numeric weights are broken by the elements; ties under `ALPHA` are not.
         let weight = match by.value(run, &element)? {
             text if is_alpha => (0.0, kept.add(text)?),
             text => (score(&text.unwrap_or_default())?, Some(element.clone())),

@@ -100,7 +100,7 @@ fn acl(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     let begins = server.access.serial() == 0;
     let users = match server.access.users() {
         Some(users) => users,
-        // All lists are lost: an administrator begins a new one.
+        // Every copy of the user list is lost: a local operator may start a new one.
         None if request.connection.is_local => Arc::new(UserSet::read(&BTreeMap::new(), false)),
         None => return Err(CommandError::loading("the users are not known yet")),
     };
@@ -149,7 +149,8 @@ fn acl(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     Ok(Plan::Replied)
 }
 
-/// `ACL SETUSER`, with its rules checked: an error is reported even if the meta group cannot be reached.
+/// Parses `ACL SETUSER` and validates its rules locally, so that an error is reported even if the
+/// meta group cannot be reached.
 fn set_user(users: &UserSet, arguments: &Arguments) -> Result<UsersEdit, CommandError> {
     let name = arguments.get(2);
     if has_spaces(name) {
@@ -226,7 +227,8 @@ fn describe_edit(edit: &UsersEdit) -> (String, String) {
     }
 }
 
-/// The users of a cluster that had some, and has lost them: no client is let in without a login.
+/// The initial user list for a cluster that has lost its list: `default` is disabled, so no client
+/// gets in without a login.
 fn closed() -> BTreeMap<Bytes, Bytes> {
     let mut user = User::first();
     for rule in [b"off".as_slice(), b"resetpass"] {
@@ -235,7 +237,7 @@ fn closed() -> BTreeMap<Bytes, Bytes> {
     [(user.name.clone(), user.describe().into())].into()
 }
 
-/// The users after `ACL SETUSER`.
+/// The user list after `ACL SETUSER`; `None` if it is unchanged.
 fn set(
     users: &BTreeMap<Bytes, Bytes>,
     name: &Bytes,
@@ -257,7 +259,7 @@ fn set(
     }
 }
 
-/// A user after some rules; `None`: it is new.
+/// Applies `rules` to `user`, or to a new user if it is `None`.
 fn edited(user: Option<User>, name: &[u8], rules: &[Vec<u8>]) -> Result<User, CommandError> {
     let mut user = user.unwrap_or_else(|| User::new(name));
     for rule in rules {

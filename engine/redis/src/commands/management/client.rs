@@ -188,7 +188,7 @@ fn mode<const N: usize>(asked: &[u8], modes: [&str; N]) -> Result<usize, Command
     found.ok_or(CommandError::SYNTAX)
 }
 
-/// The id of the client to unblock, and how.
+/// Parses `CLIENT UNBLOCK`: the id of the client, and whether it gets a timeout or an error.
 fn whom_to_unblock(arguments: &Arguments) -> Result<(u64, Interrupt), CommandError> {
     if arguments.len() > 4 {
         return Err(CommandError::fixed(
@@ -229,7 +229,8 @@ impl KillFilter {
     }
 }
 
-/// Closes connections. If this one is among them, it gets its reply first.
+/// `CLIENT KILL`: closes the matching connections. If the caller's own is among them, it gets its
+/// reply first.
 fn kill(request: &mut Request<'_>) -> Result<(), CommandError> {
     let arguments = request.arguments;
     let mut filter = KillFilter::default();
@@ -282,7 +283,7 @@ fn kill(request: &mut Request<'_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Whether a client is of the type that a request names; Redis's other types do not exist.
+/// The filter for the `TYPE` option. Redis's replication types match no client here.
 fn type_filter(kind: &[u8]) -> Result<fn(&Client) -> bool, CommandError> {
     match mode(kind, ["normal", "master", "slave", "replica", "pubsub"]) {
         Ok(0) => Ok(|client| !client.is_subscriber()),

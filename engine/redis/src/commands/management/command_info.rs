@@ -74,7 +74,7 @@ fn command(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     Ok(Plan::Replied)
 }
 
-/// Without a subcommand it lists all commands.
+/// Validates the subcommand. `COMMAND` without one is valid and lists all commands.
 fn check_subcommands(arguments: &Arguments) -> Result<(), CommandError> {
     match arguments.len() {
         1 => Ok(()),
@@ -186,7 +186,7 @@ fn get_keys(arguments: &Arguments, replies: &mut Replies<'_>) -> Result<(), Comm
     }
     let acl_request = AclRequest::new(command.shape(), 2, arguments);
     let keys: Vec<&[u8]> = acl_request.key_places().map(|at| acl_request.argument(at)).collect();
-    // Only a script may have none.
+    // Only a script may have no keys.
     if keys.is_empty() && !(command.runs_script() && integer(arguments, 4)? == 0) {
         return Err(CommandError::fixed("ERR Invalid arguments specified for command"));
     }

@@ -49,11 +49,11 @@ const HELP: [&str; 8] = [
     "    Is refused: settings are read from files and never written.",
 ];
 
-/// The parameters that can be set, for this node and until it stops.
+/// The parameters that can be set. A change applies to this node only, until it stops.
 const SLOW_AFTER: &str = "slowlog-log-slower-than";
 const SPIKE_AFTER: &str = "latency-monitor-threshold";
 
-/// The parameter that is set for the cluster, and stays.
+/// The only parameter whose changes are persistent and apply to the whole cluster.
 const NOTIFY: &str = "notify-keyspace-events";
 
 /// Units of sizes, as in Redis.
@@ -116,8 +116,8 @@ fn get(server: &ServerState, arguments: &Arguments, replies: &mut Replies<'_>) {
     }
 }
 
-/// Sets thresholds, and accepts the current values of other parameters; all of them or none. Returns the plan that changes
-/// the notifications.
+/// `CONFIG SET`: sets thresholds, and accepts the current values of other parameters; all or
+/// nothing. Returns a plan if `notify-keyspace-events` has to be stored.
 fn set(server: &ServerState, arguments: &Arguments) -> Result<Option<Plan>, CommandError> {
     if !arguments.len().is_multiple_of(2) {
         return Err(CommandError::SYNTAX);

@@ -1,4 +1,5 @@
-//! Commands about the connection: protocol version and database; and the time. `login` has those about users.
+//! Commands about the connection, such as `HELLO`, `SELECT` and `PING`, and `TIME`. Authentication
+//! is in `login`.
 
 use super::info::mode_name;
 use super::login;
@@ -94,9 +95,9 @@ fn hello(request: &mut Request<'_>) -> Result<Plan, CommandError> {
 /// The options of `HELLO`.
 #[derive(Default)]
 struct Options<'a> {
-    /// Name and password.
+    /// `AUTH`: the user name and the password.
     user: Option<(&'a [u8], &'a [u8])>,
-    /// The label of the connection.
+    /// `SETNAME`: the client's name.
     name: Option<&'a [u8]>,
 }
 
@@ -130,7 +131,8 @@ fn select(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     let server = request.server;
     let database = Database::parse(request.arguments, 1).and_then(|database| {
         match (database.number() == 0 || server.info.has_databases(), &server.loading) {
-            // Whether there are others is not known yet.
+            // While the node is loading, it does not know yet whether the cluster has databases
+            // other than 0.
             (_, Some(reason)) if database.number() != 0 => Err(CommandError::loading(reason)),
             (true, _) => Ok(database),
             (false, _) if !server.info.is_informed() => Err(CommandError::loading(
@@ -172,7 +174,7 @@ fn echo(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     Ok(Plan::Replied)
 }
 
-/// `PING`, to which a subscribed client of protocol 2 gets an array, as every message is one.
+/// `PING`. A subscribed RESP2 client gets an array, the same form as its messages.
 fn ping(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     let arguments = request.arguments;
     let text = (arguments.len() == 2).then(|| arguments.get(1));

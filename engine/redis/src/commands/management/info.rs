@@ -137,12 +137,12 @@ fn cluster(server: &ServerState, out: &mut String) -> fmt::Result {
     write!(out, "cluster_enabled:{}\r\n", u8::from(server.endpoint.mode.is_some()))
 }
 
-/// Its lines are added after the keys are counted.
+/// An empty section: its lines are added after the keys are counted.
 fn keyspace(_: &ServerState, _: &mut String) -> fmt::Result {
     Ok(())
 }
 
-/// Redis's name for how clients use the node.
+/// The server mode in Redis's terms: `cluster` or `standalone`.
 pub fn mode_name(server: &ServerState) -> &'static str {
     if server.endpoint.mode.is_some() { "cluster" } else { "standalone" }
 }

@@ -1,6 +1,7 @@
-//! Logging in, and the rights of the user.
+//! Authentication (`AUTH`), and the ACL check of each request.
 //!
-//! Texts and their order are those of Redis: libraries recognize them.
+//! The error texts and the order of the checks are those of Redis, because client libraries
+//! recognize them.
 
 use crate::acl::{AclRequest, DEFAULT, Denial, DenialContext, Login, NAMES, Violation};
 use crate::clients::state::ConnectionState;
@@ -30,7 +31,7 @@ const NO_PASSWORDS: CommandError = CommandError::fixed(
      sure your configuration is correct?",
 );
 
-/// Why nothing is served while the users are not known.
+/// The reason in the `LOADING` error while the user list is not available.
 const USERS_UNKNOWN: &str = "the node does not know the cluster's users yet; try again soon";
 
 /// The rows of the command table for this family. [`commands!`] explains the columns.
@@ -86,7 +87,7 @@ pub(in crate::commands) fn check(
     })
 }
 
-/// Checks a command of a transaction again when it is executed: rights may have changed.
+/// Rechecks a queued command at `EXEC`, since the user's permissions may have changed.
 pub(in crate::commands) fn check_queued(
     server: &ServerState,
     connection: &ConnectionState,
@@ -108,7 +109,8 @@ pub(in crate::commands) fn check_queued(
     )))
 }
 
-/// Whether the user may send a request. One that wraps another command needs the rights for both.
+/// Checks whether the user may send a request. `FLOTILLA.ONCE` also needs the permissions for the
+/// command that it wraps.
 fn permit<'a>(
     connection: &ConnectionState,
     command: &'static Command,
@@ -128,7 +130,7 @@ fn permit<'a>(
     Ok(())
 }
 
-/// Records a refusal.
+/// Records a denied request in the metrics, the audit log and `ACL LOG`.
 fn note(
     server: &ServerState,
     connection: &ConnectionState,
@@ -185,7 +187,8 @@ fn auth(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     request.ok()
 }
 
-/// Checks a name and a password. After a wrong one the connection stays as it was.
+/// Logs the client in with a user name and a password. After a failure the connection's state is
+/// unchanged.
 pub(super) fn log_in(
     request: &mut Request<'_>,
     name: &[u8],
@@ -198,7 +201,7 @@ pub(super) fn log_in(
             Ok(())
         }
         Login::TooEarly => {
-            // It may be a wrong password.
+            // Count it as a failed login: the password may be wrong.
             server.metrics.logins_failed.inc();
             Err(CommandError::loading(USERS_UNKNOWN))
         }

@@ -13,10 +13,11 @@ use crate::notifications::feed;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often a node announces the setting, for those that have missed a change.
+/// How often a node broadcasts `notify-keyspace-events`, for nodes that have missed a change.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Refuses notifications and tracking where they would not work yet.
+/// Refuses keyspace notifications and client tracking while the node is loading or the cluster's
+/// upgrade is incomplete.
 pub fn check_available(server: &ServerState) -> Result<(), CommandError> {
     match &server.loading {
         Some(reason) => Err(CommandError::loading(reason)),
@@ -31,7 +32,7 @@ pub fn check_available(server: &ServerState) -> Result<(), CommandError> {
 pub fn plan_change(server: &ServerState, classes: Classes) -> Result<Option<Plan>, CommandError> {
     let known = server.notifications.setting.get();
     let is_same = known.classes == classes;
-    // Otherwise it is stored in any case: the copy of this node may be behind.
+    // Once a value was ever stored, store even an unchanged one: this node's copy may be stale.
     if is_same && known.version == 0 {
         return Ok(None);
     }
@@ -40,7 +41,8 @@ pub fn plan_change(server: &ServerState, classes: Classes) -> Result<Option<Plan
     Ok(Some(Plan::Compound(Compound::Notifications(request))))
 }
 
-/// Stores a new setting, if there is one, and waits until changes of keys are followed.
+/// Stores and broadcasts a new `notify-keyspace-events`, if the request has one, and waits until
+/// the feed of key changes has started.
 pub async fn run_request<B: Backend>(
     context: Arc<ServerContext<B>>,
     request: NotificationsRequest,
@@ -58,7 +60,8 @@ pub async fn run_request<B: Backend>(
     Ok(CompoundAnswer::Done)
 }
 
-/// Keeps the setting up to date, and runs the feed. Never returns.
+/// Keeps this node's copy of `notify-keyspace-events` up to date, and runs the feed of key changes.
+/// Never returns.
 pub async fn serve<B: Backend>(context: &ServerContext<B>) {
     let Some(router) = context.backend.router() else { return std::future::pending().await };
     let hub = &context.server.notifications;

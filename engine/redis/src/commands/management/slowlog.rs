@@ -1,4 +1,5 @@
-//! `SLOWLOG` and `LATENCY`: the slow commands of this node's clients, and the longest times of each second.
+//! `SLOWLOG` and `LATENCY`: the slow commands of this node's clients, and the worst latencies of
+//! each second.
 
 use crate::acl::User;
 use crate::clients::slowlog::SlowCommand;
@@ -94,7 +95,7 @@ fn slowlog(request: &mut Request<'_>) -> Result<Plan, CommandError> {
 
 /// The number of entries that `SLOWLOG GET` asks for.
 fn wanted(arguments: &Arguments) -> Result<usize, CommandError> {
-    // Redis ignores further arguments, too: with them it takes the default.
+    // As in Redis, use the default count unless there is exactly one argument.
     if arguments.len() != 3 {
         return Ok(10);
     }

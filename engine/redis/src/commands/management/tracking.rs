@@ -10,11 +10,12 @@ use crate::error::CommandError;
 use crate::tracking::tracker::{Mode, Tracker};
 use bytes::Bytes;
 
-/// The most prefixes of one client, and the most bytes of each: every change is compared with all of them.
+/// Maximum number of tracking prefixes per client, and maximum bytes of each. Every change of a key
+/// is compared with all of them.
 const PREFIXES_MAX: usize = 256;
 const PREFIX_BYTES_MAX: usize = 1024;
 
-/// What follows `ON` or `OFF`.
+/// The options of `CLIENT TRACKING` after `ON` or `OFF`.
 #[derive(Default)]
 struct Options<'a> {
     redirect: Option<u64>,
@@ -53,7 +54,8 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// The mode of a client that has the mode `before`.
+    /// The tracking mode that the options select. Fails if they conflict with each other or with
+    /// the client's current mode, `before`.
     fn mode(&self, before: Option<Mode>) -> Result<Mode, CommandError> {
         let mode = match (self.is_broadcast, self.opts_in, self.opts_out) {
             (true, ..) => Mode::Broadcast,

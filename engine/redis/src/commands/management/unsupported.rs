@@ -90,7 +90,7 @@ impl Container {
     }
 }
 
-/// As Redis, unless it is started with another setting.
+/// Refuses `DEBUG`, as Redis does by default.
 fn debug(_: &mut Request<'_>) -> Result<Plan, CommandError> {
     Err(CommandError::fixed("ERR DEBUG command not allowed."))
 }

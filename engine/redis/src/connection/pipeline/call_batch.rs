@@ -1,7 +1,8 @@
 //! Waiting requests on one key that are sent as one call, because a collection command is among them.
 //!
-//! The leader executes as many of them as fit a short call (`call::pipeline`), and the rest waits for the next one. If the call
-//! is refused as a whole, each request is sent alone, and gets its own reply.
+//! The leader executes as many of the requests as fit into a short call (`call::pipeline`), and the
+//! rest wait for the next call. If the call is refused as a whole, each request is sent alone and
+//! gets its own reply.
 
 use crate::backend::Backend;
 use crate::call::{CallPart, PipelineEntry, decode_results};
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-/// A request that may leave with others.
+/// A waiting request that may be batched with others.
 #[derive(Clone, Copy)]
 pub enum BatchMember<'a> {
     Operation(&'a Operation),
@@ -24,7 +25,7 @@ pub enum BatchMember<'a> {
 }
 
 impl BatchMember<'_> {
-    /// True if it may change data.
+    /// True if the request may change data.
     pub fn is_write(&self) -> bool {
         match self {
             BatchMember::Operation(operation) => operation.is_write(),
@@ -33,23 +34,23 @@ impl BatchMember<'_> {
     }
 }
 
-/// What has become of one request of the call.
+/// The outcome of one request of a batch that was sent as a call.
 pub enum MemberResult {
-    /// It was executed: the reply of a command, or the encoded result of an operation.
+    /// The request was executed: the reply of a command, or the encoded result of an operation.
     Done(Bytes),
-    /// It was not executed.
+    /// The request was not executed and must be sent again, outside any batch if `is_alone`.
     Again { is_alone: bool },
     /// The call has failed in a way that concerns each of its requests.
     Failed(CommandError),
 }
 
-/// The common result of the requests; clones share it.
+/// The result of a call that carries a batch of requests; clones share it.
 #[derive(Clone)]
 pub struct CallBatchResult(Arc<Mutex<State>>);
 
 enum State {
     Pending(CompoundFuture),
-    /// Those of the first requests; each is taken once.
+    /// The results of the executed prefix of the batch; each is taken once.
     Done(Vec<Bytes>),
     Refused,
     Failed(CommandError),
@@ -76,7 +77,7 @@ impl CallBatchResult {
                     let arguments = call.sole_command().unwrap_or_default().to_vec();
                     requests.push(PipelineEntry::Command { database: call.database, arguments });
                     first.get_or_insert(call);
-                    // Requests are compared by the hashes of their keys.
+                    // The keys may differ, since requests are batched by the hashes of their keys.
                     if !keys.ends_with(&call.keys) {
                         keys.extend_from_slice(&call.keys);
                     }
@@ -90,7 +91,7 @@ impl CallBatchResult {
         CallBatchResult(Arc::new(Mutex::new(State::Pending(started))))
     }
 
-    /// The share of the request at this position.
+    /// Polls for the result of the request at position `at` of the batch.
     pub fn poll(&self, at: usize, context: &mut Context<'_>) -> Poll<MemberResult> {
         let mut state = self.0.lock();
         if let State::Pending(pending) = &mut *state {
@@ -112,7 +113,7 @@ impl State {
     fn of(result: Result<CompoundAnswer, CommandError>) -> State {
         let unexpected = CommandError::unexpected_answer();
         match result {
-            // One of them has met a limit, and nothing was written.
+            // One request has hit a limit, and nothing was written.
             Ok(CompoundAnswer::Encoded(reply)) if reply.starts_with(b"-") => State::Refused,
             Ok(CompoundAnswer::Encoded(reply)) => {
                 decode_results(reply).map_or(State::Failed(unexpected), State::Done)
@@ -123,7 +124,8 @@ impl State {
                 _ if error == unexpected || error == CommandError::interrupted() => {
                     State::Failed(error)
                 }
-                // Smaller requests, those that free space, and those that need no damaged page may be accepted.
+                // Retry each request alone: one that is smaller, frees space, or needs no damaged
+                // page may succeed.
                 ErrorKind::Request
                 | ErrorKind::Limit
                 | ErrorKind::DiskFull

@@ -6,7 +6,8 @@
 //! that began while earlier reads of its keys were in flight is compared with their replies, and repeated if its rows may be
 //! older ([`KeyUses::may_be_older`]).
 //!
-//! Invariant: what a reply has shown of a key is remembered as long as a request that began before that reply is in flight.
+//! Invariant: the version of a key that a reply returned is remembered as long as a request that
+//! began before that reply is in flight.
 
 use crate::commands::plan::{Compound, Plan};
 use bytes::Bytes;
@@ -14,10 +15,10 @@ use flotilla_shard::{Entry, Operation};
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
 
-/// A map by the hashes of keys.
+/// A map keyed by the hashes of keys.
 pub type ByHash<T> = HashMap<u64, T, BuildHasherDefault<IdentityHasher>>;
 
-/// The use of keys, which are given as hashes.
+/// The keys that requests in flight read or write, by hash.
 #[derive(Debug, Default)]
 pub struct KeyUses(ByHash<KeyUse>);
 
@@ -25,14 +26,14 @@ pub struct KeyUses(ByHash<KeyUse>);
 struct KeyUse {
     readers: u32,
     writers: u32,
-    /// By the last reply to a read.
+    /// What the last reply to a read returned for this key.
     last_read: Option<LastRead>,
 }
 
-/// What a reply has shown of a key.
+/// The version and the remaining time to live of a key, as a reply returned them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LastRead {
-    /// The version of its row, which grows with each change; 0: it was absent.
+    /// The row's version, which grows with each change; 0 if the key was absent.
     version: u64,
     left_ms: Option<u64>,
 }
@@ -43,11 +44,12 @@ impl LastRead {
         LastRead { version, left_ms }
     }
 
-    /// True if `later` can follow: it is the same row, or certainly a newer one.
+    /// True if a reply with `later` may follow this one: it has the same row, or certainly a newer
+    /// one.
     fn precedes(self, later: LastRead) -> bool {
         match (self.version, later.version) {
             (earlier, later_one) if earlier == later_one => later.left_ms <= self.left_ms,
-            // Nothing tells whether the row was created or deleted last.
+            // An absent key has no version, so the order of creation and deletion is unknown.
             (0, _) | (_, 0) => false,
             (earlier, later_one) => earlier < later_one,
         }
@@ -55,7 +57,7 @@ impl LastRead {
 }
 
 impl KeyUses {
-    /// Adds a request.
+    /// Registers a request as a reader or writer of `keys`.
     pub fn enter(&mut self, keys: &[u64], write: bool) {
         for key in keys {
             let used = self.0.entry(*key).or_default();
@@ -63,7 +65,8 @@ impl KeyUses {
         }
     }
 
-    /// Removes a request. A read has shown `rows`, in the order of its keys; they are empty if it failed.
+    /// Unregisters a request. `rows` are what a read returned, in the order of its keys; empty if
+    /// it failed.
     pub fn leave(&mut self, keys: &[u64], write: bool, rows: &[Option<Entry>]) {
         for (at, key) in keys.iter().enumerate() {
             let used = self.0.get_mut(key).expect("the keys of a request are in use until it ends");
@@ -93,8 +96,8 @@ impl KeyUses {
         keys.iter().any(|key| self.0.contains_key(key))
     }
 
-    /// True if `rows`, which were read under these keys, may be older than what replies have shown since the
-    /// read began.
+    /// True if `rows`, the result of a read of `keys`, may be older than what other replies have
+    /// returned since the read began.
     pub fn may_be_older(&self, keys: &[u64], rows: &[Option<Entry>]) -> bool {
         keys.iter().zip(rows).any(|(key, row)| {
             let last_read = self.0.get(key).and_then(|used| used.last_read);
@@ -137,13 +140,14 @@ const KEYS_COMPARED_MAX: usize = 256;
 /// The keys that a request touches, as hashes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Keys {
-    /// None: the request waits for no other.
+    /// No keys: the request waits for no other.
     None,
     /// One key.
     One(u64),
     /// Several keys.
     Many(Box<[u64]>),
-    /// None, but the request starts after all earlier ones, except those of this kind.
+    /// A `PUBLISH`: it has no keys, but starts only after all earlier requests except other
+    /// `PUBLISH`es.
     Message,
     /// Possibly any key.
     All,
@@ -153,8 +157,8 @@ pub enum Keys {
 #[derive(Debug)]
 pub struct KeyAccess {
     pub keys: Keys,
-    /// It writes them, or reads them in a way that cannot be compared with other reads: no other request on
-    /// them may run at the same time.
+    /// True if the request needs exclusive access to its keys: it writes them, or reads them in a
+    /// way that cannot be compared with other reads.
     pub alone: bool,
 }
 
@@ -205,7 +209,7 @@ impl KeyHasher {
         if others.len() > KEYS_COMPARED_MAX { Keys::All } else { Keys::Many(others.into()) }
     }
 
-    /// `None` stands for any key.
+    /// Hashes `keys`. `None`, or too many keys, yields `Keys::All`.
     fn hash_all(&self, keys: Option<&[Bytes]>) -> Keys {
         match keys {
             Some(keys) if keys.len() <= KEYS_COMPARED_MAX => {

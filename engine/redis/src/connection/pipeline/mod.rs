@@ -1,13 +1,13 @@
 //! The requests of one connection that are in flight, in the order of their replies.
 //!
-//! Requests run concurrently, but a client that sends two requests for the same key without waiting
-//! expects the second to see the effect of the first. The shard preserves this order for first
-//! attempts, but a request that must be retried, because leadership moved, would arrive late. So
-//! requests run concurrently only if their order does not matter: if their keys differ, or all of
-//! them only read. A read that was overtaken by an earlier one is repeated (see [`keys`]).
-//! Other requests on one key wait until the earlier results are there, and then leave
-//! together (see [`write_batch`] and [`call_batch`]). Requests on several keys, or on any key, wait outside
-//! until the earlier replies are complete, and with them all that follow.
+//! Requests run concurrently, but a client that pipelines two requests for the same key expects the
+//! second to see the effect of the first. The shard preserves this order for first attempts, but a
+//! request that is retried after a leader change would arrive late. So requests run concurrently
+//! only if their order does not matter: their keys differ, or all of them only read. A read that
+//! may have returned older rows than an earlier one is repeated (see [`keys`]). Other requests on
+//! one key wait for the earlier results, and are then sent as a batch (see [`write_batch`] and
+//! [`call_batch`]). A conflicting request on several keys, or on any key, waits outside the
+//! pipeline until the earlier replies are complete, and holds back all that follow.
 //!
 //! Keys are compared by hash; a collision only causes an unnecessary wait.
 //!
@@ -17,7 +17,7 @@
 //! * If two requests in flight share a key, both only read it, or they are steps of one write.
 //! * For one key, no reply to a read is older than those before it.
 //!
-//! What is absent: requests that wait outside; the connection holds the next one.
+//! What is absent: requests that wait outside the pipeline. The connection holds the next one.
 
 mod call_batch;
 pub mod keys;
@@ -47,7 +47,8 @@ use std::task::Context;
 use std::time::{Duration, Instant};
 use write_batch::{KeyBatch, WriteBatchResult};
 
-/// Number of requests behind the first that are polled before their turn: polling drives their retries.
+/// Number of requests after the first that are polled before their reply is due, since polling
+/// drives their retries.
 const POLLED_AHEAD: usize = 64;
 
 /// The retry delay in the error for a read whose reply exceeds the memory budget.
@@ -60,11 +61,11 @@ pub struct Completion {
     pub error: Option<CommandError>,
     /// The keys of a successful `WATCH`; `None` for all other requests.
     pub watched: Option<Vec<WatchedKey>>,
-    /// It was a transaction without effect.
+    /// True if the request was a transaction that had no effect.
     pub is_void: bool,
-    /// How many keys a read has found, and how many not.
+    /// The numbers of keys that a read has found and has missed.
     pub looked_up: (u64, u64),
-    /// What it was, and when it began.
+    /// The request's summary and start time, for the slow log.
     pub timed: Option<(CommandSummary, Instant)>,
 }
 
@@ -74,7 +75,7 @@ pub struct Pipeline<B: Backend> {
     request_bytes: usize,
     reads: usize,
     hasher: KeyHasher,
-    /// Filled only while there is more than one request.
+    /// The keys that the requests use. Filled only while there is more than one request.
     uses: KeyUses,
     tracking: bool,
     replied: u64,
@@ -99,7 +100,7 @@ impl<B: Backend> Pipeline<B> {
         self.requests.len()
     }
 
-    /// The number of requests that have left it.
+    /// The number of requests that have completed and left the pipeline.
     pub fn replied(&self) -> u64 {
         self.replied
     }
@@ -149,7 +150,8 @@ impl<B: Backend> Pipeline<B> {
             return false;
         }
         if access.keys == Keys::Message {
-            // Then the same was true for all before it.
+            // If the last unanswered request is a `PUBLISH`, it passed this check too, so all
+            // unanswered ones are.
             let mut unanswered = self.requests.iter().rev().filter(|it| !it.work.is_answered());
             return unanswered.next().is_none_or(|last| last.access.keys == Keys::Message);
         }
@@ -167,8 +169,8 @@ impl<B: Backend> Pipeline<B> {
         self.uses.admit(access.keys.as_slice(), access.alone)
     }
 
-    /// What has to be kept of a request that [`Pipeline::admits`], in case that earlier reads of its keys end
-    /// later.
+    /// What is needed to repeat a read that [`Pipeline::admits`], in case earlier reads of its keys
+    /// finish after it. `None` if there are no such reads.
     pub fn read_retry(&self, plan: &Plan, access: &KeyAccess) -> Option<ReadRetry> {
         let is_concurrent = self.tracking && self.uses.has_any(access.keys.as_slice());
         is_concurrent.then(|| ReadRetry::of(plan)).flatten()
@@ -205,7 +207,7 @@ impl<B: Backend> Pipeline<B> {
     ///
     /// # Panics
     ///
-    /// If their numbers differ.
+    /// If the numbers of futures and of queued requests differ.
     pub fn started(&mut self, pendings: impl IntoIterator<Item = B::Pending>) {
         let mut pendings = pendings.into_iter();
         for request in self.requests.iter_mut() {
@@ -217,7 +219,8 @@ impl<B: Backend> Pipeline<B> {
         assert!(pendings.next().is_none(), "every future belongs to an operation");
     }
 
-    /// True if the first request is ready. It is repeated if its rows may be older than earlier replies.
+    /// True if the first request has its result. A read is repeated if its rows may be older than
+    /// earlier replies.
     fn poll_first(&mut self, context: &mut Context<'_>, server: &Arc<ServerContext<B>>) -> bool {
         let Some(first) = self.requests.front_mut() else { return false };
         if !first.poll(context) {
@@ -227,7 +230,8 @@ impl<B: Backend> Pipeline<B> {
         if !self.uses.may_be_older(first.access.keys.as_slice(), first.work.rows()) {
             return true;
         }
-        // All earlier requests have ended, so that this time it cannot be overtaken.
+        // All earlier requests have finished, so the repeated read cannot be older than their
+        // replies.
         let deadline = Instant::now() + server.server.options.request_timeout;
         first.work = match (read_retry, &first.work) {
             (ReadRetry::One(key), Work::Answered(writer, _)) => {
@@ -309,8 +313,9 @@ impl<B: Backend> Pipeline<B> {
         }
     }
 
-    /// Polls requests whose replies cannot be written yet, so that they make progress. The first one is among
-    /// them while `has_unread` replies keep [`Pipeline::poll_front`] from being called.
+    /// Polls requests whose replies cannot be written yet, so that they make progress. If
+    /// `has_unread`, this includes the first request, because unread replies keep
+    /// [`Pipeline::poll_front`] from being called.
     pub fn poll_ahead(&mut self, context: &mut Context<'_>, has_unread: bool) {
         let polled = usize::from(!has_unread);
         for request in self.requests.iter_mut().skip(polled).take(POLLED_AHEAD) {
@@ -333,13 +338,14 @@ impl<B: Backend> Pipeline<B> {
         may_wait && access.keys.as_slice().len() == 1 && !is_after_all
     }
 
-    /// True if the first request waits: then others on its key have just ended.
+    /// True if the first request is waiting. The earlier requests on its key have then just
+    /// finished, so it can start.
     pub fn is_waiting(&self) -> bool {
         matches!(self.requests.front(), Some(first) if first.is_waiting())
     }
 
-    /// Lets queued requests wait as well, with their operations, so that they leave together with later ones on
-    /// their keys.
+    /// Turns queued requests into waiting ones, with their `operations`, so that they are batched
+    /// with later requests on their keys.
     ///
     /// # Panics
     ///
@@ -365,7 +371,7 @@ impl<B: Backend> Pipeline<B> {
                 operations.push(merged.into_operation());
                 together.push(positions);
             } else {
-                // The first one is compared as well, which does no harm.
+                // The first read is checked for staleness too, which is unnecessary but harmless.
                 let are_concurrent = positions.len() > 1;
                 alone.extend(positions.into_iter().map(|at| (at, are_concurrent)));
             }
@@ -380,7 +386,7 @@ impl<B: Backend> Pipeline<B> {
             let result = WriteBatchResult::new(next());
             for (at, request) in positions.into_iter().enumerate() {
                 let result = result.clone();
-                // Repeated, a read would see the writes behind it.
+                // Never repeat a read of a batch: it would see the later writes.
                 self.requests[request].read_retry = None;
                 self.requests[request].begin(|writer, operation| Work::InWriteBatch {
                     writer,
@@ -417,17 +423,19 @@ impl<B: Backend> Pipeline<B> {
         let result = CallBatchResult::start(server, members, deadline);
         for (at, position) in positions.iter().enumerate() {
             let request = &mut self.requests[*position];
-            // Repeated, a read would see the writes behind it.
+            // Never repeat a read of a batch: it would see the later writes.
             request.read_retry = None;
             let waiting = Box::new(request.work.take());
             request.work = Work::InCallBatch { waiting, result: result.clone(), at };
         }
     }
 
-    /// The operations that can start now: those on each key, with the positions of their requests.
+    /// Groups the waiting requests that can start now by key. Returns each batch with the positions
+    /// of its requests.
     fn merge(&mut self) -> Vec<(KeyBatch, Vec<usize>)> {
         let mut found: Vec<(KeyBatch, Vec<usize>)> = Vec::new();
-        // By key the place in `found`; `None` if the key is busy.
+        // For each key, the index of its batch in `found`; `None` if no further request on the key
+        // can start.
         let mut places: ByHash<Option<usize>> = ByHash::default();
         for (at, request) in self.requests.iter().enumerate() {
             let Some((member, is_alone)) = request.work.waiting() else {
@@ -438,7 +446,7 @@ impl<B: Backend> Pipeline<B> {
             };
             let keys = request.access.keys.as_slice();
             let [key] = keys else {
-                // On several keys: by itself, once all of them are free.
+                // A request on several keys starts alone, once all its keys are free.
                 let is_free = keys.iter().all(|key| !places.contains_key(key));
                 places.extend(keys.iter().map(|key| (*key, None)));
                 if is_free {

@@ -23,13 +23,13 @@ use std::time::Instant;
 pub struct RequestInFlight<P> {
     pub work: Work<P>,
     pub access: KeyAccess,
-    /// Set while the result may be older than earlier replies.
+    /// Set for a read that must be repeated if its result is older than earlier replies.
     pub read_retry: Option<ReadRetry>,
     pub format: ReplyFormat,
     pub request_bytes: usize,
-    /// What [`Work::is_read`] returned at the beginning.
+    /// What [`Work::is_read`] returned when the request entered the pipeline.
     pub is_read: bool,
-    /// What it is, and when it began; `None` for a reply that was complete at once.
+    /// The request's summary and start time, for the slow log; `None` if it is not timed.
     pub timed: Option<(CommandSummary, Instant)>,
 }
 
@@ -54,48 +54,48 @@ pub enum Work<P> {
         writer: ReplyWriter,
         /// The operation.
         operation: Operation,
-        /// It must not leave with others.
+        /// True if the request must not be batched with others.
         is_alone: bool,
     },
     /// A command on a collection that waits for earlier requests on its key.
     WaitingCommand {
-        /// Its plan.
+        /// The command's plan.
         command: Box<CallPlan>,
-        /// It must not leave with others.
+        /// True if the request must not be batched with others.
         is_alone: bool,
     },
     /// One of several requests on a key, in flight as one call.
     InCallBatch {
-        /// What it was before.
+        /// The request's earlier waiting state, kept in case it must be sent again.
         waiting: Box<Work<P>>,
-        /// Their common result.
+        /// The shared result of the batch.
         result: CallBatchResult,
-        /// Its position among them.
+        /// The request's position in the batch.
         at: usize,
     },
-    /// One of several operations on a key, in flight.
+    /// One of several operations on a key, in flight as one atomic write.
     InWriteBatch {
         /// The form of the reply.
         writer: ReplyWriter,
         /// The operation.
         operation: Operation,
-        /// Their common result.
+        /// The shared result of the batch.
         result: WriteBatchResult<P>,
-        /// Its position among them.
+        /// The request's position in the batch.
         at: usize,
     },
     /// An operation on one key, in flight.
     Single(ReplyWriter, P),
     /// The result of `Single`.
     Answered(ReplyWriter, Result<Answer, RouteError>),
-    /// A request to several shards, in flight.
+    /// A compound request or a call, in flight.
     Compound(CompoundFuture),
     /// The result of `Compound`.
     CompoundAnswered(Result<CompoundAnswer, CommandError>),
 }
 
 impl<P> Work<P> {
-    /// True if the result is there.
+    /// True if the request has its result.
     pub fn is_answered(&self) -> bool {
         matches!(self, Work::Replied(_) | Work::Answered(..) | Work::CompoundAnswered(_))
     }
@@ -109,7 +109,7 @@ impl<P> Work<P> {
         }
     }
 
-    /// How many keys a read has found, and how many not.
+    /// The numbers of keys that a read has found and has missed.
     pub fn looked_up(&self) -> (u64, u64) {
         match self {
             Work::Answered(_, Ok(Answer::Value(entry))) => {
@@ -135,7 +135,7 @@ impl<P> Work<P> {
         }
     }
 
-    /// A request that waits, and whether it must leave alone.
+    /// If the request is waiting: the request as a batch member, and whether it must be sent alone.
     pub fn waiting(&self) -> Option<(BatchMember<'_>, bool)> {
         match self {
             Work::Waiting { operation, is_alone, .. } => {
@@ -153,7 +153,8 @@ impl<P> Work<P> {
         std::mem::replace(self, Work::Replied(Bytes::new()))
     }
 
-    /// What becomes of a request that has waited, and was sent with others as one call.
+    /// The next state of a waiting request that was sent in a call batch, given its part of the
+    /// result.
     fn after(self, share: MemberResult) -> Work<P> {
         match (self, share) {
             (Work::Waiting { writer, operation, .. }, MemberResult::Again { is_alone }) => {
@@ -193,9 +194,9 @@ fn only_adds(command: &CallPlan) -> bool {
 /// A read that began while earlier ones of its keys were in flight, and may have to be repeated.
 #[derive(Debug)]
 pub enum ReadRetry {
-    /// Of one key.
+    /// A read of one key.
     One(Bytes),
-    /// Of several keys.
+    /// A read of several keys.
     Many(Vec<Bytes>),
 }
 

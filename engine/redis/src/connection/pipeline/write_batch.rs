@@ -18,13 +18,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// The most requests that leave together.
+/// Maximum number of requests in one write batch.
 const REQUESTS_MAX: usize = 1024;
 
-/// The most bytes of keys and values that leave together, unless a single request has more.
+/// Maximum bytes of keys and values in one write batch, unless a single request has more.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// Both limits if a command on a collection is among them: what does not fit a short call is sent again.
+/// Maximum requests and bytes of a batch that contains a collection command. They are lower, since
+/// what does not fit into a short call is sent again.
 const CALL_BATCH_MAX: (usize, u64) = (256, 128 << 10);
 
 /// The operations of requests on one key, in their order.
@@ -33,21 +34,22 @@ pub struct KeyBatch {
     steps: Vec<Step>,
     bytes: u64,
     has_write: bool,
-    /// The number of commands on a collection between the steps: then all leave as a call.
+    /// The number of collection commands in the batch. If there are any, the whole batch is sent as
+    /// a call.
     commands: usize,
-    /// The protocol and the rights of these commands.
+    /// The protocol version and the ACL rules that all collection commands of the batch share.
     caller: Option<(Protocol, Option<Bytes>)>,
 }
 
 impl KeyBatch {
-    /// A single operation, also on several keys.
+    /// A batch with a single member, which may have several keys.
     pub fn of(member: BatchMember<'_>) -> KeyBatch {
         let mut merged = KeyBatch::default();
         merged.push(member);
         merged
     }
 
-    /// True if another operation may leave with these.
+    /// True if `member` may join this batch.
     pub fn admits(&self, member: BatchMember<'_>) -> bool {
         let (requests_max, bytes_max) = match member {
             BatchMember::Command(command)
@@ -80,22 +82,24 @@ impl KeyBatch {
         });
     }
 
-    /// Number of operations.
+    /// The number of requests in the batch.
     pub fn len(&self) -> usize {
         self.steps.len() + self.commands
     }
 
-    /// True if they have to leave as a call: see [`call_batch`](super::call_batch).
+    /// True if the batch contains a collection command and must be sent as a call: see
+    /// [`call_batch`](super::call_batch).
     pub fn has_commands(&self) -> bool {
         self.commands > 0
     }
 
-    /// True if there is anything to gain: reads alone run side by side anyway.
+    /// True if merging pays off: there are several steps and one writes. Reads alone run
+    /// concurrently anyway.
     pub fn is_worth_it(&self) -> bool {
         self.steps.len() > 1 && self.has_write
     }
 
-    /// The write with all of them.
+    /// The atomic write that executes all steps of the batch.
     pub fn into_operation(self) -> Operation {
         Operation::Write(Write::Atomic { guards: Vec::new(), steps: self.steps })
     }
@@ -121,11 +125,11 @@ pub struct WriteBatchResult<P> {
 
 enum State<P> {
     Pending(P),
-    /// By position; taken once.
+    /// The results by position in the batch; each is taken once.
     Done(Vec<Option<Answer>>),
-    /// All have this error.
+    /// All requests of the batch fail with this error.
     Failed(RouteError),
-    /// Nothing was done because the requests are too much together: each has to be sent alone.
+    /// The batch was refused as a whole and had no effect: each request has to be sent alone.
     TooMuch,
 }
 
@@ -176,12 +180,13 @@ impl<P> State<P> {
                 };
                 State::Done(outcomes.into_iter().map(answer).collect())
             }
-            // Together they store or return too much, or need a damaged row: nothing was done.
+            // The requests together store or return too much, or one needs a damaged row. Nothing
+            // was done.
             Ok(Answer::Written(WriteOutcome::Failed(
                 CommandFailure::TooLarge | CommandFailure::RowDamaged,
             ))) => State::TooMuch,
             Ok(_) => State::Failed(RouteError::Timeout { maybe_committed: true }),
-            // Smaller requests, and those that free space, may be accepted.
+            // Retry each request alone: one that is smaller or frees space may be accepted.
             Err(RouteError::TooLarge { .. } | RouteError::DiskFull | RouteError::Restoring) => {
                 State::TooMuch
             }

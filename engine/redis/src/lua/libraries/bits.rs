@@ -5,7 +5,7 @@ use mlua::{Lua, Result, Table, Value};
 
 type Bits = std::result::Result<i32, super::functions::Failure>;
 
-/// Numbers beyond 32 bits are wrapped.
+/// The argument at `place` as a 32-bit integer. Larger numbers wrap around.
 fn bits(arguments: &[Value], place: usize) -> Bits {
     Ok(number(arguments, place)?.round_ties_even() as i64 as i32)
 }

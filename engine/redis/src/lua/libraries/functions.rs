@@ -5,11 +5,11 @@ use crate::lua::limits::{self, MEMORY_MAX};
 use crate::lua::values::number_text;
 use mlua::{IntoLua, Lua, MultiValue, Result, Table, Value, Variadic};
 
-/// Why a function has no result.
+/// Why a Rust function that a script has called fails.
 pub enum Failure {
-    /// To be raised in the script.
+    /// An error with this text, raised in the script, which may catch it.
     Raised(String),
-    /// The script must end: it is stopped, or memory is missing.
+    /// The script must end: it was stopped, or ran out of memory.
     Lua(mlua::Error),
 }
 
@@ -27,7 +27,7 @@ pub fn raised<T>(text: impl Into<String>) -> std::result::Result<T, Failure> {
     Err(Failure::Raised(text.into()))
 }
 
-/// Ends the script, which cannot catch this.
+/// Ends the script because it has hit `limit`. The script cannot catch this error.
 pub fn exceeded<T>(limit: Limit) -> std::result::Result<T, Failure> {
     Err(limits::exceed(limit).into())
 }
@@ -37,10 +37,12 @@ pub fn one(lua: &Lua, value: impl IntoLua) -> Results {
     Ok(MultiValue::from_iter([value.into_lua(lua)?]))
 }
 
-/// A function that returns more values has to fail: Rust can hold only some thousand.
+/// Maximum number of values that a function may return to a script: Rust code can hold only a few
+/// thousand Lua values.
 pub const VALUES_MAX: usize = 1000;
 
-/// The most bytes of all arguments of a function. One string may be passed many times, and is read or copied for each.
+/// Maximum total bytes of a function's arguments. One string may be passed many times, and is read
+/// or copied each time.
 pub const ARGUMENT_BYTES_MAX: usize = 2 * MEMORY_MAX;
 
 /// Adds a function to a table.
@@ -64,7 +66,7 @@ pub fn add(
     table.raw_set(name, function)
 }
 
-/// Ends functions that write too much, or take too long.
+/// Fails if the output `out` exceeds the script's memory limit, or the script's time is up.
 pub fn check(out: &[u8]) -> std::result::Result<(), Failure> {
     limits::check()?;
     match out.len() > MEMORY_MAX {

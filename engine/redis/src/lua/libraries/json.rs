@@ -7,7 +7,7 @@ use mlua::{Lua, Result, Table, Value};
 
 const DEPTH_MAX: usize = 1000;
 
-/// The digits of a number.
+/// The number of significant digits with which JSON numbers are written.
 const DIGITS: usize = 14;
 
 /// Arrays up to this index may have any number of holes.
@@ -66,12 +66,12 @@ fn encode(value: &Value, out: &mut Vec<u8>, depth: usize) -> std::result::Result
     Ok(())
 }
 
-/// The last index of an array; 0: the table is an object.
+/// The last index of `table` if it is an array; 0 if it is to be encoded as an object.
 fn array_length(table: &Table) -> std::result::Result<i64, Failure> {
     let (mut last, mut count) = (0, 0);
     for pair in table.pairs::<Value, Value>() {
         match pair?.0 {
-            // Larger ones are no places in an array.
+            // Larger integers are not array indexes.
             Value::Integer(place) if (1..=i64::from(i32::MAX)).contains(&place) => {
                 last = last.max(place);
                 count += 1;

@@ -1,4 +1,5 @@
-//! Reads JSON as Lua CJSON does: more than the standard allows, with its words for what it does not understand.
+//! Parses JSON as Lua CJSON does: it accepts more than the standard allows, and has the same error
+//! messages.
 
 use super::functions::{Failure, check, raised};
 use mlua::{Lua, Value};
@@ -7,7 +8,7 @@ const DEPTH_MAX: usize = 1000;
 
 type Fallible<T> = Result<T, Failure>;
 
-/// A word of the text. Errors name it as Lua CJSON does.
+/// A token of a JSON text. Errors name it as Lua CJSON does.
 enum Token {
     Text(Vec<u8>),
     Number(f64),
@@ -16,7 +17,7 @@ enum Token {
     /// One of `{}[]:,`.
     Mark(u8),
     End,
-    /// Why there is none.
+    /// An invalid token, with the reason.
     Invalid(&'static str),
 }
 
@@ -43,7 +44,7 @@ impl Token {
 ///
 /// # Errors
 ///
-/// [`Failure`] if it is none, or is nested too deeply.
+/// [`Failure`] if the text is not valid JSON, or is nested too deeply.
 pub fn decode(lua: &Lua, text: &[u8]) -> Fallible<Value> {
     if matches!(text, [0, _, ..] | [_, 0, ..]) {
         return raised("JSON parser does not support UTF-16 or UTF-32");
@@ -61,7 +62,8 @@ struct Decoder<'a> {
     lua: &'a Lua,
     text: &'a [u8],
     at: usize,
-    /// Where the last token begins, or where a string stops being one.
+    /// The position for error messages: the start of the last token, or the invalid byte within a
+    /// string.
     begun: usize,
     depth: usize,
 }
@@ -214,7 +216,8 @@ impl Decoder<'_> {
     }
 }
 
-/// The letter at the beginning of `text`, which is `\u` and four digits, or two of these; and their length.
+/// Decodes the `\uXXXX` escape or surrogate pair at the start of `text`. Returns the character and
+/// the length of the escape.
 fn escaped_letter(text: &[u8]) -> Option<(char, usize)> {
     let unit = |at: usize| {
         let digits = text.get(at..at + 6)?.strip_prefix(b"\\u")?;
@@ -228,8 +231,8 @@ fn escaped_letter(text: &[u8]) -> Option<(char, usize)> {
     char::from_u32(0x10000 + ((high - 0xD800) << 10) + (low - 0xDC00)).map(|letter| (letter, 12))
 }
 
-/// The number at the beginning of `text`, and its length: what C's `strtod` takes for one, unless it begins with a
-/// point.
+/// Parses the number at the start of `text` as C's `strtod` does, except that it must not begin
+/// with a decimal point. Returns the number and its length.
 fn number(text: &[u8]) -> Option<(f64, usize)> {
     let sign = usize::from(matches!(text.first(), Some(b'-' | b'+')));
     let value = |number: f64| if text[0] == b'-' { -number } else { number };

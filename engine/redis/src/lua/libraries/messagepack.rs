@@ -9,7 +9,7 @@ use mlua::{IntoLua, Lua, MultiValue, Result, Table, Value};
 /// Tables within tables beyond this depth become nil.
 const DEPTH_MAX: usize = 16;
 
-/// Deeper data is refused.
+/// Maximum nesting depth for unpacking; deeper data ends the script.
 const NESTED_MAX: usize = 128;
 
 pub fn fill(lua: &Lua, library: &Table) -> Result<()> {
@@ -35,7 +35,8 @@ pub fn fill(lua: &Lua, library: &Table) -> Result<()> {
     })
 }
 
-/// Some values from an offset on, after the next offset, which is -1 at the end.
+/// Unpacks up to `limit` values from an offset. Returns the next offset, which is -1 at the end,
+/// followed by the values.
 fn unpack_part(lua: &Lua, arguments: &[Value], limit: usize, offset_at: usize) -> Results {
     let source = text(arguments, 0)?;
     let offset = if arguments.len() > offset_at { number(arguments, offset_at)? } else { 0.0 };
@@ -127,7 +128,7 @@ fn pack_integer(number: i64, out: &mut Vec<u8>) {
     }
 }
 
-/// A length of two or four bytes after its kind, which is the next one for four bytes.
+/// Writes the type byte `kind` and a two-byte length, or `kind + 1` and a four-byte length.
 fn pack_length(length: usize, kind: u8, out: &mut Vec<u8>) {
     match u16::try_from(length) {
         Ok(short) => {
@@ -176,7 +177,7 @@ fn take<'a>(rest: &mut &'a [u8], count: usize) -> std::result::Result<&'a [u8], 
     }
 }
 
-/// The next `count` bytes as a number without a sign.
+/// The next `count` bytes as an unsigned big-endian integer.
 fn take_number(rest: &mut &[u8], count: usize) -> std::result::Result<u64, Failure> {
     Ok(take(rest, count)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
 }

@@ -1,7 +1,7 @@
 //! What scripts can use besides Lua's own libraries.
 //!
-//! Each function returns the text of an error first, or nil: `prelude.lua` raises it, so that scripts catch a
-//! string.
+//! Each function first returns an error text, or nil. `prelude.lua` raises the text, so that
+//! scripts catch a string.
 
 mod bits;
 mod functions;
@@ -21,13 +21,13 @@ use crate::limit::Limit;
 use functions::{ARGUMENT_BYTES_MAX, VALUES_MAX, add, exceeded, number, one, raised, text};
 use mlua::{Lua, MultiValue, Result, Table};
 
-/// The source of scripts, as Lua names it.
+/// The chunk name under which Lua knows the source of a script.
 const SOURCE: &str = "@user_script";
 
-/// Longer messages of `redis.log` are cut.
+/// Messages of `redis.log` are truncated to this many bytes.
 const LOGGED_BYTES_MAX: usize = 64 << 10;
 
-/// Begins another script.
+/// Resets the libraries' state before a script runs.
 pub fn begin() {
     random::begin();
 }
@@ -53,7 +53,8 @@ pub fn all(lua: &Lua) -> Result<Table> {
     all.raw_set("version", REDIS_VERSION)?;
     let numbers = REDIS_VERSION.split('.').map(|part| part.parse::<i64>().unwrap_or(0));
     all.raw_set("version_number", numbers.fold(0, |all, part| all << 8 | part))?;
-    // The line of the script that runs, unless it has returned into what it called.
+    // The current line of the script; nil if a tail call has removed the script's frame from the
+    // stack.
     let line = lua.create_function(|lua, ()| {
         for level in 0..100 {
             let found = lua.inspect_stack(level, |frame| {
@@ -101,7 +102,7 @@ fn fill_redis(lua: &Lua, library: &Table) -> Result<()> {
         }
         let words = words.join(&b' ');
         let message = String::from_utf8_lossy(&words[..words.len().min(LOGGED_BYTES_MAX)]);
-        // Also here, since a program that embeds the engine has a log of its own.
+        // Escape the message here too, since a program that embeds the engine has its own logger.
         let message = flotilla_router::printable::line(message);
         match level {
             0.0 => tracing::debug!(target: "flotilla::script", "{message}"),

@@ -1,12 +1,12 @@
 //! Lua's patterns, for `find`, `match`, `gmatch` and `gsub`.
 //!
-//! They replace those of Lua itself, which nothing can interrupt, where a search may take long: `.-.-.-x` would take
-//! hours in a long text.
+//! These functions replace Lua's own where a search may take long, because those cannot be
+//! interrupted: `.-.-.-x` would take hours on a long text.
 //!
 //! Invariants:
 //!
 //! * Results and errors are those of Lua 5.1. A pattern ends at its first zero byte.
-//! * A search looks at the clock again and again.
+//! * A search regularly checks the script's deadline.
 //!
 //! What is absent: what the functions do with a match (`prelude.lua`).
 
@@ -32,7 +32,8 @@ pub fn fill(lua: &Lua, table: &Table) -> Result<()> {
     add(lua, table, "search", search)
 }
 
-/// `power(pattern)`: a search tries the pattern at most as often as the length of the text to this power.
+/// `power(pattern)`: the exponent of a search's worst-case cost. The number of attempts is at most
+/// the length of the text to this power.
 fn power(lua: &Lua, arguments: &[Value]) -> Results {
     let [Value::String(pattern)] = arguments else { return raised("a pattern is expected") };
     let pattern = pattern.as_bytes();
@@ -53,7 +54,7 @@ fn power(lua: &Lua, arguments: &[Value]) -> Results {
             },
         };
         power += u32::from(is_repeated);
-        // No search gets past a mistake.
+        // A search stops at a malformed item, so the rest of the pattern does not count.
         item = next.unwrap_or(pattern.len());
     }
     one(lua, power)
@@ -96,7 +97,8 @@ fn search(lua: &Lua, arguments: &[Value]) -> Results {
     one(lua, Value::Nil)
 }
 
-/// `plain(text, part, from)`: the first and last position of a part, from a position on.
+/// `plain(text, part, from)`: a substring search. Returns the first and last position of `part` in
+/// `text`, starting at `from`.
 fn plain(lua: &Lua, arguments: &[Value]) -> Results {
     let [Value::String(text), Value::String(part), _] = arguments else {
         return raised("two texts and a position are expected");
@@ -119,7 +121,7 @@ struct Capture {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Length {
-    /// Its closing parenthesis has not been met.
+    /// The capture's closing parenthesis has not been reached yet.
     Unfinished,
     /// `()`: the position is captured.
     Position,
@@ -255,7 +257,7 @@ impl State<'_> {
         !is_wanted
     }
 
-    /// As many repetitions as possible.
+    /// Matches a greedy repetition: as many as possible.
     fn match_most(&mut self, at: usize, item: usize, end: usize) -> Matched<Option<usize>> {
         let mut last = at;
         while self.matches(last, item, end) {
@@ -270,7 +272,7 @@ impl State<'_> {
         Ok(None)
     }
 
-    /// As few repetitions as possible.
+    /// Matches a lazy repetition: as few as possible.
     fn match_least(&mut self, mut at: usize, item: usize, end: usize) -> Matched<Option<usize>> {
         loop {
             if let Some(found) = self.match_from(at, end + 1)? {
@@ -339,7 +341,7 @@ impl State<'_> {
                 let is_there = self.text[at..].starts_with(&self.text[start..start + length]);
                 Ok(is_there.then_some(at + length))
             }
-            // As in Lua, whose length of a position is larger than any text.
+            // As in Lua, a back-reference to a position capture never matches.
             Some((_, Length::Position)) => Ok(None),
             _ => raised("invalid capture index"),
         }
@@ -370,7 +372,7 @@ mod tests {
     use mlua::{Function, Lua};
     use proptest::prelude::*;
 
-    /// Shows all results, or the error.
+    /// Lua code that formats all results of the pattern functions, or their error.
     const SHOW: &str = "
         local function show(...)
             local shown = {}
@@ -403,13 +405,14 @@ mod tests {
         )
     }
 
-    /// What Lua's own functions do, and what those of a script do.
+    /// The result of `source` with Lua's own pattern functions, and with the replacements that
+    /// scripts get.
     fn both(source: &str) -> [String; 2] {
         let lua = Lua::new();
         let own = lua.load(source).set_name("@user_script").eval().expect("it only catches errors");
         let lua = Lua::new();
         let libraries = all(&lua).expect("libraries");
-        // Short texts would be left to Lua.
+        // Force the replacements: the prelude would leave short texts to Lua's own functions.
         let prelude = include_str!("../prelude.lua").replace("STEPS_MAX = 1e8", "STEPS_MAX = 0");
         let prelude = lua.load(prelude).set_name("@prelude");
         let run: Function = prelude.call(libraries).expect("the prelude");
@@ -438,7 +441,7 @@ mod tests {
         ) {
             let source = values(&text, &items.concat(), from, replacement, most) + SHOW;
             let [own, ours] = both(&source);
-            // Lua finds this mistake only when it needs the capture.
+            // Lua reports an unfinished capture only when it needs the capture.
             prop_assume!(!own.contains("unfinished capture"));
             prop_assert_eq!(own, ours, "{:?} in {:?}", items.concat(), text);
         }

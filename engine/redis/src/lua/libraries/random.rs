@@ -1,19 +1,21 @@
 //! `math.random` and `math.randomseed`, with the numbers of Redis for a given seed.
 //!
-//! Lua's own would change the generator of the C library, which belongs to the whole process.
+//! Lua's own functions would change the C library's random generator, which the whole process
+//! shares.
 
 use super::functions::{Results, add, number, one, raised};
 use mlua::{Lua, MultiValue, Result, Table, Value};
 use std::cell::Cell;
 
 thread_local! {
-    /// 48 bits: those of `drand48`.
+    /// The 48-bit state of the generator, as in `drand48`.
     static STATE: Cell<u64> = const { Cell::new(0) };
 }
 
 const MASK: u64 = (1 << 48) - 1;
 
-/// Every script begins with another seed: two that run at once shall not choose the same "random" token.
+/// Seeds the generator randomly for a new script, so that two concurrent scripts do not choose the
+/// same "random" token.
 pub fn begin() {
     STATE.set(rand::random::<u64>() & MASK);
 }
@@ -22,7 +24,7 @@ fn seed(seed: i32) {
     STATE.set(u64::from(seed as u32) << 16 | 0x330E);
 }
 
-/// From 0 to less than 1.
+/// The next random number, at least 0 and less than 1.
 fn next() -> f64 {
     const MOST: u64 = i32::MAX as u64;
     let state = STATE.get().wrapping_mul(0x5_DEEC_E66D).wrapping_add(0xB) & MASK;

@@ -1,5 +1,5 @@
-//! `table.sort` for long lists of numbers or of strings. Lua's own may compare a quarter of all pairs, and nothing can
-//! interrupt it.
+//! `table.sort` for long lists of numbers or of strings. Lua's own sort may take quadratic time,
+//! and cannot be interrupted.
 
 use super::functions::{Results, add, one, raised};
 use crate::lua::limits::{self, MEMORY_MAX};
@@ -9,8 +9,8 @@ pub fn fill(lua: &Lua, table: &Table) -> Result<()> {
     add(lua, table, "sort", sort)
 }
 
-/// `sort(list)`: false, and nothing is changed, unless all items are numbers, or strings that a script's memory could hold
-/// side by side.
+/// `sort(list)`: sorts in place. Returns false and changes nothing unless all items are numbers, or
+/// all are strings whose total size is within a script's memory limit.
 fn sort(lua: &Lua, arguments: &[Value]) -> Results {
     let [Value::Table(list)] = arguments else { return raised("a table is expected") };
     let (mut numbers, mut texts, mut bytes) = (Vec::new(), Vec::new(), 0);

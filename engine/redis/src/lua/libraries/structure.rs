@@ -16,7 +16,7 @@ use mlua::{IntoLua, Lua, MultiValue, Result, Table, Value};
 
 type Fallible<T> = std::result::Result<T, Failure>;
 
-/// One value of a format.
+/// One item of a `struct` format string.
 enum Item {
     Padding,
     Integer { bytes: usize, is_signed: bool },
@@ -100,7 +100,7 @@ impl Format<'_> {
     fn padding(&self, item: &Item, position: usize) -> usize {
         let (Item::Integer { bytes, .. } | Item::Float { bytes }) = item else { return 0 };
         let alignment = (*bytes).min(self.alignment);
-        // Also for sizes that are no power of two, as the library does.
+        // The original library uses this formula even for sizes that are not a power of two.
         (alignment - (position & (alignment - 1))) & (alignment - 1)
     }
 

@@ -1,7 +1,7 @@
 //! The golden bytes of what the Redis server sends to other nodes and stores in rows. Each file has its lines in the text
 //! file of the same name.
 //!
-//! The questions of other nodes' servers have a private decoder, so `node_questions/golden.rs` pins them.
+//! The RPCs between the servers have a private decoder, so `node_questions/golden.rs` pins them.
 
 mod calls;
 mod collections;

@@ -108,7 +108,8 @@ async fn rows_keys_and_cursors_keep_their_bytes() {
             write.encode(&mut Writer::new(&mut buffer));
             file.bytes(&format!("meta.{name}"), buffer);
         }
-        // The row, the questions and the calls have the classes of notifications as bits.
+        // The meta group's row, the RPCs and the calls all encode the classes of notifications as
+        // bits.
         for letter in (0..=u8::MAX).filter(|letter| Classes::parse(&[*letter]).is_some()) {
             let bits = Classes::parse(&[letter]).unwrap().0;
             file.bytes(&format!("notification_class.{}", char::from(letter)), bits.to_le_bytes());

@@ -1,10 +1,12 @@
-//! Keeps pages of other sites from using the admin port through the browser of someone who can reach it.
+//! Protects the admin port against cross-site requests: web pages that use the browser of someone
+//! who can reach the port.
 //!
-//! A page has two ways. Browsers let it send a form to any address, with the password that they remember for it; for
-//! every other content type they first ask the server, which never agrees. And its owner can make the page's own host
-//! name resolve to the node (DNS rebinding). Then the page may send anything and read the responses, and only `Host`
-//! gives it away. That fails with TLS, since the certificate is for another name, and with a password, which the
-//! browser does not have for that name.
+//! A page has two ways to attack. With cross-site request forgery it posts a form to any address,
+//! and the browser adds the password that it remembers; every other content type needs a CORS
+//! preflight, which the server never grants. With DNS rebinding the page's own host name resolves
+//! to the node. The page can then send anything and read the responses, and only the `Host` header
+//! gives it away. Rebinding fails with TLS, since the certificate is for another name, and with a
+//! password, which the browser does not have for that name.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -21,21 +23,23 @@ const NAME_BYTES_MAX: usize = 253;
 
 /// The names under which a node answers requests that have neither TLS nor a password.
 pub(crate) struct Hosts {
-    /// Names in lower case; one that begins with `*` stands for all that end as it does.
+    /// Accepted host names in lower case. A leading `*` matches any prefix.
     listed: Vec<String>,
     /// The port can be reached from other machines.
     is_exposed: bool,
 }
 
 impl Hosts {
-    /// `listed` are accepted besides the names that no site can own. Their ports are ignored.
+    /// Accepts the `listed` host names, ignoring their ports, besides the names that no site can
+    /// own.
     pub(crate) fn new(listed: &[String], is_exposed: bool) -> Hosts {
         Hosts { listed: listed.iter().map(|host| name_of(host)).collect(), is_exposed }
     }
 
-    /// The name in the request's `Host`, if it may be that of another site.
+    /// The host name in the request's `Host` header, if it may belong to another site.
     pub(crate) fn foreign_name(&self, request: &Request) -> Option<String> {
-        // Prometheus scrapes by any name. Metrics contain no keys, and the whole network may read them here.
+        // Prometheus may scrape under any host name. Metrics contain no keys, and on an exposed
+        // port the whole network can read them anyway.
         let is_scrape = self.is_exposed && request.uri().path() == "/metrics";
         if is_scrape || is_command(request) {
             return None;
@@ -69,15 +73,16 @@ fn name_of(host: &str) -> String {
     port.map_or(host, |(name, _)| name).to_ascii_lowercase()
 }
 
-/// True for requests as the commands of every release of `flotilla` send them. No browser speaks HTTP/1.0, and a proxy
-/// that does passes on these headers, of which a page cannot remove all.
+/// True for a request as the `flotilla` command of every release sends it: HTTP/1.0 without browser
+/// headers. No browser speaks HTTP/1.0, and a proxy that does passes on these headers, of which a
+/// page cannot remove all.
 fn is_command(request: &Request) -> bool {
     let of_browsers = [header::USER_AGENT, header::ACCEPT_ENCODING, header::ORIGIN];
     request.version() == Version::HTTP_10
         && !of_browsers.iter().any(|name| request.headers().contains_key(name))
 }
 
-/// True if a page of another site could have sent this POST without the browser asking first.
+/// True if a page of another site could have sent this POST without a CORS preflight.
 pub(crate) fn may_be_form(request: &Request) -> bool {
     let headers = request.headers();
     let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
@@ -86,7 +91,7 @@ pub(crate) fn may_be_form(request: &Request) -> bool {
     let is_order = kind
         .strip_prefix("application/")
         .is_some_and(|it| matches!(it, "json" | "octet-stream") || it.ends_with("+json"));
-    // A POST of a browser always has an origin.
+    // A browser's POST always has an `Origin` header.
     let is_bare = request.body().is_end_stream() && !headers.contains_key(header::ORIGIN);
     request.method() == Method::POST && !is_order && !is_bare
 }

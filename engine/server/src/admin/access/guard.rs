@@ -1,9 +1,12 @@
-//! Lets only operators with the right use the admin server, over TLS if the node has certificates.
+//! Authenticates and authorizes requests to the admin server, and requires TLS if the node has
+//! certificates.
 //!
-//! They are the users of the cluster, with HTTP Basic. `/healthz` and `/readyz` always answer, also in plain text: load
-//! balancers and container platforms have neither passwords nor authorities, and would end nodes that work.
+//! Operators log in as users of the cluster, with HTTP Basic. `/healthz` and `/readyz` always
+//! answer, also in plain text: load balancers and container platforms have neither passwords nor CA
+//! certificates, and would otherwise kill healthy nodes.
 //!
-//! Every request passes here, also those for unknown paths, so a new route is guarded without doing anything.
+//! Every request passes through the guard, even for unknown paths, so a new route is protected by
+//! default.
 
 use std::sync::Arc;
 
@@ -23,27 +26,28 @@ use super::cross_site::{Hosts, may_be_form};
 use super::listener::Caller;
 use crate::admin::AdminNode;
 
-/// Paths for everyone.
+/// Paths that need no authentication.
 const OPEN: [&str; 2] = ["/healthz", "/readyz"];
 
-/// Orders that are short texts.
+/// Paths whose POST bodies are short text, which is recorded in the audit log.
 const DESCRIBED: [&str; 5] = ["/nodes", "/placement", "/shards", "/upgrade", "/backup"];
 
-/// The longest of them, and what is recorded of it.
+/// Maximum body size for the `DESCRIBED` paths. The audit log records at most `RECORDED_BYTES` of
+/// it.
 const ORDER_BYTES_MAX: usize = 256 << 10;
 const RECORDED_BYTES: usize = 300;
 
-/// The right to read, and those to change something.
+/// The right needed to read. `ORDERS` has the rights needed to change something.
 const READ: &str = "flotilla.metrics";
 const ORDERS: [&str; 3] = ["flotilla.operate", "flotilla.backup", "flotilla.admin"];
 
 type Service = axum::extract::connect_info::IntoMakeServiceWithConnectInfo<axum::Router, Caller>;
 
-/// Whether a caller may read the keys of requests: one who may only watch may not.
+/// Whether the caller may see user keys in responses. A user with only the right to read may not.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SeesKeys(pub(crate) bool);
 
-/// What the guard looks at.
+/// The state of the guard middleware.
 #[derive(Clone)]
 struct Guard {
     protection: Protection,
@@ -134,12 +138,14 @@ fn refuse_login(login: Option<(Vec<u8>, Vec<u8>)>, caller: &Caller) -> Response 
     (StatusCode::UNAUTHORIZED, challenge, refuse(StatusCode::UNAUTHORIZED, error)).into_response()
 }
 
-/// Reads a short order, to record what it was. `None`: it belongs to an earlier one.
+/// Buffers a short order, and returns its description for the audit log; `None` for a request that
+/// only continues an earlier order.
 async fn describe(request: Request) -> Result<(Request, Option<String>), axum::Error> {
     let (parts, body) = request.into_parts();
     let body = to_bytes(body, ORDER_BYTES_MAX).await?;
     let order = match parts.uri.path() {
-        // The chunks of a backup follow one order, and name keys.
+        // Record only the begin of a backup: the chunk requests that follow belong to it, and
+        // contain keys.
         "/backup" => {
             let order: Option<Value> = serde_json::from_slice(&body).ok();
             let step = order.as_ref().and_then(|order| order["step"].as_str());
@@ -174,7 +180,7 @@ fn right(method: &Method, path: &str) -> &'static str {
 
 fn has_right(user: &User, right: &str) -> bool {
     match right {
-        // Who may change something also needs to see it.
+        // A right to change something includes the right to read.
         READ => ORDERS.iter().chain([&READ]).any(|right| user.may_use(right)),
         order => user.may_use(order),
     }
@@ -205,7 +211,8 @@ impl Guard {
         })
     }
 
-    /// Who sends a request. Until the node has opened its data, only its own password counts.
+    /// Authenticates a request. Until the node has opened its data, only the node's own password is
+    /// accepted.
     fn user(&self, login: Option<&(Vec<u8>, Vec<u8>)>, certified: Option<&str>) -> Login {
         if let Some(access) = self.node.access() {
             return match login {
@@ -222,7 +229,7 @@ impl Guard {
     }
 }
 
-/// Name and password of a request.
+/// User name and password from a request's HTTP Basic `Authorization` header.
 fn login(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, login) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     let login =

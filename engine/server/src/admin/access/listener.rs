@@ -1,7 +1,8 @@
 //! A listener with limits on connections, on their idle time, and on what they send before a login.
 //!
-//! A connection begins in a [`Lobby`], where newer ones can displace it, so that a probe always gets in. It leaves the
-//! lobby with its first permitted request. If there are too many such connections, it is served from the lobby.
+//! A new connection starts in a [`Lobby`] of unauthenticated connections, where newer ones can
+//! displace it, so that a health probe always gets in. It leaves the lobby with its first permitted
+//! request. If there are too many authenticated connections, it is served from the lobby.
 
 use flotilla_shard::process::long_wait::LongWait;
 use std::future::Future;
@@ -28,19 +29,22 @@ use flotilla_router::transport::lobby::{Displaced, Lobby, Seat};
 use flotilla_router::transport::sockets::Port;
 use flotilla_router::transport::tls::{Callers, Stream, Tls};
 
-/// Connections that have not logged in, probes among them, and how long each has at least while others wait. At this
-/// rate a probe passes a thousand others in the kernel's queue in under half a second.
+/// Maximum number of unauthenticated connections, including health probes. `STRANGER_GRACE` is the
+/// least time that each keeps its place while others wait. At this rate a probe behind a thousand
+/// connections in the kernel's accept queue gets in within half a second.
 const STRANGERS_MAX: usize = 128;
 const STRANGER_GRACE: Duration = Duration::from_millis(50);
-/// Connections that are never displaced once they have logged in. A scraper and a few people need far fewer.
+/// Maximum number of authenticated connections that are safe from displacement. A scraper and a few
+/// people need far fewer.
 const OPERATORS_MAX: usize = 64;
-/// What is read of a request before its login: its line and headers, with the cookies of a browser.
+/// Maximum bytes read of a request before authentication: enough for its request line and headers,
+/// including browser cookies.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 /// How long a connection may be idle before it is closed.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
-/// A request of fewer bytes must arrive within [`SHORT_REQUEST_MAX`]. Else a client that sends a byte now and then
-/// would never count as idle.
+/// A request of fewer bytes must arrive within [`SHORT_REQUEST_MAX`]. Otherwise a client that
+/// trickles single bytes would never count as idle.
 const SHORT_REQUEST_BYTES: usize = 16 << 10;
 const SHORT_REQUEST_MAX: LongWait = LongWait::from_secs(10);
 
@@ -57,7 +61,7 @@ pub(crate) struct LimitedListener {
 }
 
 impl LimitedListener {
-    /// Takes sockets that listen already; at least one. Needs a tokio runtime.
+    /// Takes at least one socket that is already listening. Needs a tokio runtime.
     pub(crate) fn new(
         listeners: Vec<std::net::TcpListener>,
         tls: Tls,
@@ -95,7 +99,8 @@ impl axum::serve::Listener for LimitedListener {
             operators: self.operators.clone(),
         });
         let (tls, shared) = (self.tls.clone(), opened.clone());
-        // The handshake is part of the first read, so that no client keeps others waiting.
+        // The TLS handshake runs as part of the first read, so that a slow client does not block
+        // the accept loop.
         let opening = Box::pin(async move {
             stream.peek(&mut [0]).await?;
             if let ConnectionPool::Lobby(seat) = &mut *shared.place.lock() {
@@ -112,14 +117,14 @@ impl axum::serve::Listener for LimitedListener {
     }
 }
 
-/// Who sends a request.
+/// The client that sends a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub(crate) address: SocketAddr,
     opened: Arc<ConnectionState>,
 }
 
-/// What a connection shares with the guard of its requests.
+/// The state that a connection shares with the guard middleware.
 #[derive(Debug)]
 struct ConnectionState {
     is_encrypted: AtomicBool,
@@ -168,7 +173,7 @@ impl Connected<IncomingStream<'_, LimitedListener>> for Caller {
 enum State {
     Opening(Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>),
     Open(Stream),
-    /// The handshake has failed. Writing goes on for a moment.
+    /// The TLS handshake has failed. The server may still try to write for a moment.
     Failed,
 }
 
@@ -176,7 +181,7 @@ enum State {
 pub(crate) struct LimitedStream {
     stream: State,
     opened: Arc<ConnectionState>,
-    /// When the present request began, and its bytes so far.
+    /// When the current request began, and its bytes so far.
     request: Option<(Instant, usize)>,
     idle: Pin<Box<Sleep>>,
     displaced: Displaced,
@@ -204,7 +209,7 @@ impl LimitedStream {
         })
     }
 
-    /// Counts received bytes of the present request; an error if too few arrive.
+    /// Counts received bytes of the current request. Fails if they arrive too slowly.
     fn note_received(&mut self, bytes: usize) -> io::Result<()> {
         let (begun, received) = self.request.get_or_insert_with(|| (Instant::now(), 0));
         *received += bytes;
@@ -272,7 +277,7 @@ impl AsyncWrite for LimitedStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        // The response: the next bytes are those of another request.
+        // Writing the response ends the request: the next bytes read belong to a new one.
         this.request = None;
         this.poll_stream(context, |stream, context| stream.poll_write(context, bytes))
     }

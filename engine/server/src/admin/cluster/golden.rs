@@ -1,7 +1,8 @@
-//! The questions between admin servers and their answers, as `golden.json` has them: one answer for each name.
+//! Checks the RPCs between admin servers against `golden.json`, which has one response for each
+//! topic name.
 //!
-//! Readers skip unknown fields, so these are not pinned as bytes. Each answer must be read and written again without a
-//! difference. Add a new field to the file; never rename or remove one.
+//! Readers skip unknown fields, so the responses are not pinned as bytes. Instead each must survive
+//! decoding and encoding unchanged. Add a new field to the file; never rename or remove one.
 
 use super::Topic;
 use crate::admin::health::NodeReport;

@@ -26,7 +26,8 @@ use axum::routing::get;
 
 use super::AdminNode;
 
-/// With the last two rules, browsers refuse `innerHTML` and its relatives.
+/// The Content Security Policy. Its last two rules make browsers refuse `innerHTML` and similar
+/// sinks.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
@@ -48,7 +49,8 @@ const FILES: [(&str, &str, &str); 11] = [
     ("/console/strip.js", SCRIPT, include_str!("strip.js")),
 ];
 
-/// The page, its files, and the ways to it. `not_found` answers other methods than GET at `/`.
+/// The routes of the page and its files, and the redirects to it. `not_found` answers methods other
+/// than GET at `/`.
 pub(super) fn routes<F>(not_found: fn() -> F) -> Router<Arc<dyn AdminNode>>
 where
     F: Future<Output = Response> + Send + 'static,
@@ -67,7 +69,7 @@ fn file(kind: &'static str, contents: &'static str) -> Response {
         (header::CONTENT_TYPE, kind),
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        // After an upgrade, files of two releases must not meet.
+        // After an upgrade, a browser must not mix cached files of two releases.
         (header::CACHE_CONTROL, "no-cache"),
     ];
     (headers, contents).into_response()

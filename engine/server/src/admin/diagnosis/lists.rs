@@ -14,7 +14,7 @@ use crate::admin::telemetry::records::{EventRecord, NodeEvents, SlowRecord, Slow
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct EventsView {
-    /// The oldest first.
+    /// The events, oldest first.
     pub events: Vec<EventView>,
     /// The nodes whose events are missing.
     pub silent: Vec<SilentNode>,
@@ -32,7 +32,7 @@ pub struct EventView {
     pub kind: String,
     /// `null` if it concerns no single shard.
     pub shard: Option<u64>,
-    /// What and why.
+    /// What happened, and why.
     pub text: String,
 }
 
@@ -62,7 +62,7 @@ pub(super) fn merged(nodes: impl Iterator<Item = (u64, NodeEvents)>) -> Vec<Even
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SlowView {
-    /// The oldest first.
+    /// The slow requests, oldest first.
     pub requests: Vec<SlowRequestView>,
     /// The nodes whose requests are missing.
     pub silent: Vec<SilentNode>,
@@ -72,21 +72,22 @@ pub struct SlowView {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SlowRequestView {
-    /// Its end, in milliseconds since the Unix epoch.
+    /// When the request ended, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// The node that has received it.
+    /// The node that received the request.
     pub node_id: u64,
-    /// As the label `operation` of metrics.
+    /// The kind of request, as in the metric label `operation`.
     pub operation: String,
-    /// The beginning of its first key, with `\xNN`; or a digest.
+    /// The beginning of the request's first key, with `\xNN` escapes; or a digest, if the caller
+    /// may not see keys.
     pub key: String,
-    /// The shard of its last attempt.
+    /// The shard of the request's last attempt.
     pub shard: Option<u64>,
-    /// As the label `outcome` of metrics.
+    /// The result, as in the metric label `outcome`.
     pub outcome: String,
-    /// Why it needed its last attempt, as the label `cause` of metrics; `null` if that was the first.
+    /// The cause of the last retry, as in the metric label `cause`; `null` if there was no retry.
     pub retried: Option<String>,
-    /// Its whole time.
+    /// The request's total time, in milliseconds.
     pub ms: f64,
     /// The steps that have taken time, in their order.
     pub steps: Vec<StepView>,
@@ -96,8 +97,8 @@ pub struct SlowRequestView {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StepView {
-    /// `admission`, `retry`, `queue`, `append`, `sync`, `replicate`, `apply`, `reply`; or `leader` for all from `queue`
-    /// on.
+    /// `admission`, `retry`, `queue`, `append`, `sync`, `replicate`, `apply` or `reply`; or
+    /// `leader` for the sum of all steps from `queue` on.
     pub step: String,
     /// Milliseconds.
     pub ms: f64,

@@ -2,10 +2,10 @@
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `overview` | one second of all nodes, put together |
-//! | `thresholds` | detects the problems that only these figures show |
+//! | `overview` | combines a one-second measurement of all nodes |
+//! | `thresholds` | detects the problems that only these statistics show |
 //! | `lists` | the slow requests and the events of all nodes |
-//! | `redaction` | hides keys from those who may only watch |
+//! | `redaction` | hides keys from read-only users |
 //!
 //! The JSON is stable for scripts: fields may be added, and the sentences may change.
 
@@ -43,10 +43,12 @@ pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
     routes.route("/slow", get(slow)).route("/events", get(events))
 }
 
-/// The JSON of an overview: with digests, and with keys.
+/// The shared JSON of an overview in two variants: with keys redacted to digests, and with plain
+/// keys.
 type Overviews = Arc<SharedResult<[Bytes; 2]>>;
 
-/// Putting thousands of shards together takes long: it is done once for all who wait.
+/// Serves `/overview`. Combining thousands of shards is slow, so concurrent callers share one
+/// result.
 async fn overview(
     Extension(asker): Extension<Asker>,
     Extension(overviews): Extension<Overviews>,

@@ -1,4 +1,5 @@
-//! The body of `/overview`: one second of all nodes. Rates are per second, and count keys.
+//! The body of `/overview`: a one-second measurement of all nodes. Rates are per second, and count
+//! keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -24,13 +25,13 @@ use crate::admin::view::ShardView;
 #[serde(default)]
 #[non_exhaustive]
 pub struct Overview {
-    /// The end of the second, in milliseconds since the Unix epoch.
+    /// The end of the measured second, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     /// The cluster's name.
     pub cluster: String,
     /// The node that responds.
     pub node_id: u64,
-    /// As `flotilla status` has it.
+    /// The cluster's health, as `flotilla status` shows it.
     pub verdict: VerdictView,
     /// What is wrong or remarkable, a sentence each, the gravest first.
     pub findings: Vec<String>,
@@ -38,26 +39,27 @@ pub struct Overview {
     pub nodes: Vec<NodeOverview>,
     /// The zones of these nodes, by name.
     pub zones: Vec<ZoneVerdict>,
-    /// The shards that a node which answers knows, in key order.
+    /// The shards known to any node that answered, in key order.
     pub shards: Vec<ShardOverview>,
-    /// The steps of the mean write; empty if there was none.
+    /// The latency of the mean write, broken down into steps; empty if there were no writes.
     pub waterfall: Vec<StepView>,
     /// The keys with the most requests, estimated from a sample.
     pub hot_keys: Vec<HotKeyView>,
     /// The Redis clients with the most commands.
     pub clients: Vec<ClientActivity>,
-    /// The commands of all Redis clients.
+    /// Commands per second of all Redis clients.
     pub commands: f64,
-    /// The valid ones that have failed, by the kind of their error: `try_again`, `busy`, `in_doubt`, `disk_full` or
-    /// `internal`. Empty if none has.
+    /// Valid commands per second that have failed, by kind of error: `try_again`, `busy`,
+    /// `in_doubt`, `disk_full` or `internal`. Empty if none has.
     pub refused: BTreeMap<String, f64>,
     /// The latest events, the oldest first.
     pub events: Vec<EventView>,
     /// Replicas that have to move because nodes join, are drained or were given up.
     pub replicas_to_move: usize,
-    /// The snapshots that are on their way.
+    /// The snapshot transfers in progress.
     pub snapshots: Vec<SnapshotView>,
-    /// The moment of the last backup that was read from one of these nodes since its start.
+    /// The backup point time of the last backup that was read from any of these nodes since that
+    /// node's start.
     pub backup_at_ms: Option<u64>,
 }
 
@@ -76,76 +78,78 @@ pub struct VerdictView {
     pub survives_zone_loss: Option<bool>,
 }
 
-/// A node in that second.
+/// A node during the measured second.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct NodeOverview {
-    /// Its id.
+    /// The node's id.
     pub node_id: u64,
     /// `member`, `joining`, `draining` or `lost`.
     pub state: String,
-    /// Its zone; `null` if it has none, or that is unknown.
+    /// The node's zone; `null` if it has none, or that is unknown.
     pub zone: Option<String>,
-    /// It is away, and nothing depends on it: it has no replicas left.
+    /// True if the node is down, and nothing depends on it: it has no replicas left.
     pub is_unneeded: bool,
-    /// If not, most of the rest is unknown.
+    /// True if the node answered. Otherwise most other fields are unknown.
     pub answers: bool,
-    /// It answers, or the nodes that do are connected to it: it may be busy, or run an earlier release.
+    /// True if the node answered, or the nodes that answered are connected to it: it may be busy,
+    /// or run an earlier release.
     pub runs: bool,
-    /// Its release.
+    /// The node's release.
     pub version: Option<String>,
-    /// The number of its replicas.
+    /// The number of replicas on the node.
     pub replicas: usize,
-    /// How many of them lead.
+    /// The number of shards that the node leads.
     pub leaders: usize,
-    /// Keys read from those.
+    /// Keys read per second from the shards that the node leads.
     pub reads: f64,
-    /// Keys written to them.
+    /// Keys written per second to the shards that the node leads.
     pub writes: f64,
-    /// Valid commands of its Redis clients that have failed.
+    /// Valid commands per second of the node's Redis clients that have failed.
     pub refused: f64,
-    /// Entries that its replicas lack, of those that are behind.
+    /// The total number of entries that the node's lagging replicas lack.
     pub lag_entries: u64,
-    /// The mean time of its journal's syncs; `null` if there was none.
+    /// The mean duration of the journal's fsyncs; `null` if there was none.
     pub sync_ms: Option<f64>,
-    /// The disk of its data directory.
+    /// The disk of the node's data directory.
     pub disk: Option<DiskView>,
-    /// What to do about its certificates, a sentence each.
+    /// What to do about the node's certificates, a sentence each.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub certificate_warnings: Vec<String>,
-    /// A few words each, such as `disk full`.
+    /// The node's problems in a few words each, such as `disk full`.
     pub problems: Vec<String>,
 }
 
-/// A shard in that second. Keys are text with `\xNN`.
+/// A shard during the measured second. Keys are text with `\xNN` escapes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct ShardOverview {
-    /// Its number.
+    /// The shard's id.
     pub shard: u64,
-    /// Its first key.
+    /// The shard's first key.
     pub start: String,
-    /// The key behind its last one; `null`: it has the highest keys.
+    /// The exclusive end of the key range; `null` for the last shard.
     pub end: Option<String>,
-    /// The node that leads it; `null` also if its replicas still name one that does not run.
+    /// The node that leads the shard; `null` if there is none, or its replicas still name a node
+    /// that is down.
     pub leader: Option<u64>,
-    /// The nodes of its voters.
+    /// The nodes of the shard's voters.
     pub replicas: Vec<u64>,
     /// The nodes whose replicas lack entries that were committed a second ago.
     pub behind: Vec<u64>,
-    /// The most entries that one of them lacks, as far as they answer.
+    /// The largest number of entries that a lagging replica lacks, among the nodes that answered.
     pub lag_entries: u64,
-    /// About how many keys it has.
+    /// Estimated number of keys.
     pub keys: u64,
-    /// About how many bytes.
+    /// Estimated size in bytes.
     pub bytes: u64,
-    /// Keys read.
+    /// Keys read per second.
     pub reads: f64,
-    /// Keys written.
+    /// Keys written per second.
     pub writes: f64,
-    /// What else is unusual, as parts of sentences.
+    /// Other problems of the shard, as sentence fragments.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
 }
@@ -154,13 +158,13 @@ pub struct ShardOverview {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HotKeyView {
-    /// Its beginning, with `\xNN`; or a digest.
+    /// The beginning of the key, with `\xNN` escapes; or a digest, if the caller may not see keys.
     pub key: String,
-    /// Its shard.
+    /// The key's shard.
     pub shard: u64,
-    /// Its reads and writes.
+    /// Reads and writes of the key per second.
     pub rate: f64,
-    /// Their part of those of all keys.
+    /// The key's fraction of all reads and writes.
     pub share: f64,
 }
 
@@ -170,7 +174,7 @@ impl Overview {
         self.nodes.iter().any(|node| node.node_id == node_id && node.runs)
     }
 
-    /// Keys read and written in all shards.
+    /// Keys read and written per second in all shards.
     pub fn load(&self) -> f64 {
         self.shards.iter().map(|shard| shard.reads + shard.writes).sum()
     }
@@ -197,7 +201,7 @@ impl Diagnosis {
         Overview { findings: wording::findings(&problems), ..overview }
     }
 
-    /// Puts the measured seconds of all nodes together.
+    /// Combines the one-second measurements of all nodes.
     pub(super) fn of(gathered: Gathered<Activity>) -> Diagnosis {
         let all: Vec<Activity> = gathered.answers.into_iter().map(|answer| answer.body).collect();
         let reports: Vec<NodeReport> = all.iter().map(|it| it.report.clone()).collect();
@@ -286,8 +290,8 @@ impl NodeOverview {
         }
     }
 
-    /// Adds what only other nodes can tell about this one. If it does not run, it stops being the leader of `shards`:
-    /// followers name a dead leader until their election.
+    /// Adds what only other nodes know about this node. If it is down, it is removed as the leader
+    /// of `shards`, because followers keep naming a dead leader until their election.
     fn add_verdict(&mut self, verdict: &Verdict, shards: &mut [ShardOverview]) {
         let id = self.node_id;
         let zone = verdict.zones.iter().find(|zone| zone.nodes.contains(&id));
@@ -302,8 +306,8 @@ impl NodeOverview {
     }
 }
 
-/// All shards in key order, and the entries that each node which is behind lacks. Adds splits and merges to
-/// the `problems`.
+/// Returns all shards in key order, and for each lagging node the number of entries that it lacks.
+/// Adds splits and merges in progress to `problems`.
 fn shards(
     all: &[Activity],
     problems: &mut Vec<Problem>,
@@ -353,12 +357,12 @@ fn shards(
         shard.problems = labels.remove(&shard.shard).unwrap_or_default();
     }
     shards.extend(unreached(all));
-    // Keys in hex sort as they do themselves.
+    // Hex encoding preserves the order of keys.
     shards.sort_by_key(|(start, _)| *start);
     (shards.into_iter().map(|(_, shard)| shard).collect(), lags)
 }
 
-/// The shards of which no node that answers has a replica, each with its first key in hex.
+/// The shards with no replica on any node that answered, each with its first key in hex.
 fn unreached(all: &[Activity]) -> Vec<(&String, ShardOverview)> {
     let mut described: BTreeMap<u64, _> =
         all.iter().flat_map(|it| &it.unreached).map(|it| (it.shard, it)).collect();
@@ -397,7 +401,8 @@ fn key_of(hex: &str) -> String {
     escape_key(&(0..hex.len()).step_by(2).filter_map(byte).collect::<Vec<u8>>())
 }
 
-/// Each step is measured on one node. What is left of the whole time are the ways between them.
+/// The mean write latency by step. Each step is measured on one node; the rest of the total time,
+/// spent between nodes, is reported as `reply`.
 fn waterfall(all: &[Activity]) -> Vec<StepView> {
     let mean = |name: &str| {
         let sums = all.iter().filter_map(|activity| activity.steps.get(name));
@@ -428,7 +433,8 @@ fn hot_keys(all: &[Activity], overview: &Overview) -> Vec<HotKeyView> {
     for (key, shard, rate) in all.iter().flat_map(|activity| &activity.hot_keys) {
         *rates.entry((key, *shard)).or_default() += rate;
     }
-    // The sample has every attempt. Those at a shard without a leader are retries of a few requests, and no load.
+    // The sample counts every attempt. Attempts at a shard without a leader are retries of a few
+    // requests, not load.
     let leaderless = overview.shards.iter().filter(|shard| shard.leader.is_none());
     let leaderless: BTreeSet<u64> = leaderless.map(|shard| shard.shard).collect();
     rates.retain(|(_, shard), _| !leaderless.contains(shard));

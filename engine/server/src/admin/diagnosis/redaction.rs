@@ -1,14 +1,16 @@
-//! Hides keys from users who may only watch: keys often hold names, addresses or tokens.
+//! Hides keys from read-only users: keys often hold names, addresses or tokens.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
 use crate::admin::access::guard::SeesKeys;
 
-/// Unknown outside this process, so that no reader can try which key has a digest.
+/// The random key of the digests. It is unknown outside this process, so a reader cannot test which
+/// key has a given digest.
 static SECRET: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
-/// `key`, or a digest by which it is recognized until this node restarts.
+/// Returns `key` if the caller may see keys, and otherwise a digest that is stable until this node
+/// restarts.
 pub(super) fn shown(key: String, SeesKeys(sees): SeesKeys) -> String {
     if sees { key } else { format!("#{:08x}", SECRET.hash_one(key) as u32) }
 }

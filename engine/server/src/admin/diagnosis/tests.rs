@@ -1,4 +1,4 @@
-//! From the answers of nodes, as they travel, to what operators read.
+//! Tests from the nodes' RPC responses, as JSON, to the views that operators read.
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use super::*;
 use crate::admin::cluster::Gathered;
 
-/// The second of an idle node of three. Node 1 leads the shards 1 (up to `m`) and 2.
+/// The one-second measurement of an idle node in a cluster of three. Node 1 leads the shards 1 (up
+/// to `m`) and 2.
 fn idle(node: u64) -> Value {
     let shard = |group: u64, start: &str, end: &str| {
         json!({
@@ -63,7 +64,7 @@ fn the_steps_of_all_nodes_make_one_write_and_name_the_slow_one() {
     assert!(findings[1].starts_with("A write takes 90 ms, 80 of them in `sync`"), "{findings:?}");
 }
 
-/// It does not know how far the others are.
+/// A lagging node does not know how far the others are.
 #[test]
 fn a_node_that_is_behind_is_measured_against_its_leader() {
     let (_, findings) = found(|nodes| {
@@ -94,7 +95,7 @@ fn who_may_only_watch_reads_no_key_also_in_findings() {
     assert!(text.contains("is hot") && !text.contains("secret"), "{text}");
 }
 
-/// As in every rolling upgrade from a release that does not know the questions.
+/// This happens in every rolling upgrade from a release that lacks the admin RPCs.
 #[test]
 fn a_leader_that_runs_is_not_missed_because_it_gives_no_figures() {
     let led_by_3 = |is_connected: bool| {

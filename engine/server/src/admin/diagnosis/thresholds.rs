@@ -1,6 +1,8 @@
-//! Detects the problems that only a measured second shows: the answers to "why is it slow?".
+//! Detects the problems that only the one-second measurement shows: the answers to "why is it
+//! slow?".
 //!
-//! Each rule names a cause with its figure, and says nothing below a threshold at which clients would notice.
+//! Each rule reports a cause with its measured value, and stays silent below a threshold at which
+//! clients would notice.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,32 +10,34 @@ use std::time::Duration;
 use super::overview::{NodeOverview, Overview, ShardOverview};
 use crate::admin::problems::{Problem, SnapshotProgress};
 
-/// A sync or a mean write that takes so many milliseconds is slow. Spinning disks need ten.
+/// An fsync or a mean write counts as slow from this many milliseconds. Spinning disks need ten.
 const SLOW_MS: f64 = 25.0;
 
-/// A disk that is full within this time needs someone now.
+/// A disk that will be full within this time is reported.
 const FULL_SOON: Duration = Duration::from_secs(86_400);
 
-/// With fewer requests a second, no key, shard or client is a burden, whatever its share.
+/// Below this many requests per second, no key, shard or client is reported as hot, whatever its
+/// share.
 const BUSY_RATE: f64 = 100.0;
 
-/// The least share of a hot key, and of a shard or a client that has most of the load.
+/// The share of the load from which a key is hot. `MOST_SHARE` is the threshold for a shard or a
+/// client.
 const HOT_SHARE: f64 = 0.1;
 const MOST_SHARE: f64 = 0.6;
 
 /// Whether a shard has a leader, judged by which nodes of an overview run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Leadership {
-    /// This node leads it.
+    /// The node with this id leads the shard.
     Led(u64),
-    /// A majority of its voters runs, and elects a leader.
+    /// A majority of the shard's voters is running, and is electing a leader.
     Electing,
-    /// No majority of its voters runs.
+    /// No majority of the shard's voters is running.
     NoMajority,
 }
 
 impl Leadership {
-    /// That of `shard`, which is one of `overview`.
+    /// The leadership of `shard`, which is one of the shards of `overview`.
     pub fn of(shard: &ShardOverview, overview: &Overview) -> Leadership {
         let running = shard.replicas.iter().filter(|node| overview.runs(**node)).count();
         if !shard.replicas.is_empty() && running <= shard.replicas.len() / 2 {
@@ -44,7 +48,8 @@ impl Leadership {
     }
 }
 
-/// Adds to the `problems` of the reports. `lags` has the entries that each node lacks in its replicas that are behind.
+/// Adds the problems that the measurement shows to those from the nodes' reports. `lags` has, for
+/// each node, the entries that its lagging replicas lack.
 pub(super) fn detect(overview: &Overview, lags: &BTreeMap<u64, u64>, problems: &mut Vec<Problem>) {
     problems.extend(no_majority(overview));
     problems.extend(leaderless(overview));
@@ -144,7 +149,7 @@ fn hot_shard(overview: &Overview) -> Option<Problem> {
 }
 
 fn busy_client(overview: &Overview) -> Option<Problem> {
-    // A single client has all of the load, and is no news.
+    // A single client always has all of the load, so report only if there are several.
     let [client, _, ..] = &overview.clients[..] else { return None };
     let (rate, share) = (client.rate, client.rate / overview.commands);
     (rate >= BUSY_RATE && share >= MOST_SHARE).then(|| Problem::BusyClient {

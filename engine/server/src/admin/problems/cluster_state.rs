@@ -12,7 +12,7 @@ use crate::admin::view::{NodeView, PeerView};
 struct ShardState {
     /// The newest epoch that was reported.
     epoch: (u64, u64),
-    /// The nodes of its voters at that epoch.
+    /// The nodes of the shard's voters at the newest epoch.
     nodes: BTreeSet<u64>,
     suspects: BTreeSet<u64>,
     /// Nodes whose rows are missing until a snapshot is installed: such a replica votes, but cannot
@@ -23,7 +23,8 @@ struct ShardState {
     /// Nodes that know no leader of this shard.
     without_leader: BTreeSet<u64>,
     led: bool,
-    /// Its leader reports which followers are behind. Leaders of earlier releases do not.
+    /// True if the shard's leader reports which followers are behind. Leaders of earlier releases
+    /// do not.
     is_watched: bool,
     /// Number of reporting replicas that would know the leader. A suspect replica takes part in
     /// nothing, so it proves nothing if it knows no leader.
@@ -34,7 +35,7 @@ struct ShardState {
 #[derive(Default)]
 pub(super) struct ClusterState {
     shards: BTreeMap<u64, ShardState>,
-    /// The voters of shards that some node has no replica of, and does not reach.
+    /// The voters of each shard for which some node has no replica and reaches no quorum.
     unreached: BTreeMap<u64, BTreeSet<u64>>,
     /// Keys without a known shard, according to the serving node that knows most.
     unowned: Vec<String>,
@@ -58,7 +59,7 @@ pub(super) struct ClusterState {
     broken: BTreeSet<(u64, u64)>,
     /// Why others cannot connect to each node.
     reasons: BTreeMap<u64, BTreeSet<String>>,
-    /// Members that stay away and have no replicas, according to some node.
+    /// Members that have stayed unreachable and have no replicas, according to some node.
     vacated: BTreeSet<u64>,
     zones: BTreeMap<u64, String>,
     /// The newest members of the meta group that were reported.
@@ -71,19 +72,19 @@ pub(super) struct Detected {
     pub(super) summary: Summary,
 }
 
-/// Numbers of a shard's replicas.
+/// Counts of a shard's voters, by how usable they are.
 struct ReplicaCounts {
-    /// Take part in the group.
+    /// Replicas that take part in the Raft group.
     working: usize,
-    /// And have all rows.
+    /// Working replicas that have all rows.
     whole: usize,
-    /// Can replace a stopped node without delay.
+    /// Working replicas that can stand in for a stopped one without delay.
     ready: usize,
-    /// And have no slow disk.
+    /// Ready replicas whose disk is not slow.
     quick: usize,
-    /// And may lead.
+    /// Ready replicas that have all rows and may lead.
     leaders: usize,
-    /// And accept new data.
+    /// Possible leaders whose disk is not full.
     with_space: usize,
 }
 
@@ -110,7 +111,8 @@ impl ClusterState {
                 cluster.add_health(&report.view, health);
             }
         }
-        // A node responds before it has opened its data.
+        // A node responds before it has opened its data. Count it as missing if it should have
+        // replicas but reports none.
         let closed = views().filter(|view| {
             let is_its = |shard: &ShardState| shard.nodes.contains(&view.node_id);
             view.shards.is_empty() && cluster.shards.values().any(is_its)
@@ -121,7 +123,8 @@ impl ClusterState {
             cluster.missing.extend(cut_off.map(|view| view.node_id));
         }
         for shard in cluster.shards.values_mut().filter(|shard| !shard.is_watched) {
-            // Only its leader knows which entries these nodes lack.
+            // Only the leader knows which entries these nodes lack, and it does not report that, so
+            // assume they are behind.
             shard.behind.extend(&shard.without_leader);
         }
         cluster.missing.retain(|node| !cluster.left.contains(node));
@@ -150,7 +153,8 @@ impl ClusterState {
                 known.nodes.clear();
             }
             if epoch == known.epoch {
-                // A replica that does not vote is not among them.
+                // Use the reported voters, which exclude learners. Without them, assume that the
+                // reporting node votes.
                 let own = [view.node_id];
                 known.nodes.extend(placement.get(&shard.group).copied().unwrap_or(&own));
             }
@@ -207,8 +211,8 @@ impl ClusterState {
         self.copies = self.copies.max(health.copies);
     }
 
-    /// Approximately the fewest nodes without which all others are connected. Of a pair it is the
-    /// one that did not respond.
+    /// The nodes blamed for broken connections: approximately the smallest set without which all
+    /// others are connected. On a tie, a node that did not respond is blamed.
     fn unlinked(&self) -> BTreeSet<u64> {
         let mut broken = self.broken.clone();
         let is_there = |node: &u64| !self.missing.contains(node) && !self.left.contains(node);
@@ -233,7 +237,8 @@ impl ClusterState {
             && !shard.suspects.contains(&node)
     }
 
-    /// True if that replica can also stand in for a stopped one without delay.
+    /// True if the replica of `shard` on `node` works, and can stand in for a stopped replica
+    /// without delay.
     fn steps_in(&self, shard: &ShardState, node: u64, unlinked: &BTreeSet<u64>) -> bool {
         self.works(shard, node)
             && !unlinked.contains(&node)
@@ -247,7 +252,7 @@ impl ClusterState {
             || self.meta.as_ref().is_some_and(|meta| meta.nodes.contains(&node))
     }
 
-    /// True if `node` may be away without harm: it has no voter, and is drained or stays away.
+    /// True if `node` may be down without harm: it has no voter, and is draining or vacated.
     fn is_unneeded(&self, node: u64) -> bool {
         let stays_away = self.vacated.contains(&node) && self.missing.contains(&node);
         (self.draining.contains(&node) || stays_away) && !self.hosts(node)
@@ -270,7 +275,7 @@ impl ClusterState {
         }
     }
 
-    /// The shards whose writes wait for no slow disk.
+    /// The shards that have a quorum of ready replicas without slow disks.
     fn quick_shards(&self) -> BTreeSet<u64> {
         let unlinked = self.unlinked();
         let is_quick = |shard: &ShardState| self.count(shard, &unlinked).quick >= shard.quorum();
@@ -307,7 +312,7 @@ impl ClusterState {
         Some(self.shards.iter().filter_map(stops).collect())
     }
 
-    /// Adds the shards without a majority of which no report has a replica.
+    /// Adds the shards that have no quorum and no replica on any reporting node.
     fn add_unreached(&mut self) {
         for (group, nodes) in std::mem::take(&mut self.unreached) {
             let shard = ShardState { nodes, ..ShardState::default() };
@@ -317,7 +322,7 @@ impl ClusterState {
         }
     }
 
-    /// True if no replica that works has both rows and room for more.
+    /// True if no working replica has both its rows and free disk space.
     fn is_read_only(&self, shard: &ShardState) -> bool {
         let mut working = shard.nodes.iter().filter(|node| self.works(shard, **node));
         working.all(|node| self.full.contains(node) || shard.without_rows.contains(node))
@@ -404,8 +409,8 @@ impl ClusterState {
         survives
     }
 
-    /// Adds one problem for each cause of absence: a zone that is down, a single node, nodes that were given up, and
-    /// nodes on which nothing depends.
+    /// Adds one problem for each cause of absence: a zone that is down, a single node, nodes that
+    /// were given up, and nodes that are no longer needed.
     fn detect_absences(
         &self,
         away: &BTreeSet<u64>,

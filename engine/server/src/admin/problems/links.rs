@@ -1,4 +1,5 @@
-//! Broken connections between nodes that run. Those to a node that is away are part of its outage.
+//! Detects broken connections between running nodes. Connections to a node that is down are
+//! reported as part of its outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,8 @@ pub(super) fn detect(reports: &[NodeReport], verdict: &Verdict) -> Vec<Problem> 
     let mut cut_off: BTreeMap<u64, (BTreeSet<u64>, BTreeSet<String>)> = BTreeMap::new();
     for report in reports {
         let (node, links) = (report.view.node_id, report.health.iter().flat_map(|it| &it.links));
-        // A node that calls and cannot be called runs, even if no other sign says so.
+        // A node with an inbound connection is running, even if it cannot be dialed and nothing
+        // else shows it.
         for link in links.filter(|link| link.heard || runs(link.node_id)) {
             let (peer, reason) = (link.node_id, link.reason.clone());
             match (link.reached, link.heard) {

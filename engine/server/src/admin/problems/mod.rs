@@ -63,7 +63,7 @@ pub(super) enum Problem {
     Damaged { node: u64, shards: Vec<u64> },
     /// Replicas are installing snapshots.
     Installing { node: u64, shards: Vec<u64> },
-    /// Leaders hold writes back until the store has merged earlier ones.
+    /// The node's leaders stall writes until the store has merged earlier ones.
     Stalled { node: u64, shards: Vec<u64> },
     /// The node cannot lead.
     LeadsNothing { node: u64, reason: String },
@@ -99,9 +99,9 @@ pub(super) enum Problem {
     Outage(Outage),
     /// Nodes were given up, and still have voters.
     Unreplaced { nodes: Vec<u64> },
-    /// The node is away and has no voters, because it was drained or has stayed away.
+    /// The node is down and has no voters, because it was drained or has stayed unreachable.
     Vacated { node: u64, was_drained: bool },
-    /// Some groups would lose their majority with one zone, even while all their voters work.
+    /// Some groups would lose their quorum if one zone failed, even while all their voters work.
     ZoneNeeded(zones::ZoneDependency),
 
     // Connections between nodes that run (`links`).
@@ -112,20 +112,22 @@ pub(super) enum Problem {
     /// `node` has no connection with `peers` in either direction.
     CutOff { node: u64, peers: BTreeSet<u64>, reasons: BTreeSet<String> },
 
-    // What only the measured second of a diagnosis shows (`diagnosis`).
-    /// No majority of these shards' voters runs. `away` are the nodes that could still be started.
+    // What only the one-second measurement of a diagnosis shows (`diagnosis`).
+    /// No majority of these shards' voters is running. `away` has the nodes that could still be
+    /// started.
     NoMajority { shards: Vec<u64>, away: Vec<u64> },
-    /// A majority of these shards' voters runs, and no leader.
+    /// A majority of these shards' voters is running, but they have no leader.
     Leaderless { shards: Vec<u64> },
     /// The shard is splitting or merging.
     HandingOver { shard: u64 },
     /// The node has not answered the diagnosis; `runs` if others are connected to it all the same.
     NoStatistics { node: u64, reason: String, runs: bool },
-    /// At the present pace the disk is full within a day.
+    /// At the current fill rate the disk will be full within a day.
     DiskFillsUp { node: u64, free_bytes: u64, left: Duration },
-    /// The node's mean sync in that second was slow.
+    /// The node's mean fsync time during the measured second was slow.
     SlowSync { node: u64, ms: f64 },
-    /// How far a node is behind its leaders. `entries` is `None` if it reports none of these replicas.
+    /// How far a node is behind its leaders. `entries` is `None` if the node itself reported none
+    /// of the lagging replicas.
     Lag { node: u64, shards: usize, entries: Option<u64>, snapshots: Option<SnapshotProgress> },
     /// The node's certificates need attention.
     Certificates { node: u64, warnings: Vec<String> },
@@ -143,7 +145,8 @@ pub(super) enum Problem {
     PendingMoves { replicas: usize },
 }
 
-/// Nodes that are away for one cause. Every node reports its own broken connection to them; operators read of it once.
+/// Nodes that are down for one cause. Every node reports its own broken connection to them, but
+/// operators see a single problem.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Outage {
     /// The zone that is down; `None` for a single node.
@@ -151,13 +154,13 @@ pub(super) struct Outage {
     nodes: Vec<u64>,
     /// Why others cannot connect.
     reason: Option<String>,
-    /// The number of shards with a voter there.
+    /// The number of shards with a voter on these nodes.
     shards: usize,
     /// False while some shard lacks a majority: nodes cannot be replaced then.
     is_replaceable: bool,
 }
 
-/// The snapshots that are on their way to a node, added up.
+/// The combined progress of all snapshots that are being sent to a node.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct SnapshotProgress {
     pub(super) sent_bytes: u64,
@@ -198,7 +201,8 @@ struct MemberReport<'r> {
     problems: &'r [Problem],
 }
 
-/// Pairs each report with its problems. A node that has left according to any report has no say about the cluster.
+/// Pairs each report with its problems. Drops the reports of nodes that have left the cluster
+/// according to any report.
 fn of_members<'r>(reports: &'r [NodeReport], own: &'r [Vec<Problem>]) -> Vec<MemberReport<'r>> {
     assert_eq!(reports.len(), own.len(), "each report has its list of problems");
     let left: BTreeSet<u64> = reports.iter().flat_map(|it| &it.view.left).copied().collect();
@@ -208,7 +212,7 @@ fn of_members<'r>(reports: &'r [NodeReport], own: &'r [Vec<Problem>]) -> Vec<Mem
 
 /// True if a node without a report runs, as far as the others can tell.
 pub(super) fn runs_unreported(node: u64, reports: &[NodeReport], verdict: &Verdict) -> bool {
-    // Both are needed: the verdict does not miss a node that was drained and stopped.
+    // Both checks are needed: the verdict does not list a drained and stopped node as missing.
     let mut peers = reports.iter().flat_map(|report| &report.view.nodes);
     peers.any(|peer| peer.node_id == node && peer.connected)
         && !verdict.missing_nodes.contains(&node)

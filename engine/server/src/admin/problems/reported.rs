@@ -3,10 +3,11 @@
 use super::Problem;
 use crate::admin::health::{HealthView, NodeReport};
 
-/// Notes and the labels of shards are shown in the order of this list.
+/// Returns the problems that `report` states. Notes and shard labels are shown in the order of this
+/// list.
 pub(super) fn detect(report: &NodeReport) -> Vec<Problem> {
     let (view, node) = (&report.view, report.view.node_id);
-    // Nodes of early releases send none.
+    // Nodes of early releases send no health.
     let unknown = HealthView::default();
     let health = report.health.as_ref().unwrap_or(&unknown);
     let some = |shards: &[u64]| (!shards.is_empty()).then(|| shards.to_vec());

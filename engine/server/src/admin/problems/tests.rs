@@ -52,7 +52,8 @@ fn words(reports: &[NodeReport]) -> String {
     Verdict::of(reports).to_string()
 }
 
-/// An example is a node of an older release: the others refuse it, and it still responds.
+/// An example is a node of an older release: the others refuse it, but its admin port still
+/// responds.
 #[test]
 fn a_node_that_is_cut_off_does_not_count_because_it_answers() {
     let led = [(1, Some(1)), (2, Some(2))];
@@ -85,7 +86,7 @@ fn shards_that_still_get_replicas_are_degraded() {
     assert_eq!(verdict(1), format!("Healthy: {lone}"));
     assert_eq!(verdict(3), format!("Degraded: {lone}; 1 of 2 shards still get replicas"));
     first.view.nodes.pop();
-    // Two nodes hold one voter of each shard.
+    // With two nodes, each shard has only one voter.
     let verdict = Verdict::of(&[first]);
     assert!(verdict.growing.is_empty() && verdict.is_healthy(), "{verdict}");
 }
@@ -128,7 +129,7 @@ fn a_node_may_be_stopped_if_every_shard_serves_without_it() {
     assert_eq!(waits(&whole, 4), None);
     let one_lost = view(1, 3, &[2], &led);
     assert_eq!(waits(&one_lost, 2), Some(vec![1, 2]));
-    // It has stopped already.
+    // Node 3 has already stopped.
     assert_eq!(waits(&one_lost, 3), Some(vec![]));
     assert_eq!(waits(&view(1, 1, &[], &led), 1), Some(vec![1, 2]));
     let mut fetching = view(2, 3, &[1, 3], &led);
@@ -213,7 +214,7 @@ fn link(node_id: u64, reached: bool, heard: bool) -> LinkView {
     link
 }
 
-/// If another node were stopped, writes would wait until this one has caught up.
+/// If another node were stopped, writes would wait until the lagging node has caught up.
 #[test]
 fn a_node_that_is_behind_cannot_stand_in_for_another() {
     let said = "Degraded: serves, but does not survive the loss of any node; still behind: node 3";
@@ -259,7 +260,7 @@ fn full_disks_are_reported_and_end_new_data_when_no_other_has_room() {
     assert_eq!(words(&reports), said);
 }
 
-/// Writes go on at the pace of the other disks, until one of those is needed.
+/// Writes continue at the pace of the other disks, until a quorum needs the slow one.
 #[test]
 fn a_slow_disk_is_named_and_no_other_node_may_be_stopped() {
     let mut reports = three();
@@ -294,8 +295,8 @@ fn a_stopping_node_does_not_count() {
     assert!(!Verdict::of(&[alone]).is_healthy());
 }
 
-/// It responds as soon as its port is open. Nodes of earlier releases do not report connections
-/// in both directions.
+/// A node responds as soon as its admin port is open. Nodes of earlier releases do not report
+/// connections in both directions.
 #[test]
 fn a_node_that_opens_its_data_does_not_count_because_it_answers() {
     let said = "Degraded: serves, but does not survive the loss of any node; not reached: node 3";

@@ -1,16 +1,15 @@
 //! The first line of every status: whether the cluster can serve, and how many nodes it can lose.
 //!
-//! It sums up the problems that were detected in the reports of one or more nodes.
-//! One node knows its own replicas, their leaders,
-//! which of its followers are behind, and its connections with other nodes. More reports make the
-//! verdict more certain; a node that sends none counts as lost unless the others are connected to
-//! it.
+//! The verdict sums up the problems detected in the reports of one or more nodes. One node knows
+//! its own replicas, their leaders, which of its followers are behind, and its connections with
+//! other nodes. More reports make the verdict more certain; a node that sends none counts as lost
+//! unless the others are connected to it.
 //!
 //! Invariants:
 //!
 //! * *Healthy* means that any one node may be stopped, and clients wait no longer than an election.
-//! * Zones never change that word, nor an exit code: a cluster in two zones always needs one of them, and
-//!   scripts must still be able to wait for it.
+//! * Zones never affect *Healthy* or an exit code: a cluster in two zones always depends on one of
+//!   them, and scripts must still be able to wait until it is healthy.
 
 use std::fmt;
 
@@ -30,9 +29,10 @@ pub struct Verdict {
     pub survives_losses: Option<usize>,
     /// Groups without a known leader, or without a majority of working replicas.
     pub unavailable: Vec<u64>,
-    /// Those of them whose majority was on nodes that are given up: they do not return by themselves.
+    /// The unavailable groups whose quorum was on nodes that are given up. They do not recover by
+    /// themselves.
     pub lost: Vec<u64>,
-    /// Keys of which none of the nodes knows a shard, in words.
+    /// Key ranges for which no node knows a shard, as text.
     pub unowned: Vec<String>,
     /// Groups with fewer working replicas than they should have, or with replicas that lack rows,
     /// or that lack entries which others have had for a while.
@@ -63,13 +63,14 @@ pub struct Verdict {
     pub empty_nodes: Vec<u64>,
     /// Nodes that were lost or removed, and whose replicas are not all replaced yet.
     pub replaced_nodes: Vec<u64>,
-    /// Members that stay away and have no replicas left. They are no problem: they may return, or be removed.
+    /// Members that have stayed unreachable and have no replicas left. They are not a problem: they
+    /// may return, or be removed.
     pub vacated_nodes: Vec<u64>,
     /// The zones of the nodes, by name.
     pub zones: Vec<ZoneVerdict>,
     /// What to do so that the loss of any zone is survived; `None` if it is, or if nodes must return first.
     pub zone_advice: Option<String>,
-    /// A finding for each zone that is down and for each other node that is away, with what to do.
+    /// A finding, with what to do, for each zone that is down and for each other unreachable node.
     pub absences: Vec<String>,
     /// Groups that have fewer replicas than they get with the present nodes.
     pub growing: Vec<u64>,
@@ -78,7 +79,7 @@ pub struct Verdict {
     pub claimed_nodes: Vec<u64>,
     /// The oldest lock of a transaction, if it is a second old or more.
     pub oldest_lock: Option<LockView>,
-    /// A node waits until a member of its cluster admits it.
+    /// True if a node is waiting for a member to admit it to the cluster.
     pub is_asking: bool,
     /// Number of known shards.
     pub shards: usize,
@@ -126,7 +127,7 @@ impl Verdict {
     }
 }
 
-/// What a verdict says besides the problems.
+/// The parts of a verdict that are not derived from problems.
 pub(super) struct Summary {
     pub(super) shards: usize,
     pub(super) survives_losses: Option<usize>,
@@ -275,7 +276,7 @@ impl fmt::Display for Verdict {
 }
 
 impl Verdict {
-    /// Continues "survives the loss of 1 node".
+    /// Writes the clause about zones that follows "survives the loss of 1 node".
     fn write_zone_losses(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.survives_zone_loss().filter(|_| self.survives_losses > Some(0)) {
             None => Ok(()),

@@ -50,7 +50,7 @@ pub(in crate::admin) fn findings(problems: &[Problem]) -> Vec<String> {
         problems.iter().any(|it| matches!(it, Problem::SlowSync { node, .. } if node == id))
     };
     let mut sorted = gravest_first(problems);
-    // The measured time says more than the node's flag.
+    // Prefer the measured fsync time to the node's slow-disk flag.
     sorted.retain(|it| !matches!(it, Problem::DiskSlow { node } if has_slow_sync(node)));
     sorted.into_iter().filter_map(finding).collect()
 }

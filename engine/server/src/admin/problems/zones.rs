@@ -1,7 +1,8 @@
 //! Whether the cluster survives the loss of a zone, and what to do if it does not.
 //!
-//! The loss of a zone is survived if every Raft group, the meta group too, keeps a majority of its voters in working
-//! order elsewhere. As for the planner, a node without a zone fails alone.
+//! The cluster survives the loss of a zone if every Raft group, including the meta group, keeps a
+//! majority of working voters elsewhere. As in the planner, a node without a zone is its own
+//! failure domain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,25 +12,25 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ZoneVerdict {
-    /// The `placement.zone` of its nodes.
+    /// The zone's name: the setting `placement.zone` of its nodes.
     pub name: String,
-    /// Its nodes, ascending, without those that were lost or removed.
+    /// The zone's nodes, ascending, without those that were lost or removed.
     pub nodes: Vec<u64>,
-    /// None of them is reached. Never true for the only zone.
+    /// True if none of the zone's nodes is reachable. Never true for the only zone.
     pub is_down: bool,
-    /// Every group has a majority without it; `None` if it is the only zone.
+    /// Whether every group keeps a quorum without this zone; `None` if it is the only zone.
     pub survives_loss: Option<bool>,
 }
 
-/// Groups that would lose their majority with one zone.
+/// Groups that would lose their quorum if one zone failed.
 #[derive(Debug, Clone, PartialEq)]
 pub(in crate::admin) struct ZoneDependency {
     /// The zones that must not fail.
     pub(super) zones: Vec<String>,
-    /// How many of all shards depend on one of them.
+    /// The number of shards that depend on one of these zones.
     pub(super) shards: usize,
     pub(super) all_shards: usize,
-    /// The meta group does too.
+    /// True if the meta group also depends on one of these zones.
     pub(super) has_meta_group: bool,
     pub(super) remedy: ZoneRemedy,
 }
@@ -49,7 +50,7 @@ pub(super) enum ZoneRemedy {
 /// The voters of a Raft group.
 pub(super) struct Voters {
     pub(super) all: Vec<u64>,
-    /// Those that count towards a majority now.
+    /// The voters that count towards a quorum now.
     pub(super) ready: Vec<u64>,
 }
 
@@ -66,7 +67,7 @@ pub(super) struct Layout<'c> {
 }
 
 impl Layout<'_> {
-    /// All zones by name.
+    /// The verdict for each zone, ordered by name.
     pub(super) fn judge(&self) -> Vec<ZoneVerdict> {
         let mut zones: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
         for (node, zone) in &self.zones {
@@ -125,7 +126,7 @@ impl Layout<'_> {
         self.shards.iter().chain(&self.meta)
     }
 
-    /// True if so many voters fit on the nodes with only a minority in each zone.
+    /// True if this many voters can be placed on the nodes with only a minority in each zone.
     fn can_spread(&self, voters: usize) -> bool {
         let mut sizes: BTreeMap<Option<&str>, usize> = BTreeMap::new();
         for node in &self.hosts {
@@ -138,7 +139,7 @@ impl Layout<'_> {
     }
 }
 
-/// The names of the zones that run, and whose loss is not survived.
+/// The names of the running zones whose loss the cluster would not survive.
 pub(super) fn needed(zones: &[ZoneVerdict]) -> Vec<String> {
     let needed = zones.iter().filter(|zone| zone.survives_loss == Some(false) && !zone.is_down);
     needed.map(|zone| zone.name.clone()).collect()

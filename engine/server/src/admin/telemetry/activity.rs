@@ -1,6 +1,6 @@
-//! What one node does in a second: rates, hot keys, the steps of writes.
+//! Measures one node for a second: rates, hot keys, and the latency of each step of writes.
 //!
-//! Nothing is measured unless someone asks.
+//! Nothing is measured until a measurement is requested.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,33 +21,35 @@ use crate::admin::admin_node::AdminNode;
 use crate::admin::health::NodeReport;
 use crate::admin::view::{NodeView, hex};
 
-/// The time of a measurement.
+/// The duration of a measurement.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// A node reports so many of its hottest keys and busiest clients.
+/// The number of hottest keys and of busiest clients that a node reports.
 pub(crate) const HOT_MAX: usize = 10;
 
-/// A node's second. Rates are per second. Fields may be added; readers skip unknown ones.
+/// A node's one-second measurement. Rates are per second. Fields may be added; readers skip unknown
+/// ones.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Activity {
-    /// At its end.
+    /// The node's report at the end of the measurement.
     pub(crate) report: NodeReport,
-    /// The shards that it leads.
+    /// The shards that the node leads.
     pub(crate) led: Vec<LedShard>,
-    /// Each with its shard and its rate.
+    /// The hottest keys, each with its shard and its rate.
     pub(crate) hot_keys: Vec<(String, u64, f64)>,
     pub(crate) clients: Vec<ClientActivity>,
-    /// Commands of all its Redis clients.
+    /// Commands per second of all the node's Redis clients.
     pub(crate) commands: f64,
-    /// Those of them that were valid and have failed, by the kind of their error.
+    /// Valid commands per second that have failed, by kind of error.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) refused: BTreeMap<String, f64>,
     /// The shards of [`NodeView::unreached`], with their keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unreached: Vec<UnreachedShard>,
-    /// The number of writes and their seconds, by step and for [`TOTAL`].
+    /// The number of writes and their total time in seconds, by step and for [`TOTAL`].
     pub(crate) steps: BTreeMap<String, (u64, f64)>,
-    /// The mean of the journal's syncs, or the age of a write that still waits for one, if that is more.
+    /// The mean duration of the journal's fsyncs, or the age of a write that still waits for one,
+    /// if that is more.
     pub(crate) sync_ms: Option<f64>,
     pub(crate) disk: Option<DiskView>,
     pub(crate) snapshots: Vec<SnapshotView>,
@@ -58,10 +60,10 @@ pub(crate) struct Activity {
     pub(crate) certificate_warnings: Vec<String>,
 }
 
-/// Stands for all steps together.
+/// The key in `Activity::steps` for all steps together.
 pub(crate) const TOTAL: &str = "total";
 
-/// A shard at its leader.
+/// Size and load of a shard, as measured by its leader.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct LedShard {
     pub(crate) shard: u64,
@@ -71,7 +73,8 @@ pub(crate) struct LedShard {
     pub(crate) is_handing_over: bool,
 }
 
-/// A shard as its last leader has described it. Keys are in hex, and the `end` of the last shard is empty.
+/// A shard without a reachable quorum, as its last leader described it. Keys are in hex, and the
+/// `end` of the last shard is empty.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct UnreachedShard {
     pub(crate) shard: u64,
@@ -86,15 +89,15 @@ pub(crate) struct UnreachedShard {
 pub struct ClientActivity {
     /// The node.
     pub node_id: u64,
-    /// Their host; with its port if there is one connection.
+    /// The clients' host; with the port if there is only one connection.
     pub address: String,
-    /// The name that they have given to themselves; may be empty.
+    /// The client name that the connections have set; may be empty.
     pub name: String,
-    /// Their user.
+    /// The user that the connections are logged in as.
     pub user: String,
-    /// How many of them have sent something.
+    /// The number of connections that sent commands during the measurement.
     pub connections: usize,
-    /// Their commands a second.
+    /// Commands per second.
     pub rate: f64,
 }
 
@@ -106,29 +109,31 @@ pub struct DiskView {
     pub free_bytes: u64,
     /// Used and free space.
     pub size_bytes: u64,
-    /// The time until new data is refused, at the recent pace; `null`: it is not filling.
+    /// The time until new data is refused, at the recent fill rate; `null`: the disk is not
+    /// filling.
     pub full_in_seconds: Option<u64>,
     /// With less free space new data is refused; `null` from earlier releases.
     pub reserve_bytes: Option<u64>,
 }
 
-/// A snapshot on its way.
+/// A snapshot transfer in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SnapshotView {
-    /// The node that sends it.
+    /// The sending node.
     pub node_id: u64,
-    /// The node that gets it.
+    /// The receiving node.
     pub to: u64,
     /// The shard.
     pub shard: u64,
-    /// What was sent so far.
+    /// Bytes sent so far.
     pub sent_bytes: u64,
-    /// About how much that will be.
+    /// Estimated total size in bytes.
     pub bytes: u64,
 }
 
-/// Measures an [`Activity`], and returns it as JSON; `None` unless the node runs. One at a time.
+/// Measures an [`Activity`], and returns it as JSON; `None` unless the node runs. Callers must not
+/// run two measurements at once.
 pub(crate) async fn measure(node: Arc<dyn AdminNode>) -> Option<Bytes> {
     let lanes = node.engine()?.lanes()?.clone();
     let diagnosis = lanes.diagnosis().clone();
@@ -141,7 +146,7 @@ pub(crate) async fn measure(node: Arc<dyn AdminNode>) -> Option<Bytes> {
     tokio::task::spawn_blocking(finish).await.ok()?.ok().map(Bytes::from)
 }
 
-/// What rates are derived from.
+/// A reading of the counters from which rates are derived.
 struct Counters {
     at: Instant,
     shards: BTreeMap<u64, ShardCounters>,
@@ -167,7 +172,8 @@ impl Counters {
 
     fn led_since(&self, before: &Counters) -> Vec<LedShard> {
         let led = |now: &ShardCounters| {
-            // One that was not led here before has counted for an unknown time.
+            // A shard that was not led here at the start has counted for an unknown time, so its
+            // rates are reported as 0.
             let then = before.shards.get(&now.group.0).unwrap_or(now);
             LedShard {
                 shard: now.group.0,
@@ -180,7 +186,8 @@ impl Counters {
         self.shards.values().map(led).collect()
     }
 
-    /// The busiest first. A pool of connections counts as one client.
+    /// The clients that sent commands since `before`, the busiest first. A pool of connections
+    /// counts as one client.
     fn clients_since(&self, before: &Counters, node_id: u64) -> Vec<ClientActivity> {
         let mut pools: BTreeMap<_, ClientActivity> = BTreeMap::new();
         for ClientCount { id, address, name, user, commands, .. } in self.clients.values() {
@@ -283,7 +290,7 @@ fn unreached(node: &dyn AdminNode, view: &NodeView) -> Vec<UnreachedShard> {
 fn sync_ms(lanes: &Lanes, since: Instant) -> Option<f64> {
     let journal = lanes.journal()?;
     let waiting = Some(Duration::from_millis(journal.oldest_wait_ms()));
-    // A disk that hangs completes no sync.
+    // A hung disk completes no fsync, so also consider the age of the oldest waiting write.
     let time = journal.sync_time(since).max(waiting.filter(|time| *time >= WINDOW))?;
     Some(time.as_micros() as f64 / 1000.0)
 }

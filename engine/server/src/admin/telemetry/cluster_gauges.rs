@@ -12,10 +12,10 @@ use crate::admin::admin_node::AdminNode;
 use crate::admin::health::NodeReport;
 use crate::admin::problems::Verdict;
 
-/// So many shards have a series at most, however many there are.
+/// Maximum number of shards with their own series, however many shards there are.
 const BUSIEST_MAX: usize = 10;
 
-/// Metrics that ask the node on each collection.
+/// Metrics that query the node on each collection.
 pub(crate) struct ClusterGauges {
     /// Weak, since metrics may outlive the node.
     node: Weak<dyn AdminNode>,
@@ -23,11 +23,11 @@ pub(crate) struct ClusterGauges {
     losses: Gauge,
     to_move: IntGauge,
     snapshots: IntGauge,
-    /// Describes the families. Each collection has series of its own.
+    /// Only describes the labelled metric families; each collection creates its own series.
     labelled: LabelledGauges,
 }
 
-/// The families whose series come and go.
+/// The metric families whose series come and go.
 struct LabelledGauges {
     busiest: IntGaugeVec,
     own_zone: IntGaugeVec,
@@ -71,7 +71,8 @@ impl ClusterGauges {
         let verdict = Verdict::of(&[report]);
         labelled.set_zones(&verdict, node_id);
         let losses = verdict.survives_losses.map_or(-1.0, |losses| losses as f64);
-        // A node without replicas does not know. Minima and comparisons pass over such a value.
+        // A node without replicas cannot tell, and reports NaN, which minima and comparisons in
+        // queries ignore.
         self.losses.set(if verdict.shards == 0 { f64::NAN } else { losses });
         self.to_move.set(engine.replicas_to_move() as i64);
         let lanes = engine.lanes()?;
@@ -126,7 +127,8 @@ impl LabelledGauges {
             self.zone_loss.with_label_values(&[zone]).set(is_survived);
         };
         if verdict.zones.len() < 2 {
-            // The series exist on every node, so that a rule which matches none is known to be misspelt.
+            // Export the series on every node, so that an alert rule which matches none is known to
+            // be misspelt.
             return set(own, f64::NAN, f64::NAN);
         }
         for zone in &verdict.zones {

@@ -1,7 +1,9 @@
 //! What one node measures and records about itself.
 //!
-//! * [`activity`] and [`records`] are its answers in a diagnosis: one measured second, its events and its slow requests.
-//! * [`node_gauges`] and [`cluster_gauges`] are the metrics that the admin port adds to those of the engine.
+//! * [`activity`] and [`records`] are the node's responses in a diagnosis: a one-second
+//!   measurement, its events and its slow requests.
+//! * [`node_gauges`] and [`cluster_gauges`] are the metrics that the admin port adds to those of
+//!   the engine.
 
 pub(crate) mod activity;
 pub(crate) mod cluster_gauges;

@@ -1,7 +1,7 @@
 //! Metrics of what the admin port knows: whether the node is ready, what it waits for, and its last backup.
 //!
-//! Invariant: they are there from the first moment on, also while the node waits for others and has no data. So
-//! alerts can fire for a node that never becomes ready.
+//! Invariant: these metrics exist from the start of the process, also while the node waits for
+//! others and has no data. So alerts can fire for a node that never becomes ready.
 
 use crate::admin::admin_node::AdminNode;
 use crate::admin::health::{NodeReport, StartupPhase};
@@ -12,7 +12,7 @@ use prometheus::{IntGauge, IntGaugeVec, Opts, Registry};
 use std::sync::Weak;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Metrics that ask the node on each collection.
+/// Metrics that query the node on each collection.
 pub(crate) struct AdminGauges {
     /// Weak, since metrics may outlive the node.
     node: Weak<dyn AdminNode>,
@@ -80,7 +80,7 @@ impl Collector for AdminGauges {
     }
 }
 
-/// Seconds since the Unix epoch; 0 for no moment.
+/// Seconds since the Unix epoch; 0 for `None`.
 fn seconds(moment: Option<SystemTime>) -> i64 {
     let since = moment.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     since.map_or(0, |at| at.as_secs() as i64)

@@ -1,4 +1,4 @@
-//! The events and slow requests of one node, as it tells them to the others.
+//! The events and slow requests of one node, as it sends them to other nodes.
 //!
 //! Fields may be added; readers skip unknown ones. Keys are text with `\xNN`.
 
@@ -34,7 +34,8 @@ impl NodeEvents {
     }
 }
 
-/// Keeps the last few of `events`. Those of nodes have their own share, since one of them explains hundreds of shards'.
+/// Keeps the last few of `events`. Node events have a separate quota, since one of them can cause
+/// hundreds of shard events.
 pub(crate) fn keep_latest<T>(events: &mut Vec<T>, shard: impl Fn(&T) -> Option<u64>) {
     const KEPT: [usize; 2] = [15, 35];
     let class = |event: &T| usize::from(shard(event).is_some());
@@ -46,12 +47,12 @@ pub(crate) fn keep_latest<T>(events: &mut Vec<T>, shard: impl Fn(&T) -> Option<u
     });
 }
 
-/// What a node knows of slow requests.
+/// A node's records of slow requests.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct SlowRecords {
-    /// Those that it has received.
+    /// The slow requests that the node has received.
     pub(crate) requests: Vec<SlowRecord>,
-    /// The steps of writes at its leaders.
+    /// The step times of slow writes in the shards that the node leads, by request id.
     pub(crate) writes: Vec<(WriteName, StepsRecord)>,
 }
 

@@ -1,4 +1,4 @@
-//! Parses input of people: addresses, durations and text files.
+//! Parses human input: addresses, durations and text files.
 //!
 //! Settings, flags and files of other programs use the same functions, so that a text means the same
 //! everywhere. Each function accepts unambiguous input, and refuses the rest with an example.

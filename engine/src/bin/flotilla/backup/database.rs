@@ -1,6 +1,7 @@
 //! Restoring one database of a backup into the same database of a running cluster, perhaps below a prefix.
 //!
-//! Its keys are one range of the stored keys, which can be closed until all are there.
+//! A database's keys form one range of the stored keys, so that range can refuse requests until the
+//! restore is complete.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,18 +12,20 @@ use flotilla::server::admin::restore::RemoteTarget;
 use flotilla::server::resp::{split_stored_key, stored_key};
 use flotilla_shard::{Row, pages};
 
-/// Passes on the keys of one database.
+/// A restore target that forwards only the keys of one database to the cluster.
 pub struct OneDatabase {
     cluster: RemoteTarget,
     db: u8,
-    /// What the stored keys will begin with.
+    /// The prefix of the restored keys in their stored form: the database's prefix, then the
+    /// user's.
     prefix: Bytes,
     are_names_new: bool,
-    /// How many rows were passed on: large collections have many.
+    /// The number of rows forwarded to the cluster. A large collection has many rows.
     rows: u64,
-    /// How many keys were passed on; `None` if all were there already, since a restore was interrupted at its end.
+    /// The number of keys forwarded to the cluster. `None` if an earlier restore had written all
+    /// keys and was interrupted just before it finished.
     pub keys: Option<u64>,
-    /// Other databases that have keys.
+    /// The other databases that have keys in the backup.
     pub others: BTreeSet<u8>,
 }
 
@@ -41,7 +44,8 @@ impl OneDatabase {
     }
 }
 
-/// All calls are for all keys of the backup: the prefix is that of this database.
+/// The caller's prefix and key count refer to the whole backup, and are replaced by those of this
+/// database.
 impl RestoreTarget for OneDatabase {
     fn begin(&mut self, backup: u64, _prefix: &Bytes) -> Result<Begun, BackupError> {
         let begun = self.cluster.begin(backup, &self.prefix)?;
@@ -77,7 +81,8 @@ impl RestoreTarget for OneDatabase {
         _keys: u64,
         sessions_ms: u64,
     ) -> Result<(), BackupError> {
-        // Other keys are written by other names.
+        // Under a new prefix no key can be hit by a retry of a write to the original cluster, so
+        // old sessions need not be refused.
         let sessions_ms = if self.are_names_new { 0 } else { sessions_ms };
         self.cluster.finish(restore, &self.prefix, self.rows, sessions_ms)
     }

@@ -1,4 +1,4 @@
-//! `flotilla backup`: all keys as of one moment, in files, and back.
+//! `flotilla backup`: creates, verifies, lists, restores and exports point-in-time backups.
 
 mod database;
 mod restore;
@@ -37,7 +37,8 @@ use crate::output::tables;
 use crate::output::{Format, print_json};
 use crate::transfer::{Row, Selection, StoredCollection};
 
-/// How often a backup begins again when nodes or leaders go away meanwhile.
+/// Maximum attempts of a backup that fails with transient errors, such as the loss of a node or
+/// leader.
 const ATTEMPTS: u32 = 5;
 
 /// Pause between attempts: a new leader needs a second or two.
@@ -54,7 +55,7 @@ pub struct BackupArgs {
 #[derive(Debug, Subcommand)]
 enum Action {
     Create(CreateArgs),
-    /// Read backups to their ends, and check every row.
+    /// Read backups completely, and check every row.
     Verify(TargetArgs),
     /// List the backups in a folder, or describe a file.
     List(TargetArgs),
@@ -64,9 +65,8 @@ enum Action {
 
 /// Back up all keys as of one moment, while the cluster runs.
 ///
-/// Into a folder, the first backup is full, and the next ones have only what changed since the one before.
-/// Writes wait for some milliseconds at the beginning. An interrupted backup goes on where it was when the
-/// command is repeated.
+/// In a folder, the first backup is full and later ones are incremental. Writes wait for some
+/// milliseconds at the start. To resume an interrupted backup, repeat the command.
 #[derive(Debug, Args)]
 struct CreateArgs {
     /// A folder, a new file, a pipe, or - for standard output. A folder that does not exist yet ends in a slash.
@@ -76,18 +76,18 @@ struct CreateArgs {
     #[command(flatten)]
     admin: AdminAddr,
 
-    /// Read the data directory of a stopped node instead of a running cluster. If its cluster has other nodes, the
-    /// backup lacks what they have acknowledged without this one.
+    /// Read the data directory of a stopped node instead of a running cluster. If the cluster has
+    /// other nodes, the backup lacks the writes that they acknowledged without this node.
     #[arg(long, value_name = "DIR", conflicts_with = "admin_addr")]
     data_dir: Option<PathBuf>,
 
-    /// Make the plain working copy of that data directory in this folder. By default it lies beside the target, or with a
-    /// secret in the data directory itself.
+    /// The folder for the unencrypted working copy of --data-dir. By default the copy is made
+    /// beside the target, or in the data directory itself if the backup is encrypted.
     #[arg(long, value_name = "DIR", requires = "data_dir")]
     copy_dir: Option<PathBuf>,
 
-    /// Leave out the keys of shards that have no majority, or no usable copy in the data directory. The command names
-    /// them, and ends with exit code 3.
+    /// Skip shards that have no majority, or no usable copy in the data directory. The command
+    /// lists the missing keys, and exits with code 3.
     #[arg(long)]
     partial: bool,
 
@@ -99,11 +99,11 @@ struct CreateArgs {
     #[arg(long)]
     force: bool,
 
-    /// Read no more than this from the cluster in a second, such as 50MiB.
+    /// Limit the bytes read from the cluster per second, such as 50MiB.
     #[arg(long, value_name = "SIZE", value_parser = rate)]
     rate: Option<Size>,
 
-    /// Write to the disk of the node too: such a backup is lost with the disk.
+    /// Allow a target on the node's own disk. Such a backup is lost with the disk.
     #[arg(long)]
     same_disk: bool,
 
@@ -131,12 +131,14 @@ struct TargetArgs {
     secret: ReadSecretArgs,
 }
 
-/// Write the keys of a backup as lines of JSON, to look into it, or to import some into a running cluster.
+/// Print the keys of a backup as JSON lines, to inspect them or to import some into a running
+/// cluster.
 ///
-/// The lines are those of `flotilla export`. If an error follows, the backup is damaged, and lines may be missing.
+/// The format is that of `flotilla export`. If the command ends with an error, the backup is
+/// damaged, and lines may be missing.
 #[derive(Debug, Args)]
 struct ExportArgs {
-    /// A folder, of which the newest backup is read, one of its files, a pipe, or - for standard input.
+    /// A backup folder (its newest backup is read), a backup file, a pipe, or - for standard input.
     #[arg(value_name = "TARGET")]
     target: PathBuf,
 
@@ -148,11 +150,11 @@ struct ExportArgs {
     #[arg(long, value_name = "N", value_parser = db_number)]
     db: Option<u8>,
 
-    /// Only keys from this one on, as `missing` lines name it.
+    /// Only keys from KEY on, written as in `missing` lines.
     #[arg(long, value_name = "KEY", default_value = "")]
     from: String,
 
-    /// Only keys below this one.
+    /// Only keys below KEY.
     #[arg(long, value_name = "KEY")]
     below: Option<String>,
 
@@ -207,7 +209,7 @@ impl ExportArgs {
     }
 }
 
-/// Parses a rate. Much lower ones are a forgotten unit.
+/// Parses `--rate`. Refuses less than 64 KiB per second, which most likely lacks its unit.
 fn rate(text: &str) -> Result<Size, String> {
     let rate: Size = text.parse()?;
     if rate < Size::kib(64) {
@@ -236,7 +238,8 @@ impl CreateArgs {
         }
         let is_encrypted = self.secret.apply()?;
         if is_encrypted {
-            // No row of a plain file that an attempt has left gets into the new one.
+            // Do not resume from an unencrypted file of an earlier attempt: its rows must not enter
+            // the encrypted backup.
             refuse_plain();
         }
         if let Some(directory) = &self.data_dir {
@@ -268,7 +271,7 @@ impl CreateArgs {
         }
     }
 
-    /// The source: the first node that has one.
+    /// Begins the backup on the first of the given nodes that accepts it.
     fn begin(&self) -> Result<RemoteSource, Stop> {
         let mut last = None;
         for address in &self.admin.find()?.addresses {
@@ -296,7 +299,8 @@ impl CreateArgs {
         )))
     }
 
-    /// Opens the node in this process, without its ports.
+    /// Backs up a stopped node's data directory, by opening it in this process without listening on
+    /// any port.
     fn run_stopped(&self, directory: &Path, is_encrypted: bool) -> Result<(), Failure> {
         self.check_disk(
             disk_of(directory).is_some_and(|disk| Some(disk) == disk_of(&self.target)),
@@ -317,7 +321,7 @@ impl CreateArgs {
         stopped
     }
 
-    /// Reads a copy of the directory of a node whose cluster has others.
+    /// Backs up a stopped node of a multi-node cluster, from a working copy of its data directory.
     fn run_survivor(&self, directory: &Path, is_encrypted: bool) -> Result<(), Failure> {
         let place = match is_output(&self.target) {
             true => std::env::temp_dir().join("flotilla"),
@@ -417,7 +421,7 @@ impl CreateArgs {
     }
 }
 
-/// Why an attempt ended.
+/// Why a backup attempt failed.
 enum Stop {
     Failure(Failure),
     Backup(BackupError),
@@ -501,7 +505,8 @@ impl TargetArgs {
     }
 }
 
-/// `all keys`, or the backup whose changes it has.
+/// Describes a backup's content for the list: all keys, the changes since its base backup, or the
+/// number of missing shards.
 fn content(info: &BackupInfo, files: &[BackupFile]) -> String {
     if !info.missing.is_empty() {
         return format!("not the keys of {} shards", info.missing.len());

@@ -1,4 +1,4 @@
-//! `flotilla backup restore`: a new data directory from a backup, or its keys in a running cluster.
+//! `flotilla backup restore`: restores a backup into a new data directory or a running cluster.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -29,20 +29,20 @@ use crate::output::backup_messages::{
 };
 use crate::transfer::into_databases;
 
-/// Restore a backup: as a new cluster, or into one that runs.
+/// Restore a backup as a new cluster, or into a running one.
 ///
 /// With --data-dir, make the data directory of the first node of a new cluster. Start it with `flotilla serve
 /// --data-dir DIR`, and let other nodes join with `--join`. Nodes of the old cluster are refused.
 ///
-/// With --admin-addr or a context, restore into a running cluster without keys, or below a --prefix that no key has; each database
-/// into the same one.
-/// Requests for these keys are refused until all of them are there. After an interruption repeat the command, or
-/// end it with --cancel.
+/// With --admin-addr or a context, restore into a running cluster that is empty, or under an unused
+/// --prefix. Each database keeps its number. Requests for the restored keys are refused until the
+/// restore is complete. After an interruption, repeat the command or end the restore with --cancel.
 ///
 /// Keys keep their versions and expiry.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// A folder, of which the newest backup is restored, one of its files, a pipe, or - for standard input.
+    /// A backup folder (its newest backup is restored), a backup file, a pipe, or - for standard
+    /// input.
     #[arg(value_name = "TARGET", required_unless_present = "cancel")]
     target: Option<PathBuf>,
 
@@ -53,7 +53,7 @@ pub struct RestoreArgs {
     #[command(flatten)]
     admin: AdminAddr,
 
-    /// Put this before each key, with \xNN escapes.
+    /// Add this prefix to each key, with \xNN escapes.
     #[arg(long, value_name = "PREFIX", conflicts_with = "data_dir")]
     prefix: Option<String>,
 
@@ -61,7 +61,8 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "N", value_parser = db_number, conflicts_with = "data_dir")]
     db: Option<u8>,
 
-    /// End a restore into the running cluster that was interrupted, and delete what it has restored.
+    /// Cancel an interrupted restore into the running cluster, and delete the keys that it has
+    /// restored.
     #[arg(long, conflicts_with_all = ["target", "prefix", "db", "data_dir"])]
     cancel: bool,
 
@@ -69,7 +70,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = typed::seconds)]
     timeout: Duration,
 
-    /// Split the key space evenly into N shards, instead of those of the backup.
+    /// Split the key space evenly into N shards, instead of keeping the backup's shards.
     #[arg(long, value_name = "N", conflicts_with_all = ["split_at", "admin_addr"])]
     shards: Option<u32>,
 
@@ -101,14 +102,15 @@ impl RestoreArgs {
         }
     }
 
-    /// True if a running cluster is named, and no flag is for a new one.
+    /// True if the user has named a running cluster, and has given no flag that applies only to a
+    /// new cluster.
     fn has_cluster(&self) -> Result<bool, Failure> {
         let is_new =
             self.shards.is_some() || self.split_at.is_some() || self.cluster_name.is_some();
         Ok(!is_new && self.admin.find()?.origin != Origin::Default)
     }
 
-    /// Makes a data directory.
+    /// Restores the backup into a new data directory.
     fn make(&self, target: &Path, directory: &Path) -> Result<(), Failure> {
         let mut options = RestoreOptions::default();
         if let Some(shards) = self.shards {
@@ -151,7 +153,8 @@ impl RestoreArgs {
         self.format.print(&restored_json(&info, info.keys), || ())
     }
 
-    /// Restores databases one after the other: below a prefix, each is a range of its own.
+    /// Restores the databases one at a time, because under a prefix each database is a separate key
+    /// range.
     fn load_databases(
         &self,
         target: &Path,
@@ -232,7 +235,8 @@ fn read_into(target: &mut dyn RestoreTarget, backup: &Path) -> Result<BackupInfo
     })
 }
 
-/// Ctrl-C removes what was restored, so that the keys are not closed any longer.
+/// Makes Ctrl-C cancel the restore and delete its keys, so that the key range serves requests
+/// again.
 fn cancel_when_interrupted(mut cluster: RemoteTarget) -> Result<(), Failure> {
     when_interrupted(move || {
         let cancelled =

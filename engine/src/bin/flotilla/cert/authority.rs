@@ -1,4 +1,4 @@
-//! An authority that signs certificates: one of `flotilla cert ca`, or one that other tools have made.
+//! A certificate authority (CA), created by `flotilla cert ca` or by other tools.
 //!
 //! rcgen reads only PKCS#8 keys, and encodes the issuer's name anew, which loses repeated attributes such as `DC=`.
 //! Verifiers compare that name byte by byte. So rcgen only drafts a certificate: the authority's own bytes replace the
@@ -19,7 +19,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::pem::Pem;
 
-/// The key of the authority.
+/// The file name of the certificate authority's private key.
 pub const AUTHORITY_KEY: &str = "ca.key";
 
 const ALGORITHMS: [(SignatureScheme, AlgorithmIdentifier); 4] = [
@@ -33,13 +33,13 @@ const ALGORITHMS: [(SignatureScheme, AlgorithmIdentifier); 4] = [
 const ALGORITHM_FIELD: usize = 2;
 const ISSUER_FIELD: usize = 3;
 
-/// An authority with its key.
+/// A certificate authority with its signing key.
 pub struct Authority {
-    /// All of `ca.crt`, which may have other authorities too.
+    /// The contents of `ca.crt`, which may contain other authorities too.
     pub trusted: Vec<u8>,
-    /// The whole days until it ends.
+    /// Whole days until the authority's certificate expires.
     pub days_left: i64,
-    /// Its subject, in DER.
+    /// The authority's subject name, in DER.
     name: Vec<u8>,
     key_id: Option<Vec<u8>>,
     signer: Box<dyn Signer>,
@@ -79,7 +79,7 @@ impl Authority {
         Ok(Authority { trusted, days_left, name, key_id, signer, algorithm })
     }
 
-    /// The certificate of `pair` with these parameters, in PEM.
+    /// Signs a certificate for the key `pair` with these parameters, and returns it as PEM.
     pub fn sign(&self, mut params: CertificateParams, pair: &KeyPair) -> Result<String, Failure> {
         let mut issuer = CertificateParams::default();
         if let Some(id) = &self.key_id {
@@ -95,7 +95,7 @@ impl Authority {
         let signature = self.signer.sign(&signed).map_err(Failure::runtime)?;
         let signature =
             yasna::construct_der(|der| der.write_bitvec_bytes(&signature, signature.len() * 8));
-        // Lines of PEM have 64 letters.
+        // A PEM line has 64 characters, which encode 48 bytes.
         let certificate = sequence(&[signed, algorithm, signature]);
         let lines: Vec<_> = certificate.chunks(48).map(|it| BASE64_STANDARD.encode(it)).collect();
         Ok(format!(
@@ -105,7 +105,8 @@ impl Authority {
     }
 }
 
-/// Refuses an authority whose certificates clients would refuse. Returns the days that it has left.
+/// Checks that an authority may sign certificates and is valid now. Returns the days until it
+/// expires.
 fn check(authority: &X509Certificate<'_>) -> Result<i64, String> {
     let name = authority.subject();
     let is_leaf = authority.basic_constraints().ok().flatten().is_some_and(|it| !it.value.ca);
@@ -143,7 +144,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     })
 }
 
-/// The certificates in the contents of the file `path`. Keys between them are skipped.
+/// Parses the certificates in `pem`, the contents of the file `path`. Skips private keys.
 pub fn parse(path: &Path, pem: &[u8]) -> Result<Vec<Pem>, Failure> {
     let all: Result<Vec<_>, _> = Pem::iter_from_buffer(&plain_pem(pem)).collect();
     let mut all = all.map_err(|error| invalid(path, error))?;

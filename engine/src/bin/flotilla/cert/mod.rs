@@ -1,7 +1,8 @@
-//! `flotilla cert`: creates an authority and the certificates of nodes, renews them, and shows when they end.
+//! `flotilla cert`: creates a certificate authority and the certificates of nodes, renews them, and
+//! shows when they expire.
 //!
-//! An authority is a key that signs certificates. Who has it can let nodes into the cluster, so only the folder in which
-//! it was created has `ca.key`; those of nodes need `ca.crt` alone.
+//! Whoever has the authority's key can let nodes into the cluster. So `ca.key` stays in the folder
+//! where it was created; nodes need only `ca.crt`.
 
 mod authority;
 
@@ -45,17 +46,18 @@ pub struct CertArgs {
 
 #[derive(Debug, Subcommand)]
 enum CertCommand {
-    /// Create an authority for the certificates of a cluster, in the folder --certs.
+    /// Create a certificate authority for a cluster, in the folder --certs.
     Ca {
-        /// Add a second authority, to exchange the first one while the cluster runs.
+        /// Add a second authority, to rotate the first one while the cluster runs.
         #[arg(long)]
         next: bool,
     },
     /// Create the certificate of a node, signed by the authority in the folder --certs.
     Node(NodeArgs),
-    /// Create the certificate of a user, who needs no password with it.
+    /// Create a client certificate, with which a user logs in without a password.
     Client(ClientArgs),
-    /// Replace certificate and key in a folder by new ones with the same names, signed by the authority in --certs.
+    /// Replace the certificate and key in a folder. The new certificate has the same names, and is
+    /// signed by the authority in --certs.
     Renew {
         /// The folder of a node.
         #[arg(value_name = "DIR")]
@@ -67,11 +69,12 @@ enum CertCommand {
 
 #[derive(Debug, Args)]
 struct NodeArgs {
-    /// Write the files into this folder instead, which is to be copied to the node.
+    /// Write the files into this folder instead of --certs, to copy them to the node.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 
-    /// Only for the node with this id; default: for any node of the cluster.
+    /// Make the certificate valid only for the node with this id; default: for any node of the
+    /// cluster.
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     id: Option<u64>,
 
@@ -128,7 +131,7 @@ fn create_authority(folder: &Path, next: bool, format: Format) -> Result<(), Fai
     };
     let pair = KeyPair::generate().map_err(Failure::runtime)?;
     let mut params = params(AUTHORITY_DAYS, "Flotilla authority")?;
-    // Two authorities must differ in their names.
+    // Two authorities must have different subject names.
     let unique = pair.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}"));
     params
         .distinguished_name
@@ -139,7 +142,7 @@ fn create_authority(folder: &Path, next: bool, format: Format) -> Result<(), Fai
     fs::create_dir_all(folder).map_err(|error| failed("create", folder, &error))?;
     ignore_in_git(folder)?;
     write(&key, pair.serialize_pem().as_bytes(), true)?;
-    // The newest one signs: it is the first.
+    // The new authority signs from now on, and comes first in the file.
     write(&certificate, &[signed.pem().as_bytes(), &plain_pem(&known)].concat(), false)?;
     format.remark(format_args!("created {} and {}", certificate.display(), key.display()));
     if next {
@@ -156,7 +159,7 @@ fn create_authority(folder: &Path, next: bool, format: Format) -> Result<(), Fai
     Ok(())
 }
 
-/// Keeps the keys in `folder` out of a repository around it.
+/// Adds the private keys to the `.gitignore` in `folder`.
 fn ignore_in_git(folder: &Path) -> Result<(), Failure> {
     let path = folder.join(".gitignore");
     let known = fs::read_to_string(&path).unwrap_or_default();
@@ -169,7 +172,7 @@ fn ignore_in_git(folder: &Path) -> Result<(), Failure> {
     written.map_err(|error| failed("write", &path, &error))
 }
 
-/// Returns the folder of the certificate.
+/// Creates a node's key and certificate, and returns the folder that contains them.
 fn create_node<'a>(
     certs: &'a Path,
     args: &'a NodeArgs,
@@ -284,19 +287,21 @@ fn sign(certs: &Path, folder: &Path, names: Vec<SanType>) -> Result<(), Failure>
     Ok(())
 }
 
-/// Verifies a new certificate as nodes will. An authority may be limited to other names, for example.
+/// Verifies a new certificate as nodes will. This detects, for example, an authority with name
+/// constraints.
 fn verify(contents: &Contents) -> Result<(), String> {
     let contents = contents.clone();
     let tls = Tls::new(Arc::new(move || Ok(contents.clone())), "", false);
     let objections = tls.map_err(|error| error.to_string())?.objections(None);
-    // Certificates of users are not for nodes of any cluster.
+    // Ignore the check of the cluster name: a user's certificate names no node of any cluster.
     match objections.into_iter().find(|objection| objection.check != Check::Cluster) {
         Some(objection) => Err(format!("what it signs {}", objection.problem())),
         None => Ok(()),
     }
 }
 
-/// The parameters of a certificate for so many days from yesterday on: clocks differ.
+/// The parameters of a certificate that expires in `days` days. It is valid from yesterday, to
+/// allow for clock skew.
 fn params(days: u32, name: &str) -> Result<CertificateParams, Failure> {
     let mut params = CertificateParams::new(Vec::new()).map_err(Failure::runtime)?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -307,7 +312,7 @@ fn params(days: u32, name: &str) -> Result<CertificateParams, Failure> {
     Ok(params)
 }
 
-/// Replaces a file at once.
+/// Replaces a file atomically.
 fn write(path: &Path, bytes: &[u8], is_secret: bool) -> Result<(), Failure> {
     let new = path.with_extension("new");
     let writing = || -> io::Result<()> {

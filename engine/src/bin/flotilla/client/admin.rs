@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-/// The nodes that are asked: the first that responds.
+/// The flags that choose the admin ports to query. The first node that responds is used.
 #[derive(Debug, Args)]
 pub struct AdminTarget {
     #[command(flatten)]
@@ -27,8 +27,9 @@ impl AdminTarget {
         self.call(path, None::<()>, lack)
     }
 
-    /// Posts `order` to `path`, or only reads that: the response of the first node that gives one. `lack` says what a
-    /// release without that path cannot do.
+    /// POSTs `order` to `path`, or sends a GET if `order` is `None`. Returns the first response of
+    /// any node. `lack` completes the error message for a release without that path: what it cannot
+    /// do.
     pub fn call<T: DeserializeOwned>(
         &self,
         path: &str,

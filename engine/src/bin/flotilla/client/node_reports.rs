@@ -1,10 +1,13 @@
-//! The reports of all nodes of a cluster: from the named nodes themselves, and through them from the others.
+//! Collects the status reports of all nodes of a cluster: directly from the nodes that the user
+//! named, and through them from the rest.
 //!
 //! Invariants:
 //!
-//! * A named node is always asked directly, and one that does not respond is a problem whatever others say.
-//! * A member without a report is a problem too, unless it has left the cluster, or has no replicas and was drained or
-//!   stays away. Only where an earlier release prevents the question, the verdict rests on the others, as it did then, and the output says so.
+//! * A named node is always queried directly. If it does not respond, that is a problem, whatever
+//!   other nodes report.
+//! * A member without a report is a problem too, unless it has left the cluster, or has no replicas
+//!   and was drained or stays absent. If an earlier release prevents the query, the verdict rests
+//!   on the other nodes' reports, as in that release, and the output says so.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -19,15 +22,15 @@ use flotilla_server::Assessment;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// The reports of the nodes, and the errors of those without one.
+/// The status reports of a cluster's nodes, and the errors of the nodes that sent none.
 pub struct NodeReports<'a> {
-    /// Those of the named nodes come first.
+    /// The status reports, beginning with the nodes that the user named.
     pub reports: Vec<NodeReport>,
     /// Named addresses without a report, and why.
     pub unreachable: Vec<(&'a String, String)>,
     /// Members without a report, and why.
     pub silent: BTreeMap<u64, String>,
-    /// Running members that no named node can ask, because of its release or theirs.
+    /// Running members that no named node can query, because one side runs an earlier release.
     pub unasked: Vec<u64>,
     pub verdict: Verdict,
     /// The problems of running nodes that the verdict does not explain, a line each.
@@ -39,7 +42,7 @@ impl NodeReports<'_> {
         self.unreachable.is_empty() && self.silent.is_empty() && self.verdict.is_healthy()
     }
 
-    /// A line for each node without a report, or for its whole zone.
+    /// Prints a line for each node without a report, or one for a whole absent zone.
     pub fn say_absent(&self) {
         for (address, reason) in &self.unreachable {
             say!("no answer from {address}: {}", printable::line(reason));
@@ -56,7 +59,7 @@ impl NodeReports<'_> {
         }
     }
 
-    /// Adds the nodes without a report to a result.
+    /// Adds the nodes without a report to a command's JSON result.
     pub fn add_absent(&self, result: &mut Value) {
         let unreachable = self.unreachable.iter();
         result["unreachable"] = unreachable
@@ -69,7 +72,8 @@ impl NodeReports<'_> {
     }
 }
 
-/// Queries these nodes, and through them the others. Fails if they belong to different clusters.
+/// Queries the status of the nodes at `addresses`, and through them of the other members. Fails if
+/// they belong to different clusters.
 pub fn ask_all(addresses: &[String], timeout: Duration) -> Result<NodeReports<'_>, Failure> {
     let (mut reports, mut answered, mut unreachable) = (Vec::new(), Vec::new(), Vec::new());
     for address in addresses {
@@ -91,10 +95,12 @@ pub fn ask_all(addresses: &[String], timeout: Duration) -> Result<NodeReports<'_
     Ok(judge(reports, unreachable, reasons))
 }
 
-/// Why members have no report; `None`: its release, or that of the nodes which were to ask it, is an earlier one.
+/// Why a member has no report, by node id. `None`: the member, or the nodes that should relay the
+/// query, run an earlier release.
 type Reasons = BTreeMap<u64, Option<String>>;
 
-/// Lets the node of each report ask the others, if it is connected to one that has no report yet.
+/// Collects missing reports through each node in `reports` that is connected to a member without a
+/// report.
 fn add_others(
     reports: &mut Vec<NodeReport>,
     mut gather: impl FnMut(usize) -> Result<Gathered<NodeReport>, RequestError>,
@@ -135,7 +141,7 @@ fn judge(
 ) -> NodeReports<'_> {
     let assessment = Assessment::of(&reports);
     let (notes, verdict) = (assessment.notes(), assessment.verdict);
-    // The verdict misses no node that has left, or on which nothing depends.
+    // The verdict's missing nodes exclude nodes that have left, and nodes on which nothing depends.
     let missing = verdict.missing_nodes.iter().filter(|node| !has_report(&reports, **node));
     let mut absent = unreported(&reports, &reports);
     absent.extend(missing);
@@ -163,14 +169,14 @@ pub fn unreported(reports: &[NodeReport], witnesses: &[NodeReport]) -> BTreeSet<
     connected.filter(|node| !has_report(reports, *node) && !has_left(node)).collect()
 }
 
-/// Why a node gave no response that can be used.
+/// Why a node gave no usable response.
 pub struct RequestError {
     pub reason: String,
-    /// Its release lacks the path.
+    /// True if the node's release does not know the path (HTTP 404).
     pub is_unknown: bool,
 }
 
-/// The response of a node at `path`.
+/// GETs `path` from a node's admin port, and parses the JSON response.
 pub fn ask<T: DeserializeOwned>(
     address: &str,
     path: &str,
@@ -194,7 +200,8 @@ pub fn ask<T: DeserializeOwned>(
 mod tests {
     use super::*;
 
-    /// The report of one of the nodes 1 to 3, which hold a shard, with `fourth` as what it knows of node 4.
+    /// The status report of one of the nodes 1 to 3, which hold one shard. `fourth` is its entry
+    /// for node 4.
     fn report(node: u64, fourth: &Value) -> Value {
         let mut nodes: Vec<Value> =
             (1..=3).map(|node| json!({ "node_id": node, "connected": true })).collect();
@@ -215,7 +222,7 @@ mod tests {
     #[derive(Clone, Copy)]
     enum Relay {
         Reaches(&'static [u64]),
-        /// It reaches only itself, since the others are of an earlier release.
+        /// The node reaches only itself, because the other nodes run an earlier release.
         IsOnlyNew,
         IsOld,
         Fails,
@@ -268,7 +275,7 @@ mod tests {
         assert!(mixed.is_healthy() && mixed.unasked.is_empty());
         let one = asked(&[(3, Relay::IsOld)], &Value::Null);
         assert!(one.is_healthy() && one.unasked == [1, 2]);
-        // Scripts that upgrade one node after the other have waited like this.
+        // Existing scripts for rolling upgrades wait for health in this way.
         let first = asked(&[(1, Relay::IsOnlyNew)], &Value::Null);
         assert!(first.is_healthy() && first.unasked == [2, 3]);
     }

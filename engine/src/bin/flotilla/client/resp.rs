@@ -17,7 +17,7 @@ const LINE_BYTES_MAX: u64 = 64 << 10;
 const BULK_BYTES_MAX: i64 = 512 << 20;
 /// Maximum number of items in a list.
 const ITEMS_MAX: i64 = 1 << 20;
-/// Small commands are collected up to this size for a system call.
+/// The size of the send buffer, which batches small commands into one system call.
 const SEND_BYTES: usize = 64 << 10;
 /// How long to retry while the node of this machine is not ready.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -41,7 +41,7 @@ pub enum Reply {
     List(Vec<Reply>),
 }
 
-/// Why there is no reply.
+/// Why a command got no reply.
 #[derive(Debug)]
 pub enum ClientError {
     /// The server is unreachable, or closed the connection.
@@ -83,7 +83,7 @@ pub fn encode(words: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// A connection.
+/// A blocking connection to a Redis server.
 pub struct Client<S: Read + Write = NodeStream> {
     stream: BufReader<S>,
     /// How long to retry while the server is not ready.
@@ -91,8 +91,8 @@ pub struct Client<S: Read + Write = NodeStream> {
 }
 
 impl Client {
-    /// Connects to a server that may be none of Flotilla, and gets no password. Each read and write takes at most
-    /// `timeout`.
+    /// Connects to a server that may not be a Flotilla node, and so sends no password. `timeout`
+    /// limits each read and write.
     pub fn connect(address: &str, timeout: Duration) -> Result<Client, ClientError> {
         Client::new(NodeStream::Plain(connect(address, timeout)?), timeout)
     }
@@ -102,7 +102,7 @@ impl Client {
         let mut client = Client::new(NodeStream::connect(address, timeout)?, timeout)?;
         if let Some(password) = login::password() {
             match client.call(&[b"AUTH", login::user().as_bytes(), password])? {
-                // The node needs none.
+                // The node requires no password.
                 Reply::Error(text) if text.starts_with("ERR AUTH") => {}
                 Reply::Error(text) => return Err(ClientError::Refused(text)),
                 _ => {}
@@ -147,9 +147,8 @@ impl<S: Read + Write> Client<S> {
         self.receive()
     }
 
-    /// Sends encoded commands together. Their replies, in the same order, must be fetched with
-    /// [`receive`](Client::receive). They must be few enough that the server can store the replies
-    /// until then.
+    /// Sends encoded commands as a pipeline. Fetch their replies, in the same order, with
+    /// [`receive`](Client::receive). The server must be able to buffer all replies until then.
     pub fn send<'a>(
         &mut self,
         commands: impl IntoIterator<Item = &'a [u8]>,
@@ -161,7 +160,7 @@ impl<S: Read + Write> Client<S> {
         Ok(out.flush()?)
     }
 
-    /// Waits for the reply to the first command that was sent and has none yet.
+    /// Waits for the reply to the oldest unanswered command.
     pub fn receive(&mut self) -> Result<Reply, ClientError> {
         self.reply(0)
     }
@@ -265,7 +264,7 @@ mod tests {
         assert_eq!(client.call(&[b"SET", b"k\0", b""]).unwrap(), Reply::Simple(b"OK".to_vec()));
         assert_eq!(client.stream.get_ref().heard, b"*3\r\n$3\r\nSET\r\n$2\r\nk\0\r\n$0\r\n\r\n");
         assert_eq!(client.call(&[b"A"]).unwrap(), Reply::Error("ERR no".to_owned()));
-        // The client retries meanwhile.
+        // The client retries after a `LOADING` reply.
         assert_eq!(client.call(&[b"A"]).unwrap(), Reply::Integer(-7));
         assert_eq!(client.call(&[b"A"]).unwrap(), Reply::Bulk(Some(b"a\r\nb".to_vec())));
         assert_eq!(client.call(&[b"A"]).unwrap(), Reply::Bulk(None));

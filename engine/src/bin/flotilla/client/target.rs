@@ -26,7 +26,7 @@ pub struct TargetArgs {
 }
 
 impl TargetArgs {
-    /// The node; the same at each call.
+    /// Resolves the node to connect to, and caches the result.
     pub fn find(&self) -> Result<&Target, Failure> {
         Ok(&self.found()?.1)
     }
@@ -50,17 +50,17 @@ fn resp_address(text: &str) -> Result<String, String> {
     typed::address(text, RESP_PORT)
 }
 
-/// A server, and how long to wait for it.
+/// A server's Redis address, and the timeout for it.
 #[derive(Debug)]
 pub struct Target {
     pub addr: String,
     pub timeout: Duration,
-    /// False for a server that is none of Flotilla.
+    /// False if the server is not a Flotilla node.
     pub is_node: bool,
 }
 
 impl Target {
-    /// A node, with the usual patience.
+    /// A Flotilla node, with the default timeout of ten seconds.
     pub fn of(address: &str) -> Target {
         Target { addr: address.to_owned(), timeout: Duration::from_secs(10), is_node: true }
     }
@@ -82,20 +82,21 @@ impl Target {
         }
     }
 
-    /// The failure to `what` (a verb) this node.
+    /// The failure "cannot `what` ADDRESS: `error`". `what` is a verb.
     pub fn failed(&self, what: &str, error: &ClientError) -> Failure {
         Failure::runtime(format!("cannot {what} {}: {error}", self.addr))
     }
 }
 
-/// A connection to the node of a command.
+/// A Redis connection to the node that a command uses.
 pub struct Connection<'a> {
     pub target: &'a Target,
     pub client: Client,
 }
 
 impl Connection<'_> {
-    /// Uses this database for what follows. New connections have database 0.
+    /// Selects the database for the following commands. Does nothing for database 0, in which new
+    /// connections start.
     pub fn select(&mut self, db: u8) -> Result<(), Failure> {
         match db {
             0 => Ok(()),
@@ -121,7 +122,7 @@ impl Connection<'_> {
         Failure::runtime(format!("{} replied: {error}", self.target.addr))
     }
 
-    /// The next cursor, and keys that match the pattern.
+    /// Fetches one page of `SCAN`: the next cursor, and keys that match the pattern.
     pub fn scan_page(
         &mut self,
         cursor: &[u8],
@@ -154,7 +155,7 @@ pub fn parts_of(parts: Vec<Reply>) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
     Some((cursor, keys.into_iter().map(key).collect::<Option<_>>()?))
 }
 
-/// The pattern for keys with this prefix.
+/// The glob pattern that matches all keys with this prefix.
 pub fn pattern_of(prefix: &[u8]) -> Vec<u8> {
     let mut pattern = Vec::with_capacity(prefix.len() + 1);
     for byte in prefix {
@@ -172,7 +173,7 @@ pub fn db_number(text: &str) -> Result<u8, String> {
     check_db(text.trim().parse().map_err(|_| "write a number, from 0 to 15".to_owned())?)
 }
 
-/// The number, if there is such a database.
+/// Checks that a database with this number exists.
 pub fn check_db(number: u32) -> Result<u8, String> {
     let known = u8::try_from(number).ok().filter(|number| *number < DATABASES);
     let last = DATABASES - 1;

@@ -1,7 +1,7 @@
 //! `flotilla node list`, `drain`, `undrain`, `replace`, `remove` and `copies`: the membership of a running cluster.
 //!
-//! Any node takes these orders. Replicas move in the background, so a command that shows their progress can be
-//! interrupted.
+//! Any node accepts these changes. Replicas move in the background, so it is safe to interrupt a
+//! command that shows their progress.
 
 use crate::client::admin::AdminTarget;
 use crate::output::{Format, print_json, tables};
@@ -14,13 +14,13 @@ use std::time::Duration;
 /// Interval between queries while replicas move.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often in a row no node may respond while replicas move.
+/// Consecutive polls without a response from any node that are tolerated while replicas move.
 const SILENT_MAX: usize = 10;
 
-/// The place of the zone among the columns of the node list, if any node has one.
+/// The position of the zone column in the node list. The column is shown only if a node has a zone.
 const ZONE_COLUMN: usize = 2;
 
-/// What a release without `/nodes` lacks.
+/// Completes the error message for a release without the `/nodes` route.
 const UNCHANGEABLE: &str = "cannot change nodes";
 
 #[derive(Debug, Args)]
@@ -44,7 +44,7 @@ pub struct DrainArgs {
     #[command(flatten)]
     order: OrderArgs,
 
-    /// Return at once, while the replicas move.
+    /// Do not wait until the replicas have moved.
     #[arg(long)]
     no_wait: bool,
 }
@@ -54,12 +54,12 @@ pub struct ReplaceArgs {
     #[command(flatten)]
     order: OrderArgs,
 
-    /// Return at once, while the replicas are replaced.
+    /// Do not wait until the replicas are replaced.
     #[arg(long)]
     no_wait: bool,
 
-    /// Replace the node even if some shards have no majority without it. They stay closed: `flotilla recover --lost` has
-    /// them go on instead.
+    /// Replace the node even if some shards have no majority without it. These shards stay
+    /// unavailable; use `flotilla recover --lost` instead to make them serve again.
     #[arg(long)]
     accept_data_loss: bool,
 }
@@ -127,9 +127,10 @@ pub fn list(args: &ListArgs, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What is left to move, for people; `None` if that is nothing.
+/// Describes the replicas that are left to move, and what they wait for. `None` if there is nothing
+/// to report.
 fn left(node: &ClusterNodeView) -> Option<String> {
-    // The column of replicas counts shards, so the list of nodes is named apart.
+    // The replicas column counts only shards, so the replica of the node list is named separately.
     let has_list = node.holds_node_list && node.state != "joining" && node.left_to_move > 0;
     let shards = match node.left_to_move - usize::from(has_list) {
         0 => None,
@@ -216,7 +217,7 @@ pub fn copies(args: &CopiesArgs, format: Format) -> Result<(), Failure> {
 }
 
 impl OrderArgs {
-    /// Gives an order about the node.
+    /// Checks that the node exists, then sends the membership change.
     fn give(&self, order: NodeOrderView) -> Result<NodesView, Failure> {
         let known = self.asked.look()?;
         if !known.nodes.iter().any(|listed| listed.node_id == self.node) {
@@ -231,7 +232,8 @@ impl OrderArgs {
         self.asked.order(order)
     }
 
-    /// Shows how many replicas of the node are left, until none is. Fails if its `state` changes.
+    /// Polls and prints how many of the node's replicas are left to move, until none is. Fails if
+    /// the node leaves `state`.
     fn watch(&self, state: &str, work: &str, format: Format) -> Result<NodesView, Failure> {
         let (mut said, mut silent) = (String::new(), 0);
         loop {
@@ -267,7 +269,7 @@ impl OrderArgs {
 }
 
 impl AdminTarget {
-    /// The nodes of the cluster.
+    /// Fetches the cluster's node list.
     pub fn look(&self) -> Result<NodesView, Failure> {
         self.get("/nodes", UNCHANGEABLE)
     }

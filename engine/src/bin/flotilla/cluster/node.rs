@@ -1,4 +1,4 @@
-//! `flotilla node`: questions and orders about single nodes of a running cluster.
+//! `flotilla node`: inspects and changes single nodes of a running cluster.
 
 use std::time::Duration;
 
@@ -25,20 +25,21 @@ pub struct NodeArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Check whether a node may be stopped now: exit code 0 if every shard serves without it, 1 if
-    /// some would wait for it or another connected node did not report.
+    /// Check whether a node may be stopped now. The exit code is 0 if every shard serves without
+    /// the node, and 1 if some would wait for it or another connected node did not report.
     Check(CheckArgs),
     /// List the nodes of the cluster, with what is left to move.
     List(membership::ListArgs),
     /// Move all replicas away from a node, before it is removed. Shows the progress; Ctrl-C ends only
     /// this command.
     Drain(membership::DrainArgs),
-    /// End a drain: the node stays, and gets its share of the replicas.
+    /// Cancel a drain: the node stays, and gets its share of the replicas.
     Undrain(membership::OrderArgs),
     /// Give up a node whose machine or disk is lost, and replace its replicas on other nodes. Shows the
     /// progress; Ctrl-C ends only this command.
     Replace(membership::ReplaceArgs),
-    /// End the membership of a node without replicas that was drained or replaced, or stays away. It never returns.
+    /// Remove a node permanently. The node must have no replicas, and be drained, replaced or
+    /// absent.
     Remove(membership::OrderArgs),
     /// Set the number of replicas of each shard.
     Copies(membership::CopiesArgs),
@@ -117,8 +118,9 @@ fn is_needed_for_changes(asked: &NodeReports<'_>, node: u64) -> bool {
     meta.nodes.contains(&node) && meta.nodes.iter().filter(stays).count() <= meta.nodes.len() / 2
 }
 
-/// Why the reports do not suffice to decide about `node`. Each other node that is connected must have sent one: only it
-/// knows whether its replicas are suspect or its disk is full.
+/// Why the status reports do not suffice to decide whether `node` may stop. Every other connected
+/// node must have reported, because only that node knows whether its replicas are suspect or its
+/// disk is full.
 fn lack_of_reports(asked: &NodeReports<'_>, node: u64) -> Option<String> {
     if asked.reports.is_empty() {
         return Some("no node responded".to_owned());

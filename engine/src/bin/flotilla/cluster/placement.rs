@@ -1,4 +1,5 @@
-//! `flotilla placement`: shows what a running cluster does next to its shards, and pauses and resumes that.
+//! `flotilla placement`: shows the planner's next splits, merges and moves, and pauses and resumes
+//! automatic placement.
 
 use clap::{Args, ValueEnum};
 use flotilla::server::admin::placement::{PlacementOrderView, PlacementView};
@@ -8,7 +9,7 @@ use crate::client::admin::AdminTarget;
 use crate::output::Format;
 use crate::output::tables;
 
-/// Further steps are only counted.
+/// Maximum number of planned steps that are printed. The rest are only counted.
 const STEPS_MAX: usize = 64;
 
 /// Arguments of `flotilla placement`.
@@ -31,7 +32,7 @@ enum Action {
     Plan,
     /// Stop automatic splits, merges, moves and replacements in the whole cluster, also across restarts.
     Pause,
-    /// Let shards split, merge and move by themselves.
+    /// Resume automatic splits, merges and moves.
     Resume,
 }
 

@@ -1,6 +1,7 @@
-//! `flotilla shard`: lists the shards of a running cluster, and splits and merges them by hand.
+//! `flotilla shard`: lists the shards of a running cluster, and splits and merges them manually.
 //!
-//! Any node takes the orders. Keys move in the background, so a command that waits for them can be interrupted.
+//! Any node accepts these requests. Keys move in the background, so it is safe to interrupt a
+//! command that waits for them.
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +20,11 @@ use crate::output::tables;
 /// Interval between queries while keys move.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// An order of which nothing shows for so long has failed. Finding the middle of a large shard takes some seconds.
+/// A split or merge has failed if no keys are seen moving for this long. Finding the middle of a
+/// large shard takes some seconds.
 const UNSEEN_MAX: Duration = Duration::from_secs(30);
 
-/// What a release without `/shards` lacks.
+/// Completes the error message for a release without the `/shards` route.
 const LACK: &str = "cannot list, split or merge shards";
 
 /// Arguments of `flotilla shard`.
@@ -39,9 +41,10 @@ pub struct ShardArgs {
 enum Action {
     /// List the shards of the cluster in key order.
     List(ListArgs),
-    /// Split a shard in halves, or at a key. Waits until the keys have moved; Ctrl-C ends only this command.
+    /// Split a shard in half, or at a key. Waits until the keys have moved; Ctrl-C ends only this
+    /// command.
     Split(SplitArgs),
-    /// Make one shard of two neighbours. Waits until the keys have moved; Ctrl-C ends only this command.
+    /// Merge two adjacent shards. Waits until the keys have moved; Ctrl-C ends only this command.
     Merge(MergeArgs),
 }
 
@@ -54,7 +57,7 @@ struct ListArgs {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("place").required(true).args(["shard", "at"])))]
 struct SplitArgs {
-    /// The shard, of whose bytes each part gets half.
+    /// The shard to split into two halves of equal size in bytes.
     #[arg(value_name = "SHARD", value_parser = shard_number)]
     shard: Option<u64>,
 
@@ -68,11 +71,11 @@ struct SplitArgs {
 
 #[derive(Debug, Args)]
 struct MergeArgs {
-    /// One shard.
+    /// One of the two shards to merge.
     #[arg(value_name = "SHARD", value_parser = shard_number)]
     one: u64,
 
-    /// The shard before or after it. The one with more keys stays.
+    /// The shard before or after SHARD. Of the two, the shard with more keys remains.
     #[arg(value_name = "NEIGHBOUR", value_parser = shard_number)]
     other: u64,
 
@@ -80,13 +83,13 @@ struct MergeArgs {
     asked: AdminTarget,
 }
 
-/// Logs and errors write shard 4 as `g4`.
+/// Parses a shard's number. Also accepts `g4` for shard 4, as logs and errors write it.
 fn shard_number(text: &str) -> Result<u64, &'static str> {
     let number = text.strip_prefix(['g', 'G']).unwrap_or(text).parse();
     number.map_err(|_| "a shard is a number, as `flotilla shard list` shows it")
 }
 
-/// The key as the list of shards writes it.
+/// Normalizes the escapes of a key to the form that the shard list uses.
 fn key_text(text: &str) -> Result<String, String> {
     parse_key(text).map(|key| escape_key(&key)).map_err(|error| error.to_string())
 }
@@ -137,7 +140,8 @@ fn show<'a>(shards: impl Iterator<Item = &'a ClusterShardView>) {
     say!("{table}\n* leads");
 }
 
-/// Spaces at the ends of a key would not show in a table.
+/// Escapes the spaces of a key that begins or ends with white space, which would be invisible in a
+/// table.
 fn visible(key: &str) -> String {
     if key.trim() == key { key.to_owned() } else { key.replace(' ', "\\x20") }
 }
@@ -183,8 +187,8 @@ fn merge(args: &MergeArgs, format: Format) -> Result<(), Failure> {
     })
 }
 
-/// The shard that results from `order`, and all shards afterwards. If the node does not wait for the end, `find` looks for
-/// that shard.
+/// Sends a split or merge and waits until it is complete. Returns the resulting shard and the new
+/// shard list. If the node responds before completion, polls the list until `find` sees that shard.
 fn order_and_wait(
     asked: &AdminTarget,
     order: ShardOrderView,

@@ -35,15 +35,15 @@ pub struct StatusArgs {
     wait: Option<Duration>,
 }
 
-/// A successful election takes less.
+/// An upper bound for the duration of a successful leader election.
 const ELECTION_MAX: Duration = Duration::from_secs(3);
 
 /// Interval between queries while waiting.
 const WAIT_INTERVAL: Duration = Duration::from_millis(200);
 
 impl NodeReports<'_> {
-    /// True if a shard has just lost its leader: it will soon have another one, or the failure is
-    /// worth reporting.
+    /// True if a shard lost its leader so recently that an election may still succeed. The failure
+    /// is reported only after that time.
     fn is_electing(&self) -> bool {
         let health = self.reports.iter().filter_map(|report| report.health.as_ref());
         let is_recent = |shard: &LeaderlessView| {
@@ -88,7 +88,8 @@ pub fn run(args: &StatusArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What to do about a cluster that serves, and is not healthy. It must not contradict `flotilla node check`.
+/// Advice for a cluster that serves requests but is not healthy. It must not contradict
+/// `flotilla node check`.
 fn next_step(reports: &NodeReports<'_>) -> String {
     let verdict = &reports.verdict;
     match reports.unreachable.first() {
@@ -102,7 +103,7 @@ fn next_step(reports: &NodeReports<'_>) -> String {
     }
 }
 
-/// What to do about shards that cannot serve.
+/// Advice for a cluster with shards that cannot serve.
 fn advice(verdict: &Verdict) -> String {
     let ids = |nodes: &[u64]| nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
     if !verdict.missing_nodes.is_empty() {
@@ -195,7 +196,7 @@ mod tests {
     use flotilla::server::admin::health::NodeReport;
     use flotilla_server::Assessment;
 
-    /// Without it a slow cluster looks healthy.
+    /// Without this note, a cluster with stalled writes would look healthy.
     #[test]
     fn writes_that_wait_for_the_store_are_noted() {
         let report = |stalled: &[u64]| {

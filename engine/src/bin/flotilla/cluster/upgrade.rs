@@ -17,7 +17,7 @@ use crate::context::destination::{AdminAddr, Origin};
 use crate::output::Format;
 use crate::output::tables;
 
-/// Interval between queries while a node goes back.
+/// Interval between queries while `upgrade back` waits for a node.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `flotilla upgrade`.
@@ -42,7 +42,7 @@ pub struct UpgradeArgs {
 enum Action {
     /// Show the formats of each node of the cluster, and the condition for its next step.
     Status,
-    /// Stay at the current format until `finish`: one held node holds the cluster.
+    /// Stay at the current data format until `finish`. Holding one node holds the whole cluster.
     Hold,
     /// Move to the next format as soon as all members can.
     Finish,
@@ -81,8 +81,8 @@ pub fn run(args: &UpgradeArgs) -> Result<(), Failure> {
                 answers.nodes.push(view);
                 answered.push(address);
             }
-            // During an upgrade a node may be of the older release, or down: continue with the
-            // others.
+            // During a rolling upgrade a node may be down or run the older release: continue with
+            // the other nodes.
             Err(reason) => answers.failed.push((address, reason)),
         }
     }
@@ -104,7 +104,7 @@ pub fn run(args: &UpgradeArgs) -> Result<(), Failure> {
     Err(Failure::runtime("some nodes did not respond or refused the order: see above"))
 }
 
-/// What the nodes have responded.
+/// The nodes' responses to an upgrade request.
 #[derive(Default)]
 struct Answers<'a> {
     nodes: Vec<UpgradeView>,
@@ -125,7 +125,8 @@ impl Answers<'_> {
         members.map(|member| member.node_id).filter(|node| !self.has(*node)).collect()
     }
 
-    /// Lets the first of these nodes that can do so ask the others.
+    /// Collects the upgrade status of the remaining members through the first of `addresses` that
+    /// can relay the query.
     fn add_others(&mut self, addresses: &[&String], timeout: Duration) {
         let mut reason = String::new();
         let gathered = addresses.iter().filter(|_| !self.absent().is_empty()).find_map(|address| {
@@ -208,7 +209,8 @@ fn read(response: std::io::Result<Response>) -> Result<UpgradeView, String> {
         .map_err(|error| format!("the response is invalid: {error}"))
 }
 
-/// The mark is removed when all other members have received its withdrawal.
+/// Polls a node after `upgrade back` until its format mark is removed, which happens once all other
+/// members have received the mark's withdrawal.
 fn wait_until_back(
     address: &str,
     mut view: UpgradeView,

@@ -1,11 +1,14 @@
-//! The nodes to which a command connects, and its login: each value from a flag, the environment, a context, or the
-//! default, in this order. A context that `--context` names counts as flags do, and comes before the environment.
+//! Chooses the nodes that a command connects to, and its login. Each value comes from a flag, the
+//! environment, a context, or the default, in this order. A context named with `--context` takes
+//! precedence over the environment, as flags do.
 //!
 //! Invariants:
 //!
-//! * A command decides once: `flotilla context use` in another terminal does not turn it to another cluster.
-//! * The login of a context goes only to the addresses of that context, unless `--context` names it.
-//! * A context that lacks the address is an error: the default would be another cluster.
+//! * A command resolves its destination once: `flotilla context use` in another terminal does not
+//!   redirect it to another cluster.
+//! * A context's login is sent only to that context's addresses, unless `--context` names it.
+//! * A context without the needed address is an error, because the default address would be another
+//!   cluster.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -21,17 +24,20 @@ use super::file::{Context, ContextFile, Contexts};
 
 static FLAGS: OnceLock<LoginArgs> = OnceLock::new();
 
-/// The current context, if it has a login that was not used.
+/// The name of the current context, if its login was not sent because the command uses other
+/// addresses.
 static WITHHELD: OnceLock<String> = OnceLock::new();
 
-// The flags of all commands. Their variables are read below, since they come after `--context`.
+// The global flags of all commands. Their environment variables are read by hand, not by clap,
+// because `--context` takes precedence over them.
 #[derive(Debug, Default, Clone, Args)]
 pub struct LoginArgs {
-    /// Folder with the authorities of the nodes (ca.crt), to connect to them over TLS; also FLOTILLA_CERTS.
+    /// Folder with the nodes' certificate authorities (ca.crt), to connect over TLS; also
+    /// FLOTILLA_CERTS.
     #[arg(long, value_name = "DIR", global = true)]
     pub certs: Option<String>,
 
-    /// File with the password of the nodes; also FLOTILLA_PASSWORD_FILE.
+    /// File with the password for the login; also FLOTILLA_PASSWORD_FILE.
     #[arg(long, value_name = "FILE", global = true)]
     pub password_file: Option<String>,
 
@@ -45,12 +51,13 @@ pub struct LoginArgs {
 }
 
 impl LoginArgs {
-    /// Keeps the flags until the command connects.
+    /// Stores the login flags in a global, for use when the command connects.
     pub fn keep(&self) {
         FLAGS.get_or_init(|| self.clone());
     }
 
-    /// The folder of `flotilla cert`. It is never that of a context, since files are created in it.
+    /// The folder that `flotilla cert` works in. It never comes from a context, because the command
+    /// creates files in it.
     pub fn certs_folder(&self) -> Result<PathBuf, Failure> {
         let given = self.certs.clone().or(variable("FLOTILLA_CERTS")?);
         Ok(given.map_or_else(|| "certs".into(), PathBuf::from))
@@ -64,7 +71,7 @@ impl LoginArgs {
         named.or_else(|| contexts.current.clone())
     }
 
-    /// Logs in for all connections of the process.
+    /// Sets the user, password and certificates for all connections of this process.
     fn log_in(&self, selected: Option<&SelectedContext>) -> Result<(), Failure> {
         let choose = |flag: &Option<String>, name: &str, stored: Option<PathBuf>| {
             let (flag, variable) =
@@ -113,7 +120,8 @@ impl Port {
         }
     }
 
-    /// These also tell a node where to listen: in its environment, commands reach that node.
+    /// The environment variable with this port's address. It also tells a node where to listen, so
+    /// a command run in a node's environment reaches that node.
     fn variable(self) -> &'static str {
         match self {
             Port::Admin => "FLOTILLA_ADMIN_ADDR",
@@ -142,7 +150,8 @@ impl Port {
     }
 }
 
-/// A node that listens on all addresses is reached by loopback, which its certificate names too.
+/// Replaces an unspecified listen address such as `0.0.0.0` by loopback, which a node's certificate
+/// names too.
 fn reachable(address: String) -> String {
     match address.parse::<SocketAddr>() {
         Ok(SocketAddr::V4(all)) if all.ip().is_unspecified() => {
@@ -191,7 +200,7 @@ impl SelectedContext {
     }
 }
 
-/// Where the addresses of a command are from.
+/// The source of the addresses that a command connects to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
     Flag,
@@ -200,16 +209,17 @@ pub enum Origin {
     Default,
 }
 
-/// The nodes of a command.
+/// The nodes that a command connects to.
 #[derive(Debug)]
 pub struct Destination {
-    /// At least one.
+    /// The addresses of the nodes; never empty.
     pub addresses: Vec<String>,
     pub origin: Origin,
 }
 
 impl Destination {
-    /// Finds the addresses, if the flag has `given` none, and logs in.
+    /// Resolves the addresses to connect to, and sets the login. `given` has the flag's addresses,
+    /// which take precedence.
     pub fn find(port: Port, given: Vec<String>) -> Result<Destination, Failure> {
         let flags = FLAGS.get_or_init(LoginArgs::default);
         let selected = SelectedContext::find(flags)?;
@@ -240,7 +250,8 @@ impl Destination {
         Ok(Destination { addresses, origin })
     }
 
-    /// Names the cluster before a command changes it, if a context has chosen it.
+    /// Prints the cluster's name and addresses if they come from a context. Called before a command
+    /// changes the cluster.
     pub fn announce(&self) {
         static ANNOUNCED: Once = Once::new();
         if let Origin::Context(name) = &self.origin {
@@ -255,7 +266,8 @@ pub fn is_context_named() -> bool {
     FLAGS.get().is_some_and(|flags| flags.context.is_some())
 }
 
-/// After a failure: names a login that the user may have expected to be used.
+/// Tells the user, after a failure, that the current context's login was not used because the
+/// command connected to other addresses.
 pub fn explain_login() {
     if let Some(name) = WITHHELD.get() {
         complain(format_args!(
@@ -264,7 +276,7 @@ pub fn explain_login() {
     }
 }
 
-/// Names the variables with which commands go to another cluster than the current context's.
+/// Warns of environment variables that override the current context.
 pub(super) fn warn_of_variables() {
     for name in [Port::Admin.variable(), Port::Redis.variable(), "FLOTILLA_CONTEXT"] {
         if let Ok(Some(value)) = variable(name) {
@@ -286,7 +298,7 @@ pub struct AdminAddr {
 }
 
 impl AdminAddr {
-    /// The nodes; the same at each call.
+    /// Resolves the nodes to connect to, and caches the result.
     pub fn find(&self) -> Result<&Destination, Failure> {
         if let Some(found) = self.found.get() {
             return Ok(found);

@@ -1,6 +1,7 @@
-//! The file of contexts: for each cluster a name, its addresses, and how to log in. It never has a password.
+//! The contexts file: a name, the addresses and the login of each cluster. It never contains a
+//! password.
 //!
-//! Invariant: readers see the old file or the new one, and concurrent changes are made one after the other.
+//! Invariant: the file is replaced atomically, and concurrent changes are serialized.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,20 +12,20 @@ use flotilla::server::process::Failure;
 use flotilla::settings::typed;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-/// Thousands of contexts fit.
+/// Maximum size of the contexts file, enough for thousands of contexts.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// The contents of the file.
+/// The contents of the contexts file.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Contexts {
-    /// The context of commands that name none.
+    /// The context that commands use if they name none.
     pub current: Option<String>,
     #[serde(default)]
     pub contexts: BTreeMap<String, Context>,
 }
 
-/// A cluster. All values are as they were written.
+/// The addresses and login of one cluster, unparsed, as written in the contexts file.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Context {
@@ -37,7 +38,7 @@ pub struct Context {
     pub password_file: Option<String>,
 }
 
-/// A list, or one text as the flag takes it.
+/// Deserializes a list of addresses, or a single string in the flag's syntax.
 fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     match toml::Value::deserialize(deserializer)? {
         toml::Value::String(text) => Ok(vec![text]),
@@ -45,10 +46,10 @@ fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Er
     }
 }
 
-/// The place of the file.
+/// The location of the contexts file.
 pub struct ContextFile {
     pub path: PathBuf,
-    /// `FLOTILLA_CONTEXT_FILE` names it.
+    /// True if the path comes from `FLOTILLA_CONTEXT_FILE`.
     pub is_named: bool,
 }
 
@@ -57,18 +58,20 @@ fn path_in(variable: &str) -> Option<PathBuf> {
 }
 
 impl ContextFile {
-    /// `None` for a process without a home.
+    /// Locates the contexts file. `None` if the environment names neither the file nor a home or
+    /// configuration folder.
     pub fn find() -> Option<ContextFile> {
         if let Some(path) = path_in("FLOTILLA_CONTEXT_FILE") {
             return Some(ContextFile { path, is_named: true });
         }
-        // The XDG specification has relative paths ignored.
+        // The XDG specification says to ignore relative paths.
         let folder = path_in("XDG_CONFIG_HOME").filter(|folder| folder.is_absolute());
         let folder = folder.or_else(|| Some(path_in("HOME")?.join(".config")))?;
         Some(ContextFile { path: folder.join("flotilla/contexts.toml"), is_named: false })
     }
 
-    /// The contexts; none if there is no file, or its folder is another user's, as under `sudo -u`.
+    /// Reads the contexts. There are none if the file is absent, or its folder belongs to another
+    /// user, as under `sudo -u`.
     pub fn read(&self) -> Result<Contexts, Failure> {
         if !self.path.exists() {
             return Ok(Contexts::default());
@@ -81,7 +84,7 @@ impl ContextFile {
         }
         let text = typed::decode(&bytes).map_err(|error| self.invalid(error))?;
         toml::from_str(&text).map_err(|error: toml::de::Error| {
-            // Without the line itself, which may have a password by mistake.
+            // Do not quote the line, which may contain a password by mistake.
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or("");
             let line = before.matches('\n').count() + 1;
             self.invalid(format_args!("line {line}: {}", error.message()))
@@ -96,7 +99,7 @@ impl ContextFile {
         ))
     }
 
-    /// Changes the contexts, unless `change` fails.
+    /// Applies `change` to the contexts under a lock, and writes the file unless `change` fails.
     pub fn change<T>(
         &self,
         change: impl FnOnce(&mut Contexts) -> Result<T, Failure>,
@@ -104,7 +107,7 @@ impl ContextFile {
         let failed = |error: io::Error| {
             Failure::runtime(format!("cannot write {}: {error}", self.path.display()))
         };
-        // A link stays, and what it leads to is replaced.
+        // If the path is a symbolic link, keep the link and replace its target.
         let place = fs::canonicalize(&self.path).or_else(|_| std::path::absolute(&self.path));
         let place = place.map_err(failed)?;
         let Some(folder) = place.parent().filter(|_| place.is_file() || !place.exists()) else {
@@ -114,7 +117,7 @@ impl ContextFile {
             )));
         };
         let lock = fs::create_dir_all(folder).and_then(|()| File::open(folder)).map_err(failed)?;
-        // Some network file systems lock no folders: then the last writer wins.
+        // Some network file systems cannot lock a folder. There the last writer wins.
         let _ = lock.lock();
         let mut contexts = self.read()?;
         let result = change(&mut contexts)?;
@@ -123,7 +126,8 @@ impl ContextFile {
         Ok(result)
     }
 
-    /// The file or folder that a context names: `~/` is the home, and other relative paths begin at this file.
+    /// Resolves a path in a context: `~/` is the home folder, and other relative paths start at the
+    /// folder of the contexts file.
     pub fn path_of(&self, written: &str) -> PathBuf {
         match (written.strip_prefix("~/"), path_in("HOME")) {
             (Some(rest), Some(home)) => home.join(rest),

@@ -1,9 +1,9 @@
 //! `flotilla context`: named clusters, so that their addresses and logins are typed once.
 //!
-//! * [`file`]: where they are stored.
-//! * [`destination`]: which address and login a command uses.
+//! * [`file`]: stores the contexts.
+//! * [`destination`]: chooses the address and login that a command uses.
 //!
-//! Invariant: only commands that connect to a node read the file. A node never does.
+//! Invariant: only commands that connect to a node read the contexts file. A node never does.
 
 pub mod destination;
 mod file;
@@ -54,7 +54,7 @@ enum Action {
         /// The name of the context; default: the one that commands use.
         name: Option<String>,
     },
-    /// Remove a context. Its cluster is not touched.
+    /// Remove a context. Its cluster is not affected.
     Remove {
         /// The name of the context.
         name: String,
@@ -63,8 +63,8 @@ enum Action {
 
 /// Create a context, or change the given values of one. The first context becomes the current one.
 ///
-/// It also stores --certs, --user and --password-file: the name of the file, never the password. An empty value, as in
-/// --user '', removes one.
+/// The command also stores --certs, --user and --password-file (the file's name, never the
+/// password). An empty value, as in --user '', removes the setting.
 #[derive(Debug, Args)]
 struct SetArgs {
     /// The name of the context.
@@ -148,8 +148,8 @@ fn update(
     Ok(())
 }
 
-/// The absolute path, since later commands run in other folders. What does not exist is neither stored nor repeated: it
-/// may be the password itself.
+/// Checks that `path` exists and makes it absolute, because later commands run in other folders. A
+/// path that does not exist is neither stored nor printed: it may be the password itself.
 fn existing(flag: &str, path: &str) -> Result<String, Failure> {
     let absolute = std::fs::metadata(path).and_then(|_| std::path::absolute(path));
     let absolute = absolute.map_err(|error| {

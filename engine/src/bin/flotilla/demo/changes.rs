@@ -1,4 +1,4 @@
-//! Says what the cluster does by itself: shards that split and merge, and replicas that move.
+//! Reports the demo cluster's automatic changes: shard splits and merges, and replica moves.
 
 use std::time::Duration;
 
@@ -7,24 +7,26 @@ use tokio::time::Instant;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Replicas and leaders change several times for each split: they are shown after so many equal looks.
+/// Consecutive polls with the same result before replicas and leaders are reported. They change
+/// several times during each split.
 const STEADY_LOOKS: u32 = 4;
 
 /// The changes of a cluster, as one of its nodes sees them.
 pub struct Changes {
     engine: Engine,
     began: Instant,
-    /// The last line about the shards, and that about the nodes.
+    /// The last line printed about the shards, and the last about the nodes.
     said: [String; 2],
 }
 
 impl Changes {
-    /// Times are counted from `began`.
+    /// Creates a reporter whose printed times count from `began`.
     pub fn new(engine: Engine, began: Instant) -> Changes {
         Changes { engine, began, said: Default::default() }
     }
 
-    /// Passes a line to `say` whenever shards or replicas have come to rest in a new way. Never returns.
+    /// Passes a line to `say` whenever the shards or replicas have settled in a new state. Never
+    /// returns.
     pub async fn follow(&mut self, say: &dyn Fn(&str)) {
         let mut looks = tokio::time::interval(LOOK_INTERVAL);
         let (mut seen, mut equal) = (None, 0);
@@ -44,13 +46,13 @@ impl Changes {
     }
 }
 
-/// `None` while keys are on their way.
+/// The line with the number of shards; `None` while a split or merge moves keys.
 fn of_shards(shards: &[ClusterShard]) -> Option<String> {
     let moves = |shard: &ClusterShard| shard.range.is_empty() || shard.takes_from.is_some();
     (!shards.iter().any(moves)).then(|| format!("shards: {}", shards.len()))
 }
 
-/// `None` while replicas are on their way.
+/// The line with each node's leaders and replicas; `None` while replicas move.
 fn of_nodes(nodes: &[ClusterNode]) -> Option<String> {
     let held = |node: &ClusterNode| format!("node {} {}/{}", node.id, node.leaders, node.replicas);
     let held: Vec<String> = nodes.iter().map(held).collect();

@@ -1,4 +1,5 @@
-//! Load on all nodes through the engine: first fast, to fill the cluster; then light.
+//! The demo's load, sent through the engines of all nodes: a fast initial fill, then a light steady
+//! load.
 
 use std::fmt;
 use std::sync::Mutex;
@@ -35,7 +36,7 @@ impl Progress {
         Progress { bar }
     }
 
-    /// A line that is redrawn.
+    /// A status line that is redrawn in place.
     pub fn running() -> Progress {
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
         let style = "{spinner} {msg}";
@@ -217,7 +218,8 @@ impl Load {
         Err(format!("key {} has the wrong value: {found:?}", data::key_text(number)))
     }
 
-    /// Retries on one node after the other until it succeeds or [`OPERATION_TIMEOUT`] is over.
+    /// Retries `operation` on one node after another, until it succeeds, fails permanently, or
+    /// [`OPERATION_TIMEOUT`] has passed.
     async fn insist<'a, T, F: Future<Output = Result<T, Error>>>(
         &'a self,
         number: u64,

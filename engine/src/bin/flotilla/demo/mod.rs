@@ -27,10 +27,10 @@ use flotilla::server::admin::Verdict;
 /// How long the cluster may take to be bootstrapped or to restart.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_POLL: Duration = Duration::from_millis(20);
-/// Interval of load reports where no line can be redrawn.
+/// Interval between load reports if standard error is not a terminal.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Shards split so that the keys end in about this many.
+/// The approximate number of shards that the demo's keys end up in after all splits.
 const SHARDS_AT_LAST: u64 = 8;
 
 /// Arguments of `flotilla demo`.
@@ -60,7 +60,7 @@ pub struct DemoArgs {
     #[arg(long = "for", value_name = "DURATION", value_parser = typed::seconds)]
     duration: Option<Duration>,
 
-    /// Another node joins so long after the keys are loaded, unless there is only one.
+    /// Add another node this long after the keys are loaded. Ignored with --nodes 1.
     #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = typed::seconds)]
     join_after: Duration,
 
@@ -164,7 +164,7 @@ async fn start(args: &DemoArgs, dir: &Path) -> Result<(Vec<RunningNode>, Vec<Str
         settings.split_at = data::splits(args.shards).iter().map(|key| escape_key(key)).collect();
         settings.check().map_err(Failure::usage)?;
     }
-    // It has joined in an earlier run.
+    // The extra node joined in an earlier run, so start it too.
     if directory(dir, args.nodes + 1).exists() {
         sockets.push(prepare_joining(args, dir, &addresses)?);
     }
@@ -181,7 +181,7 @@ fn directory(dir: &Path, node: u16) -> PathBuf {
     dir.join(format!("node{node}"))
 }
 
-/// The settings and sockets of the node `id`, without its place in the cluster.
+/// The settings and sockets of node `id`, without its peers or the nodes to join.
 fn prepare(args: &DemoArgs, dir: &Path, id: u16) -> Result<(Settings, Listeners), Failure> {
     let listen = |key, base: Option<u16>| {
         bind(key, &format!("127.0.0.1:{}", base.map_or(0, |port| port + (id - 1))))
@@ -217,14 +217,16 @@ fn prepare_joining(
     Ok((settings, listeners))
 }
 
-/// Half as much again as each of the last shards has, in whole MiB.
+/// The size at which the demo's shards split: 1.5 times the expected final size of a shard, rounded
+/// up to whole MiB.
 fn split_bytes(args: &DemoArgs) -> Size {
     let row_bytes = (data::key(0).len() + data::value(0).len()) as u64;
     let bytes = args.keys.saturating_mul(row_bytes) / SHARDS_AT_LAST * 3 / 2;
     Size::mib(bytes.div_ceil(1 << 20).max(1))
 }
 
-/// Lets one more node join when it is time, unless it is among the `running` ones. Returns what to say about it.
+/// Adds one more node after `--join-after`, and returns the line to print. Never completes if that
+/// node is already among the `running` ones, or if the demo has a single node.
 async fn join(
     args: &DemoArgs,
     dir: &Path,

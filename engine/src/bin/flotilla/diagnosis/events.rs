@@ -14,7 +14,7 @@ use super::{read, time_text, warn_of};
 use crate::client::admin::AdminTarget;
 use crate::output::{Format, print_json};
 
-/// Show what has happened and why: leaders, moves, splits, snapshots, stopped writes.
+/// Show recent events and their causes: leader changes, moves, splits, snapshots, stopped writes.
 ///
 /// Each node remembers its latest events until it stops. Its log has earlier ones.
 #[derive(Debug, Args)]
@@ -30,11 +30,11 @@ pub struct EventsArgs {
     #[arg(long, value_name = "KIND", value_delimiter = ',', ignore_case = true, value_parser = EVENT_KINDS)]
     kind: Vec<String>,
 
-    /// How many of the latest to show.
+    /// How many of the latest events to show.
     #[arg(short = 'n', long, value_name = "N", default_value_t = 50)]
     last: usize,
 
-    /// Go on with new events, until interrupted. As JSON each is a line.
+    /// Keep printing new events until interrupted. With JSON output, each event is one line.
     #[arg(short, long)]
     follow: bool,
 
@@ -81,8 +81,8 @@ pub fn run(args: &EventsArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits a second. False as soon as the reader of a pipe has left, as `head` does: a quiet cluster has no event whose
-/// line would show that.
+/// Waits a second. Returns false as soon as the reader of standard output closes the pipe, as
+/// `head` does: on a quiet cluster no write would detect that.
 fn is_read_after_pause() -> bool {
     let out = std::io::stdout();
     let mut watched = [PollFd::new(&out, PollFlags::empty())];
@@ -102,7 +102,8 @@ fn print(event: &EventView, format: Format) -> std::io::Result<()> {
     writeln!(std::io::stdout().lock(), "{line}")
 }
 
-/// The events that each node had when it last answered. Clocks differ and leap, so a time cannot stand for them.
+/// The events in each node's last response, for deduplication. A timestamp cannot serve as a
+/// cursor, because clocks differ and jump.
 #[derive(Default)]
 struct SeenEvents(BTreeMap<u64, Vec<EventView>>);
 

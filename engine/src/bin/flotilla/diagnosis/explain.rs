@@ -1,4 +1,4 @@
-//! `flotilla explain`: in words, why the cluster or a shard is slow or stuck, and where a shard is.
+//! `flotilla explain`: describes why the cluster or a shard is slow or stuck, and where a shard is.
 
 use crate::client::target::db_number;
 use bytesize::ByteSize;
@@ -16,16 +16,16 @@ use super::{ms_text, nodes_text, overview, read, steps_text, time_text};
 use crate::client::admin::AdminTarget;
 use crate::output::Format;
 
-/// Slow requests that are older say nothing about the present.
+/// Slow requests older than this are ignored.
 const RECENT_MS: u64 = 60_000;
 
-/// Only so many are judged: the cause of earlier ones may be gone.
+/// How many of the latest slow requests are summarized. The cause of earlier ones may be gone.
 const SLOW_JUDGED: usize = 20;
 
-/// So many of a shard's events are shown.
+/// How many of a shard's latest events are shown.
 const EVENTS_SHOWN: usize = 5;
 
-/// Say in words why the cluster or a shard is slow or stuck, and where a shard or a key is.
+/// Explain why the cluster or a shard is slow or stuck, and where a shard or a key is.
 #[derive(Debug, Args)]
 pub struct ExplainArgs {
     /// What to explain; default: the cluster.
@@ -144,7 +144,7 @@ fn of_shard(overview: &Overview, shard: &ShardOverview) -> Vec<String> {
         (start, None) => format!("the keys from {start} on"),
         (start, Some(end)) => format!("the keys from {start} to before {end}"),
     };
-    // Only a leader reports it.
+    // Only a leader reports the shard's size.
     let size = (shard.bytes > 0).then(|| format!(", {}", ByteSize(shard.bytes)));
     let share = (reads + writes) / overview.load().max(1.0) * 100.0;
     let mut sentences = vec![
@@ -177,7 +177,7 @@ fn of_shard(overview: &Overview, shard: &ShardOverview) -> Vec<String> {
     sentences
 }
 
-/// Where its replicas and its leader are, or why it has none.
+/// A sentence that says where a shard's replicas and leader are, or why it has no leader.
 fn whereabouts(overview: &Overview, shard: &ShardOverview) -> String {
     let place = nodes_text(&shard.replicas);
     match Leadership::of(shard, overview) {

@@ -1,4 +1,5 @@
-//! Commands that say what a cluster does, and why it is slow. Any node answers for all.
+//! Commands that show what a cluster does, and why it is slow. Any node answers for the whole
+//! cluster.
 
 pub mod events;
 pub mod explain;
@@ -18,32 +19,32 @@ fn read<T: DeserializeOwned>(asked: &AdminTarget, path: &str) -> Result<T, Failu
     asked.call(path, None::<()>, "records no events and no slow requests")
 }
 
-/// Takes a second.
+/// Fetches the cluster's overview. This takes a second, during which the nodes measure their rates.
 fn overview(asked: &AdminTarget) -> Result<Overview, Failure> {
     read(asked, "/overview")
 }
 
-/// Warns that a list lacks what these nodes know.
+/// Warns that these nodes did not respond, so that the output lacks their data.
 fn warn_of(silent: &[SilentNode]) {
     for SilentNode { node_id, reason, .. } in silent {
         complain(format_args!("flotilla: nothing from node {node_id}: {reason}"));
     }
 }
 
-/// As in the log.
+/// Formats a Unix time in milliseconds as the log does, in RFC 3339.
 fn time_text(at_ms: u64) -> String {
-    // The year 9999 is the last that has such a text.
+    // RFC 3339 cannot express years after 9999.
     let at = UNIX_EPOCH + Duration::from_millis(at_ms.min(253_402_300_799_000));
     humantime::format_rfc3339_millis(at).to_string()
 }
 
-/// Milliseconds with about three digits.
+/// Formats milliseconds with about three significant digits.
 fn ms_text(ms: f64) -> String {
     let decimals = [100.0, 10.0].iter().position(|least| ms >= *least).unwrap_or(2);
     format!("{ms:.decimals$}")
 }
 
-/// The steps that have taken a hundredth of the time at least: `queue 1.20, sync 180`.
+/// Lists the steps of a request that took at least 1 % of its time: `queue 1.20, sync 180`.
 fn steps_text(steps: &[StepView]) -> String {
     let total: f64 = steps.iter().map(|step| step.ms).sum();
     let notable = steps.iter().filter(|step| step.ms >= total / 100.0);

@@ -22,7 +22,7 @@ pub struct SlowArgs {
     #[arg(long, value_name = "SHARD")]
     shard: Option<u64>,
 
-    /// How many of the latest to show.
+    /// How many of the latest requests to show.
     #[arg(short = 'n', long, value_name = "N", default_value = "20")]
     last: NonZeroUsize,
 
@@ -62,7 +62,7 @@ pub fn run(args: &SlowArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The step with most of the time of `requests`, and its meaning; `None` if there are none.
+/// Describes the step in which `requests` spent the most time; `None` if they have no steps.
 pub(super) fn summary(requests: &[SlowRequestView]) -> Option<String> {
     let mut times: BTreeMap<&str, f64> = BTreeMap::new();
     for step in requests.iter().flat_map(|request| &request.steps) {

@@ -1,4 +1,4 @@
-//! `flotilla top`: what the cluster does, anew each second.
+//! `flotilla top`: a live view of the cluster, refreshed every second.
 
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
@@ -14,21 +14,21 @@ use crate::client::admin::AdminTarget;
 use crate::output::tables::{self, Table};
 use crate::output::{Format, print_json};
 
-/// Goes to the upper left corner of a terminal, and erases all.
+/// The escape sequence that moves the cursor to the upper left corner and clears the terminal.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
-/// The pause after a node has not answered. One that does takes a second by itself.
+/// The pause after a failed query. A successful query needs no pause, because it takes a second.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Show what the cluster does now: nodes, the busiest shards, keys and clients, and the steps of a write.
 ///
-/// In a terminal it goes on until Ctrl-C.
+/// In a terminal, the view refreshes until Ctrl-C.
 #[derive(Debug, Args)]
 pub struct TopArgs {
     #[command(flatten)]
     asked: AdminTarget,
 
-    /// Show one second and end, as it does when the output is JSON or no terminal.
+    /// Show one second and exit. This is the default if the output is JSON or not a terminal.
     #[arg(long)]
     once: bool,
 
@@ -73,7 +73,8 @@ fn draw(text: &str) -> std::io::Result<()> {
     out.flush()
 }
 
-/// The first lines of `text` that take at most so many rows, where long ones are wrapped. The verdict must not scroll away.
+/// The first lines of `text` that fit into `rows` terminal rows when long lines wrap. This keeps
+/// the verdict in the first line from scrolling away.
 fn fitting(text: &str, mut rows: usize, columns: usize) -> String {
     let fits = |line: &&str| {
         let left = rows.checked_sub(line.chars().count().div_ceil(columns).max(1));
@@ -82,7 +83,7 @@ fn fitting(text: &str, mut rows: usize, columns: usize) -> String {
     text.lines().take_while(fits).collect::<Vec<_>>().join("\n")
 }
 
-/// Without borders, which would take a third of a small terminal.
+/// A table without borders, which would take a third of a small terminal.
 fn table(titles: &[&str]) -> Table {
     tables::table(titles).without_borders()
 }

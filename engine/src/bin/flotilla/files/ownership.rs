@@ -14,7 +14,7 @@ use flotilla::server::process::complain;
 use rustix::fs::{AtFlags, CWD, Dir, Gid, Mode, OFlags, Uid, chownat, fchown, openat};
 use rustix::io::Errno;
 
-/// Gives a data directory and its files to a user when it is dropped.
+/// A guard that changes the owner of a data directory and its files when it is dropped.
 pub struct KeptOwner {
     directory: PathBuf,
     user: Uid,
@@ -22,13 +22,14 @@ pub struct KeptOwner {
 }
 
 impl KeptOwner {
-    /// For `directory`, which goes to its present owner; if it does not exist yet, to that of the folder above it.
-    /// `None` unless this process is root, and that owner is not.
+    /// A guard that gives `directory` to its current owner or, if it does not exist yet, to the
+    /// owner of its nearest existing parent. `None` unless this process runs as root and that owner
+    /// is not root.
     pub fn of(directory: &Path) -> Option<KeptOwner> {
         KeptOwner::like(directory, directory)
     }
 
-    /// The same with the owner of `model`.
+    /// Like `of`, but takes the owner from the path `model`.
     pub fn like(directory: &Path, model: &Path) -> Option<KeptOwner> {
         let model = std::path::absolute(model).ok()?;
         let found = model.ancestors().find_map(|path| path.metadata().ok())?;
@@ -39,7 +40,8 @@ impl KeptOwner {
         })
     }
 
-    /// The folder comes last: until then its new owner cannot put other files into it.
+    /// Changes the owner of `folder` recursively. The folder itself comes last, so that its new
+    /// owner cannot add files meanwhile.
     fn give(&self, folder: &OwnedFd) -> io::Result<()> {
         for entry in Dir::read_from(folder)? {
             let entry = entry?;
@@ -64,7 +66,8 @@ impl KeptOwner {
 
 impl Drop for KeptOwner {
     fn drop(&mut self) {
-        // Only a node's directory: the command may have refused a path that was given by mistake.
+        // Change only a node's data directory: the command may have refused a path that was given
+        // by mistake.
         if !self.directory.join(flotilla_engine::host::JOURNAL).is_dir()
             || !self.directory.join("node").is_file()
         {

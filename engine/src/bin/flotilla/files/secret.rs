@@ -9,7 +9,7 @@ use flotilla::server::process::{Failure, complain};
 
 const VARIABLE: &str = "FLOTILLA_SECRET_FILE";
 
-/// Names the secret.
+/// The flag that names the encryption secret.
 #[derive(Debug, Args)]
 pub struct SecretArgs {
     /// File with the password or the key with which the backup or export is encrypted.
@@ -17,19 +17,21 @@ pub struct SecretArgs {
     secret_file: Option<String>,
 }
 
-/// Names the secret of a command that reads backups or exports.
+/// The flags for the encryption secret of a command that reads backups or exports.
 #[derive(Debug, Args)]
 pub struct ReadSecretArgs {
     #[command(flatten)]
     secret: SecretArgs,
 
-    /// With a secret, also read files that are not encrypted. Anyone may have written these.
+    /// With --secret-file, also read unencrypted files. They are not authenticated: anyone may have
+    /// written them.
     #[arg(long)]
     allow_plain: bool,
 }
 
 impl ReadSecretArgs {
-    /// Uses the secret for what this process reads. With one, plain files are refused unless they are allowed.
+    /// Sets the secret for all files that this process reads. With a secret, unencrypted files are
+    /// refused unless `--allow-plain` is given.
     pub fn apply(&self) -> Result<(), Failure> {
         if self.secret.apply()? && !self.allow_plain {
             refuse_plain();
@@ -39,10 +41,12 @@ impl ReadSecretArgs {
 }
 
 impl SecretArgs {
-    /// Uses the secret for what this process reads and writes. False: there is none.
+    /// Sets the secret for all files that this process reads and writes. Returns false if there is
+    /// no secret.
     pub fn apply(&self) -> Result<bool, Failure> {
         let Some(file) = self.secret_file.as_ref().filter(|file| !file.is_empty()) else {
-            // An empty name is the way to turn the variable off. Without the variable it is likely a mistake.
+            // An empty flag overrides the environment variable. If that is not set, the empty flag
+            // is probably a mistake.
             if self.secret_file.is_some() && std::env::var_os(VARIABLE).is_none() {
                 complain("--secret-file is empty: nothing is encrypted or authenticated");
             }

@@ -1,7 +1,7 @@
 //! Files that are read or written once, from start to end: standard input and output, pipes and devices.
 //!
-//! Standard input and output are used as they are: where they are sockets, as under some SSH servers, nothing can open
-//! `/dev/stdin`.
+//! Standard input and output are used through their existing descriptors. If they are sockets, as
+//! under some SSH servers, `/dev/stdin` cannot be opened.
 
 use std::fs::File;
 use std::io;
@@ -13,12 +13,13 @@ pub fn is_stdin(path: &Path) -> bool {
     path == Path::new("-") || path == Path::new("/dev/stdin")
 }
 
-/// True if this can be read once only: standard input, a pipe or a device.
+/// True if `path` can be read only once: standard input, a pipe or a device.
 pub fn is_input(path: &Path) -> bool {
     is_stdin(path) || is_special(path)
 }
 
-/// True if this is standard output, a pipe or a device; false for files and folders, and for what does not exist yet.
+/// True if `path` is standard output, a pipe or a device; false for files, folders, and paths that
+/// do not exist.
 pub fn is_output(path: &Path) -> bool {
     is_stdout(path) || is_special(path)
 }

@@ -1,7 +1,7 @@
 //! `flotilla delete`: the named keys, or all with a prefix.
 //!
-//! A prefix is deleted page by page, with `SCAN` and `DEL`: the rights of the user apply to each key, nodes of all
-//! releases can do it, and memory is that of a page.
+//! A prefix is deleted page by page with `SCAN` and `DEL`. So the user's ACL applies to each key,
+//! nodes of every release support it, and only one page is in memory.
 //!
 //! What is absent: atomicity. Keys that clients write meanwhile may stay.
 
@@ -21,7 +21,7 @@ use crate::transfer::Pipeline;
 /// Number of keys in one call of `SCAN`.
 const PAGE_KEYS: &[u8] = b"4096";
 
-/// Number of keys in one call of `DEL`: with the longest keys, 1 MiB.
+/// Number of keys in one `DEL` command. With keys of the maximum length, that is 1 MiB.
 const DELETE_KEYS: usize = 256;
 
 /// Arguments of `flotilla delete`.
@@ -140,7 +140,7 @@ fn delete_page(
     };
     let commands: Vec<_> = keys.chunks(DELETE_KEYS).map(command).collect();
     let mut result = Ok(());
-    // The commands after a refused one were executed too.
+    // Count all replies: the commands after a refused one were executed too.
     for reply in pipeline.call(&commands)? {
         match reply {
             Reply::Integer(deleted) => count.inc(deleted.unsigned_abs()),

@@ -24,7 +24,7 @@ use std::time::Duration;
 /// Number of keys in one call of `SCAN`.
 const PAGE_KEYS: &[u8] = b"256";
 
-/// The database of the keys, and the node.
+/// The flags that choose a node and one of its databases.
 #[derive(Debug, Args)]
 pub struct DatabaseArgs {
     #[command(flatten)]
@@ -42,7 +42,7 @@ impl DatabaseArgs {
         Ok(connection)
     }
 
-    /// A row as an object of JSON, without a line end.
+    /// Encodes a row as a JSON object, without a line end.
     fn json(&self, key: Vec<u8>, content: Content) -> Vec<u8> {
         let mut object = Vec::new();
         let written = match content {
@@ -58,7 +58,7 @@ impl DatabaseArgs {
     }
 }
 
-/// What is shown of a key.
+/// What is printed for a key: a string's value, or a collection's type.
 enum Content {
     Value(Vec<u8>),
     Collection(Kind),
@@ -115,7 +115,8 @@ pub struct ScanArgs {
     format: Format,
 }
 
-/// A plain number is in seconds, as in Redis; otherwise a time with its unit, up to months.
+/// Parses `--ttl`: a plain number is in seconds, as in Redis; otherwise a duration with a unit, up
+/// to months.
 fn time_to_live(text: &str) -> Result<Duration, String> {
     text.trim().parse().map(Duration::from_secs).or_else(|_| typed::period(text))
 }
@@ -188,7 +189,8 @@ pub fn put(args: &PutArgs) -> Result<(), Failure> {
     }
 }
 
-/// Values use the escapes of keys, but the message must name the value.
+/// The failure for an invalid escape in a value. Values are parsed like keys, but the message must
+/// say "value".
 fn bad_value(error: &SplitError) -> Failure {
     match error {
         SplitError::Escape { text, position } => Failure::usage(format!(
@@ -267,7 +269,7 @@ fn rows(
         .collect())
 }
 
-/// The kind of each key that is a collection.
+/// The collection type of each key, or `None` for a key that is not a collection.
 fn kinds(connection: &mut Connection<'_>, keys: &[&[u8]]) -> Result<Vec<Option<Kind>>, Failure> {
     let commands: Vec<_> = keys.iter().map(|key| encode(&[b"TYPE", key])).collect();
     let client = &mut connection.client;

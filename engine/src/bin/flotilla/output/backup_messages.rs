@@ -1,4 +1,4 @@
-//! What the commands about backups say: results, progress and errors.
+//! The output of the backup commands: results, progress and errors.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,10 +16,11 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::output::Format;
 
-/// The result lacks keys: the command ends with exit code 3.
+/// Set if the command's result lacks keys, so that it exits with code 3.
 static LACKS_KEYS: AtomicBool = AtomicBool::new(false);
 
-/// Errors that a better command line avoids have their own exit code.
+/// Converts a backup error to a failure. Errors that another command line would avoid are usage
+/// errors, with exit code 2.
 pub fn failed(error: &BackupError) -> Failure {
     match error.cause() {
         BackupError::Exists => Failure::usage(
@@ -36,7 +37,7 @@ pub fn failed(error: &BackupError) -> Failure {
     }
 }
 
-/// Tells up to when the data of a single node is complete.
+/// Prints the time of the newest write in a single node's data, after which writes may be missing.
 pub fn say_newest_write(newest: Option<SystemTime>) {
     if let Some(newest) = newest {
         complain(format_args!(
@@ -46,7 +47,7 @@ pub fn say_newest_write(newest: Option<SystemTime>) {
     }
 }
 
-/// Names the keys that are missing, if any.
+/// Prints the missing key ranges. If there are any, the exit code becomes 3.
 pub fn say_missing(missing: &[KeyRange]) {
     for range in missing {
         complain(format_args!(
@@ -60,7 +61,8 @@ pub fn say_missing(missing: &[KeyRange]) {
     }
 }
 
-/// The databases other than 0 with keys in the range: their keys are stored behind those of 0.
+/// Names the databases other than 0 that have keys in `range`. Their stored keys sort after those
+/// of database 0.
 fn databases(range: &KeyRange) -> String {
     let first = split_stored_key(&range.start).0.max(1);
     let last = range.end.as_ref().map_or(DATABASES - 1, |end| split_stored_key(end).0);
@@ -71,7 +73,7 @@ fn databases(range: &KeyRange) -> String {
     }
 }
 
-/// Names the shards that may lack writes, if any.
+/// Prints the damaged shards, which may lack writes. If there are any, the exit code becomes 3.
 pub fn say_damage(damage: &[String]) {
     for shard in damage {
         complain(format_args!("damaged: {shard}"));
@@ -81,14 +83,14 @@ pub fn say_damage(damage: &[String]) {
     }
 }
 
-/// This many shards are lost with all their keys.
+/// Makes the exit code 3 if any shards are lost with all their keys. Prints nothing.
 pub fn say_lost(shards: usize) {
     if shards > 0 {
         LACKS_KEYS.store(true, Ordering::Relaxed);
     }
 }
 
-/// The result is not whole, for a reason that is named already.
+/// Prints `words`, which say that the result is incomplete, and makes the exit code 3.
 pub fn say_incomplete(words: &str) {
     complain(words);
     LACKS_KEYS.store(true, Ordering::Relaxed);
@@ -99,7 +101,7 @@ pub fn lacks_keys() -> bool {
     LACKS_KEYS.load(Ordering::Relaxed)
 }
 
-/// How to start the first node of a new cluster.
+/// Prints how to start the first node of a new cluster.
 pub fn say_start(cluster_name: &str, directory: &Path, format: Format) {
     let name = match cluster_name == Settings::default().cluster_name {
         true => String::new(),
@@ -112,7 +114,7 @@ pub fn say_start(cluster_name: &str, directory: &Path, format: Format) {
     ));
 }
 
-/// Shows the number of keys while `run` works.
+/// Calls `run`, and shows its key count as progress meanwhile.
 pub fn with_progress<T>(
     run: impl FnOnce(&mut dyn FnMut(&Progress)) -> Result<T, BackupError>,
 ) -> Result<T, Failure> {
@@ -122,7 +124,7 @@ pub fn with_progress<T>(
     restored.map_err(|error| failed(&error))
 }
 
-/// A backup of which `keys` were restored.
+/// The JSON result of a restore: the backup's description, with the number of restored `keys`.
 pub fn restored_json(info: &BackupInfo, keys: u64) -> serde_json::Value {
     let mut view = info_json(info);
     view["keys"] = keys.into();
@@ -140,12 +142,12 @@ pub fn info_json(info: &BackupInfo) -> serde_json::Value {
     })
 }
 
-/// A moment, as all outputs write it.
+/// Formats a time for output, in RFC 3339 with whole seconds.
 pub fn time(time: SystemTime) -> String {
     humantime::format_rfc3339_seconds(time).to_string()
 }
 
-/// The number of keys on standard error; invisible if that is not a terminal.
+/// A progress bar on standard error that counts keys; invisible if that is not a terminal.
 pub fn progress(has_end: bool) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
     let style = match has_end {
@@ -155,7 +157,7 @@ pub fn progress(has_end: bool) -> ProgressBar {
     bar.with_style(ProgressStyle::with_template(style).expect("a constant template is valid"))
 }
 
-/// `1 key`, or more.
+/// Formats a number of keys: `1 key`, `2 keys`.
 pub fn keys(count: u64) -> String {
     format!("{} {}", HumanCount(count), if count == 1 { "key" } else { "keys" })
 }

@@ -20,7 +20,7 @@ pub enum Output {
     Json,
 }
 
-/// The format of a command and of its subcommands.
+/// The output format of a command and its subcommands.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct Format {
     /// Output format.
@@ -42,7 +42,8 @@ impl Format {
         Ok(())
     }
 
-    /// Writes a line that is not the result, such as progress: beside JSON it goes to standard error.
+    /// Prints a line that is not the result, such as progress. With JSON output it goes to standard
+    /// error.
     pub fn remark(self, words: fmt::Arguments<'_>) {
         match self.output {
             Output::Json => complain(words),

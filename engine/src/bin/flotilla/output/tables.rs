@@ -1,4 +1,4 @@
-//! Tables for people.
+//! Human-readable tables.
 
 use std::fmt::{self, Display};
 
@@ -12,7 +12,8 @@ use flotilla_router::printable;
 /// Maximum number of rows in a table; further ones are only counted.
 const ROWS_MAX: usize = 64;
 
-/// A table whose cells have escapes for control characters: they often hold what clients, nodes or files have said.
+/// A table that escapes control characters in its cells, which often hold untrusted text from
+/// clients, nodes or files.
 pub struct Table(comfy_table::Table);
 
 impl Table {
@@ -35,7 +36,7 @@ impl Table {
         self.0.is_empty()
     }
 
-    /// The text without spaces at the ends of its lines.
+    /// Renders the table without trailing spaces.
     pub fn trim_fmt(&self) -> String {
         self.0.trim_fmt()
     }
@@ -108,7 +109,7 @@ fn merged(reports: &[NodeReport]) -> Vec<&ShardView> {
     shards
 }
 
-/// A key given in hex, with escapes; the empty key has a name.
+/// Converts a key from hex to escaped text. The empty key is shown as `(lowest)`.
 pub fn key_text(hex: &str) -> String {
     let digit = |byte: u8| char::from(byte).to_digit(16).unwrap_or(0) as u8;
     let bytes: Vec<u8> =

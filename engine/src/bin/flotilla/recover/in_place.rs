@@ -1,4 +1,5 @@
-//! `flotilla recover --lost`: the nodes that are left go on without the others.
+//! `flotilla recover --lost`: forced recovery from quorum loss, in which the remaining nodes
+//! continue without the lost ones.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -11,14 +12,15 @@ use crate::output::Format;
 use crate::output::backup_messages::{say_lost, time};
 use crate::output::tables;
 
-/// Longer than a node takes at most.
+/// The timeout of a recovery request. It exceeds the longest time that a node takes to respond.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
-/// A node without the others takes so long until it accepts orders.
+/// How long to retry while a node responds with 503. A node that starts without its peers needs up
+/// to this long to accept requests.
 const OPENED_MAX: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Shows what becomes of each shard, or carries it out.
+/// Shows the recovery plan for each shard or, with `--apply`, executes it.
 pub fn run(order: &RecoverOrder, destination: &Destination, format: Format) -> Result<(), Failure> {
     if order.apply {
         destination.announce();
@@ -32,7 +34,7 @@ pub fn run(order: &RecoverOrder, destination: &Destination, format: Format) -> R
     format.print(&view, || show(&view, order, gone))
 }
 
-/// `gone` is the number of shards without a usable copy.
+/// Prints the recovery plan or its result. `gone` is the number of shards without a usable copy.
 fn show(view: &RecoverView, order: &RecoverOrder, gone: usize) {
     let mut table = tables::table(&["#shard", "first key", "had copies on", "left: log up to", ""]);
     let (serving, others): (Vec<&LeftView>, Vec<&LeftView>) =
@@ -83,7 +85,7 @@ fn show(view: &RecoverView, order: &RecoverOrder, gone: usize) {
     show_moved_keys(view, order);
 }
 
-/// What follows from copies that have missed splits and merges.
+/// Prints what happens to the keys of replicas that have missed splits and merges.
 fn show_moved_keys(view: &RecoverView, order: &RecoverOrder) {
     for shard in &view.shards {
         let group = shard.group;
@@ -131,7 +133,7 @@ fn show_moved_keys(view: &RecoverView, order: &RecoverOrder) {
 fn ask(order: &RecoverOrder, addresses: &[String]) -> Result<RecoverView, Failure> {
     let body = serde_json::to_string(order).map_err(Failure::runtime)?;
     let (mut silent, until) = (Vec::new(), Instant::now() + OPENED_MAX);
-    // A node that was just started does not know at once who may give orders.
+    // A node that has just started cannot authorize requests yet, and responds with 503.
     let ask = |address: &str| loop {
         match post(address, "/recover", &body, TIMEOUT) {
             Ok(response) if response.code == 503 && Instant::now() < until => {

@@ -1,4 +1,5 @@
-//! `flotilla recover`: most nodes are lost for good, and what is left goes on, in the same cluster or as a new one.
+//! `flotilla recover`: recovery after the permanent loss of most nodes, in the same cluster or as a
+//! new one.
 
 mod in_place;
 
@@ -20,21 +21,22 @@ use crate::output::backup_messages::{
     when_interrupted, with_progress,
 };
 
-/// Go on with what is left when most copies of some shards are lost for good. If most are left, use `flotilla node
-/// replace` instead.
+/// Recover after most copies of some shards are permanently lost. If most copies are left, use
+/// `flotilla node replace` instead.
 ///
-/// With --lost, the nodes that still run say what becomes of each shard, and change nothing. With --apply as well they do
-/// it: the lost nodes are given up, and each shard without a majority goes on with its best copy.
+/// With --lost, the running nodes show the plan for each shard, and change nothing. Add --apply to
+/// execute it: the lost nodes are given up, and each shard without a majority continues from its
+/// best copy.
 ///
-/// With --data-dir, the directory of one stopped node becomes a new cluster. It is only read, so nothing is lost if the
-/// others come back after all.
+/// With --data-dir, a new cluster is made from the directory of one stopped node. That directory is
+/// only read, so nothing is lost if the other nodes return after all.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// The data directory of the node that is left. Stop it first.
+    /// The data directory of the surviving node. Stop the node first.
     #[arg(long, value_name = "DIR", required_unless_present = "lost", requires = "into")]
     data_dir: Option<PathBuf>,
 
-    /// With --data-dir: the data directory to create, on a disk with space for the data twice.
+    /// With --data-dir: the data directory to create. Its disk needs space for twice the data.
     #[arg(long, value_name = "NEW")]
     into: Option<PathBuf>,
 
@@ -42,24 +44,27 @@ pub struct RecoverArgs {
     #[arg(long, value_name = "ID", value_delimiter = ',', conflicts_with = "data_dir")]
     lost: Vec<u64>,
 
-    /// With --lost: go on without these nodes. Switch them off first, so that they do not go on by themselves.
+    /// With --lost: continue without the lost nodes. Switch them off first, so that they cannot
+    /// keep running on their own.
     #[arg(long, requires = "lost")]
     apply: bool,
 
-    /// With --apply: shards without a usable copy begin empty. Their logs and damaged rows are deleted: copy the
-    /// directories first. Without it their keys stay unavailable.
+    /// With --apply: restart shards without a usable copy as empty shards. Their logs and damaged
+    /// rows are deleted, so copy the directories first. Without this flag their keys stay
+    /// unavailable.
     #[arg(long, requires = "apply")]
     begin_empty: bool,
 
     #[command(flatten)]
     admin: AdminAddr,
 
-    /// With --data-dir: go on without the shards that have no usable copy here. The command names their keys, and ends
-    /// with exit code 3.
+    /// With --data-dir: skip the shards that have no usable copy in the directory. The command
+    /// lists their keys, and exits with code 3.
     #[arg(long)]
     partial: bool,
 
-    /// With --data-dir: only say what the new cluster would have. This also makes a copy, and deletes it again.
+    /// With --data-dir: only show what the new cluster would contain. This still makes a temporary
+    /// copy.
     #[arg(long)]
     dry_run: bool,
 
@@ -72,7 +77,8 @@ pub struct RecoverArgs {
 }
 
 impl RecoverArgs {
-    /// Refuses the flags of one way of recovering with the other, where they would have no effect.
+    /// Refuses flags of `--data-dir` recovery together with `--lost`, and the reverse, because they
+    /// would have no effect.
     fn check(&self) -> Result<(), Failure> {
         let (own, other) = match self.data_dir {
             Some(_) => ("--data-dir", "--lost"),
@@ -120,7 +126,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let recovered =
         with_progress(|on_progress| recover(data_dir, into, args.partial, &options, on_progress));
     let recovered = recovered?;
-    // Not before: a directory that was refused may be that of another node.
+    // Change the owner only after success: a directory that was refused may belong to another node.
     drop(KeptOwner::like(into, data_dir));
     let info = &recovered.info;
     let mut result = restored_json(info, info.keys);

@@ -1,7 +1,7 @@
 //! `flotilla export`: every key of all databases of a running cluster as a [line](super::line).
 //!
-//! A file appears under its name only when it is complete. An interrupted export leaves its beginning
-//! under a name that ends in `.partial`.
+//! The file appears under its name only when it is complete. An interrupted export leaves an
+//! incomplete file whose name ends in `.partial`.
 
 use std::fs::File;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Write};
@@ -30,19 +30,20 @@ use crate::files::secret::SecretArgs;
 use crate::files::streams;
 use crate::output::backup_messages::say_missing;
 
-/// Rows in one reply, which also ends at 1 MiB.
+/// Maximum rows in one reply of `FLOTILLA.RANGE`. The node also limits a reply to 1 MiB.
 const PAGE_ROWS: &[u8] = b"10000";
 const OUT_BYTES: usize = 256 << 10;
 
-/// Write the keys of all databases with their values and expiries as lines of JSON, while the node runs.
+/// Export the keys of all databases, with values and expiries, as JSON lines while the cluster
+/// runs.
 ///
 /// Each line is an object such as {"db":1,"key":"a","value":"b","expires_at_ms":1893456000000}; without `db` the
 /// key is in database 0. Keys and values that are not UTF-8 are in base64, as key_base64 and value_base64.
 /// Hashes, sets, sorted sets, lists and streams have `type` and `items` instead of a value, large ones in several lines.
 /// `flotilla import` reads such lines.
 ///
-/// The lines are not of one moment: of what clients write meanwhile some may be contained and some not, and
-/// a key that is just being written may have its old value with its new expiry.
+/// An export is not a point-in-time copy: it may contain some concurrent writes and not others, and
+/// a key that is being written may have its old value with its new expiry.
 #[derive(Debug, Args)]
 pub struct ExportArgs {
     #[command(flatten)]
@@ -56,7 +57,7 @@ pub struct ExportArgs {
     #[arg(long, value_name = "N", value_parser = db_number)]
     db: Option<u8>,
 
-    /// Leave out the keys of shards that do not respond. The command names them, and ends with exit code 3.
+    /// Skip the keys of shards that do not respond. The command lists them, and exits with code 3.
     #[arg(long)]
     partial: bool,
 
@@ -88,7 +89,8 @@ pub fn export(args: &ExportArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes to standard output, a pipe or a device. `None` if its reader has closed it.
+/// Exports to standard output, a pipe or a device, and returns the number of keys. `None` if the
+/// reader closed the pipe.
 fn export_stream(args: &ExportArgs, file: &Path, range: &KeyRange) -> Result<Option<u64>, Failure> {
     let place =
         if file == Path::new("-") { "standard output".into() } else { file.to_string_lossy() };
@@ -106,10 +108,11 @@ fn unwritten(place: impl std::fmt::Display, error: &io::Error) -> Failure {
     Failure::runtime(format!("cannot write {place}: {error}"))
 }
 
-/// Writes beside the file, and renames at the end.
+/// Exports to a temporary file beside `file`, and renames it at the end. Returns the number of
+/// keys.
 fn export_file(args: &ExportArgs, file: &Path, range: &KeyRange) -> Result<u64, Failure> {
     let failed = |error: &io::Error| unwritten(file.display(), error);
-    // A link stays, and what it leads to is replaced.
+    // If the path is a symbolic link, keep the link and replace its target.
     let place = std::fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
     match std::fs::metadata(&place) {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -151,7 +154,7 @@ fn exists(file: &Path) -> Failure {
     ))
 }
 
-/// Gives the complete file its name, durably.
+/// Fsyncs the complete export, renames it to `place`, and fsyncs the folder.
 fn keep(beside: NamedTempFile, place: &Path, replace: bool) -> io::Result<()> {
     beside.as_file().sync_all()?;
     let folder = beside.path().parent().map(File::open).transpose()?;
@@ -180,7 +183,7 @@ impl From<io::Error> for ExportError {
     }
 }
 
-/// Writes the rows of the range in each database. Returns their number and the writer.
+/// Exports the keys in `range` of each database. Returns their number and the writer.
 fn write_rows<W: Write>(
     args: &ExportArgs,
     range: &KeyRange,
@@ -228,8 +231,9 @@ fn write_databases(
     Ok(())
 }
 
-/// Where to begin instead of at `start`, if that is known to be missing: shards have keys of several databases, and
-/// each question to one that does not respond takes seconds. `None` if nothing is left of the database.
+/// Moves `start` past a shard that is known to be missing. A shard has keys of several databases,
+/// and each request to an unresponsive shard takes seconds. `None` if no keys of database `db` are
+/// left.
 fn after(missing: &[KeyRange], db: u8, start: Vec<u8>) -> Option<Vec<u8>> {
     let stored = stored_key(db, &start);
     let Some(shard) = missing.iter().find(|shard| shard.contains(&stored)) else {
@@ -244,7 +248,8 @@ fn databases(target: &Target) -> Result<Vec<u8>, Failure> {
     let mut connection = target.connect()?;
     match connection.ask(&[b"SELECT", b"1"])? {
         Reply::Error(error) if error.starts_with("ERR ") => {
-            // A release without them, or an upgrade from it that has not ended.
+            // The node's release has no numbered databases, or the upgrade from such a release is
+            // not complete.
             complain(format_args!("only database 0 is exported: {} replied: {error}", target.addr));
             Ok(vec![0])
         }
@@ -253,15 +258,15 @@ fn databases(target: &Target) -> Result<Vec<u8>, Failure> {
     }
 }
 
-/// A key and its value; a collection has none.
+/// A key and its value; the value is `None` for a collection.
 type ListedKey = (Vec<u8>, Option<Vec<u8>>);
 
-/// Some rows of a database.
+/// One page of a database's rows.
 struct Rows {
     rows: Vec<ListedKey>,
     /// The key to continue from; empty at the end.
     next: Vec<u8>,
-    /// The stored keys of a shard that was left out.
+    /// The range of stored keys of a shard that was skipped because it did not respond.
     missing: Option<KeyRange>,
 }
 
@@ -291,7 +296,8 @@ fn read_page(
     page.ok_or_else(|| pipeline.confused("FLOTILLA.RANGE"))
 }
 
-/// The reply has the same form as that of `SCAN`, with values between the keys, and may name a shard after them.
+/// Parses a reply to `FLOTILLA.RANGE`. It is like that of `SCAN`, but each key is followed by its
+/// value, and a third element may give the range of a skipped shard.
 fn rows_of(mut parts: Vec<Reply>) -> Option<Rows> {
     let mut missing = None;
     if let [_, _, Reply::List(bounds)] = &mut parts[..] {

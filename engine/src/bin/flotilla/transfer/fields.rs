@@ -1,4 +1,4 @@
-//! Keys and values as fields of a line: text, or base64 if they are none.
+//! Keys and values as JSON fields of an export line: text, or base64 if they are not UTF-8.
 
 use std::io::{self, Write};
 
@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::value::RawValue;
 
-/// Writes the beginning of an object, up to the comma behind its key.
+/// Writes the beginning of an export line: the database and the key, up to the comma after the key.
 pub fn write_start(out: &mut impl Write, db: u8, key: &[u8]) -> io::Result<()> {
     out.write_all(b"{")?;
     if db > 0 {
@@ -26,7 +26,8 @@ pub fn write_bytes(out: &mut impl Write, name: &str, bytes: &[u8]) -> io::Result
     }
 }
 
-/// The bytes of a key or value, which is in exactly one of two fields.
+/// Decodes a key or value from its plain or its base64 field. Exactly one of the two must be
+/// present.
 pub fn bytes_of(
     name: &str,
     plain: Option<&RawValue>,
@@ -58,7 +59,7 @@ fn text_of(name: &str, value: &RawValue) -> Result<String, String> {
     }
 }
 
-/// The error without its line number, which is always 1.
+/// The text of a JSON error without its line number, which is always 1.
 pub fn reason(error: &serde_json::Error) -> String {
     let text = error.to_string();
     match text.rsplit_once(" at line ") {

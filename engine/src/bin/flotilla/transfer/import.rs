@@ -1,8 +1,8 @@
 //! `flotilla import`: stores the [lines](super::line) of a file, or the keys of a
 //! [Redis](super::redis).
 //!
-//! An import replaces values and collections, so it can be repeated with the same result, also after it was
-//! interrupted. Lines for the same key take effect in their order.
+//! An import replaces values and collections, so it is idempotent and can be repeated after an
+//! interruption. Lines for the same key take effect in their order.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, IsTerminal, Read};
@@ -26,22 +26,23 @@ use crate::files::streams::is_stdin;
 use crate::output::Format;
 use crate::output::backup_messages::say_incomplete;
 
-/// What a file is shows within these.
+/// How many leading bytes are read to detect the type of a file.
 const FIRST_BYTES: u64 = 512;
-/// The largest value there can be has 60 MiB, and its escapes up to six letters for a byte.
+/// Maximum length of a line. The largest possible value has 60 MiB, and JSON escapes take up to six
+/// characters per byte.
 const LINE_BYTES_MAX: u64 = 400 << 20;
-/// Bad lines that `--dry-run` names.
+/// Maximum number of invalid lines that `--dry-run` reports.
 const BAD_LINES_MAX: u64 = 20;
 
-/// Store the keys of an export, or copy those of a Redis.
+/// Import the keys of an export, or copy those of a Redis server.
 ///
-/// A line is a JSON object such as {"key":"a","value":"b","expires_at_ms":1893456000000}, as `flotilla
-/// export` writes it, with "db":1 if the key is in database 1. Hashes, sets, sorted sets, lists and streams have
-/// "type" and "items" instead of "value". Existing keys are overwritten. Keys whose time is
-/// over are left out.
+/// A line is a JSON object such as {"key":"a","value":"b","expires_at_ms":1893456000000}, as
+/// `flotilla export` writes it, with "db":1 if the key is in database 1. Hashes, sets, sorted sets,
+/// lists and streams have "type" and "items" instead of "value". Existing keys are overwritten.
+/// Expired keys are skipped.
 ///
-/// A Redis is copied with all its databases, and a Redis cluster with all its members. If anything is left out that
-/// you have not excluded, the command names it and ends with exit code 3.
+/// A Redis server is copied with all its databases, and a Redis cluster with all its members. If
+/// anything is skipped that you have not excluded, the command reports it and exits with code 3.
 ///
 /// The import can be repeated, for example after it was interrupted: the result is the same.
 #[derive(Debug, Args)]
@@ -53,11 +54,11 @@ pub struct ImportArgs {
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: String,
 
-    /// Store the keys with this in front of them, with \xNN escapes.
+    /// Add this prefix to each stored key, with \xNN escapes.
     #[arg(long, value_name = "PREFIX", default_value = "")]
     under: String,
 
-    /// Store all keys in this database, instead of the one where they were.
+    /// Store all keys in this database, instead of their original one.
     #[arg(long, value_name = "N", value_parser = db_number)]
     db: Option<u8>,
 
@@ -65,8 +66,8 @@ pub struct ImportArgs {
     #[arg(long)]
     if_absent: bool,
 
-    /// As --if-absent, and add the absent fields and members to hashes, sets and sorted sets that exist. Lists and
-    /// streams that exist are kept, and named.
+    /// Like --if-absent, but also add missing fields and members to existing hashes, sets and
+    /// sorted sets. Existing lists and streams are kept, and reported.
     #[arg(long)]
     merge: bool,
 
@@ -158,7 +159,8 @@ fn unread(name: &str, error: &io::Error) -> Failure {
     Failure::runtime(format!("cannot read {name}: {error}"))
 }
 
-/// Stores the lines. A dry run names the bad ones; otherwise the first ends the import.
+/// Imports the lines of an export. A dry run reports invalid lines and continues; otherwise the
+/// first invalid line ends the import.
 fn import_lines(
     name: &str,
     mut from: impl BufRead,

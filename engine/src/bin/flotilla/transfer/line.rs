@@ -8,11 +8,11 @@
 //!
 //! Other types than strings have [lines of their own](super::collections::part).
 //!
-//! For lines that other programs wrote, numbers and booleans stand for their text: `"value":1.50` is
-//! the value `1.50`.
+//! To accept lines from other programs, numbers and booleans stand for their text: `"value":1.50`
+//! is the value `1.50`.
 //!
-//! Earlier releases wrote the keys of a backup as they are stored, with the prefix of their database. These are
-//! recognized: no key of database 0 begins with such a prefix.
+//! Earlier releases exported the keys of a backup in their stored form, with the prefix of their
+//! database. Such keys are recognized, because no key of database 0 begins with that prefix.
 
 use super::collections::part::{Part, kind_named, parse_item};
 use super::fields::{bytes_of, reason, write_bytes, write_start};
@@ -26,23 +26,23 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// A key with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// The number of its database.
+    /// The number of the key's database.
     pub db: u8,
-    /// Not empty if it was parsed.
+    /// The key; never empty in a parsed row.
     pub key: Vec<u8>,
     pub value: Vec<u8>,
-    /// In milliseconds since 1970; `None` if it does not expire.
+    /// The expiry in milliseconds since 1970; `None` if the key does not expire.
     pub expires_at_ms: Option<u64>,
 }
 
-/// What a line has.
+/// The content of an export line: a string key, or a part of a collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Line {
     String(Row),
     Part(Part),
 }
 
-/// The fields as they are in the file.
+/// The raw JSON fields of an export line.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Fields<'a> {
@@ -78,7 +78,7 @@ impl Row {
 impl Line {
     /// Parses a line. The error says what is wrong, without the line's number.
     pub fn parse(line: &[u8]) -> Result<Line, String> {
-        // Otherwise an array would pass as the fields in their order.
+        // Require an object: serde would also accept an array of the fields in their order.
         if line.trim_ascii_start().first() != Some(&b'{') {
             return Err(
                 "expected a JSON object such as {\"key\":\"a\",\"value\":\"b\"}; `jq -c '.[]'` \
@@ -111,14 +111,14 @@ impl Line {
         Ok(Line::String(Row { db, key, value, expires_at_ms: fields.expires_at_ms }))
     }
 
-    /// Its database and key.
+    /// The line's database and key.
     pub fn place(&self) -> (u8, &[u8]) {
         match self {
             Line::String(Row { db, key, .. }) | Line::Part(Part { db, key, .. }) => (*db, key),
         }
     }
 
-    /// Its part of a collection, unless it has a string.
+    /// The line's part of a collection; `None` for a string key.
     pub fn part(&self) -> Option<&Part> {
         if let Line::Part(part) = self { Some(part) } else { None }
     }

@@ -2,13 +2,14 @@
 //!
 //! * [`line`], [`fields`]: the format.
 //! * [`export`], [`import`], [`redis`]: from a node, into a node, from a Redis.
-//! * [`collections`]: the other types than strings.
+//! * [`collections`]: the types other than strings.
 //! * [`selection`]: which keys to read.
-//! * [`writer`]: stores rows in batches; [`pipeline`]: many commands at once, repeated while the node cannot take them.
+//! * [`writer`]: stores rows in batches; [`pipeline`]: pipelines commands, and retries them after
+//!   transient errors.
 //!
 //! Both commands are clients of the Redis port, and use memory for a batch, not for all keys.
 //!
-//! What is absent: a copy from one moment. Clients may write meanwhile.
+//! What is absent: a point-in-time copy. Clients may write meanwhile.
 
 mod collections;
 mod export;

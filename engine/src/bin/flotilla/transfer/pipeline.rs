@@ -1,7 +1,8 @@
-//! Many commands at once to a node, repeated until it has executed them.
+//! Pipelines commands to a node, and retries them until the node has executed them.
 //!
-//! For commands that may be executed twice: reads, and writes of whole values. They may be executed in
-//! any order, since only some of them are repeated; so no two writes of a call may have the same key.
+//! Only for idempotent commands: reads, and writes of whole values. Commands may execute in any
+//! order, because only the failed ones are retried. So no two writes of one call may have the same
+//! key.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -12,50 +13,55 @@ use super::collections::from_server::Server;
 use crate::client::resp::{Client, ClientError, Reply};
 use crate::client::target::Target;
 
-/// Commands that are sent without waiting for a reply; a node executes as many at once.
+/// Maximum number of commands in flight. A node executes that many concurrently.
 pub const COMMANDS_MAX: usize = 1000;
-/// How long to repeat commands while none succeeds. Covers the restart of a node.
+/// How long to retry while no command succeeds. Covers the restart of a node.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause before commands are repeated doubles from the first to the second.
+/// The backoff between retries doubles from `PAUSE_MIN` to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Codes of errors after which a command may succeed. After `INDOUBT` it may have been executed.
+/// The codes of transient errors, after which a command is retried. After `INDOUBT` it may have
+/// been executed.
 const TEMPORARY: [&str; 4] = ["BUSY ", "INDOUBT ", "LOADING ", "TRYAGAIN "];
 
-/// Encoded commands that are sent and repeated together: a single one, or a transaction from `MULTI` to `EXEC`.
+/// Encoded commands that are sent and retried as a unit: a single command, or a transaction from
+/// `MULTI` to `EXEC`.
 pub struct Request {
     pub bytes: Vec<u8>,
     pub commands: usize,
 }
 
-/// The same, borrowed.
+/// A borrowed `Request`: its bytes and its number of commands.
 type RequestRef<'a> = (&'a [u8], usize);
 
-/// A connection that is renewed if it breaks. All its commands are for one database.
+/// A pipelined connection to one database of a node, which reconnects when it breaks.
 pub struct Pipeline<'a> {
     target: &'a Target,
     db: u8,
     client: Client,
-    /// Set while replies are outstanding, and after an error: they would be taken for later ones.
+    /// Set while replies are outstanding, and after an error. The connection must then be replaced,
+    /// or stale replies would be taken for those of later commands.
     is_broken: bool,
     patience: Duration,
 }
 
 impl<'a> Pipeline<'a> {
-    /// Connects to the node; a node that cannot be reached at first, or refuses the database, is a failure.
+    /// Connects to the node and selects `db`. Fails without a retry if the node is unreachable or
+    /// refuses the database.
     pub fn connect(target: &'a Target, db: u8) -> Result<Pipeline<'a>, Failure> {
         let mut connection = target.connect()?;
         connection.select(db)?;
         Ok(Pipeline { target, db, client: connection.client, is_broken: false, patience: TIMEOUT })
     }
 
-    /// Gives up when no command has succeeded within the timeout of the target, as a single command would.
+    /// Shortens the retry period to the target's timeout, so that the pipeline gives up as soon as
+    /// a single command would.
     pub fn impatient(self) -> Pipeline<'a> {
         Pipeline { patience: self.target.timeout, ..self }
     }
 
-    /// Executes encoded commands, and returns their replies in the same order. Error replies are
-    /// those that repetition does not cure.
+    /// Executes encoded commands, and returns their replies in the same order. Transient errors are
+    /// retried, so any error reply is permanent.
     pub fn call(&mut self, commands: &[Vec<u8>]) -> Result<Vec<Reply>, Failure> {
         self.call_each(&commands.iter().map(|command| (&command[..], 1)).collect::<Vec<_>>())
     }
@@ -82,7 +88,7 @@ impl<'a> Pipeline<'a> {
         Failure::runtime(format!("{} replied: {error}{hint}", self.target.addr))
     }
 
-    /// The failure for a reply of another form than this command has.
+    /// The failure for a reply that has the wrong form for `command`.
     pub fn confused(&self, command: &str) -> Failure {
         Failure::runtime(format!("{} sent an invalid reply to {command}", self.target.addr))
     }
@@ -114,7 +120,8 @@ impl<'a> Pipeline<'a> {
         }
     }
 
-    /// Sends the commands that have no reply yet. Returns why some still have none.
+    /// Sends the commands that have no final reply yet. Returns the transient error if some still
+    /// have none.
     fn attempt(
         &mut self,
         commands: &[RequestRef<'_>],
@@ -148,7 +155,7 @@ impl<'a> Pipeline<'a> {
         Ok(reason)
     }
 
-    /// Connects anew. Returns why the node refuses the database, if it does.
+    /// Reconnects and selects the database. Returns the node's error if it refuses the database.
     fn renew(&mut self) -> Result<Option<String>, ClientError> {
         self.client = self.target.open()?;
         if self.db == 0 {
@@ -234,7 +241,7 @@ mod tests {
         assert_eq!(serving.join().unwrap(), ["*1 $5 MULTI *1 $1 A *1 $4 EXEC "; 2]);
     }
 
-    /// A new connection has database 0.
+    /// A new connection starts in database 0, so a reconnect must select the database again.
     #[test]
     fn commands_are_repeated_in_their_database() {
         let (target, serving) = serve(&["+OK\r\n|-INDOUBT lost\r\n|", "+OK\r\n|:1\r\n"]);

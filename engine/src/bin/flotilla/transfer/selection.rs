@@ -13,8 +13,8 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// The keys that begin with `prefix`, which has `\xNN` escapes. It may also begin as the stored keys of a database
-    /// do: then only that database is meant.
+    /// Selects the keys that begin with `prefix`, which has `\xNN` escapes. If `db` is `None` and
+    /// `prefix` begins with the stored prefix of a database, only that database is selected.
     pub fn new(prefix: &str, db: Option<u8>) -> Result<Selection, Failure> {
         let prefix = parse_key(prefix).map_err(Failure::usage)?;
         Ok(match (split_stored_key(&prefix), db) {
@@ -23,7 +23,7 @@ impl Selection {
         })
     }
 
-    /// True if this key of this database belongs to it.
+    /// True if the selection contains `key` of database `db`.
     pub fn has(&self, db: u8, key: &[u8]) -> bool {
         self.db.is_none_or(|only| only == db) && key.starts_with(&self.prefix)
     }

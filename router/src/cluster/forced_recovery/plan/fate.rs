@@ -14,29 +14,30 @@ use flotilla_shard::{Members, NodeId, ReplicaDescriptor};
 /// What becomes of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It has a majority.
+    /// The shard still has a quorum.
     Serves,
-    /// The copy on this node goes on.
+    /// The shard continues with the replica on `node`.
     GoesOn {
         /// The node.
         node: NodeId,
-        /// Nothing that was acknowledged can be missing. Else the lost nodes may have gone on without this copy.
+        /// True if no acknowledged write can be missing. Otherwise the lost nodes may have
+        /// committed entries without this replica.
         is_complete: bool,
     },
-    /// The copies that are left lack their rows, or may have forgotten what they acknowledged.
+    /// The surviving replicas lack their rows, or may have lost entries that they acknowledged.
     Unusable,
-    /// No copy is left.
+    /// No replica has survived.
     Lost,
 }
 
 impl Fate {
-    /// True if no copy can go on: the shard stays closed, or begins empty.
+    /// True if no replica is usable, so the shard stays unavailable or restarts empty.
     pub fn has_no_copy(self) -> bool {
         matches!(self, Fate::Unusable | Fate::Lost)
     }
 }
 
-/// True if its log has all that it has acknowledged.
+/// True if the replica's log has every entry that it acknowledged.
 pub(super) fn has_log(copy: &Survivor) -> bool {
     matches!(copy.condition, Condition::Whole | Condition::LacksRows)
 }
@@ -45,7 +46,8 @@ pub(super) fn is_whole(copy: &Survivor) -> bool {
     copy.condition == Condition::Whole
 }
 
-/// What becomes of a shard with these newest `members`, of which these `copies` are left.
+/// Decides what becomes of a shard, given its newest known `members` and its surviving replicas,
+/// `copies`.
 pub fn fate(members: &Members, copies: &[Survivor]) -> Fate {
     let sets = || [&members.voters, &members.outgoing].into_iter().filter(|set| !set.is_empty());
     let count = |set: &[ReplicaDescriptor], counts: fn(&Survivor) -> bool| {
@@ -61,7 +63,8 @@ pub fn fate(members: &Members, copies: &[Survivor]) -> Fate {
     if copies.iter().all(Survivor::is_newborn) {
         return Fate::Lost;
     }
-    // One without rows brings the log of another one up to date, which then gives it rows.
+    // A replica without rows is usable if it can bring another replica's log up to date, and then
+    // get the rows from that replica.
     let can_go_on = |copy: &Survivor| {
         let is_heir = |heir: &Survivor| {
             is_whole(heir)
@@ -75,13 +78,15 @@ pub fn fate(members: &Members, copies: &[Survivor]) -> Fate {
     let Some(able) = witnesses.into_iter().find_map(|it| best(copies, it, can_go_on)) else {
         return Fate::Unusable;
     };
-    // Of both sets: the lost ones may not know of the joint members, or may have left them behind.
+    // Check both voter sets: the lost nodes may not know of the joint configuration, or may already
+    // have left it.
     let had_to_take_part = sets().all(|set| set.len() - count(set, has_log) <= set.len() / 2);
     let is_best = best(copies, |_| true, |_| true).is_some_and(|best| best.last == able.last);
     Fate::GoesOn { node: able.node, is_complete: had_to_take_part && is_best }
 }
 
-/// The best log of an `able` copy among those that have all that any `witness` knows to be committed.
+/// The `able` replica with the best log, among the replicas that have every entry that any
+/// `witness` knows to be committed.
 fn best(
     copies: &[Survivor],
     witness: fn(&Survivor) -> bool,

@@ -30,47 +30,51 @@ use std::time::Duration;
 /// The orders for each node.
 pub(super) type Orders = BTreeMap<NodeId, Vec<(GroupId, ForcedReconfiguration)>>;
 
-/// What is left of all shards.
+/// The plan of a forced recovery: what survives of each shard, and what becomes of it.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The lost nodes.
     pub lost: BTreeSet<NodeId>,
-    /// The nodes that are left.
+    /// The surviving nodes.
     pub left: BTreeSet<NodeId>,
-    /// The shards, and the meta group. A shard that has ended is among them if it has the newest rows of some keys.
+    /// The shards and the meta group. Includes an ended shard if it has the newest rows of some
+    /// keys.
     pub shards: BTreeMap<GroupId, ShardPlan>,
-    /// Keys of which no copy has rows, and no shard is known.
+    /// Key ranges for which no replica has rows and no shard is known.
     pub unowned: Vec<KeyRange>,
-    /// Groups that were founded for a split on a lost node, and have taken no key that the others know of. They are not
-    /// among the shards: nothing is lost with them, or else `unowned` has it.
+    /// Groups that were created for a split on a lost node, and have taken no keys as far as the
+    /// survivors know. They are not in `shards`. Any keys lost with them are in `unowned`.
     pub stillborn: Vec<GroupId>,
-    /// Shards without a usable copy, all of whose keys others have as they were earlier. They are not among the shards. They
-    /// end, those with unusable copies only if shards are to begin empty.
+    /// Shards without a usable replica, whose keys other shards all have in an older state. They
+    /// are not in `shards`, and the recovery ends them. A shard with unusable replicas is ended
+    /// only if the operator lets shards restart empty.
     pub superseded: BTreeMap<GroupId, ShardPlan>,
-    /// No node that is left knows a group with this number, or a higher one.
+    /// A group id above all ids that the surviving nodes know.
     pub(super) next_group: u64,
-    /// The highest version of a range that a node knows.
+    /// The highest range version that any surviving node knows.
     pub(super) highest_version: u64,
-    /// The format to which the cluster has risen. A shard without a leader may not have applied that yet.
+    /// The format to which the cluster is upgraded. A leaderless shard may not have applied the
+    /// upgrade yet.
     risen: Format,
-    /// No node that is left has had a connection to a lost one for so long.
+    /// The time since any surviving node was last connected to a lost node.
     silence: Duration,
 }
 
-/// What is left of a shard.
+/// What survives of one shard, and what the recovery does with it.
 #[derive(Clone, Debug)]
 pub struct ShardPlan {
-    /// Its keys from now on.
+    /// The shard's key range after the recovery.
     pub range: KeyRange,
-    /// Its newest known members.
+    /// The shard's newest known members.
     pub members: Members,
-    /// The replicas on the nodes that are left.
+    /// The replicas on the surviving nodes.
     pub copies: Vec<Survivor>,
-    /// What becomes of it.
+    /// What becomes of the shard.
     pub fate: Fate,
-    /// Keys that had left it, and that it serves again as it last had them: no newer copy of them is left.
+    /// Ranges that the shard had handed over and serves again, in the state in which it last had
+    /// them, because no newer copy survived.
     pub returning: Vec<KeyRange>,
-    /// Keys whose rows it has and gives up.
+    /// Ranges whose rows the shard stores but has to give up.
     pub set_aside: Vec<KeyRange>,
     pub(crate) epoch: Epoch,
 }
@@ -111,7 +115,8 @@ impl Plan {
         plan
     }
 
-    /// Adds the `shards`, whose ranges are the newest that are known, with those that follow from the copies.
+    /// Adds `shards` to the plan, replacing their newest known ranges with the ranges that follow
+    /// from the surviving replicas.
     fn divide_keys(
         &mut self,
         shards: BTreeMap<GroupId, ShardPlan>,
@@ -131,7 +136,8 @@ impl Plan {
         let known = known.unwrap_or_default();
         for (group, mut shard) in shards {
             match ranges.remove(&group) {
-                // Its unusable copies may be all that is left of their keys.
+                // Drop an ended group, unless it has unusable replicas: these may hold the only
+                // remaining rows of their keys.
                 None if has_ended(group) && shard.fate != Fate::Unusable => {}
                 None if shard.fate.has_no_copy() && shard.range.is_empty() && !has_ended(group) => {
                     self.stillborn.push(group);
@@ -145,14 +151,14 @@ impl Plan {
         }
     }
 
-    /// The keys of which no usable copy has rows.
+    /// The key ranges for which no usable replica has rows.
     pub fn missing(&self) -> Vec<KeyRange> {
         let closed =
             self.dead().filter(|(group, it)| *group != META_GROUP && it.fate.has_no_copy());
         closed.map(|(_, shard)| &shard.range).chain(&self.unowned).cloned().collect()
     }
 
-    /// Checks that no key is missing that was not by the `earlier` plan.
+    /// Checks that every key missing in this plan was already missing in the `earlier` plan.
     ///
     /// # Errors
     ///
@@ -165,8 +171,9 @@ impl Plan {
         }
     }
 
-    /// This plan as it was carried out: logs may have had steps of handovers that no copy had applied when it was made. `mended`
-    /// is what was left once the ranges fitted together.
+    /// Corrects this plan to what was actually carried out. The logs may have contained handover
+    /// steps that no replica had applied at planning time. `mended` is the plan taken after the
+    /// ranges were repaired.
     pub(super) fn corrected_by(mut self, mended: Plan) -> Plan {
         self.shards.retain(|group, shard| *group == META_GROUP || !shard.fate.has_no_copy());
         for (group, now) in mended.shards {
@@ -182,22 +189,23 @@ impl Plan {
         Plan { unowned: mended.unowned, superseded: mended.superseded, ..self }
     }
 
-    /// True if the ranges of the shards may not fit together.
+    /// True if a split or merge has ever begun, so that the shard ranges may overlap or leave gaps.
     pub(super) fn has_handovers(&self) -> bool {
         self.highest_version > Epoch::FIRST.version || !self.stillborn.is_empty()
     }
 
-    /// For each shard that has a usable copy, the keys whose rows that has.
+    /// For each shard with a usable replica, the descriptor of the range whose rows that replica
+    /// stores.
     pub(super) fn stored(&self) -> impl Iterator<Item = &Descriptor> {
         let shards = self.shards.iter().filter(|(group, _)| **group != META_GROUP);
         shards.filter_map(|(_, shard)| Some(shard.holding()?.stored))
     }
 
-    /// A shard that would lose more than by the `earlier` plan.
+    /// Finds a shard that would lose more data than in the `earlier` plan.
     pub fn worse_than(&self, earlier: &Plan) -> Option<GroupId> {
         let is_worse = |(group, shard): &(GroupId, &ShardPlan)| match earlier.shards.get(group) {
             Some(earlier) => shard.is_worse_than(earlier),
-            // That of a young cluster may have been founded meanwhile.
+            // In a new cluster, the meta group may have been created since the earlier plan.
             None => *group != META_GROUP,
         };
         self.dead().find(is_worse).map(|(group, _)| group)
@@ -216,7 +224,7 @@ impl Plan {
             && self.superseded.is_empty()
     }
 
-    /// The shards that cannot go on by themselves.
+    /// The shards that have lost their quorum.
     pub fn dead(&self) -> impl Iterator<Item = (GroupId, &ShardPlan)> {
         let all = self.shards.iter().map(|(group, shard)| (*group, shard));
         all.filter(|(_, shard)| shard.fate != Fate::Serves)
@@ -226,8 +234,8 @@ impl Plan {
         self.risen == FORMAT_OLDEST
     }
 
-    /// How long the lost nodes have been silent, and the shards that are to go on without a leader; the shortest time.
-    /// `None`: all shards have a majority.
+    /// The shortest of these times: since a lost node was last connected, and since a shard to be
+    /// recovered last had a leader. `None` if there is nothing to recover.
     pub(super) fn silence(&self) -> Option<Duration> {
         let of = |shard: &ShardPlan| match shard.chosen() {
             Some(copy) => self.silence.min(Duration::from_millis(copy.leaderless_ms)),
@@ -238,8 +246,9 @@ impl Plan {
     }
 }
 
-/// The meta group as it was founded, and without a copy. Nodes that host none of its replicas forget it when they restart,
-/// and no leader may be left to report it.
+/// A plan for the meta group with its founding members and no surviving replica. Needed because
+/// nodes without a meta replica forget the group on restart, and there may be no leader to report
+/// it.
 fn unreported_meta(inventories: &BTreeMap<NodeId, NodeInventory>) -> Option<ShardPlan> {
     let list = inventories.values().find_map(|inventory| inventory.nodes.as_ref())?;
     let founders = list.nodes.iter().filter(|(_, listed)| listed.is_founder);
@@ -256,7 +265,7 @@ fn unreported_meta(inventories: &BTreeMap<NodeId, NodeInventory>) -> Option<Shar
     })
 }
 
-/// All groups that a node knows of, with the newest range and members that any knows.
+/// All groups that any surviving node knows, each with the newest known range and members.
 fn known_shards(inventories: BTreeMap<NodeId, NodeInventory>) -> BTreeMap<GroupId, ShardPlan> {
     let mut shards: BTreeMap<GroupId, ShardPlan> = BTreeMap::new();
     let mut learn = |descriptor: &Descriptor, conf_version, members: &Members, copy| {
@@ -273,7 +282,7 @@ fn known_shards(inventories: BTreeMap<NodeId, NodeInventory>) -> BTreeMap<GroupI
             (shard.range, shard.epoch.version) =
                 (descriptor.range.clone(), descriptor.epoch.version);
         }
-        // Some know only the voters of an epoch.
+        // Some nodes know only the voters of an epoch, so prefer the more detailed membership.
         let rank = |conf_version: u64, it: &Members| (conf_version, it.is_joint(), it.next_replica);
         if rank(shard.epoch.conf_version, &shard.members) < rank(conf_version, members) {
             (shard.members, shard.epoch.conf_version) = (members.clone(), conf_version);
@@ -293,14 +302,15 @@ fn known_shards(inventories: BTreeMap<NodeId, NodeInventory>) -> BTreeMap<GroupI
 }
 
 impl ShardPlan {
-    /// The keys of the copy that has applied the most handovers; `None` if no copy can go on.
+    /// The keys of the replica that has applied the most handovers. `None` if no replica is usable.
     fn holding(&self) -> Option<HeldKeys<'_>> {
         let copies = self.copies.iter().filter(|_| !self.fate.has_no_copy());
         let newest = copies.max_by_key(|it| (is_whole(it), it.descriptor.epoch.version))?;
         Some(HeldKeys { stored: newest.stored(), served: &newest.descriptor.range })
     }
 
-    /// Gives it `range`. Of the shards that have not ended, `known` has the newest ranges that any node knows.
+    /// Assigns `range` to the shard. `known` has the newest known ranges of all shards that have
+    /// not ended.
     fn assign(&mut self, group: GroupId, range: KeyRange, known: &RangeMap) {
         if let Some(HeldKeys { stored, .. }) = self.holding() {
             self.set_aside = beside(&stored.range, &range);
@@ -319,7 +329,7 @@ impl ShardPlan {
         Descriptor { group, range: self.range.clone(), epoch: self.epoch, replicas }
     }
 
-    /// The copy that goes on.
+    /// The replica with which the shard continues, if any.
     pub fn chosen(&self) -> Option<&Survivor> {
         let Fate::GoesOn { node, .. } = self.fate else { return None };
         self.copies.iter().find(|copy| copy.node == node)

@@ -15,13 +15,14 @@ use flotilla_shard::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Shards that begin empty count their versions from here, and from [`VERSIONS_PER_MS`] more for each millisecond since the
-/// Unix epoch: above all that they have ever given, also if they have begun empty before.
+/// Base of the row versions of a shard that restarts empty. [`VERSIONS_PER_MS`] is added for each
+/// millisecond since the Unix epoch, so the versions exceed all that the shard ever assigned, even
+/// if it has restarted empty before.
 pub(super) const VERSIONS_ANEW: u64 = SKIPPED << 16;
 const VERSIONS_PER_MS: u64 = 1 << 10;
 
 impl Plan {
-    /// The orders for those of `groups` that can go on.
+    /// The orders for each of `groups` that has lost its quorum and has a usable replica.
     pub(in crate::cluster::forced_recovery) fn orders(
         &self,
         random: u64,
@@ -37,7 +38,8 @@ impl Plan {
         orders
     }
 
-    /// The shards without a copy among `groups`, each with the node on which it begins empty, and its replica there.
+    /// The shards among `groups` without a usable replica, each with the node on which it restarts
+    /// empty and its existing replica there, if any.
     fn beginning<'a>(
         &'a self,
         groups: &'a BTreeSet<GroupId>,
@@ -51,7 +53,8 @@ impl Plan {
         })
     }
 
-    /// The notes for each node by which these `groups` get a newborn replica. An unusable one has to end first.
+    /// The notes, by node, that create a new empty replica for each of `groups`. An unusable
+    /// replica on that node is removed first.
     pub(in crate::cluster::forced_recovery) fn births(
         &self,
         now_ms: u64,
@@ -62,7 +65,7 @@ impl Plan {
             let (replica, news) = match there {
                 Some(there) if there.is_newborn() => continue,
                 Some(there) => (there.replica, ReplicaNews::Gone),
-                // A birth that was interrupted has used up its id.
+                // Add the time, because an interrupted creation has used up its replica id.
                 None => (ReplicaId(shard.skipped().0 + now_ms), shard.birth(group)),
             };
             notes.entry(node).or_default().push(ReplicaNote { group, replica, news });
@@ -70,7 +73,7 @@ impl Plan {
         notes
     }
 
-    /// The orders by which those of `groups` begin empty that have their newborn replica.
+    /// The orders that restart `groups` empty, for the groups whose new replica already exists.
     pub(in crate::cluster::forced_recovery) fn orders_anew(
         &self,
         random: u64,
@@ -92,7 +95,8 @@ impl Plan {
 impl ShardPlan {
     fn order(&self, copy: &Survivor, random: u64, format: Format) -> ForcedReconfiguration {
         let of = |copy: &Survivor| ReplicaDescriptor { node: copy.node, replica: copy.replica };
-        // What another one knows to be committed, or gets by a snapshot, cannot be taken back.
+        // A replica stays as a learner only if the chosen log has all that it knows to be committed
+        // or gets by snapshot, since that cannot be rolled back.
         let is_learner = |other: &&Survivor| {
             other.node != copy.node
                 && has_log(other)
@@ -107,7 +111,7 @@ impl ShardPlan {
             last: copy.last,
             format,
             learners,
-            // Drawn, because another recovery may not know of this one.
+            // The term is random, because another recovery may be unaware of this one.
             term: Term(term.0 + SKIPPED + random % SKIPPED),
             conf_version: self.epoch.conf_version + SKIPPED,
             next_replica: self.skipped(),
@@ -115,13 +119,14 @@ impl ShardPlan {
         }
     }
 
-    /// An id that no replica has had.
+    /// A replica id that has never been used.
     fn skipped(&self) -> ReplicaId {
         let known = self.copies.iter().flat_map(|copy| [copy.members.next_replica, copy.replica]);
         ReplicaId(known.fold(self.members.next_replica, ReplicaId::max).0 + SKIPPED)
     }
 
-    /// The birth of a replica that is no member, so that it serves nothing until it is ordered to go on.
+    /// The note that creates a replica which is not a member, so that it serves nothing until it
+    /// gets its recovery order.
     fn birth(&self, group: GroupId) -> ReplicaNews {
         ReplicaNews::Birth { meta: ShardMeta::new(self.descriptor(group)).encode() }
     }

@@ -9,7 +9,8 @@ use flotilla_shard::forced_recovery::{Condition, SKIPPED};
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::raft::{Index, Position, Term};
 
-/// A replica of shard 1 on the node with its number. `runs`: where each term begins; the log ends at `last`.
+/// A replica of shard 1 whose replica id is its node id. `runs` lists the index at which each term
+/// begins, and the log ends at `last`.
 fn copy(node: u64, runs: &[(u64, u64)], last: u64, commit: u64, voters: &[u64]) -> Survivor {
     let members = members(voters, &[]);
     let term = runs.last().map_or(0, |run| run.1);
@@ -82,8 +83,8 @@ fn goes_on(node: u64, is_complete: bool) -> Fate {
     Fate::GoesOn { node: NodeId(node), is_complete }
 }
 
-/// 1 ends with an uncommitted entry of term 3 at index 5. There 2 has one of term 2, which a leader of term 4 has
-/// committed with the lost ones, and 2 knows that.
+/// Replica 1 ends with an uncommitted entry of term 3 at index 5. Replica 2 has an entry of term 2
+/// at that index, and knows that a leader of term 4 committed it together with the lost nodes.
 #[test]
 fn the_newest_log_may_lack_what_is_committed() {
     let voters = [1, 2, 3, 4, 5];
@@ -99,11 +100,12 @@ fn only_shards_without_a_majority_are_touched() {
     let three = |node| copy(node, &[(1, 1)], 9, 9, &[1, 2, 3]);
     assert_eq!(fate_of(&[3], vec![three(1), three(2)]), Fate::Serves);
     assert_eq!(fate_of(&[2, 3], vec![three(1)]), goes_on(1, false));
-    // Each committed entry is on both of two, or on three of four.
+    // With two voters, each committed entry is on both; with four, it is on three.
     assert_eq!(fate_of(&[2], vec![copy(1, &[(1, 1)], 9, 9, &[1, 2])]), goes_on(1, true));
 }
 
-/// A majority of the new voters is left. The lost ones may never have heard of these, and are a majority of the others.
+/// A majority of the incoming voters survives. But the lost nodes are a majority of the outgoing
+/// voters, and may never have heard of the joint configuration.
 #[test]
 fn the_outgoing_voters_may_have_gone_on() {
     let joint = |node| {
@@ -124,7 +126,7 @@ fn copies_that_lack_something_do_not_go_on() {
         let goes_on_alone = if condition == Condition::LacksRows { 2 } else { 1 };
         let fate = fate_of(&[3, 4, 5], vec![worse.clone(), whole.clone()]);
         assert_eq!(fate, goes_on(goes_on_alone, false), "{condition:?}");
-        // Its log no longer reaches back to the end of the other one.
+        // This replica's log is compacted beyond the end of the other replica's log.
         let compacted = Survivor { base: Position::new(8, 1), ..worse };
         assert_eq!(fate_of(&[3, 4, 5], vec![compacted, whole.clone()]), goes_on(1, false));
     }
@@ -204,7 +206,7 @@ fn the_meta_group_is_lost_if_no_node_that_is_left_has_heard_of_it() {
     assert_eq!(plan.shards.get(&META_GROUP).map(|meta| meta.fate), Some(Fate::Lost));
 }
 
-/// The last copy of a shard, on node 1.
+/// The last surviving replica of a shard, on node 1.
 fn last_copy(descriptor: Descriptor) -> Survivor {
     Survivor { descriptor, ..copy(1, &[(1, 1)], 9, 9, &[1, 4, 5]) }
 }

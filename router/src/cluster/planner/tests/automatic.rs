@@ -1,4 +1,4 @@
-//! What sizes, load, zones and dead nodes ask for.
+//! Tests of automatic placement by size, load, zones and dead nodes.
 
 use super::cluster::Cluster;
 use crate::cluster::planner::policy::Policy;
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const MIB: u64 = 1 << 20;
 
-/// A cluster with its figures.
+/// A simulated cluster with its load statistics.
 struct Measured {
     cluster: Cluster,
     figures: LoadStats,
@@ -23,7 +23,7 @@ struct Measured {
 }
 
 impl Measured {
-    /// Members with one lane, over which empty shards are spread evenly.
+    /// A cluster of member nodes with one lane each, over which empty shards are spread evenly.
     fn new(nodes: u64, shards: u64) -> Measured {
         let mut cluster = Cluster::new(3, nodes - 3, shards);
         (1..=nodes).for_each(|node| cluster.state(node, MemberState::Member));

@@ -18,17 +18,17 @@ pub struct Cluster {
     pub shards: BTreeMap<GroupId, ShardReport>,
     /// The nodes that do not respond.
     pub down: BTreeSet<NodeId>,
-    /// Learners that have received everything.
+    /// Learners that have caught up with their leaders.
     filled: BTreeSet<(GroupId, ReplicaId)>,
 }
 
-/// Nodes as given by their number.
+/// Converts numbers to node ids.
 pub fn nodes(ids: &[u64]) -> Vec<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }
 
 impl Cluster {
-    /// A cluster of members, the first of which are its founders and have all replicas.
+    /// A cluster of `founders` members, which have all replicas, and `others` joining nodes.
     pub fn new(founders: u64, others: u64, shards: u64) -> Cluster {
         let listed = |id: u64| ListedNode {
             incarnation: id,
@@ -63,7 +63,7 @@ impl Cluster {
         ChangeContext::of(&self.list, &self.shards, self.reachable())
     }
 
-    /// Calls `look` with the view of this moment.
+    /// Calls `look` with the current view of the cluster.
     pub fn view<T>(&self, look: impl FnOnce(&PlanView<'_>) -> T) -> T {
         let (nodes, shards, reachable) = (&self.list, &self.shards, &self.reachable());
         look(&PlanView { nodes, shards, reachable, catching_up: 0 })
@@ -132,7 +132,7 @@ impl Cluster {
         assert!(!grows_even || after.len() == wanted, "grows to an even number: {context}");
     }
 
-    /// Does the next step of a shard's leader towards `placement`. Returns false if there is none.
+    /// Takes the next step of a shard's leader towards `placement`. Returns false if there is none.
     pub fn step(&mut self, placement: &Placement) -> bool {
         let group = placement.group;
         let report = &self.shards[&group];
@@ -177,7 +177,7 @@ impl Cluster {
         self.change(group, members)
     }
 
-    /// Takes the new members of a shard, which must be such that a leader would accept them.
+    /// Installs the new members of a shard, and asserts that a leader would accept them.
     fn change(&mut self, group: GroupId, members: Members) -> bool {
         members.configuration().expect("valid for Raft");
         let nodes: BTreeSet<NodeId> = members.all().iter().map(|member| member.node).collect();

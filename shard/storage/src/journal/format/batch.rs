@@ -8,34 +8,36 @@ use flotilla_mutation::{Mutation, planted};
 use crate::GroupId;
 use crate::journal::options::BLOCK_BYTES;
 
-/// Format version that is written, and the only one that is read.
+/// Version of the journal format that this program writes, and the only one that it reads.
 pub(in crate::journal) const VERSION: u16 = 1;
 /// Bytes of a header, and of a footer.
 pub(in crate::journal) const HEADER_BYTES: usize = 128;
 /// Bytes of a directory entry.
 pub(in crate::journal) const DIRECTORY_ENTRY_BYTES: usize = 48;
-/// The next batch continues the round.
+/// Batch flag: the next batch belongs to the same round.
 pub(in crate::journal) const FLAG_CONTINUES: u16 = 1;
-/// A base that drops all entries of lower order.
+/// Flag of a base (compaction) record: it drops all entries of lower order, whatever their index.
 pub(in crate::journal) const FLAG_RESET: u8 = 1;
-/// A suspect record that ends the mark of earlier ones. Earlier releases take it for a mark.
+/// Flag of a suspect record: it clears the mark that earlier suspect records have set. Older
+/// releases read such a record as setting the mark.
 pub(in crate::journal) const FLAG_LIFTED: u8 = 1;
-/// Flag of a suspect record: the group has lost content for certain, so no operator can lift the mark.
+/// Flag of a suspect record: the group has certainly lost data, so an operator cannot clear the
+/// mark.
 pub(in crate::journal) const FLAG_LOST: u8 = 2;
 
 /// First bytes of a header.
 const HEADER_MAGIC: &[u8; 8] = b"FLTJRNLH";
 /// First bytes of a footer.
 const FOOTER_MAGIC: &[u8; 8] = b"FLTJRNLF";
-/// Upper bound of sequences, so that additions never overflow.
+/// Upper bound of sequence numbers, so that additions never overflow.
 const SEQUENCE_MAX: u64 = 1 << 62;
 
-/// The two copies of a header.
+/// Selects one of the two copies of a batch header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::journal) enum End {
-    /// At the first byte of the batch.
+    /// The header, at the first byte of the batch.
     Head,
-    /// In the last 128 bytes of the batch.
+    /// The footer, in the last 128 bytes of the batch.
     Foot,
 }
 
@@ -48,7 +50,7 @@ impl End {
     }
 }
 
-/// A batch header. The specification describes the fields.
+/// A batch header. `docs/internals/formats/journal.md` describes the fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::journal) struct Header {
     /// CRC of the encoded header, which the next batch stores as `previous_crc`.
@@ -74,7 +76,7 @@ pub(in crate::journal) struct Header {
 /// Result of looking for a header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::journal) enum HeaderSearch {
-    /// No header, or one of a batch that belongs elsewhere.
+    /// No valid header, or the header of a batch that was written for another segment or offset.
     Nothing,
     /// A valid header.
     Header(Header),
@@ -83,12 +85,12 @@ pub(in crate::journal) enum HeaderSearch {
 }
 
 impl Header {
-    /// True if the next batch continues the round.
+    /// True if the next batch belongs to the same round.
     pub(in crate::journal) fn continues(&self) -> bool {
         self.flags & FLAG_CONTINUES != 0
     }
 
-    /// Sequence of the first record after this batch.
+    /// Sequence number of the first record after this batch.
     pub(in crate::journal) fn next_record(&self) -> u64 {
         self.first_record + u64::from(self.record_count)
     }
@@ -108,8 +110,8 @@ impl Header {
         self.length as usize - HEADER_BYTES - self.directory_bytes()
     }
 
-    /// Encodes both copies at the two ends of a batch, and sets `self.crc`. Sizes and the
-    /// directory's CRC must be set.
+    /// Encodes header and footer at the two ends of `batch`, and sets `self.crc`. Sizes and the
+    /// directory's CRC must already be set.
     pub(in crate::journal) fn encode(&mut self, batch: &mut [u8]) {
         let mut bytes = [0u8; HEADER_BYTES];
         bytes[12..14].copy_from_slice(&VERSION.to_le_bytes());
@@ -138,8 +140,8 @@ impl Header {
         batch[foot..].copy_from_slice(&bytes);
     }
 
-    /// Looks for a header copy of a batch in segment number `segment`. `content` is the whole
-    /// segment, `at` the start of the 128 bytes.
+    /// Looks for a batch header or footer in segment number `segment`. `content` is the whole
+    /// segment, `at` the offset of the 128 bytes to decode.
     pub(in crate::journal) fn find(
         content: &[u8],
         at: usize,
@@ -225,13 +227,13 @@ pub(in crate::journal) enum Kind {
     Birth = 1,
     /// Removes the group.
     Death = 2,
-    /// The group's state.
+    /// The group's hard state.
     State = 3,
     /// Entries of the log.
     Entries = 4,
-    /// Entries up to an index are no longer needed.
+    /// Log compaction: entries up to an index are no longer needed.
     Base = 5,
-    /// The group lost content.
+    /// Sets or clears the mark that the group may have lost data.
     Suspect = 6,
 }
 
@@ -256,7 +258,7 @@ pub(in crate::journal) struct DirectoryEntry {
     pub previous: u64,
     pub order: u64,
     pub first: u64,
-    /// Offset from the end of the directory.
+    /// Offset of the payload, from the end of the first directory.
     pub offset: u32,
     pub length: u32,
     pub crc: u32,
@@ -282,7 +284,7 @@ impl DirectoryEntry {
         directory.extend_from_slice(&bytes);
     }
 
-    /// Decodes the entry of the record with `sequence`; `None` if no writer could have written it.
+    /// Decodes the directory entry of the record with `sequence`; `None` if its fields are invalid.
     fn decode(bytes: &[u8], sequence: u64, body_bytes: usize) -> Option<DirectoryEntry> {
         let entry = DirectoryEntry {
             group: GroupId(u64_at(bytes, 0)),
@@ -329,12 +331,12 @@ pub(in crate::journal) fn decode_directory(
         .collect()
 }
 
-/// Number at `at`; the caller checked the length.
+/// Little-endian `u64` at offset `at`; the caller has checked the length.
 pub(in crate::journal) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-/// Number at `at`; the caller checked the length.
+/// Little-endian `u32` at offset `at`; the caller has checked the length.
 pub(in crate::journal) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }

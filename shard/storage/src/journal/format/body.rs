@@ -1,4 +1,5 @@
-//! Payloads of the batch in preparation: short ones are copied, long ones shared.
+//! Payloads of the batch being staged: short payloads are copied, long ones are shared by
+//! reference.
 //!
 //! Long entries are written from their original memory: copying them would cost the journal thread,
 //! on which all lanes wait, as much time as writing them.
@@ -7,10 +8,10 @@ use bytes::Bytes;
 
 /// Payloads of at least this length are shared, shorter ones copied.
 const SHARED_BYTES_MIN: usize = 16 << 10;
-/// Capacity beyond this is released after a batch that needed more.
+/// Capacity of the copy buffer that is kept between batches; any excess is released.
 const COPIED_BYTES_KEPT: usize = 4 << 20;
 
-/// Payload bytes, in order.
+/// The payload bytes of a batch, in order.
 #[derive(Default)]
 pub(in crate::journal) struct Body {
     copied: Vec<u8>,
@@ -27,12 +28,12 @@ pub(in crate::journal) struct Mark {
 }
 
 impl Body {
-    /// Bytes so far.
+    /// Total length of the payloads added so far.
     pub(in crate::journal) fn len(&self) -> usize {
         self.copied.len() + self.shared_bytes
     }
 
-    /// Appends a copy.
+    /// Appends a copy of `bytes`.
     pub(in crate::journal) fn extend_from_slice(&mut self, bytes: &[u8]) {
         self.copied.extend_from_slice(bytes);
     }
@@ -46,12 +47,13 @@ impl Body {
         self.shared_bytes += bytes.len();
     }
 
-    /// The current end.
+    /// Returns the position of the body's current end.
     pub(in crate::journal) fn mark(&self) -> Mark {
         Mark { copied: self.copied.len(), shared: self.shared.len() }
     }
 
-    /// The bytes after `mark`, in order. True marks shared pieces.
+    /// Yields the bytes after `mark` in pieces, in order. The flag is true for shared pieces and
+    /// false for copied ones.
     pub(in crate::journal) fn pieces_from(
         &self,
         mark: Mark,
@@ -111,7 +113,7 @@ mod tests {
         let all: Vec<u8> = body.pieces().flat_map(|(piece, _)| piece.to_vec()).collect();
         assert_eq!(all, [&long[..], b"one", &expected[..]].concat());
         assert_eq!(body.len(), all.len());
-        // One byte less than the shared length is copied.
+        // The payload that is one byte shorter than `SHARED_BYTES_MIN` is copied.
         assert_eq!(body.pieces().filter(|(_, is_shared)| *is_shared).count(), 3);
         body.clear();
         assert_eq!((body.len(), body.pieces().count()), (0, 0));

@@ -6,15 +6,16 @@ use super::batch::{u32_at, u64_at};
 use super::body::Body;
 use crate::journal::LogEntry;
 
-/// Bytes of the table per entry.
+/// Bytes per entry in a record's table of terms and lengths.
 pub(in crate::journal) const ENTRY_HEADER_BYTES: usize = 12;
 /// Target size of a record with several entries. Reading one entry reads at most this, unless the
 /// entry itself is larger.
 pub(in crate::journal) const RECORD_BYTES_TARGET: usize = 256 * 1024;
-/// Most entries in a record: the count has 16 bits.
+/// Maximum number of entries in a record: the count field has 16 bits.
 pub(in crate::journal) const RECORD_ENTRIES_MAX: usize = 4096;
 
-/// Number of `entries` for the next record; at least one, even if it exceeds `bytes_target`.
+/// Returns how many of `entries` go into the next record: at least one, even if it exceeds
+/// `bytes_target`.
 pub(in crate::journal) fn record_split(entries: &[LogEntry], bytes_target: usize) -> usize {
     let mut bytes = 0;
     for (count, entry) in entries.iter().enumerate().take(RECORD_ENTRIES_MAX) {
@@ -45,7 +46,8 @@ pub(in crate::journal) fn encode_entries(entries: &[LogEntry], body: &mut Body) 
     }
 }
 
-/// True if the table matches the payload exactly, as the decoders below require.
+/// True if the table of entry lengths matches the payload exactly, as `decode_entries` and
+/// `term_starts` require.
 pub(in crate::journal) fn is_well_formed(payload: &[u8], count: u16) -> bool {
     let count = usize::from(count);
     let table = count * ENTRY_HEADER_BYTES;
@@ -57,8 +59,8 @@ pub(in crate::journal) fn is_well_formed(payload: &[u8], count: u16) -> bool {
     bytes == (payload.len() - table) as u64
 }
 
-/// Decodes the entries of a well-formed payload whose first has index `first`. The entries share
-/// the payload's memory.
+/// Decodes the entries of a well-formed payload; the first entry has index `first`. The entries
+/// share the payload's memory.
 pub(in crate::journal) fn decode_entries(
     payload: &Bytes,
     count: u16,

@@ -18,16 +18,16 @@ pub(in crate::journal) struct NewRecord {
     pub kind: Kind,
     pub flags: u8,
     pub previous: u64,
-    /// The original's order for a copy; `None` for an original.
+    /// For a copy, the `order` of the original record; `None` for an original.
     pub order: Option<u64>,
     pub first: u64,
     pub count: u16,
 }
 
-/// Buffer capacity beyond this is released after a batch that needed more.
+/// Capacity of the batch buffer that is kept between batches; any excess is released.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
 
-/// Records of the next batch.
+/// Collects the records of the next batch.
 #[derive(Default)]
 pub(in crate::journal) struct Stage {
     records: Vec<DirectoryEntry>,
@@ -41,17 +41,18 @@ pub(in crate::journal) struct Stage {
 /// A part of the buffer, and the shared payload after it.
 struct BufferPart {
     buffered: Range<usize>,
-    /// Payload piece and its range; none after the last part.
+    /// Number of the shared piece in the body, and the byte range to write from it; `None` for the
+    /// last part.
     shared: Option<(usize, Range<usize>)>,
 }
 
 impl Stage {
-    /// Records staged.
+    /// Directory entries of the records staged so far.
     pub(in crate::journal) fn records(&self) -> &[DirectoryEntry] {
         &self.records
     }
 
-    /// Bytes of the batch.
+    /// Encoded length of the staged batch, in bytes.
     pub(in crate::journal) fn bytes(&self) -> u64 {
         batch_bytes(self.records.len(), self.body.len()) as u64
     }
@@ -127,7 +128,7 @@ impl Stage {
     }
 
     /// The bytes of the assembled batch, in order. All parts begin and end at block boundaries:
-    /// otherwise the system would have to read the rest of a block from the disk first.
+    /// otherwise the kernel would first have to read the rest of a block from the disk.
     pub(in crate::journal) fn parts(&self) -> impl Iterator<Item = &[u8]> {
         let mut pieces = self.body.pieces().map(|(piece, _)| piece).enumerate();
         self.cuts.iter().flat_map(move |cut| {
@@ -139,7 +140,7 @@ impl Stage {
         })
     }
 
-    /// Removes the batch.
+    /// Discards the staged batch and keeps the buffers for reuse.
     pub(in crate::journal) fn clear(&mut self) {
         self.records.clear();
         self.directory.clear();

@@ -1,7 +1,7 @@
 //! The writer's state of each group: bounds, terms, and the latest record.
 //!
-//! Separate from the shared index because it is ahead of it: this state changes when a record is
-//! staged, the index when the record is in its file and readable.
+//! This state is separate from the index that readers share, because it runs ahead: it changes when
+//! a record is staged, the index only when the record is in its file and readable.
 
 use std::collections::VecDeque;
 
@@ -10,15 +10,15 @@ use std::collections::VecDeque;
 pub(in crate::journal) struct GroupHead {
     /// Index and term up to which the log was compacted.
     pub base: (u64, u64),
-    /// Last index; the base's when the log is empty.
+    /// Index of the last entry; the base index when the log is empty.
     pub last: u64,
     /// (index, term) of the first entry of each run of equal terms above the base.
     pub term_starts: VecDeque<(u64, u64)>,
-    /// Sequence of the group's latest record.
+    /// Sequence number of the group's latest record.
     pub previous: u64,
     /// The group is marked as suspect.
     pub suspect: bool,
-    /// It is marked because it has lost content.
+    /// The group is marked as having certainly lost data.
     pub is_lost: bool,
 }
 
@@ -51,7 +51,8 @@ impl GroupHead {
         }
     }
 
-    /// Raises the base. True if the log does not continue from it and was emptied.
+    /// Compacts the log up to `index`. Returns true if the log has no entry with this index and
+    /// term, and was therefore emptied.
     pub(in crate::journal) fn compact(&mut self, index: u64, term: u64) -> bool {
         debug_assert!(index > self.base.0);
         let reset = self.term_at(index) != Some(term);
@@ -59,7 +60,8 @@ impl GroupHead {
             self.term_starts.clear();
             self.last = index;
         } else {
-            // The run of equal terms with the first remaining entry now begins there.
+            // The run of equal terms that contains the first remaining entry now starts at that
+            // entry.
             let first_left = index + 1;
             let behind = self.term_starts.partition_point(|(start, _)| *start <= first_left);
             self.term_starts.drain(..behind.saturating_sub(1));

@@ -1,14 +1,14 @@
 //! Positions of live records: group -> log index -> position in a segment.
 //!
-//! Shared by the journal, which alone changes it, and its readers. Writing and recovery build it
-//! with the same operations, record by record.
+//! The index is shared between the journal, which alone changes it, and its readers. Writing and
+//! recovery build it with the same operations, record by record.
 //!
-//! `head` has the writer's own state of each group.
+//! `head` holds the writer's private state of each group.
 //!
 //! Invariants:
 //!
-//! * The runs of a group are sorted by index, do not overlap and lie above its base. While writing
-//!   they have no holes.
+//! * A group's runs (the live parts of its entry records) are sorted by index, do not overlap and
+//!   lie above the compacted prefix. Outside recovery they have no holes.
 //! * `LiveBytes` counts exactly the records that the groups hold, per segment.
 
 pub(in crate::journal) mod head;
@@ -28,13 +28,13 @@ pub(in crate::journal) struct Location {
     pub crc: u32,
 }
 
-/// A live record without entries.
+/// A live record that holds no log entries: group creation, hard state, base or suspect mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::journal) struct SingleRecord {
     pub location: Location,
-    /// Its order among the group's records; a copy has the order of its original.
+    /// Logical position among the group's records; a copy has the order of its original.
     pub order: u64,
-    /// Index of a base; otherwise 0.
+    /// For a base record, the index up to which the log is compacted; otherwise 0.
     pub first: u64,
     pub flags: u8,
     /// The payload is known to be damaged.
@@ -48,7 +48,7 @@ pub(in crate::journal) struct Run {
     pub order: u64,
     /// Index of the record's first entry, live or not.
     pub record_first: u64,
-    /// Entries of the record, live or not.
+    /// Number of entries in the record, live or not.
     pub record_count: u16,
     /// First live index.
     pub first: u64,
@@ -59,7 +59,7 @@ pub(in crate::journal) struct Run {
 }
 
 impl Run {
-    /// Live bytes of the record: the share of its live entries.
+    /// Live bytes of the record, estimated from the fraction of its entries that are live.
     pub(in crate::journal) fn live_bytes(&self) -> u64 {
         let live = self.last - self.first + 1;
         u64::from(self.location.length) * live / u64::from(self.record_count)
@@ -159,7 +159,7 @@ pub(in crate::journal) struct GroupLog {
     /// Number of leading runs that compaction dropped but that are still in `runs`: removing them
     /// one by one from the front of a vector would move all others each time.
     dropped: usize,
-    /// The log is compacted up to here.
+    /// Index up to which the log is compacted.
     base: u64,
 }
 
@@ -174,7 +174,7 @@ impl GroupLog {
         self.base
     }
 
-    /// Last index of the log; the base when it is empty.
+    /// Last index of the log; the base index when the log is empty.
     pub(in crate::journal) fn last(&self) -> u64 {
         self.runs().last().map_or(self.base, |run| run.last)
     }
@@ -211,14 +211,14 @@ impl GroupLog {
         }
     }
 
-    /// Adds entries after all others.
+    /// Appends a run of entries at the end of the log.
     pub(in crate::journal) fn push(&mut self, run: Run, space: &mut LiveBytes) {
         debug_assert!(run.first > self.last());
         space.add_run(&run);
         self.runs.push(run);
     }
 
-    /// Inserts entries, replacing all others at their indexes.
+    /// Inserts a run of entries, replacing existing entries at the same indexes.
     pub(in crate::journal) fn lay(&mut self, run: Run, space: &mut LiveBytes) {
         if run.first > self.last() {
             return self.push(run, space);
@@ -245,7 +245,7 @@ impl GroupLog {
         self.runs.splice(from..to, replacement);
     }
 
-    /// Drops entries up to `index`, which becomes the base if it is above it.
+    /// Drops entries up to `index`, and raises the base to `index` if it is lower.
     pub(in crate::journal) fn compact(&mut self, index: u64, space: &mut LiveBytes) {
         self.base = self.base.max(index);
         while let Some(run) = self.runs.get(self.dropped).copied() {
@@ -285,14 +285,14 @@ impl GroupLog {
         }
     }
 
-    /// Marks a single record as damaged.
+    /// Marks the live record of kind `single` as damaged.
     pub(in crate::journal) fn lose_single(&mut self, single: SingleKind, space: &mut LiveBytes) {
         if let Some(item) = self.singles[single as usize] {
             self.set_single(single, Some(SingleRecord { lost: true, ..item }), space);
         }
     }
 
-    /// Drops everything.
+    /// Drops all records of the group and subtracts them from `space`.
     pub(in crate::journal) fn remove(mut self, space: &mut LiveBytes) {
         self.clear(space);
         for single in SingleKind::ALL {

@@ -1,11 +1,11 @@
 //! Detects unreadable blocks that may belong to the end of the log.
 //!
-//! An unreadable block is damage like any other if a later batch proves that data existed there. At
-//! the end of the log there is no such proof: acknowledged entries and votes would seem never to
-//! have been written.
+//! An unreadable block counts as ordinary corruption if a later batch proves that data existed
+//! there. At the end of the log there is no such proof: acknowledged entries and votes would seem
+//! never to have been written.
 //!
-//! What is absent: the reaction. `recovery` refuses to open the journal, unless the options accept
-//! the loss.
+//! What is absent: the handling of an unreadable end. `recovery` refuses to open the journal,
+//! unless the options accept the loss.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +16,15 @@ use crate::journal::format::batch::Header;
 /// Unreadable blocks of all segments.
 #[derive(Default)]
 pub(super) struct Unread {
-    /// Offsets by segment.
+    /// Offsets of the unreadable blocks, by segment number.
     blocks: BTreeMap<u64, Vec<u64>>,
-    /// Batches that contain some of them.
+    /// Headers of the batches that contain an unreadable block.
     batches: Vec<Header>,
 }
 
 impl Unread {
-    /// Adds the unreadable `blocks` of segment `number`, whose other content is `found`.
+    /// Records the unreadable `blocks` of segment `number`. `found` is the result of scanning that
+    /// segment.
     pub(super) fn note(&mut self, number: u64, blocks: Vec<u64>, found: &ScannedSegment) {
         if blocks.is_empty() {
             return;
@@ -37,16 +38,18 @@ impl Unread {
         self.blocks.insert(number, blocks);
     }
 
-    /// True if everything was readable.
+    /// True if all blocks were readable.
     pub(super) fn is_empty(&self) -> bool {
         self.blocks.is_empty()
     }
 
-    /// Segment and offset of an unreadable block after the end of the log that may belong to it.
+    /// Returns segment and offset of an unreadable block that lies after the selected end of the
+    /// log and may be part of the log.
     pub(super) fn hides_end(&self, selected: &Selected) -> Option<(u64, u64)> {
         let cut = self.batches.iter().find(|header| header.sequence > selected.last_batch);
         let cut = cut.map(|header| (header.segment, u64::from(header.offset)));
-        // The next batch begins at the end of the last one, or at the beginning of a later segment.
+        // The next batch would begin at the end of the last batch, or at offset 0 of a later
+        // segment.
         let (last, end) = selected
             .reached
             .map_or((0, 0), |header| (header.segment, u64::from(header.offset + header.length)));

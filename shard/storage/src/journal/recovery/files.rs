@@ -1,4 +1,4 @@
-//! The segment files of a journal that is opened.
+//! Opens and scans the segment files during recovery.
 
 use std::collections::BTreeMap;
 use std::path::Path;

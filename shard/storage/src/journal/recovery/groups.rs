@@ -10,8 +10,9 @@ use crate::GroupId;
 use crate::journal::index::head::GroupHead;
 use crate::journal::index::{JournalIndex, Location};
 
-/// Replays all groups. Returns those that have lost content without a record of it, and those that are suspect
-/// only by a mark that can be lifted, both in ascending order.
+/// Replays all groups. Returns two lists in ascending order: the groups that have lost data and are
+/// not yet marked for it, and the groups that are suspect only because of a mark that an operator
+/// may clear.
 pub(super) fn replay_all(
     selected: &mut Selected,
     shared: &mut JournalIndex,
@@ -54,7 +55,8 @@ pub(super) fn replay_all(
     (newly_lost, marked)
 }
 
-/// Groups the records of the log, and collects lost ones by sequence.
+/// Sorts the records of the log by group, and collects the damaged records in `lost`, by sequence
+/// number.
 fn records_by_group(
     selected: &mut Selected,
     lost: &mut BTreeMap<u64, Corruption>,

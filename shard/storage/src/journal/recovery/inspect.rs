@@ -1,4 +1,5 @@
-//! Inspects a journal without changing it: the result of a recovery, and the location of damage.
+//! Inspects a journal without changing it: reports what recovery would return, and where there is
+//! damage.
 //!
 //! Opens files read-only; the journal must not be in use.
 
@@ -24,15 +25,15 @@ pub struct Inspection {
     pub groups: BTreeMap<GroupId, InspectedGroup>,
     /// Torn and corrupt places, in log order.
     pub places: Vec<Place>,
-    /// Highest batch that is proven to have been synced.
+    /// Sequence number of the highest batch that is proven to have been synced.
     pub synced_through: u64,
-    /// Last batch of the log.
+    /// Sequence number of the last batch of the log.
     pub last_batch: u64,
 }
 
 impl Inspection {
-    /// True if durable content is lost or a group is suspect. A torn tail does not count: every
-    /// crash may leave one, and nothing in it was ever acknowledged.
+    /// True if durable data is lost or a group is suspect. A torn tail does not count: every crash
+    /// may leave one, and nothing in it was ever acknowledged.
     pub fn is_damaged(&self) -> bool {
         self.places.iter().any(|place| place.kind == PlaceKind::Corrupt)
             || self.segments.iter().any(|segment| segment.other_version.is_some())
@@ -40,40 +41,41 @@ impl Inspection {
     }
 }
 
-/// A segment file.
+/// A segment file, as found by an inspection.
 #[derive(Clone, Debug, Default)]
 pub struct InspectedSegment {
-    /// Its number.
+    /// Number of the segment.
     pub number: u64,
     /// Length of the file.
     pub bytes: u64,
-    /// Its batches, in order.
+    /// Batches in the segment, in order.
     pub batches: Vec<InspectedBatch>,
-    /// Another version of the format. The content is not inspected.
+    /// The segment's format version, if this program does not support it. The content is then not
+    /// inspected.
     pub other_version: Option<u16>,
 }
 
-/// A batch.
+/// A batch, as found by an inspection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InspectedBatch {
-    /// Its sequence.
+    /// Sequence number of the batch.
     pub sequence: u64,
-    /// Offset in its segment.
+    /// Offset of the batch in its segment.
     pub offset: u64,
     /// Length, including padding.
     pub bytes: u64,
     /// Number of records; 0 = a marker.
     pub records: u64,
-    /// All of its content is intact.
+    /// True if the whole batch is intact.
     pub is_whole: bool,
 }
 
-/// A group.
+/// A group, as found by an inspection.
 #[derive(Clone, Debug, Default)]
 pub struct InspectedGroup {
     /// The group as recovery would return it.
     pub recovered: RecoveredGroup,
-    /// Bytes of its live records.
+    /// Bytes of the group's live records.
     pub live_bytes: u64,
 }
 
@@ -82,7 +84,7 @@ pub struct InspectedGroup {
 pub enum PlaceKind {
     /// Written, but never reported durable: recovery truncates it.
     Torn,
-    /// Was durable, and is damaged.
+    /// The data was durable and is now damaged.
     Corrupt,
 }
 
@@ -91,7 +93,7 @@ pub enum PlaceKind {
 pub struct Place {
     /// Kind of the damage.
     pub kind: PlaceKind,
-    /// Sequence of the batch.
+    /// Sequence number of the batch.
     pub batch: u64,
     /// Segment and offset of the batch, if any part of it was found.
     pub at: Option<(u64, u64)>,

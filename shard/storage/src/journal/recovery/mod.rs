@@ -11,8 +11,8 @@
 //! | `room` | finds space on a full disk |
 //! | `inspect` | runs the same steps for diagnostics, without writing |
 //!
-//! This file combines them and then writes: kept batches without proof of a sync are rewritten, and
-//! the first batch of this boot invalidates the torn tail.
+//! This file combines these steps and then writes: batches that are kept but not proven to be
+//! synced are rewritten, and the first batch of the new boot invalidates the torn tail.
 //!
 //! Damage is an error only where it may hide the end of the log. No input may cause a panic.
 
@@ -84,7 +84,7 @@ impl Journal {
     }
 }
 
-/// `is_scarce`: make do with whatever space there is.
+/// One attempt to open the journal. `is_scarce`: the disk is full, so start with a shorter segment.
 fn open_once(
     fs: Arc<dyn FileSystem>,
     dir: PathBuf,
@@ -171,9 +171,11 @@ fn open_once(
         journal.stage_lifted(group);
     }
     journal.write_boot_batch()?;
-    // An abandoned start leaves a whole segment for a few bytes, and may be repeated for days.
+    // Truncate nearly empty segments. Each aborted start leaves a whole segment with a few bytes in
+    // it, and a restart loop may run for days.
     journal.segments.cut_sealed(&ends);
-    // Not earlier: a deleted segment may have contained the proof of a sync.
+    // Delete unused segments only after the boot batch is durable: one of them may hold the proof
+    // that a batch was synced.
     for number in files.keys() {
         if !sealed.iter().any(|segment| segment.number == *number) {
             let path = dir.join(segment_name(*number));
@@ -183,9 +185,9 @@ fn open_once(
     Ok((journal, recovery))
 }
 
-/// Rewrites and syncs kept batches without proof of a sync. After `kill -9` they may have been read
-/// from pages that never reached the disk, and a sync alone has no effect on pages whose write the
-/// kernel gave up.
+/// Rewrites and syncs the kept batches that are not proven to be synced. After `kill -9` they may
+/// have been read from cached pages that never reached the disk, and an fsync alone has no effect
+/// on pages whose writeback has failed.
 fn rewrite_unproven(dir: &Path, files: &Files, selected: &Selected) -> Result<(), JournalError> {
     let mut touched: BTreeMap<u64, Arc<dyn File>> = BTreeMap::new();
     for batch in &selected.kept {
@@ -215,7 +217,8 @@ fn rewrite_unproven(dir: &Path, files: &Files, selected: &Selected) -> Result<()
     Ok(())
 }
 
-/// Rewrites both ends of a whole batch, in case one is damaged.
+/// Encodes header, footer and both directories of an intact batch into `bytes` again, in case one
+/// copy is damaged.
 fn repair_ends(batch: &ScannedBatch, bytes: &mut [u8]) {
     let mut header: Header = batch.header;
     let mut directory = Vec::with_capacity(header.directory_bytes());
@@ -229,11 +232,12 @@ fn repair_ends(batch: &ScannedBatch, bytes: &mut [u8]) {
     debug_assert_eq!(header.crc, batch.header.crc);
 }
 
-/// Notes that an operator has accepted the loss of the journal's end in `segment`. Returns the groups that are suspect
-/// for it: all.
+/// Records that an operator has accepted the loss of the journal's end in `segment`. Marks all
+/// groups as suspect and returns them.
 fn lose_end(recovery: &mut Recovery, segment: u64, batch: u64) -> Vec<GroupId> {
     suspect_all(recovery);
-    // A group that began there seems never to have existed, and must not begin again.
+    // Report harmful corruption: a group that was created in the lost part seems never to have
+    // existed, and must not be created anew.
     let segment = Some(segment);
     recovery.corrupt.push(Corruption { segment, batch, group: None, harmful: true });
     recovery.groups.keys().copied().collect()
@@ -245,7 +249,7 @@ fn suspect_all(recovery: &mut Recovery) {
     recovery.groups.values_mut().for_each(|recovered| recovered.suspect = true);
 }
 
-/// End of the last batch in each segment.
+/// End offset of the last kept batch in each segment.
 fn ends_of(selected: &Selected) -> BTreeMap<u64, u64> {
     let mut ends = BTreeMap::new();
     for header in selected.kept.iter().map(|batch| &batch.header) {
@@ -255,11 +259,12 @@ fn ends_of(selected: &Selected) -> BTreeMap<u64, u64> {
     ends
 }
 
-/// Segments with batches of the log.
+/// Returns the segments that hold batches of the log.
 fn sealed_segments(files: &Files, selected: &Selected) -> Vec<Segment> {
     let mut sealed: VecDeque<Segment> = VecDeque::new();
     for header in selected.kept.iter().map(|batch| &batch.header) {
-        // Usually the previous one; only forged numbers refer to an earlier one.
+        // Search from the back: a batch is usually in the same segment as the batch before it. Only
+        // forged numbers refer to an earlier segment.
         if sealed.iter().rev().any(|segment| segment.number == header.segment) {
             continue;
         }

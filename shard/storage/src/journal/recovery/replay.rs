@@ -1,4 +1,5 @@
-//! Rebuilds a group from its records, by order instead of position.
+//! Rebuilds a group from its records, applied by their `order` field instead of their position on
+//! disk.
 //!
 //! Pure: takes records; returns the group's state, its index and the lost records that were live.
 
@@ -13,29 +14,29 @@ use crate::journal::format::batch::{
 use crate::journal::index::head::GroupHead;
 use crate::journal::index::{GroupLog, LiveBytes, Location, Run, SingleKind, SingleRecord};
 
-/// A record with its position.
+/// A record with its sequence number and its location on disk.
 pub(super) struct PlacedRecord {
     pub sequence: u64,
     pub location: Location,
     pub record: ScannedRecord,
 }
 
-/// An existing group.
+/// A group that exists after replay.
 pub(super) struct ReplayedGroup {
     pub recovered: RecoveredGroup,
     pub head: GroupHead,
     pub log: GroupLog,
-    /// The group has lost content, and has no record of that yet.
+    /// The group has lost data, and no record marks it for that yet.
     pub newly_lost: bool,
-    /// The group is suspect only by a mark that can be lifted.
+    /// The group is suspect only because of a mark that an operator may clear.
     pub only_marked: bool,
-    /// Sequences of lost records that the group needed.
+    /// Sequence numbers of the lost records that the group needed.
     pub missed: Vec<u64>,
 }
 
-/// Replays one group's records, in order of their sequences; at least one.
+/// Replays one group's `records`, which must be sorted by sequence number and not empty.
 ///
-/// `None` = the group was removed. `oldest_record`: earlier records were freed.
+/// Returns `None` if the group was removed. Records before `oldest_record` were freed.
 pub(super) fn replay(
     records: &[PlacedRecord],
     gaps: &[Gap],
@@ -55,11 +56,13 @@ pub(super) fn replay(
             begins || entry.order > birth.max(death)
         })
         .collect();
-    // Records after a death belong to a later life of the group, even if its birth is lost.
+    // Records after a `Death` record belong to a re-created group, even if its `Birth` record is
+    // lost.
     if death > birth && counting.is_empty() {
         return None;
     }
-    // Copies have the order of their original and follow it. Prefer intact ones.
+    // Copies have the same order as their original and follow it. Sort intact records last, so that
+    // they win.
     counting
         .sort_by_key(|placed| (placed.record.entry.order, placed.record.intact, placed.sequence));
 
@@ -82,7 +85,8 @@ fn order(placed: &PlacedRecord) -> u64 {
     placed.record.entry.order
 }
 
-/// True if the chain of records does not prove that none is missing since the group was created.
+/// True if the `previous` links of the group's records do not prove that no record is missing since
+/// the group was created.
 fn is_chain_broken(records: &[PlacedRecord], gaps: &[Gap], oldest_record: u64) -> bool {
     let mut broken = false;
     let mut before: Option<&PlacedRecord> = None;
@@ -106,9 +110,9 @@ fn is_chain_broken(records: &[PlacedRecord], gaps: &[Gap], oldest_record: u64) -
 
 struct Replay<'a> {
     log: GroupLog,
-    /// The latest record of each single kind.
+    /// The latest record of each `SingleKind`.
     singles: [Option<&'a PlacedRecord>; 4],
-    /// Lost records of entries, live or not.
+    /// Damaged records of entries, live or not.
     lost: Vec<&'a PlacedRecord>,
     space: &'a mut LiveBytes,
 }
@@ -158,12 +162,13 @@ impl<'a> Replay<'a> {
                 self.lost.push(placed);
             }
         }
-        // Copies of the same order must not restore entries that a base dropped.
+        // Copies must not restore entries that a base record has compacted away.
         let base = self.log.base();
         self.log.compact(base, self.space);
     }
 
-    /// Adds the latest record of each single kind to the log. Returns the sequences of lost ones.
+    /// Adds the latest record of each `SingleKind` to the log. Returns the sequence numbers of the
+    /// damaged ones.
     fn set_singles(&mut self) -> Vec<u64> {
         let mut missed = Vec::new();
         for single in SingleKind::ALL {
@@ -221,7 +226,7 @@ impl<'a> Replay<'a> {
                 base,
                 last: self.log.last(),
                 previous,
-                // The rest is set when its record is staged.
+                // Only marks that are already on disk. A new mark is set when its record is staged.
                 suspect: was_suspect,
                 is_lost: was_lost,
                 ..GroupHead::default()
@@ -248,7 +253,7 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// Adds the terms of the live entries.
+/// Fills in the group's `term_starts` from its live entries.
 pub(super) fn fill_terms(group: &mut ReplayedGroup, records: &[PlacedRecord]) {
     let terms: HashMap<(u64, u32), &Terms> =
         records.iter().map(|placed| (key(&placed.location), &placed.record.terms)).collect();

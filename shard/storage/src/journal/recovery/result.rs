@@ -1,4 +1,4 @@
-//! What opening a journal found.
+//! The result of recovering a journal.
 
 use std::collections::BTreeMap;
 
@@ -20,19 +20,21 @@ pub struct Recovery {
 /// A group, rebuilt from its records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveredGroup {
-    /// Content of its `Birth` record; empty if that is lost, and then the group is suspect.
+    /// Metadata from the group's `Birth` record. Empty if that record is lost; the group is then
+    /// suspect.
     pub birth: Bytes,
-    /// Latest state; `None` if none was written, or if it is lost and the group is suspect.
+    /// Latest hard state; `None` if none was written, or if it is lost and the group is suspect.
     pub state: Option<Bytes>,
     /// Index and term up to which the log was compacted; (0, 0) = not at all.
     pub base: (u64, u64),
-    /// Index of the last entry; the base's if there is none.
+    /// Index of the last entry; the base index if the log is empty.
     pub last_index: u64,
     /// (index, term) of the first entry of each run of equal terms above the base.
     pub term_starts: Vec<(u64, u64)>,
     /// Bytes of the entries above the base.
     pub log_bytes: u64,
-    /// The group lost content, now or earlier: it may not vote or acknowledge.
+    /// The group may have lost data, in this recovery or earlier: it must not vote or acknowledge
+    /// entries.
     pub suspect: bool,
 }
 
@@ -41,7 +43,7 @@ pub struct RecoveredGroup {
 pub struct Corruption {
     /// Number of the segment; `None` if the batch is missing altogether.
     pub segment: Option<u64>,
-    /// Sequence of the first damaged batch.
+    /// Sequence number of the first damaged batch.
     pub batch: u64,
     /// Group of the record, if a directory of the batch is intact.
     pub group: Option<GroupId>,

@@ -1,13 +1,13 @@
 //! Finds space for opening a journal on a full disk.
 //!
-//! A segment keeps its full length while it is in use, but is never written again after the boot
-//! that created it. The space behind its last batch is unused.
+//! A segment keeps its full length while it is in use, but is never written again once the journal
+//! has been reopened. The space after its last batch is unused.
 //!
 //! Invariants:
 //!
-//! * Space is released only where recovery could not find a batch. Torn batches count, too: each
+//! * Space is released only where recovery could not find a batch. Torn batches are kept, too: each
 //!   proves what was synced before it.
-//! * The reserve is released last: while it exists, no other program can take its space.
+//! * The reserve file is released last: while it exists, no other program can take its space.
 
 use std::path::Path;
 
@@ -17,12 +17,13 @@ use crate::journal::error::JournalError;
 use crate::journal::segments::file::segment_name;
 use crate::journal::segments::reserve::Reserve;
 
-/// With less than this, the next attempt would fail as well.
+/// If truncating segments frees less than this, the next attempt to open would fail as well, so the
+/// reserve is released too.
 const GAIN_MIN_BYTES: u64 = 64 << 10;
 
-/// Releases unused space of the closed journal in `dir`, for a start on a full disk: the unused
-/// ends of its segments or, if that yields almost nothing, its reserve. Does nothing if there is no
-/// journal.
+/// Releases unused space of the closed journal in `dir`, so that a node can start on a full disk:
+/// truncates the unused ends of the segments and, if that frees almost nothing, deletes the reserve
+/// file. Does nothing if there is no journal.
 ///
 /// # Errors
 ///
@@ -34,7 +35,7 @@ pub fn make_room(fs: &dyn FileSystem, dir: &Path) -> Result<(), JournalError> {
     };
     let (files, scanned, unread) = scan_all(fs, dir)?;
     let mut gained = 0;
-    // An unreadable block may be a batch.
+    // Truncate nothing if a block is unreadable: it may hold a batch.
     if unread.is_empty() {
         for ((number, file), segment) in files.iter().zip(&scanned) {
             let failed =
@@ -50,7 +51,7 @@ pub fn make_room(fs: &dyn FileSystem, dir: &Path) -> Result<(), JournalError> {
     }
     let releases_reserve = gained < GAIN_MIN_BYTES;
     if releases_reserve {
-        // This deletes a reserve of any other size.
+        // Asking for a reserve of size 0 deletes the existing reserve file.
         Reserve::find(fs, dir, 0)?;
     }
     tracing::warn!(

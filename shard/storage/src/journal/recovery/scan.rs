@@ -14,7 +14,7 @@ use crate::journal::format::batch::{
 use crate::journal::format::record::{is_well_formed, term_starts};
 use crate::journal::options::BLOCK_BYTES;
 
-/// A record, according to its directory.
+/// A record that the scan found in the directory of its batch.
 pub(super) struct ScannedRecord {
     pub entry: DirectoryEntry,
     /// The payload matches its CRC.
@@ -37,18 +37,18 @@ impl Terms {
         Terms { first: starts.first().copied(), later: starts.iter().skip(1).copied().collect() }
     }
 
-    /// All starts, ascending.
+    /// Yields (index, term) of the first entry of each run of equal terms, in ascending order.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, u64)> + '_ {
         self.first.iter().chain(&self.later).copied()
     }
 }
 
-/// A batch with at least one intact end.
+/// A batch whose header or footer is intact.
 pub(super) struct ScannedBatch {
     pub header: Header,
     /// `None` if both directories are lost.
     pub records: Option<Vec<ScannedRecord>>,
-    /// One of the two ends is damaged, but the other is intact.
+    /// The header, the footer or a copy of the directory is damaged.
     pub end_damaged: bool,
 }
 
@@ -62,22 +62,23 @@ impl ScannedBatch {
 /// Batches of a segment, by offset.
 pub(super) struct ScannedSegment {
     pub batches: Vec<ScannedBatch>,
-    /// The batch at offset 0 has another format version.
+    /// Format version of the batch at offset 0, if this program does not support it.
     pub other_version: Option<u16>,
 }
 
-/// Attempts to read an unreadable block.
+/// Number of attempts to read a block before it counts as unreadable.
 const READ_ATTEMPTS: u32 = 3;
 
-/// Reads a whole file into `content`. Returns the offsets of unreadable blocks, which are zeros there: they count
-/// as damage and affect only the groups in them.
+/// Reads a whole file into `content`. Returns the offsets of unreadable blocks, which are zeroed in
+/// `content`: they count as damage and affect only the groups with records in them.
 ///
-/// `content` serves one file after the other: getting new memory from the system for each takes several times as
-/// long as checking its bytes.
+/// The caller reuses `content` for all files: allocating new memory for each file takes several
+/// times as long as checking its bytes.
 pub(super) fn read_whole(file: &dyn File, content: &mut Vec<u8>) -> io::Result<Vec<u64>> {
     let length = usize::try_from(file.len()?).map_err(|_| io::ErrorKind::FileTooLarge)?;
     if content.len() < length {
-        // Unlike `resize`, this writes no zeros, which takes a third of a second for a segment without optimization.
+        // Unlike `resize`, `vec!` does not write the zeros, which takes a third of a second per
+        // segment in an unoptimized build.
         *content = vec![0; length];
     }
     content.truncate(length);
@@ -89,7 +90,8 @@ pub(super) fn read_whole(file: &dyn File, content: &mut Vec<u8>) -> io::Result<V
             for (at, block) in content.chunks_mut(BLOCK_BYTES).enumerate() {
                 let offset = (at * BLOCK_BYTES) as u64;
                 let read = (0..READ_ATTEMPTS).find_map(|_| file.read_at(block, offset).ok());
-                // What the file before had there must not seem to belong to this one.
+                // Clear what the previous file left in the buffer, so that it is not taken for data
+                // of this file.
                 block[read.unwrap_or(0)..].fill(0);
                 if read.is_none() {
                     unread.push(offset);
@@ -105,7 +107,7 @@ pub(super) fn scan(number: u64, content: &[u8]) -> ScannedSegment {
     let mut segment = ScannedSegment { batches: Vec::new(), other_version: None };
     let mut found: Vec<(Header, bool)> = Vec::new();
     let mut at = 0;
-    // End of the last batch found: a footer must not refer to anything before it.
+    // End of the last batch found: the batch of a footer must not begin before this offset.
     let mut free_from = 0;
     while at + BLOCK_BYTES <= content.len() {
         match Header::find(content, at, End::Head, number) {
@@ -136,11 +138,11 @@ pub(super) fn scan(number: u64, content: &[u8]) -> ScannedSegment {
     segment
 }
 
-/// The nonce that all batches of a segment must share: that of the first one, else the most
-/// frequent.
+/// Returns the boot nonce that all batches of a segment must share: the nonce of the batch at
+/// offset 0, or if that batch is lost, the most frequent nonce.
 ///
-/// Block-aligned user data could look like a batch and survive in a recycled file. Its header must
-/// not count as part of the log.
+/// Block-aligned user data could look like a batch and survive in a recycled file. The nonce keeps
+/// such data out of the log.
 fn boot_nonce(found: &[(Header, bool)]) -> Option<u64> {
     if let Some((header, _)) = found.first()
         && header.offset == 0

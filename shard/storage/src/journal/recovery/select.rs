@@ -1,5 +1,6 @@
-//! Chooses the batches of the log: their boots, the beginning of the log, corruption, and the torn
-//! tail. `docs/internals/formats/journal.md` states the rules.
+//! Selects the batches that form the log: determines the boot (opening of the journal) that each
+//! belongs to, the beginning of the log, corruption, and the torn tail.
+//! `docs/internals/formats/journal.md` states the rules.
 //!
 //! Pure: works on the results of the scan.
 
@@ -10,29 +11,29 @@ use flotilla_mutation::{Mutation, planted};
 use super::scan::{ScannedBatch, ScannedSegment};
 use crate::journal::format::batch::Header;
 
-/// Missing record sequences `from..to`.
+/// A range `from..to` of missing record sequence numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Gap {
     pub from: u64,
     pub to: u64,
     /// First missing or unreadable batch.
     pub batch: u64,
-    /// Segment of that batch, if one of its headers is intact.
+    /// Segment of the first missing or unreadable batch, if its header or footer is intact.
     pub segment: Option<u64>,
 }
 
-/// The log.
+/// The log that recovery has selected from the scanned batches.
 #[derive(Default)]
 pub(super) struct Selected {
     /// Batches of the log, in order. Some at or below `synced_through` may be damaged.
     pub kept: Vec<ScannedBatch>,
-    /// Records that are missing without a trace.
+    /// Ranges of missing records whose groups are unknown.
     pub gaps: Vec<Gap>,
     /// Highest batch that is proven to have been synced.
     pub synced_through: u64,
     /// Last batch of the log, kept or lost.
     pub last_batch: u64,
-    /// The last batch before an unfinished round was truncated.
+    /// Header of the last batch that was kept, as it was before an unfinished round was truncated.
     pub reached: Option<Header>,
     /// CRC of the last batch; 0 = unknown.
     pub last_crc: u32,
@@ -40,13 +41,13 @@ pub(super) struct Selected {
     pub torn_bytes: u64,
     pub oldest_segment: u64,
     pub oldest_record: u64,
-    /// Higher than every batch sequence found.
+    /// Higher than every batch sequence number found.
     pub next_batch: u64,
-    /// Higher than every record sequence found.
+    /// Higher than every record sequence number found.
     pub next_record: u64,
 }
 
-/// Range of sequences that belong to one boot.
+/// Range of batch sequence numbers that belong to one boot (one opening of the journal).
 struct BootRange {
     nonce: u64,
     first: u64,
@@ -72,8 +73,8 @@ pub(super) fn select(segments: Vec<ScannedSegment>) -> Selected {
     }
     selected.synced_through =
         owned.values().map(|batch| batch.header.synced_through).max().unwrap_or(0);
-    // Segments are freed only after the announcing batch is durable, so a torn batch announces
-    // nothing.
+    // Segments are freed only after the batch that announces the new oldest segment is durable, so
+    // the announcement of a torn batch is ignored.
     let counts = |batch: &&ScannedBatch| {
         batch.header.sequence <= selected.synced_through || batch.is_whole()
     };
@@ -97,7 +98,7 @@ pub(super) fn select(segments: Vec<ScannedSegment>) -> Selected {
         selected,
         is_cut: false,
     };
-    // Batches of older boots are still needed, but none were found.
+    // The log begins in a boot that is older than any boot found: those batches are lost.
     if boots.last().is_some_and(|oldest| newest.oldest_batch < oldest.first) {
         walk.lose(newest.oldest_batch, None);
     }
@@ -138,10 +139,10 @@ fn boot_ranges(segments: &[ScannedSegment]) -> Vec<BootRange> {
     ranges
 }
 
-/// Iterates over the expected sequences.
+/// Walks the expected batch sequence numbers in order, to find gaps and the end of the log.
 struct Walk {
     selected: Selected,
-    /// Expected sequence of the next record.
+    /// Expected sequence number of the next record.
     next_record: u64,
     /// A gap whose end is not known yet.
     open_gap: Option<Gap>,

@@ -1,4 +1,4 @@
-//! A segment file: its name, its creation, and the errors of its disk.
+//! A segment file: its name, its creation, and the mapping of disk errors.
 
 use std::io;
 use std::path::Path;
@@ -30,9 +30,9 @@ pub(in crate::journal) struct Segment {
     pub number: u64,
     pub file: Arc<dyn File>,
     pub bytes: u64,
-    /// Sequence of its first batch; no meaning while it is empty.
+    /// Sequence number of the segment's first batch; meaningless while the segment is empty.
     pub first_batch: u64,
-    /// Sequence of its first record; no meaning while it is empty.
+    /// Sequence number of the segment's first record; meaningless while the segment is empty.
     pub first_record: u64,
 }
 
@@ -47,12 +47,14 @@ pub(in crate::journal) fn create(
     let failed = |operation, error: &io::Error| full_or_io(operation, dir, &path, bytes, error);
     let file = fs.create(&path).map_err(|error| failed("creation", &error))?;
     if let Err(error) = file.allocate(bytes) {
-        // Without its space the file would only be in the way of the next attempt.
+        // Remove the file: without its space it is useless, and it would make the next attempt to
+        // create it fail.
         let _ = fs.remove(&path);
         return Err(failed("reservation", &error));
     }
     if let Err(error) = file.sync_data() {
-        // The file contains nothing durable, so it may be deleted without space for it.
+        // The file contains nothing durable, so it is safe to delete if the sync fails for lack of
+        // space.
         let _ = fs.remove(&path);
         return Err(failed("sync", &error));
     }

@@ -1,5 +1,5 @@
-//! The first segment after a start. A journal never continues in a segment of an earlier boot, so
-//! opening needs space.
+//! The first segment after the journal is opened. A journal never appends to a segment of an
+//! earlier boot, so opening needs disk space.
 //!
 //! What is absent: finding space if there is neither free space nor a reserve (`recovery::room`).
 
@@ -21,7 +21,7 @@ pub(in crate::journal) struct FirstSegment {
 }
 
 impl FirstSegment {
-    /// Creates it, from the reserve if the disk has no other space.
+    /// Creates the first segment, from the reserve file if the disk is full.
     pub(in crate::journal) fn create(
         fs: &dyn FileSystem,
         dir: &Path,
@@ -38,8 +38,9 @@ impl FirstSegment {
         }
     }
 
-    /// Creates a shorter one and leaves some free space, which copy-on-write file systems need for
-    /// each write. If that is not enough for the first write, the next start finds more.
+    /// Creates a shorter first segment and leaves some free space, which copy-on-write file systems
+    /// need for each write. If that space is not enough for the first write, the next start frees
+    /// more.
     pub(in crate::journal) fn create_short(
         fs: &dyn FileSystem,
         dir: &Path,

@@ -1,10 +1,12 @@
-//! Segment files: the active one, older ones, the next one, and freed ones for reuse.
+//! The journal's segment files: the active segment, sealed segments, the preallocated next segment,
+//! and freed segments kept for reuse.
 //!
 //! Life cycle of a segment: *next* (allocated, durably named, empty) -> *active* -> *sealed* ->
-//! *retired* (no live records) -> *next* again under a new number, or deleted, once a synced batch
-//! has announced that it is free.
+//! *retired* (no live records) -> *next* again under a new number, or deleted. The last step waits
+//! until the header of a synced batch has *announced* that the segment is free.
 //!
-//! `file` is a single one; `reserve` keeps space for a full disk; `first` creates the first segment after a start.
+//! `file` handles a single segment file; `reserve` keeps space for a full disk; `first` creates the
+//! first segment after a start.
 //!
 //! What is absent: the content of the files.
 
@@ -23,29 +25,34 @@ use self::reserve::Reserve;
 use crate::fs::FileSystem;
 use crate::journal::{BLOCK_BYTES, JournalError, JournalOptions};
 
-/// A new file is filled with zeros this far ahead, in steps. Syncing blocks that were written
-/// before costs half as much as syncing allocated blocks that were not.
+/// A new segment is pre-filled with zeros ahead of the write position, in steps of this size.
+/// Syncing blocks that were written before costs half as much as syncing allocated blocks that were
+/// not.
 const FILL_BYTES: u64 = 1 << 20;
-/// Written again and again: small enough to stay in the processor's cache.
+/// Zeros for pre-filling segments. The buffer is written repeatedly, and is small enough to stay in
+/// the CPU cache.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
-/// Filling continues when less than this remains of the filled part.
+/// The next step of pre-filling runs when fewer zeroed bytes than this remain ahead of the write
+/// position.
 const FILL_BELOW_BYTES: u64 = 256 << 10;
 
-/// Filling starts only this many batches after one that is longer than the filled part: in front of
-/// such batches it would be wasted.
+/// After a batch longer than `FILL_BYTES`, pre-filling pauses for this many batches: such large
+/// batches would overwrite the zeros at once.
 const FILL_AFTER_BATCHES: u32 = 16;
-/// How much is being written.
+/// The journal's recent write rate, which decides how many spare segments it keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::journal) enum Pace {
-    /// Enough for all spare files.
+    /// A high write rate: keep all spare files.
     Busy,
-    /// Sparse segments are not worth their space, and one spare is enough to avoid filling new files.
+    /// A low write rate: sparse segments are not worth their space, and one spare is enough to
+    /// avoid pre-filling new files.
     Quiet,
-    /// Almost nothing: no spare is worth its space.
+    /// Almost no writes: keep no spare.
     Idle,
 }
 
-/// A sealed segment counts as hardly used if at most one part in this many is written.
+/// When the journal is opened, a sealed segment is truncated if at most 1/`BEGUN_SHARE` of it is
+/// written.
 const BEGUN_SHARE: u64 = 16;
 
 /// All files of a journal.
@@ -60,27 +67,28 @@ pub(in crate::journal) struct Segments {
     active: Segment,
     /// Position of the next batch in `active`.
     position: u64,
-    /// Batches since the last one that was longer than the part filled at a time.
+    /// Number of batches since the last batch longer than `FILL_BYTES`.
     since_large: u32,
-    /// `active` is written or filled up to here.
+    /// Offset up to which `active` is written or pre-filled with zeros.
     filled: u64,
-    /// The next segment, and up to where it is filled.
+    /// The next segment, and the offset up to which it is pre-filled.
     next: Option<(Segment, u64)>,
-    /// Freed segments, oldest first. Reusable once announced.
+    /// Freed segments, oldest first. Each is reusable once a synced batch has announced that it is
+    /// free.
     retired: VecDeque<Segment>,
     /// Segments written since the last sync.
     dirty: Vec<Segment>,
     pub(in crate::journal) reserve: Reserve,
-    /// The last new file found no space.
+    /// The last attempt to create a file found the disk full.
     starved: bool,
-    /// The last write found no space.
+    /// The last write found the disk full.
     refused: bool,
     pace: Pace,
 }
 
 impl Segments {
-    /// Takes over the segments that recovery kept, and continues in `first`, whose number is the
-    /// highest.
+    /// Takes over the `sealed` segments that recovery kept. Writing continues in `first`, which has
+    /// the highest number.
     pub(in crate::journal) fn start(
         fs: Arc<dyn FileSystem>,
         dir: &Path,
@@ -117,7 +125,7 @@ impl Segments {
         &self.active
     }
 
-    /// Position of the next batch.
+    /// Offset of the next batch in the active segment.
     pub(in crate::journal) fn position(&self) -> u64 {
         self.position
     }
@@ -137,12 +145,13 @@ impl Segments {
         self.segment_bytes - BLOCK_BYTES as u64
     }
 
-    /// Bytes left in the active segment for a marker.
+    /// Bytes left in the active segment, including the last block, which is reserved for a marker
+    /// batch.
     pub(in crate::journal) fn marker_room(&self) -> u64 {
         self.active.bytes - self.position
     }
 
-    /// True if the last attempt found no space on the disk.
+    /// True if the last file creation or write found the disk full.
     pub(in crate::journal) fn is_starved(&self) -> bool {
         self.starved || self.refused
     }
@@ -157,7 +166,7 @@ impl Segments {
         self.sealed.front().unwrap_or(&self.active)
     }
 
-    /// Segments that hold batches.
+    /// Number of segments that hold batches.
     pub(in crate::journal) fn count(&self) -> usize {
         self.sealed.len() + 1
     }
@@ -175,7 +184,7 @@ impl Segments {
             + self.reserve.bytes()
     }
 
-    /// Writes a whole batch of this length at the current position, in parts.
+    /// Writes a batch of `bytes` bytes, given as `parts`, at the current position.
     pub(in crate::journal) fn append<'batch>(
         &mut self,
         parts: impl Iterator<Item = &'batch [u8]>,
@@ -195,7 +204,8 @@ impl Segments {
             result
         });
         if let Err(error) = written.try_for_each(|result| result) {
-            // On copy-on-write file systems this can happen even in allocated space.
+            // On copy-on-write file systems a write can run out of space even within allocated
+            // blocks.
             return Err(self.refused("write", self.active.number, &error));
         }
         self.refused = false;
@@ -241,8 +251,8 @@ impl Segments {
         self.next.is_none() && (self.starved || self.position * 2 >= self.active.bytes)
     }
 
-    /// Allocates the next segment, unless it exists: from a retired file, a new file or, if
-    /// permitted, the reserve.
+    /// Allocates the next segment, unless it exists: from a retired file, as a new file or, if
+    /// `may_use_reserve`, from the reserve file.
     ///
     /// # Errors
     ///
@@ -265,7 +275,8 @@ impl Segments {
                 .map_err(|error| JournalError::io("recycling", from, &error))?;
             segment.number = number;
             self.next = Some((segment, self.segment_bytes));
-            // If there is no reserve to recreate, a next segment is all the space that is needed.
+            // Unless the reserve has to be recreated, having a next segment ends the disk-full
+            // state.
             self.starved &= !self.reserve.is_whole();
         } else {
             let (fs, dir, bytes) = (self.fs.as_ref(), self.dir.as_path(), self.segment_bytes);
@@ -282,12 +293,14 @@ impl Segments {
         Ok(())
     }
 
-    /// The `first_batch` of a retired segment is 0 once its end is announced.
+    /// True if a synced batch has announced that this retired segment is free. That is recorded as
+    /// `first_batch == 0`.
     fn is_announced(&self, segment: &Segment) -> bool {
         segment.first_batch == 0
     }
 
-    /// Gives all further segments this length. Prepared and spare files are too short then.
+    /// Raises the length of all future segments to `bytes`. Deletes the preallocated and spare
+    /// files, which are now too short.
     pub(in crate::journal) fn lengthen(&mut self, bytes: u64) -> Result<(), JournalError> {
         self.segment_bytes = bytes;
         if let Some((next, _)) = self.next.take() {
@@ -297,7 +310,8 @@ impl Segments {
         self.delete_spares(usize::MAX)
     }
 
-    /// Truncates sealed segments that were hardly used. `ends` has the end of their last batches.
+    /// Truncates sealed segments that were hardly used. `ends` has the end offset of each segment's
+    /// last batch.
     pub(in crate::journal) fn cut_sealed(&mut self, ends: &BTreeMap<u64, u64>) {
         for segment in &mut self.sealed {
             let Some(end) = ends.get(&segment.number) else { continue };
@@ -307,19 +321,21 @@ impl Segments {
         }
     }
 
-    /// Retires the oldest sealed segment; its file is reused once that is announced.
+    /// Retires the oldest sealed segment. Its file is reused once a synced batch has announced that
+    /// it is free.
     pub(in crate::journal) fn retire_oldest(&mut self) -> Option<Segment> {
         let segment = self.sealed.pop_front()?;
         self.retired.push_back(segment.clone());
         Some(segment)
     }
 
-    /// True if a retired segment is not announced yet.
+    /// True if a segment is retired, but no synced batch has announced yet that it is free.
     pub(in crate::journal) fn awaits_announcement(&self) -> bool {
         self.retired.iter().any(|segment| !self.is_announced(segment))
     }
 
-    /// Notes that a synced batch has announced that segments below `oldest` are free.
+    /// Records that a synced batch has announced that segments below `oldest` are free, and deletes
+    /// surplus spares.
     pub(in crate::journal) fn announced(&mut self, oldest: u64) -> Result<(), JournalError> {
         for segment in &mut self.retired {
             if segment.number < oldest {
@@ -327,13 +343,13 @@ impl Segments {
             }
         }
         let spares_max = if self.reserve.is_wanted() { self.spares_for_pace() } else { 0 };
-        // There is always a next segment, whether from a file or new.
+        // Always count the space of a next segment, whether it will be recycled or new.
         let beside = self.log_bytes() + self.reserve.bytes() + self.segment_bytes;
         let room = self.total_bytes_target.saturating_sub(beside) / self.segment_bytes;
         self.delete_spares(spares_max.min(usize::try_from(room).unwrap_or(usize::MAX)))
     }
 
-    /// Sets how much is written, and deletes the spares that this does not need.
+    /// Sets the write rate, and deletes the spare segments that are not needed at this rate.
     pub(in crate::journal) fn set_pace(&mut self, pace: Pace) -> Result<(), JournalError> {
         self.pace = pace;
         if pace == Pace::Busy { Ok(()) } else { self.delete_spares(self.spares_for_pace()) }
@@ -347,7 +363,8 @@ impl Segments {
         }
     }
 
-    /// True if little is written, and sealed segments take the space of a whole one.
+    /// True if the write rate is low, and the sealed segments together take at least the space of
+    /// one whole segment.
     pub(in crate::journal) fn should_shrink(&self) -> bool {
         self.pace != Pace::Busy && self.log_bytes() >= self.active.bytes + self.segment_bytes
     }
@@ -374,7 +391,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Fills and syncs the next part of a file that was never written before.
+    /// Pre-fills the next part of a new segment with zeros and syncs it, if that is due.
     pub(in crate::journal) fn fill_ahead(&mut self) -> Result<(), JournalError> {
         let is_far = self.filled >= self.position + FILL_BELOW_BYTES;
         if is_far || self.filled >= self.active.bytes || self.since_large < FILL_AFTER_BATCHES {
@@ -396,8 +413,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Creates the reserve, or deletes it and the spares, as configured. True if that succeeded or
-    /// nothing had to be done.
+    /// Creates the reserve file if one is wanted; otherwise deletes it and the spare segments.
+    /// Returns false if the disk has no space for the reserve.
     pub(in crate::journal) fn tend_reserve(&mut self) -> Result<bool, JournalError> {
         if !self.reserve.is_wanted() {
             self.reserve.give_up(self.fs.as_ref(), &self.dir)?;
@@ -422,11 +439,11 @@ impl Segments {
         }
     }
 
-    /// Deletes the reserve and the spares if there should be none, or if the last write found no
-    /// space.
+    /// Deletes the reserve file and the spare segments if no reserve is wanted, or if the last
+    /// write found the disk full.
     pub(in crate::journal) fn yield_reserve(&mut self) -> Result<(), JournalError> {
         if self.refused || !self.reserve.is_wanted() {
-            // Counts as full until there is a reserve again.
+            // The journal reports a full disk until the reserve is recreated.
             self.starved |= self.refused;
             self.reserve.give_up(self.fs.as_ref(), &self.dir)?;
             self.delete_spares(0)?;

@@ -1,7 +1,7 @@
-//! The reserve: a file that occupies space until the disk has none left.
+//! The reserve: a preallocated file that holds back space for the journal until the disk is full.
 //!
-//! It is renamed to become the next segment, so that no other program can take its space in
-//! between. Its bytes were never written, so they cannot be mistaken for a batch.
+//! The reserve is renamed to become the next segment, so that no other program can take its space
+//! in between. Its bytes were never written, so they cannot be mistaken for a batch.
 //!
 //! What is absent: the decision whether to keep a reserve, which is the caller's.
 
@@ -12,10 +12,10 @@ use super::file::{Segment, full_or_io, segment_name};
 use crate::fs::FileSystem;
 use crate::journal::error::JournalError;
 
-/// Name of the file in the journal's directory.
+/// Name of the reserve file in the journal's directory.
 const FILE: &str = "reserve";
 
-/// The reserve of a journal.
+/// The reserve file of a journal, which holds back space for a full disk.
 pub(in crate::journal) struct Reserve {
     /// Configured size; 0 = none.
     bytes_wanted: u64,
@@ -25,7 +25,8 @@ pub(in crate::journal) struct Reserve {
 }
 
 impl Reserve {
-    /// Finds the reserve of an earlier boot. One of another size is deleted.
+    /// Finds the reserve file left by an earlier run. A reserve of another size than `bytes_wanted`
+    /// is deleted.
     pub(in crate::journal) fn find(
         fs: &dyn FileSystem,
         dir: &Path,
@@ -48,7 +49,7 @@ impl Reserve {
         Ok(reserve)
     }
 
-    /// Current size.
+    /// Current size of the reserve file; 0 if there is none.
     pub(in crate::journal) fn bytes(&self) -> u64 {
         if self.is_whole { self.bytes_wanted } else { 0 }
     }
@@ -63,7 +64,7 @@ impl Reserve {
         self.is_wanted = wanted;
     }
 
-    /// True if there should be a reserve and is none, or the other way round.
+    /// True if the reserve file has to be created or deleted to match what is wanted.
     pub(in crate::journal) fn is_amiss(&self) -> bool {
         if self.is_wanted { !self.is_whole() } else { self.is_whole }
     }
@@ -93,8 +94,8 @@ impl Reserve {
         Ok(())
     }
 
-    /// Turns the reserve into a segment, and returns excess space to the disk. `full` is the
-    /// reason, and the error if there is no reserve.
+    /// Turns the reserve file into segment `number`, and returns excess space to the disk. `full`
+    /// is the error that made this necessary; it is returned if there is no reserve.
     pub(in crate::journal) fn take(
         &mut self,
         fs: &dyn FileSystem,

@@ -20,8 +20,8 @@ use crate::store::memtable::{Cell, MemtableData};
 use crate::store::metrics::StoreMetrics;
 use crate::store::shard::Frozen;
 
-/// A shard is rewritten if at least one in this many rows changes. In place a change costs 5 to 20
-/// µs, rewriting costs 1 to 1.7 µs for every row of the shard.
+/// A shard is rewritten if at least 1/`REWRITE_SHARE` of its rows change. In place a change costs 5
+/// to 20 µs; rewriting costs 1 to 1.7 µs for every row of the shard.
 pub(super) const REWRITE_SHARE: u64 = 6;
 
 /// The newest state of one key.
@@ -29,9 +29,9 @@ pub(super) type Change<'a> = (&'a [u8], &'a Cell);
 
 /// The changes that frozen memtables of one shard make in redb.
 pub(super) struct ShardChanges<'a> {
-    /// The record of the rows that the changes apply to. `None`: the shard has no rows.
+    /// The shard's record before the changes. `None`: the shard has no rows.
     pub(super) old: Option<&'a Arc<ShardState>>,
-    /// In key order, without keys that a range deletion hides.
+    /// The changed keys in key order, without keys that a range deletion hides.
     pub(super) changes: Vec<Change<'a>>,
     /// Ranges deleted from the old rows.
     pub(super) deleted: Vec<KeyRange>,
@@ -43,8 +43,8 @@ pub(super) struct ShardChanges<'a> {
 }
 
 impl<'a> ShardChanges<'a> {
-    /// Collects the changes of `memtables` (see [`visible_memtables`]), the last of which is that
-    /// of `newest`.
+    /// Collects the changes of `memtables` (see [`visible_memtables`]). `newest` is the frozen form
+    /// of the last of these memtables.
     pub(super) fn new(
         old: Option<&'a Arc<ShardState>>,
         newest: &'a Frozen,
@@ -77,8 +77,8 @@ impl<'a> ShardChanges<'a> {
         }
     }
 
-    /// True if a new table is cheaper than updating the old ones, or if some new rows lie in no
-    /// extent. `saves_space`: only the latter counts.
+    /// True if a new table is cheaper than updating the old tables, or if some new rows lie in no
+    /// extent. With `saves_space`, only the second reason counts.
     pub(super) fn must_rewrite(&self, saves_space: bool) -> bool {
         let old_rows = self.old.map_or(0, |state| state.rows);
         if !saves_space && self.changes.len() as u64 * REWRITE_SHARE >= old_rows {
@@ -98,8 +98,8 @@ impl<'a> ShardChanges<'a> {
     }
 }
 
-/// The memtables that are not hidden, oldest first, and whether the shard was emptied before them:
-/// older memtables and the rows in redb are hidden then.
+/// Returns the memtables that are still visible, oldest first, and whether the shard was cleared
+/// before them. Clearing hides all older memtables and the rows in redb.
 pub(super) fn visible_memtables<'a>(
     batch: &[&'a Frozen],
 ) -> (Vec<RwLockReadGuard<'a, MemtableData>>, bool) {
@@ -121,7 +121,8 @@ fn newest_changes<'a>(
         };
         changes.extend(memtable.newest().filter(|(key, _)| !hidden(key)));
     }
-    // Stable, and a merge of sorted runs: of equal keys the newest comes first.
+    // The sort is stable, so of equal keys the newest comes first. It only has to merge sorted
+    // runs.
     changes.sort_by_key(|(key, _)| *key);
     changes.dedup_by(|(later, _), (first, _)| later == first);
     let deleted = memtables.iter().flat_map(|memtable| memtable.tombstones().ranges()).collect();

@@ -1,9 +1,11 @@
-//! When the checkpoint thread compacts the file: in steps, whenever it has no other work.
+//! Schedules the compaction of the store's file: the checkpoint thread runs it in steps, whenever
+//! it has no other work.
 //!
-//! A request waits for one step at most, and the copy goes on afterwards. Each copy that has to be given up doubles
-//! the pause before the next.
+//! A request to the thread waits for one step at most, and the copying continues afterwards. Each
+//! abandoned copy doubles the delay before the next attempt.
 //!
-//! What is absent: the copy (`maintenance::compact`), and clocks: the caller waits.
+//! What is absent: the copying itself (`maintenance::compact`), and clocks: the caller does the
+//! waiting.
 
 use std::time::Duration;
 
@@ -11,20 +13,22 @@ use crate::store::file::RedbFile;
 use crate::store::maintenance::compact::Compacted;
 use crate::store::maintenance::oversized::FileSize;
 
-/// Time for which the file must stay oversized before the first step.
+/// Minimum time for which the file must stay oversized before a compaction begins.
 const DELAY_MIN: Duration = Duration::from_secs(2);
 const DELAY_MAX: Duration = Duration::from_secs(1024);
 
-/// The same after a compaction, so that a file whose content swings with each checkpoint is not copied each time.
+/// Time for which the file must stay oversized after a compaction before the next one begins, so
+/// that a file whose live size swings with each checkpoint is not copied each time.
 const DELAY_AFTER_COPY: Duration = Duration::from_secs(64);
 
-/// Interval of looking whether readers or imports have ended.
+/// Interval of polling whether the readers or imports that hold up a compaction have ended.
 const READERS_PAUSE: Duration = Duration::from_millis(250);
 
-/// What earlier attempts mean for the next.
+/// Backoff state of the file's compaction.
 pub(super) struct Compactions {
     delay: Duration,
-    /// The size that the last attempt left oversized, although it was not given up: another would do the same.
+    /// The file's size after the last attempt, if that attempt ran to its end and still left the
+    /// file oversized. Another attempt is pointless until the file wastes clearly more.
     settled: Option<FileSize>,
 }
 
@@ -49,8 +53,8 @@ impl Compactions {
             .filter(|size| self.settled.is_none_or(|settled| size.wastes_more_than(settled)))
     }
 
-    /// Returns the space of a replaced file without readers, and of a copy that should not go on. True if no new
-    /// copy may begin now.
+    /// Closes a replaced file that has no readers left, and discards a copy that should not
+    /// continue, to free their space. Returns true if no new copy may begin now.
     pub(super) fn release(&mut self, redb: &RedbFile) -> bool {
         self.settled.take_if(|_| redb.oversized().is_none());
         let Some(reason) = redb.compaction_obstacle() else { return redb.close_replaced() };
@@ -60,7 +64,7 @@ impl Compactions {
         true
     }
 
-    /// Makes the first or the next step of a compaction. `None` if there may be none now.
+    /// Runs the first or the next step of a compaction. Returns `None` if no step may run now.
     pub(super) fn step(&mut self, redb: &RedbFile, has_imports: bool) -> Option<Compacted> {
         if self.release(redb) || must_wait(redb, has_imports) {
             return None;
@@ -87,7 +91,8 @@ impl Compactions {
     }
 }
 
-/// An import has rows in the file that no record refers to yet, and pinned rows would keep the old file on the disk.
+/// True if compaction must pause: an import has rows in the file that no record refers to yet,
+/// pinned rows would keep the old file on the disk, or the store is shutting down.
 fn must_wait(redb: &RedbFile, has_imports: bool) -> bool {
     has_imports || redb.is_pinned() || redb.is_stopping()
 }

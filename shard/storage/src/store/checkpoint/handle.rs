@@ -1,6 +1,6 @@
 //! Starting, using and stopping the checkpoint thread.
 //!
-//! What is absent: its work (`worker`).
+//! What is absent: the thread's work (`worker`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -29,7 +29,7 @@ pub struct CheckpointHandle {
     next_import: Arc<AtomicU64>,
     merged_bytes: IntGauge,
     progress: CheckpointProgress,
-    /// Memtables were submitted that are not merged yet.
+    /// True while submitted memtables are not merged into redb yet.
     is_merging: Arc<AtomicBool>,
 }
 
@@ -38,7 +38,7 @@ impl CheckpointHandle {
     /// the order in which they were frozen. The queue is bounded by the two memtables that a shard
     /// may have frozen.
     ///
-    /// After a shutdown they are dropped: the journal still has their commands.
+    /// After a shutdown the memtables are dropped: the journal still has their commands.
     pub fn submit(&self, lane: usize, frozen: Vec<Frozen>) {
         self.is_merging.store(true, Ordering::Relaxed);
         if self.sender.send(WorkerMessage::Submit { lane, frozen }).is_err() {
@@ -47,14 +47,15 @@ impl CheckpointHandle {
     }
 
     /// Removes the shard of `group` with all its rows and returns at once;
-    /// [`CheckpointCompletion::removed`] reports to `lane` when that is durable. Until then no new
-    /// shard of the group may be created. A group that the store does not know is reported, too.
+    /// [`CheckpointCompletion::removed`] reports to `lane` when the removal is durable. Until then
+    /// no new shard of the group may be created. The report is also sent for a group that the store
+    /// does not have.
     ///
     /// Memtables submitted before may be dropped without a report, and imports of the group end
     /// with an error. Views that are still open keep reading the old rows, or return an error. Drop
-    /// them and the shard's handles soon: they keep its space in use.
+    /// these views and the shard's handles soon: they keep the shard's space in use.
     ///
-    /// While the disk fails this waits. After a shutdown it has no effect.
+    /// While the disk fails, the removal stays pending. After a shutdown the call has no effect.
     pub fn remove(&self, lane: usize, group: GroupId) {
         let next_import = self.next_import.load(Ordering::Relaxed);
         if self.sender.send(WorkerMessage::Remove { lane, group, next_import }).is_err() {
@@ -62,17 +63,18 @@ impl CheckpointHandle {
         }
     }
 
-    /// Memory of memtables that are merged into redb and stay readable, in bytes.
+    /// Memory of the memtables that are already merged into redb and kept as a read cache, in
+    /// bytes.
     pub fn merged_bytes(&self) -> u64 {
         u64::try_from(self.merged_bytes.get()).unwrap_or(0)
     }
 
-    /// How far the thread has come.
+    /// Progress counters of the checkpoint thread.
     pub fn progress(&self) -> &CheckpointProgress {
         &self.progress
     }
 
-    /// True while submitted memtables wait for their checkpoint, as far as is known.
+    /// True while submitted memtables wait for their checkpoint. The value is only a hint.
     pub fn is_merging(&self) -> bool {
         self.is_merging.load(Ordering::Relaxed)
     }
@@ -85,7 +87,7 @@ impl CheckpointHandle {
     }
 }
 
-/// The worker, and a handle that sends it requests.
+/// Creates the worker, a handle that sends it requests, and the receiver of those requests.
 fn connect(
     store: Store,
     completions: Vec<Arc<dyn CheckpointCompletion>>,
@@ -93,7 +95,7 @@ fn connect(
     let (sender, receiver) = crossbeam_channel::unbounded();
     let asking = sender.clone();
     store.redb().health().set_reopen_request(Some(Box::new(move |opening| {
-        // Fails if the store is being shut down.
+        // Sending fails only if the store is being shut down.
         let _ = asking.send(WorkerMessage::Reopen(opening));
     })));
     let merged_bytes = store.metrics().memtables.merged_bytes.clone();
@@ -131,7 +133,7 @@ impl Checkpointer {
         Ok(Checkpointer { handle, store, thread })
     }
 
-    /// The same work without a thread: the caller runs it step by step.
+    /// Like `start`, but without a thread: the caller runs the returned work step by step.
     pub fn without_thread(
         store: Store,
         completions: Vec<Arc<dyn CheckpointCompletion>>,
@@ -145,13 +147,13 @@ impl Checkpointer {
         self.handle.clone()
     }
 
-    /// The store that it writes.
+    /// The store that the thread writes to.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Announces the shutdown: a merge of levels ends at its next key, a compaction is given up, and neither
-    /// begins again. Checkpoints go on.
+    /// Announces the shutdown: a running merge of LSM levels stops at its next key, a compaction of
+    /// the file is abandoned, and neither starts again. Checkpoints continue.
     pub fn begin_shutdown(&self) {
         self.store.redb().set_stopping(true);
     }

@@ -16,7 +16,7 @@ use super::worker::Worker;
 pub enum NextTurn {
     /// At once: there is more work.
     Now,
-    /// The disk fails: after this pause, or when there is a new request.
+    /// The disk is failing: retry after this pause, or when there is a new request.
     After(Duration),
     /// When there is a new request.
     WhenAsked,
@@ -24,7 +24,8 @@ pub enum NextTurn {
     Never,
 }
 
-/// The work of a [`Checkpointer`](crate::store::Checkpointer), run by its owner.
+/// The work of a [`Checkpointer`](crate::store::Checkpointer) without its thread: the owner runs it
+/// step by step.
 pub struct CheckpointWork {
     worker: Worker,
     receiver: Receiver<WorkerMessage>,
@@ -36,13 +37,13 @@ impl CheckpointWork {
         CheckpointWork { worker, receiver, has_failed: false }
     }
 
-    /// True if there are requests since the last turn.
+    /// True if new requests have arrived since the last turn.
     pub fn is_asked(&self) -> bool {
         !self.receiver.is_empty() && !self.has_failed
     }
 
     /// Runs one checkpoint of all submitted memtables, one step of an import, or, while the disk
-    /// fails, another attempt. Blocks for the disk.
+    /// fails, a retry. Blocks on disk IO.
     pub fn turn(&mut self) -> NextTurn {
         if self.has_failed {
             return NextTurn::Never;
@@ -77,7 +78,8 @@ mod tests {
     use crate::store::{Checkpointer, PageOptions, RowChange, Store, StoreMetrics, StoreOptions};
     use crate::{GroupId, KeyRange};
 
-    /// Under load there is always something to merge.
+    /// Under load there are always levels to merge, so dropping orphaned tables cannot wait for the
+    /// merges to end.
     #[test]
     fn orphaned_tables_do_not_wait_until_all_levels_are_merged() {
         let dir = tempfile::tempdir().unwrap();

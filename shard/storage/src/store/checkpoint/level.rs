@@ -1,14 +1,14 @@
-//! Writing the changes of a large shard as its newest level.
+//! Writes the changes of a large shard as its newest LSM level.
 //!
-//! The cost depends on the changes alone: the rows below stay as they are.
+//! The cost depends only on the changes: the rows in older levels are not rewritten.
 //!
 //! Invariants:
 //!
-//! * A deleted or expired key becomes a deletion if some level below may have it.
-//! * A deleted range costs whole extents their place in the record. Of the others, each visible row
-//!   in the range gets a deletion.
-//! * The tables are in the file before the checkpoint that refers to them; a sweep drops those of a
-//!   checkpoint that failed.
+//! * A deleted or expired key gets a tombstone if an older level may contain it.
+//! * A range deletion removes the extents that it covers completely from the shard's record. In the
+//!   other extents, each visible row in the range gets a tombstone.
+//! * The tables are in the file before the checkpoint that refers to them; the orphan sweep drops
+//!   the tables of a checkpoint that failed.
 //!
 //! What is absent: which shards have levels (`preload`), and their record (`merge`).
 
@@ -35,7 +35,7 @@ use crate::store::memtable::Cell;
 use crate::store::row;
 use crate::store::stack::MergeTally;
 
-/// The newest level of a shard, and what is left of the older ones.
+/// A newly written level of a shard, and what range deletions have left of the older levels.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BuiltLevel {
     /// The new extents, in key order.
@@ -43,11 +43,12 @@ pub(crate) struct BuiltLevel {
     /// The older levels, the newest first.
     pub(super) older: Vec<Vec<Extent>>,
     pub(super) tally: MergeTally,
-    /// Visible rows in ranges that were deleted.
+    /// Number of visible rows that range deletions have removed.
     pub(super) range_deleted: u64,
 }
 
-/// Changes that were looked up below, and how many of them found a row.
+/// Counts of the sampled changes that were looked up in older levels, and of those that found a row
+/// there.
 #[derive(Clone, Copy, Default)]
 struct Samples {
     puts: u64,
@@ -56,12 +57,12 @@ struct Samples {
     deletes_hit: u64,
 }
 
-/// The rows of one new table.
+/// Summary of the rows written to one new table.
 struct Piece {
     totals: Totals,
     first: Option<Bytes>,
     last: Vec<u8>,
-    /// For the filter.
+    /// Hashes of the keys, for the table's Bloom filter.
     hashes: Vec<u64>,
     hidden: HiddenBytes,
 }
@@ -69,16 +70,16 @@ struct Piece {
 /// Writes a level, table by table.
 pub(super) struct LevelBuilder<'a> {
     changes: Peekable<std::slice::Iter<'a, Change<'a>>>,
-    /// The rows below the new level.
+    /// The shard's rows in the older levels.
     below: Option<Arc<ShardRows>>,
-    /// Deleted ranges whose rows were not looked for yet.
+    /// Deleted ranges that have not been scanned for rows yet.
     ranges: std::vec::IntoIter<KeyRange>,
-    /// Visible rows in the deleted range that is looked at.
+    /// Scan of the visible rows in the current deleted range.
     deleted: Option<MergedRows>,
-    /// The next key of them, and the bytes of its row.
+    /// The next key of the `deleted` scan, and the size of its row.
     deleted_key: Option<Bytes>,
     deleted_bytes: u64,
-    /// The version of deletions of ranges.
+    /// Version given to the tombstones of range deletions.
     version: u64,
     now_ms: u64,
     progress: &'a CheckpointProgress,
@@ -90,7 +91,8 @@ pub(super) struct LevelBuilder<'a> {
 }
 
 impl<'a> LevelBuilder<'a> {
-    /// Begins before the first key. `version`: that of the newest command.
+    /// Creates a builder positioned before the first key. `version`: the version of the newest
+    /// command.
     pub(super) fn new(
         current: &ReadSnapshot,
         changes: &'a ShardChanges<'_>,
@@ -131,7 +133,7 @@ impl<'a> LevelBuilder<'a> {
     ///
     /// # Errors
     ///
-    /// Those of redb, and damage of the rows in deleted ranges.
+    /// Errors of redb, or damage of the rows in deleted ranges.
     pub(super) fn append(
         &mut self,
         redb: &RedbFile,
@@ -153,13 +155,13 @@ impl<'a> LevelBuilder<'a> {
             let clip = KeyRange { start, end: Some(KeyRange::successor(&piece.last)) };
             self.built.extents.push(Extent { table, clip, totals: Some(piece.totals) });
         } else {
-            // No record will refer to it.
+            // Drop the empty table: no record will refer to it.
             row_tables::delete(transaction, table)?;
         }
         Ok(has_more)
     }
 
-    /// What was written.
+    /// Returns the written level, with its tally extrapolated from the samples.
     pub(super) fn finish(self) -> BuiltLevel {
         let Samples { puts, puts_hit, deletes, deletes_hit } = self.samples;
         let mut built = self.built;
@@ -202,7 +204,8 @@ impl<'a> LevelBuilder<'a> {
                 continue;
             };
             let key = entry.key.value();
-            // A damaged key may have misled the search for the range: others would be deleted or kept.
+            // Verify the entry: a damaged key may have misled the range search, so that the wrong
+            // rows would be deleted or kept.
             let found = row::decode_entry(key, entry.stored.value())
                 .map_err(|what| below.corrupt(entry.position, what))?;
             if found.is_some() {
@@ -226,7 +229,8 @@ impl<'a> LevelBuilder<'a> {
         self.seen += 1;
         let row = cell.row_at(self.now_ms);
         if self.seen.is_multiple_of(self.sample_every) {
-            // Damage below is no reason to keep newer rows from the disk.
+            // Ignore read errors: damage in older levels must not keep newer rows from being
+            // written.
             let below = self.below.as_ref().and_then(|below| below.get(key).ok().flatten());
             let is_hit = below.is_some();
             if let Some(below) = below {

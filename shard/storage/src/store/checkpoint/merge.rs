@@ -5,8 +5,8 @@
 //! * Tables that were preloaded for large shards (`preload`) are referenced by this merge or never.
 //! * A shard's rows, applied index, version, extents and meta change in the same commit.
 //! * A table is dropped in the commit that removes its last reference, and its number is never
-//!   reused. After a damaged row, a damaged page or a failed attempt the table may not be a sound
-//!   tree and is left to a sweep.
+//!   reused. After a damaged row, a damaged page or a failed attempt the table may not be a valid
+//!   B-tree, so it is left to the orphan sweep.
 //! * Rows that are expired at the timestamp of the newest merged command are not written to redb.
 //! * An error names the shard that caused it, and other shards are not affected.
 //!
@@ -38,20 +38,20 @@ use crate::store::row;
 use crate::store::shard::Frozen;
 use crate::store::stack::MergeTally;
 
-/// A checkpoint drops tables of about this many bytes, which takes some tenths of a second. A sweep
-/// drops the others.
+/// Approximate limit on the bytes of tables that one checkpoint drops; dropping that much takes
+/// some tenths of a second. The orphan sweep drops the remaining tables.
 const DROPPED_BYTES_MAX: u64 = 128 << 20;
 
 /// Result of merging the shards of one checkpoint.
 #[derive(Debug, Default)]
 pub(crate) struct MergeResult {
-    /// Rows put or deleted in redb.
+    /// Number of rows put or deleted in redb.
     pub(crate) rows: u64,
-    /// Number of rows and tally of each shard, for its estimates.
+    /// Row count and tally of changes of each shard, for updating the shard's row estimates.
     pub(crate) shards: Vec<(GroupId, u64, MergeTally)>,
     /// Shards with damaged rows, which were copied as they are.
     pub(crate) damaged: BTreeSet<GroupId>,
-    /// True if tables without references were not dropped.
+    /// True if some unreferenced tables were not dropped.
     pub(crate) leaves_tables: bool,
 }
 
@@ -70,8 +70,8 @@ impl From<StoreError> for MergeError {
 
 /// Merges `batches` into `transaction`, which began at the state of `current`. Each batch has the
 /// frozen memtables of one shard in the order in which they were frozen. `preloaded`: the result of
-/// [`preload`](super::preload::preload) for the same batches. `drops_tables`: drop tables without
-/// references, for which redb has to read them.
+/// [`preload`](super::preload::preload) for the same batches. `drops_tables`: also drop
+/// unreferenced tables, which redb has to read for that.
 pub(crate) fn merge(
     transaction: &WriteTransaction,
     current: &ReadSnapshot,
@@ -94,7 +94,8 @@ pub(crate) fn merge(
         for (group, batch) in batches {
             let state = guarded("merge a shard", || {
                 let state = merger.shard(*group, batch)?;
-                // Otherwise a damaged page could be rewritten with a valid checksum.
+                // Verify the shard first, or a damaged page could be rewritten with a valid
+                // checksum.
                 current.verify(*group, metrics)?;
                 Ok(state)
             })
@@ -115,7 +116,7 @@ struct Merger<'a> {
     redb: &'a RedbFile,
     metrics: &'a StoreMetrics,
     table_next: u64,
-    /// Number of extents that name each table. Tables without any are dropped at the end.
+    /// Number of extents that refer to each table. Unreferenced tables are dropped at the end.
     table_uses: BTreeMap<TableId, usize>,
     /// Tables with damaged rows.
     damaged_tables: BTreeSet<TableId>,
@@ -145,7 +146,7 @@ impl<'a> Merger<'a> {
         }
     }
 
-    /// Drops the tables without references, and records the number of the next table.
+    /// Drops the unreferenced tables, and records the number of the next table.
     fn finish(&mut self, drops_tables: bool) -> Result<(), StoreError> {
         let is_sure = drops_tables && !self.current.has_damaged_pages();
         let mut dropped_bytes = 0;
@@ -185,7 +186,8 @@ impl Merger<'_> {
         Ok(self.recorded(state, newest, before, tally))
     }
 
-    /// The new record of a shard with these rows.
+    /// Completes the shard's new record from `rows` and the `newest` memtable, and updates the
+    /// reference counts of tables.
     fn recorded(
         &mut self,
         rows: ShardState,
@@ -204,7 +206,8 @@ impl Merger<'_> {
         ShardState { applied, version: newest.version, meta: newest.meta.clone(), ..rows }
     }
 
-    /// Adds the changes as a new level, or the one that was loaded before.
+    /// Adds the changes to the shard as a new level, which is written now unless it was preloaded.
+    /// Returns the new record.
     fn levelled(
         &mut self,
         group: GroupId,
@@ -230,7 +233,7 @@ impl Merger<'_> {
         let mut state = ShardState::empty(group, Bytes::new());
         state.rows = (old_rows + tally.puts_new).saturating_sub(tally.deletes_hit + range_deleted);
         state.now_ms = newest.now_ms;
-        // Nothing lies below the first level, which is the base.
+        // If no older level has rows, the new level becomes the base.
         let has_older = older.iter().any(|level| !level.is_empty());
         let older = if has_older { older } else { Vec::new() };
         state.set_levels(std::iter::once(extents).chain(older).collect());
@@ -250,7 +253,8 @@ impl Merger<'_> {
         while has_more {
             let table = TableId(self.table_next);
             self.table_next += 1;
-            // Dropped at the end if it stays empty.
+            // Register the table without references, so that it is dropped at the end if it stays
+            // empty.
             self.table_uses.insert(table, 0);
             let piece_bytes = self.redb.options().piece_bytes;
             has_more = builder.append(self.redb, self.transaction, table, piece_bytes)?;
@@ -318,7 +322,8 @@ impl Merger<'_> {
                             None => tally.puts_new += 1,
                         }
                     }
-                    // The key lies outside of every clip, so that the shard has no such row.
+                    // The deleted key lies outside of every extent's clip, so the shard has no such
+                    // row.
                     None if !extent.clip.encloses(key) => {}
                     None => {
                         tally.deletes += 1;
@@ -341,7 +346,7 @@ impl Merger<'_> {
         if rows == loaded { Ok(()) } else { Err(StoreError::Reopened) }
     }
 
-    /// Replaces the tables of a shard by a new one.
+    /// Replaces the tables of a shard with the newly built `table`.
     fn rewritten(
         &mut self,
         group: GroupId,
@@ -350,7 +355,8 @@ impl Merger<'_> {
         range: &KeyRange,
     ) -> (Totals, Vec<Extent>, MergeTally) {
         let BuiltTable { totals, damaged, tally } = loaded;
-        // Without references so far; if it is empty it is dropped at the end, like an old one.
+        // Register the table without references: if it is empty, it is dropped at the end like an
+        // old table.
         self.table_uses.insert(table, 0);
         self.metrics.rewrites_total.inc();
         if damaged > 0 {

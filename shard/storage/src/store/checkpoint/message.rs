@@ -1,4 +1,4 @@
-//! What the checkpoint thread is asked to do.
+//! Requests to the checkpoint thread.
 
 use crate::GroupId;
 use crate::range::KeyRange;
@@ -20,10 +20,11 @@ pub(crate) enum WorkerMessage {
     Remove {
         lane: usize,
         group: GroupId,
-        /// Imports of the group with lower ids have ended.
+        /// The removal cancels the group's imports whose ids are lower than this.
         next_import: u64,
     },
-    /// A reader requests that the file be reopened, which failed during this opening.
+    /// A read failed, and the reader asks for the file to be reopened. The number identifies the
+    /// opening of the file in which the read failed.
     Reopen(u64),
     Shutdown,
 }

@@ -5,12 +5,12 @@
 //!
 //! A failed commit has an unknown outcome: the file is reopened and its records are compared with
 //! the expected ones. If they match, the checkpoint is complete; if not, the same merge is retried.
-//! If it keeps failing, the memtables stay on their stacks, where readers need them, and go into
-//! the next checkpoint.
+//! If it keeps failing, the memtables stay on their shards' stacks, where readers need them, and go
+//! into the next checkpoint.
 //!
 //! A damaged shard is left out, also if the damage is found during the merge. Its memtables stay
-//! readable and are never merged, because earlier ones are missing from then on. It needs an
-//! import.
+//! readable and are never merged, because earlier memtables are missing from then on. The shard
+//! needs an import.
 //!
 //! What is absent: the reaction to a disk that does not recover (`worker`).
 //!
@@ -20,7 +20,7 @@
 //! * `message`: requests to the checkpoint thread.
 //! * `worker`: the work of the checkpoint thread; `handle` starts it, `inline` runs it without a
 //!   thread.
-//! * `completion`: notifications to lanes; `progress`: how far the thread has come.
+//! * `completion`: notifications to lanes; `progress`: progress counters for throttling writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,22 +63,23 @@ pub struct CheckpointReport {
     pub left_out: BTreeSet<GroupId>,
     /// Shards with damage: those left out, and those whose damaged rows were copied as they are.
     pub damaged: BTreeSet<GroupId>,
-    /// True if tables without references were not dropped: a sweep has to follow.
+    /// True if some unreferenced tables were not dropped: an orphan sweep has to follow.
     pub leaves_tables: bool,
 }
 
 impl Store {
     /// Merges `frozen` into redb in one durable commit, publishes the result to readers and removes
     /// the memtables from their shards' stacks. Memtables of one shard must be in the order in
-    /// which they were frozen, without a gap. Those of a shard whose rows an import has replaced
-    /// are ignored.
+    /// which they were frozen, without a gap. Memtables of a shard whose rows an import has since
+    /// replaced are ignored.
     ///
-    /// Blocks for the disk. One call at a time: [`Checkpointer`](crate::store::Checkpointer)
-    /// ensures that.
+    /// Blocks on disk IO. Only one call may run at a time:
+    /// [`Checkpointer`](crate::store::Checkpointer) ensures that.
     ///
     /// # Errors
     ///
-    /// If all attempts failed. `frozen` stays on the stacks and must be passed to a later call.
+    /// If all attempts failed. The memtables in `frozen` stay on their shards' stacks and must be
+    /// passed to a later call.
     pub fn checkpoint(&self, frozen: &[Frozen]) -> Result<CheckpointReport, StoreError> {
         let mut report = CheckpointReport::default();
         let frozen: Vec<&Frozen> = frozen.iter().filter(|frozen| !frozen.is_stale()).collect();
@@ -109,7 +110,8 @@ impl Store {
         self.redb().health().clear_read_failures();
         metrics.checkpoint_rows.observe(merged.rows as f64);
 
-        // The snapshot with the rows is published by now.
+        // The read snapshot with the merged rows is published by now, so the memtables can be
+        // retired.
         let shards: BTreeMap<GroupId, _> =
             merged.shards.iter().map(|(group, rows, tally)| (*group, (*rows, *tally))).collect();
         for frozen in frozen {
@@ -180,7 +182,8 @@ impl Store {
             let mut merged = MergeResult::default();
             let mut blamed = None;
             let result = self.redb().commit(|transaction, current| {
-                // Tables that cannot be read can be left behind, but not dropped.
+                // Retries do not drop tables: an unreadable table can be left behind, but dropping
+                // it would fail again.
                 let drops_tables = attempt == 1;
                 let merging =
                     merge(transaction, current, &batches, &preloaded, drops_tables, self.redb());
@@ -212,8 +215,8 @@ impl Store {
                     if let Some(group) = blamed.filter(|_| error.is_structural() || is_unreadable)
                         && self.confirm_damage(group, &error)
                     {
-                        // Without this shard the merge is a different one: restart the count from
-                        // one.
+                        // Without the damaged shard this is a different merge, so restart the count
+                        // of attempts.
                         self.redb().clear_failures();
                         attempt = 1;
                         continue;
@@ -253,7 +256,8 @@ impl Store {
         });
     }
 
-    /// True if the disk has less free space than the shards of `batches` occupy.
+    /// True if the disk has less free space than rewriting needs: the size of the shards in
+    /// `batches` that have no levels.
     fn lacks_space(&self, batches: &BTreeMap<GroupId, Vec<&Frozen>>) -> bool {
         let snapshot = self.redb().snapshot();
         let old = batches.keys().filter_map(|group| snapshot.state(*group));
@@ -263,8 +267,8 @@ impl Store {
     }
 
     /// Checks whether damaged rows of `group` explain why its merge failed with `error`, and
-    /// records the damage. False if all rows are sound: the cause lies elsewhere, and the shard
-    /// stays in use.
+    /// records the damage. Returns false if all rows are intact: the cause lies elsewhere, and the
+    /// shard stays in use.
     fn confirm_damage(&self, group: GroupId, error: &StoreError) -> bool {
         let snapshot = self.redb().snapshot();
         let Some(state) = snapshot.state(group) else { return false };
@@ -307,7 +311,7 @@ impl Store {
         true
     }
 
-    /// True if the records in redb are those that `batches` should write.
+    /// True if redb already has the shard records that merging `batches` would write.
     fn has_taken_effect(&self, batches: &BTreeMap<GroupId, Vec<&Frozen>>) -> bool {
         let snapshot = self.redb().snapshot();
         batches.iter().all(|(group, batch)| {

@@ -1,22 +1,24 @@
 //! Preloading new tables of large shards, in several transactions before the checkpoint.
 //!
-//! redb writes the part of a transaction that exceeds half of its cache early, and writes all of it
-//! again at the end. So what is larger than that is not written in one transaction.
+//! If a transaction exceeds half of redb's cache, redb writes the excess early, and writes all of
+//! it again at the end. So larger amounts of data are split over several transactions.
 //!
-//! The changes of a large shard become a new level. Until the shard may have levels
-//! ([`Shard::use_levels`](crate::store::Shard::use_levels)), all of its rows are written again.
+//! The changes of a large shard become a new LSM level. Until levels are enabled
+//! ([`Shard::use_levels`](crate::store::Shard::use_levels)), all rows of the shard are rewritten
+//! instead.
 //!
 //! Invariants:
 //!
-//! * Each table of a level is durable before the next one is begun: a single sync of all of them would
-//!   delay those of the journal. If the checkpoint fails, a sweep drops them.
+//! * Each table of a level is durable before the next table is begun: a single fsync of all tables
+//!   would delay the journal's fsyncs. If the checkpoint fails, the orphan sweep drops the tables.
 //! * Nothing of a rewritten shard is durable before the checkpoint that references its table, so a
 //!   failure frees its space.
 //! * Table numbers are never reused, even if a table is discarded.
 //! * An error here is not final: the checkpoint runs without preloaded tables, meets the same cause
 //!   and handles it.
 //!
-//! What is absent: the rows of a table (`rewrite`, `level`), and the reference to it (`merge`).
+//! What is absent: building the rows of a table (`rewrite`, `level`), and referencing the table
+//! (`merge`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,19 +37,20 @@ use crate::store::shard::Frozen;
 /// New tables of large shards, loaded before their checkpoint and not referenced yet.
 #[derive(Default)]
 pub(crate) struct PreloadedTables {
-    /// Number of the file's opening in which they were loaded: after another one their rows may be
-    /// missing.
+    /// Number of the file's opening in which the tables were loaded. After the file is reopened,
+    /// their rows may be missing.
     pub(super) opening: u64,
     pub(super) tables: BTreeMap<GroupId, (TableId, BuiltTable)>,
     pub(super) levels: BTreeMap<GroupId, BuiltLevel>,
-    /// The shards whose changes become a new level, whether or not it was loaded.
+    /// The shards whose changes become a new level, whether or not that level was preloaded.
     pub(super) levelled: BTreeSet<GroupId>,
     /// The disk has no space for new tables: shards are updated in place.
     pub(super) saves_space: bool,
 }
 
 impl PreloadedTables {
-    /// Without tables yet. `saves_space`: the disk has no space for copies of shards.
+    /// Decides which shards get a new level, but loads no tables yet. `saves_space`: the disk has
+    /// no space for copies of shards.
     pub(super) fn new(
         redb: &RedbFile,
         batches: &BTreeMap<GroupId, Vec<&Frozen>>,
@@ -78,7 +81,8 @@ fn memory_bytes(batch: &[&Frozen]) -> u64 {
     batch.iter().map(|frozen| frozen.memtable.memory_bytes()).sum()
 }
 
-/// Bytes of the extents of which the memtables delete a part: up to as many deletions are written.
+/// Bytes of the extents that range deletions in the memtables cover in part: an upper bound of the
+/// tombstones to write.
 fn overlapped_bytes(current: &ReadSnapshot, group: GroupId, batch: &[&Frozen]) -> u64 {
     let (memtables, is_emptied) = visible_memtables(batch);
     let Some(old) = current.state(group).filter(|_| !is_emptied) else { return 0 };
@@ -161,7 +165,8 @@ fn load_level(
     Ok(builder.finish())
 }
 
-/// `None` if the shard should be updated in place.
+/// Rewrites one shard into `table`, in several transactions. Returns `None` if the shard should be
+/// updated in place instead.
 fn load_one(
     redb: &RedbFile,
     current: &ReadSnapshot,
@@ -210,8 +215,8 @@ mod tests {
         (dir, store, frozen)
     }
 
-    /// A record that references a table without its rows would lose them: the journal is compacted
-    /// after the checkpoint.
+    /// The journal is compacted after the checkpoint, so a record that references a table with
+    /// missing rows would lose these rows for good.
     #[test]
     fn a_table_that_may_have_lost_its_rows_is_never_referenced() {
         let (_dir, store, frozen) = large_shard();
@@ -240,7 +245,7 @@ mod tests {
         assert_eq!(store.state(GroupId(1)).map(|state| state.rows), Some(100));
     }
 
-    /// A single command can delete millions of rows.
+    /// A single range deletion can need millions of tombstones, too many for one transaction.
     #[test]
     fn the_deletions_of_a_range_are_written_table_by_table() {
         let (_dir, store, frozen) = large_shard();
@@ -254,7 +259,7 @@ mod tests {
         assert!(preloaded.unwrap().levels.contains_key(&GroupId(1)));
     }
 
-    /// Nothing would drop it before the next start.
+    /// Nothing would drop an empty table before the next start.
     #[test]
     fn a_level_without_rows_leaves_no_table() {
         let (_dir, store, frozen) = large_shard();
@@ -267,8 +272,8 @@ mod tests {
         assert_eq!(store.redb().snapshot().row_tables().unwrap(), []);
     }
 
-    /// redb makes all commits durable when it closes the file: on a full disk the tables would
-    /// occupy space that nothing frees.
+    /// redb makes all commits durable when it closes the file. If that included discarded tables,
+    /// they would occupy space on a full disk that nothing frees.
     #[test]
     fn discarded_tables_are_gone_after_reopening() {
         let (_dir, store, frozen) = large_shard();

@@ -1,18 +1,18 @@
-//! How far the checkpoint thread has come, for those who pace writes by it.
+//! Progress of the checkpoint thread, as input for throttling writes.
 //!
-//! Memtables are freed a whole commit at a time, which may take seconds. Here they count as written row by
-//! row, and the last part once the commit is durable.
+//! Memtables are freed a whole commit at a time, which may take seconds. For a smooth rate, their
+//! bytes count as written row by row, and the remainder once the commit is durable.
 //!
-//! What is absent: the pace of writes, which the layer above derives from this.
+//! What is absent: the allowed write rate, which the layer above derives from this progress.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Of the bytes of a commit, this part counts as written while its rows are merged; the rest is for the time in
-/// which the commit becomes durable.
+/// Fraction of a commit's bytes that counts as written while its rows are merged. The rest counts
+/// when the commit is durable.
 const ROWS_PART: f64 = 0.8;
 
-/// The count is published once in so many rows.
+/// Number of merged rows between two updates of the published progress.
 const ROWS_PER_STEP: u64 = 64;
 
 /// Progress of the checkpoint thread, which alone changes it. Clones share the same counters.
@@ -24,7 +24,7 @@ pub struct CheckpointProgress {
 #[derive(Debug, Default)]
 struct Counters {
     written_bytes: AtomicU64,
-    /// Of the running commit; all 0 if there is none.
+    /// This field and the three below describe the running commit; they are reset when it ends.
     commit_bytes: AtomicU64,
     commit_written_bytes: AtomicU64,
     commit_rows: AtomicU64,
@@ -32,21 +32,21 @@ struct Counters {
 }
 
 impl CheckpointProgress {
-    /// Bytes of memtables that checkpoints have written so far. It never falls: what a failed commit has
-    /// written counts again when it is repeated later.
+    /// Bytes of memtables that checkpoints have written so far. The value never decreases: the
+    /// bytes of a failed commit count again when it is retried later.
     pub fn written_bytes(&self) -> u64 {
         self.counters.written_bytes.load(Relaxed)
     }
 
-    /// Bytes of the running commit that are written, and that are not. It frees the memory of both when it
-    /// ends.
+    /// Memtable bytes of the running commit, as (written, not yet written). The commit frees the
+    /// memory of both parts when it ends.
     pub fn commit_bytes(&self) -> (u64, u64) {
         let Counters { commit_bytes, commit_written_bytes, .. } = &*self.counters;
         let written = commit_written_bytes.load(Relaxed);
         (written, commit_bytes.load(Relaxed).saturating_sub(written))
     }
 
-    /// A commit begins that merges memtables of this size with this many keys.
+    /// Starts tracking a commit that merges memtables with `bytes` bytes and `rows` keys.
     pub(super) fn begin_commit(&self, bytes: u64, rows: u64) {
         let counters = &self.counters;
         counters.commit_written_bytes.store(0, Relaxed);
@@ -55,7 +55,7 @@ impl CheckpointProgress {
         counters.rows_done.store(0, Relaxed);
     }
 
-    /// The commit has merged one more row. Those of a repeated attempt count until all are counted.
+    /// Counts one more merged row. Rows of a retry count too, until the commit's total is reached.
     pub(super) fn merged_row(&self) {
         let Counters { commit_bytes, commit_rows, rows_done, .. } = &*self.counters;
         let (done, rows) = (rows_done.fetch_add(1, Relaxed) + 1, commit_rows.load(Relaxed));
@@ -65,7 +65,8 @@ impl CheckpointProgress {
         }
     }
 
-    /// The commit has ended, and its memory is free if it `succeeded`.
+    /// Stops tracking the commit. If it `succeeded`, its memory is free and all its bytes count as
+    /// written.
     pub(super) fn end_commit(&self, succeeded: bool) {
         if succeeded {
             self.count(self.counters.commit_bytes.load(Relaxed));
@@ -73,7 +74,7 @@ impl CheckpointProgress {
         self.begin_commit(0, 0);
     }
 
-    /// So many bytes of the commit are written.
+    /// Records that the running commit has written `bytes` in total.
     fn count(&self, bytes: u64) {
         let before = self.counters.commit_written_bytes.swap(bytes, Relaxed);
         self.counters.written_bytes.fetch_add(bytes.saturating_sub(before), Relaxed);
@@ -100,7 +101,7 @@ mod tests {
         assert_eq!(counted(), (0, (0, 1000)));
         merge(&progress, 320);
         assert_eq!(counted(), (400, (400, 600)));
-        // Another attempt begins at the first row.
+        // A retry starts again at the first row.
         merge(&progress, 640);
         assert_eq!(counted(), (800, (800, 200)));
         progress.end_commit(true);

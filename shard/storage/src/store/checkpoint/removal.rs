@@ -7,8 +7,8 @@
 //!   shard of the same group.
 //! * Handles and views of the removed shard keep the snapshot from before the removal.
 //!
-//! What is absent: the tables, which are orphaned now (`orphans` drops them), and when to remove a
-//! shard (`worker`).
+//! What is absent: dropping the shard's tables, which are orphaned now (`orphans`), and when to
+//! remove a shard (`worker`).
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,8 @@ use crate::store::file::catalog::SHARDS_TABLE;
 use crate::store::file::read_snapshot::Committed;
 
 impl Store {
-    /// Removes the records of `groups` in one durable commit. The file may lack some of them.
+    /// Removes the records of `groups` in one durable commit. Groups without a record in the file
+    /// are no error.
     ///
     /// # Errors
     ///
@@ -50,7 +51,8 @@ impl Store {
     fn commit_removal(&self, groups: &BTreeSet<GroupId>) -> Result<(), StoreError> {
         let before = self.redb().snapshot();
         for old in groups.iter().filter_map(|group| self.registered(*group)) {
-            // Otherwise an earlier attempt has taken effect, and the handles have their snapshot.
+            // If the generations differ, an earlier attempt has taken effect, and the handles
+            // already have their snapshot.
             if old.generation == before.generation(old.group) {
                 old.keep_snapshot(before.clone());
             }
@@ -65,9 +67,10 @@ impl Store {
     }
 
     /// Removes a group whose record is damaged, and with it all its rows. For a node that has no
-    /// other copy and continues without them; with other replicas, use an import.
+    /// other copy and continues without these rows; if other replicas exist, use an import.
     ///
-    /// The generation stays: a shard that was created above the damaged rows remains in use.
+    /// The group's generation does not change, so a shard that was created on top of the damaged
+    /// rows remains in use.
     ///
     /// # Errors
     ///
@@ -88,8 +91,8 @@ impl Store {
                 reopened?;
                 break;
             }
-            // The page of the record may be damaged as well. In that case the file is rewritten
-            // soon.
+            // Retry: the page that holds the record may be damaged as well, and then the file is
+            // soon rewritten.
             removed = reopened.and_then(|()| remove());
         }
         removed

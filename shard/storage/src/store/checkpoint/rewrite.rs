@@ -31,11 +31,11 @@ use crate::store::memtable::tombstones::Tombstones;
 use crate::store::row;
 use crate::store::stack::MergeTally;
 
-/// Content of a new table.
+/// Summary of the rows in a new table.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct BuiltTable {
     pub(super) totals: Totals,
-    /// Rows that fail their checksums.
+    /// Number of rows that fail their checksums.
     pub(super) damaged: u64,
     pub(super) tally: MergeTally,
 }
@@ -43,7 +43,7 @@ pub(super) struct BuiltTable {
 /// Builds a table from old rows and changes.
 pub(super) struct TableBuilder<'a> {
     old_rows: Option<&'a Arc<ShardRows>>,
-    /// The rest of the old rows.
+    /// Scan of the old rows that have not been read yet.
     rest: Option<MergedRows>,
     /// The next old row, if it was read already.
     old: Option<StoredEntry>,
@@ -59,7 +59,8 @@ pub(super) struct TableBuilder<'a> {
 }
 
 impl<'a> TableBuilder<'a> {
-    /// Begins before the first key. `table_uses`: how many extents name each table.
+    /// Creates a builder positioned before the first key. `table_uses`: how many extents refer to
+    /// each table.
     pub(super) fn new(
         old_rows: Option<&'a Arc<ShardRows>>,
         changes: &'a ShardChanges<'_>,
@@ -83,17 +84,17 @@ impl<'a> TableBuilder<'a> {
         }
     }
 
-    /// Content of the table so far.
+    /// Summary of the rows written so far.
     pub(super) fn built(&self) -> BuiltTable {
         self.built
     }
 
-    /// Appends rows to `table` until all are written or the appended ones exceed `bytes_max`.
-    /// Returns true if there are more.
+    /// Appends rows to `table` until all are written or this call has appended `bytes_max`. Returns
+    /// true if rows remain.
     ///
     /// # Errors
     ///
-    /// Those of redb, and damage of the old rows.
+    /// Errors of redb, or damage of the old rows.
     pub(super) fn append(
         &mut self,
         transaction: &WriteTransaction,
@@ -149,7 +150,8 @@ impl<'a> TableBuilder<'a> {
         Ok(None)
     }
 
-    /// Compares the old rows with the record: missing rows would look deleted in the new table.
+    /// Compares the totals of the old rows with the shard's record: missing rows would look deleted
+    /// in the new table.
     fn check_old_totals(&self) -> Result<(), StoreError> {
         match self.old_rows {
             Some(old_rows)
@@ -161,7 +163,7 @@ impl<'a> TableBuilder<'a> {
         }
     }
 
-    /// Writes the new state of a key. `existed`: it was among the old rows.
+    /// Writes the new state of a key. `existed`: the key was among the old rows.
     fn change(
         &mut self,
         rows: &mut RowAppender<'_>,
@@ -184,7 +186,8 @@ impl<'a> TableBuilder<'a> {
         result
     }
 
-    /// Copies an old row. A damaged one is copied too: left out, it would look deleted.
+    /// Copies an old row, unless it has expired. A damaged row is copied too, because it would look
+    /// deleted if it were left out.
     fn moved(
         &mut self,
         rows: &mut RowAppender<'_>,

@@ -1,18 +1,19 @@
 //! The work of the checkpoint thread, the only writer of the redb file.
 //!
-//! It merges all submitted memtables into one commit and notifies each lane once. Between two
-//! checkpoints it runs one short step of an import. When idle it merges levels and drops orphaned tables.
-//! A checkpoint waits for a merge only if there are far too many levels. Without any other work
-//! it makes the next step of compacting a file that is much larger than its content.
+//! The thread merges all submitted memtables into one commit and notifies each lane once. Between
+//! two checkpoints it runs one short step of an import. When idle it merges LSM levels and drops
+//! orphaned tables (the *sweep*). A checkpoint waits for a level merge only if there are far too
+//! many levels. Without any other work the thread runs the next step of compacting a file that is
+//! much larger than its content.
 //!
 //! Shards are removed before anything is merged: on a full disk that makes space for checkpoints.
 //!
-//! A failing or full disk does not stop it. It reports the outage, keeps all submitted memtables,
-//! and retries forever: after a pause it reopens the file, which alone shows the outcome of a
-//! failed commit. A shutdown does not wait for the disk to recover: the journal has everything that
-//! is not in redb.
+//! A failing or full disk does not stop the thread. It reports the outage, keeps all submitted
+//! memtables, and retries forever: after a pause it reopens the file, which is the only way to
+//! learn the outcome of a failed commit. A shutdown does not wait for the disk to recover: the
+//! journal has everything that is not in redb.
 //!
-//! A lane may compact the journal after it was notified, not before.
+//! A lane may compact the journal only after it was notified of the checkpoint.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::AssertUnwindSafe;
@@ -40,32 +41,33 @@ use crate::store::panics::panic_message;
 use crate::store::shard::Frozen;
 use crate::store::transfer::import::{ImportStep, ImportTask};
 
-/// Pause between attempts while the disk fails: doubles from the first value to the second.
+/// Retry backoff while the disk fails: the pause doubles from `PAUSE_MIN` to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Slices of a sweep that run before a checkpoint that has to wait for it: at least this many, and
-/// one more for each such number of bytes that the previous checkpoint wrote.
+/// If the orphan sweep must run before a checkpoint, it runs this many slices, plus one for every
+/// `SWEPT_SLICE_BYTES` that the previous checkpoint wrote.
 const SWEPT_SLICES_MIN: u64 = 16;
 const SWEPT_SLICE_BYTES: u64 = 1 << 20;
 
-/// A commit writes at most one part in this many of all rows, unless that is very little or a
-/// single shard has more.
+/// One commit of a checkpoint writes at most 1/`SLICES_MAX` of all live bytes, unless that is below
+/// `slice_bytes_min` or a single shard has more.
 const SLICES_MAX: u64 = 8;
 
-/// A commit writes at most one part in this many of the free disk space, unless a single shard has
-/// more.
+/// One commit of a checkpoint writes at most 1/`FREE_SHARE` of the free disk space, unless a single
+/// shard has more.
 const FREE_SHARE: u64 = 8;
 
-/// How often an idle worker with levels looks at the free space.
+/// Interval at which an idle worker checks the free disk space, if any shard has levels.
 const ROOM_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Steps of merging levels that run before a checkpoint while there are far too many: at least this many,
-/// and as many more for each table that the previous checkpoint wrote. So levels become fewer, and the
-/// checkpoint does not wait for all of them.
+/// While there are far too many levels, this many merge steps run before a checkpoint, and as many
+/// again for each table that the previous checkpoint wrote. So the number of levels falls, but the
+/// checkpoint does not wait for the whole merge.
 const URGENT_MERGES: u64 = 4;
 
-/// A checkpoint that wrote less does not free enough space for a commit of its own.
+/// After a checkpoint that wrote at least this many bytes, an extra empty commit frees the replaced
+/// pages. A smaller checkpoint does not free enough to justify that commit.
 const RELEASE_BYTES_MIN: u64 = 16 << 20;
 
 pub(super) struct Worker {
@@ -73,30 +75,31 @@ pub(super) struct Worker {
     completions: Vec<Arc<dyn CheckpointCompletion>>,
     /// Submitted memtables that are not in redb yet, in order, with their lanes.
     pending: Vec<(usize, Frozen)>,
-    /// False once none are pending; set when some are submitted.
+    /// Shared with the handles: set when memtables are submitted, cleared once none are pending.
     is_merging: Arc<AtomicBool>,
     imports: BTreeMap<u64, ImportTask>,
-    /// Steps of imports, in order.
+    /// Queued steps of imports, in order.
     steps: VecDeque<(u64, GroupId, KeyRange, ImportStep)>,
     /// Shards to be removed, with the lanes that requested it.
     removals: BTreeSet<(GroupId, usize)>,
-    /// Of groups that were removed: imports with lower ids have ended. One entry for each such group
-    /// of this process, like the generations.
+    /// For each removed group, the lowest import id that is still accepted. Like the generations,
+    /// the map keeps one entry for each group removed in this process.
     imports_from: BTreeMap<GroupId, u64>,
-    /// Which levels are merged next.
+    /// Decides which levels are merged next.
     merge_plan: MergePlan,
     step_room: StepRoom,
     long_checks: LongChecks,
     /// There may be levels to merge.
     merges_levels: bool,
-    /// Present while there may be orphaned tables.
+    /// The sweep that drops orphaned tables; `Some` while there may be any.
     sweep: Option<OrphanSweep>,
-    /// The disk was full during the sweep: the next checkpoint goes first.
+    /// The orphan sweep found the disk full, and waits until the next checkpoint has run.
     sweep_waits: bool,
     compactions: Compactions,
-    /// When [`Worker::compaction_pause`] ends. Other work does not move it.
+    /// When [`Worker::compaction_pause`] ends. Other work does not postpone this deadline.
     compacts_at: Option<Instant>,
-    /// That time has come, and nothing else waits: the next work is a step of a compaction.
+    /// The compaction pause has ended and no request is waiting: the next work is a compaction
+    /// step.
     compacts: bool,
     /// Bytes written by the last checkpoint.
     last_written: u64,
@@ -104,7 +107,8 @@ pub(super) struct Worker {
     outage: Option<Duration>,
     /// The outage is caused by a full disk.
     is_full: bool,
-    /// The file was already reopened after the last failure, for readers.
+    /// The file has already been reopened for readers since the last failure, so the next retry
+    /// need not reopen it.
     is_reopened: bool,
     stop: bool,
 }
@@ -128,7 +132,7 @@ impl Worker {
             merge_plan: MergePlan::new(levels_max),
             step_room: StepRoom::default(),
             long_checks: LongChecks::new(),
-            // The last process may have left some of both.
+            // The previous run may have left levels to merge and orphaned tables.
             merges_levels: true,
             sweep: Some(OrphanSweep::default()),
             sweep_waits: false,
@@ -144,7 +148,7 @@ impl Worker {
     }
 
     pub(super) fn run(mut self, receiver: &Receiver<WorkerMessage>) {
-        // Damage found on opening, before lanes could be notified.
+        // Report damage that was found when the store was opened, before lanes could be notified.
         self.report_new_damage();
         self.store.redb().health().set_reopener(true);
         while self.receive(receiver) && self.run_once() {}
@@ -159,7 +163,7 @@ impl Worker {
         }
     }
 
-    /// Runs the next part of the work. False if the thread should end.
+    /// Runs the next unit of work. Returns false if the thread should end.
     pub(super) fn run_once(&mut self) -> bool {
         if self.outage.is_some() && !self.try_reopen() && !self.stop {
             return true;
@@ -173,7 +177,8 @@ impl Worker {
             self.completions.iter().for_each(|lane| lane.failed(&error));
             return false;
         }
-        // Reopens at once, so that readers do not wait for the next attempt.
+        // After a failed commit, reopen the file at once, so that readers do not wait for the next
+        // retry.
         self.is_reopened = self.store.redb().has_failed() && self.store.reopen().is_ok();
         !self.stop
     }
@@ -183,17 +188,19 @@ impl Worker {
         self.outage
     }
 
-    /// For an idle worker: the time after which it has work again.
+    /// Time after which an idle worker should run the next compaction step; `None` if there is
+    /// nothing to compact.
     pub(super) fn compaction_pause(&self) -> Option<Duration> {
         self.compactions.pause(self.store.redb(), !self.imports.is_empty())
     }
 
-    /// That time has passed.
+    /// Signals that the compaction pause has passed: the next work is a compaction step.
     pub(super) fn end_compaction_pause(&mut self) {
         self.compacts = true;
     }
 
-    /// The time at which there is work without a request, if the thread has to wait for one.
+    /// The time at which the thread must wake up without a request: for a retry after a disk
+    /// failure, or for a compaction step.
     fn deadline(&mut self) -> Option<Instant> {
         if let Some(pause) = self.outage {
             return Some(Instant::now() + pause);
@@ -204,19 +211,22 @@ impl Worker {
         let earlier = self.compacts_at;
         let after_pause = self.compaction_pause().map(|pause| Instant::now() + pause);
         let deadline = after_pause.map(|at| earlier.map_or(at, |earlier| earlier.min(at)));
-        // Other work may end the copy, and the time of its next step is not that of a new one.
+        // Do not keep the deadline of a running compaction's next step: other work may abort the
+        // copy, and the deadline must not apply to a new one.
         self.compacts_at = deadline.filter(|_| !self.store.redb().is_compacting());
         deadline
     }
 
-    /// When to look whether the free space calls for a merge, if the thread has to wait and there are levels.
+    /// When to check next whether low disk space calls for merging levels; `None` unless the thread
+    /// is idle and some shard has levels.
     fn looks_at(&self) -> Option<Instant> {
         let has_levels = self.store.metrics().levels.above_max.get() > 0;
         let waits = has_levels && self.outage.is_none() && self.is_idle();
         waits.then(|| Instant::now() + ROOM_INTERVAL)
     }
 
-    /// Accepts requests; blocks while there is no work. False if no request can arrive any more.
+    /// Receives requests, and blocks while there is no work. Returns false if the channel is
+    /// disconnected.
     fn receive(&mut self, receiver: &Receiver<WorkerMessage>) -> bool {
         let deadline = self.deadline();
         let looks_at = self.looks_at().filter(|at| deadline.is_none_or(|deadline| *at < deadline));
@@ -274,7 +284,8 @@ impl Worker {
         }
     }
 
-    /// Drops everything of the group that waits. Its rows go with the next work.
+    /// Drops the group's pending memtables and imports, and queues its removal for the next unit of
+    /// work.
     fn begin_removal(&mut self, lane: usize, group: GroupId, next_import: u64) {
         self.pending.retain(|(_, frozen)| frozen.group() != group);
         self.imports_from.insert(group, next_import);
@@ -317,20 +328,21 @@ impl Worker {
         if std::mem::take(&mut self.compacts) {
             return self.compact();
         }
-        // A busy store never asks for its pause.
+        // Release compaction files here as well: a busy worker never calls `compaction_pause`,
+        // which does so when idle.
         self.compactions.release(self.store.redb());
         if !self.remove_shards() {
             return;
         }
-        // With damaged pages each checkpoint leaves orphaned tables, which must not accumulate. A
-        // full disk gains space from the sweep.
+        // Sweep first in two cases: with damaged pages each checkpoint leaves orphaned tables,
+        // which must not accumulate; and on a full disk the sweep frees space.
         let is_full = self.outage.is_some() && self.is_full;
         let sweeps_first = is_full || self.store.redb().health().has_damaged_pages();
         let slices = SWEPT_SLICES_MIN + self.last_written / SWEPT_SLICE_BYTES;
         if sweeps_first && !self.stop && !(0..slices).all(|_| self.sweep()) {
             return;
         }
-        // A checkpoint that has found no space gains it from any merge.
+        // If a checkpoint has found the disk full, merge levels first: any merge frees space.
         self.merges_levels |= is_full && self.step_room.calls_for_a_look(&self.store);
         if is_full && !self.stop && !(0..URGENT_MERGES).all(|_| self.merge_levels(false)) {
             return;
@@ -344,10 +356,12 @@ impl Worker {
         if let Some((id, group, range, step)) = self.steps.pop_front() {
             self.step(id, group, range, step);
         } else if !self.store.redb().known().has_filters() {
-            // Before merges, which may go on for minutes: without filters, each get reads all levels.
+            // Build Bloom filters before merging levels, which may take minutes: without filters,
+            // each get reads all levels.
             self.make_filter();
         } else if self.merges_levels {
-            // Under load there is always something to merge: orphaned tables must not wait for its end.
+            // Interleave the sweep with the merges: under load there are always levels to merge, so
+            // orphaned tables cannot wait for the merges to end.
             if self.merge_levels(false) {
                 self.sweep();
             }
@@ -356,11 +370,11 @@ impl Worker {
         }
     }
 
-    /// Makes the next step of a compaction.
+    /// Runs the next step of compacting the file.
     fn compact(&mut self) {
         self.compacts_at = None;
         match self.compactions.step(self.store.redb(), !self.imports.is_empty()) {
-            // Orphaned tables were left behind.
+            // The new file has no orphaned tables, so the sweep ends.
             Some(Compacted::Done) => (self.sweep, self.sweep_waits) = (None, false),
             Some(Compacted::Failed(error)) => {
                 tracing::warn!(%error, "compacting the store's file failed");
@@ -373,8 +387,8 @@ impl Worker {
         }
     }
 
-    /// Makes the next filter that is missing since the file was opened. Reads do without them, so a failure
-    /// costs nothing else.
+    /// Builds the next Bloom filter that is missing since the file was opened. Reads work without
+    /// filters, so a failure is only logged.
     fn make_filter(&mut self) {
         let piece_bytes = self.store.redb().options().piece_bytes;
         let snapshot = self.store.redb().snapshot();
@@ -389,13 +403,14 @@ impl Worker {
             }
         }
         self.store.redb().known().set_complete();
-        // Only now is it known what the levels hide.
+        // The estimates of bytes that the levels hide are built with the filters, so check again
+        // for merges now.
         self.merges_levels |=
             self.store.metrics().levels.above_max.get() > 0 && !self.step_room.is_starved();
     }
 
-    /// Makes the next step of merging levels, or some `urgent` ones while they are far too many; false if
-    /// the disk fails.
+    /// Runs the next step of merging levels. With `urgent`, runs several steps, but only while
+    /// there are far too many levels. Returns false if the disk fails.
     fn merge_levels(&mut self, urgent: bool) -> bool {
         let written_tables = self.last_written / self.store.redb().options().piece_bytes;
         let steps_max = if urgent { URGENT_MERGES * (1 + written_tables) } else { 1 };
@@ -429,7 +444,7 @@ impl Worker {
         true
     }
 
-    /// Makes one step of merging levels; false if the disk fails.
+    /// Runs one step of merging levels; false if the disk fails.
     fn merge_step(&mut self, merge: &LevelMerge) -> bool {
         let step_bytes = self.step_room.step_bytes(&self.store);
         let made = match self.store.verify_long_table(merge, &mut self.long_checks) {
@@ -450,7 +465,7 @@ impl Worker {
         };
         tracing::warn!(group = merge.group.0, %error, "merging the levels of a shard failed");
         if matches!(error, StoreError::Corrupt { .. }) {
-            // The damage is that of one shard, and no reason to rewrite the file.
+            // The damage affects only one shard, and is no reason to rewrite the file.
             self.store.redb().clear_failures();
         }
         let reopened = self.store.reopen();
@@ -458,10 +473,12 @@ impl Worker {
             self.merge_plan.refuse(merge, self.store.generation(merge.group));
             self.report_damaged([merge.group]);
         }
-        // After the smallest step, the next occasion is a checkpoint, or more free space.
+        // On a full disk, retry with a smaller step. If the smallest step has failed, wait for a
+        // checkpoint or for more free space.
         self.merges_levels =
             !error.is_disk_full() || self.step_room.failed(&self.store, step_bytes);
-        // Once damaged pages were found, the file is reopened, and the next attempt knows of them.
+        // An error that only follows from newly found damaged pages is no disk outage: the file is
+        // reopened, and the next attempt takes the damage into account.
         let is_of_disk = !error.is_structural() && !error.is_disk_full() && !error.is_consequence();
         if let Err(error) = if is_of_disk { reopened.and(Err(error)) } else { reopened } {
             self.begin_outage(&error);
@@ -470,12 +487,12 @@ impl Worker {
         true
     }
 
-    /// Begins a sweep: there may be orphaned tables.
+    /// Starts a sweep that drops orphaned tables.
     fn begin_sweep(&mut self) {
         (self.sweep, self.sweep_waits) = (Some(OrphanSweep::default()), false);
     }
 
-    /// Runs the next slice of the sweep, if there is one; false if the disk fails.
+    /// Runs the next slice of the orphan sweep, if there is one; false if the disk fails.
     fn sweep(&mut self) -> bool {
         let Some(mut sweep) = self.sweep.take_if(|_| !self.sweep_waits) else { return true };
         let used: BTreeSet<_> = self.imports.values().filter_map(ImportTask::table).collect();
@@ -509,7 +526,7 @@ impl Worker {
         !self.has_requests() && !sweeps && is_complete
     }
 
-    /// True if lanes wait for something.
+    /// True if removals, memtables or import steps are pending.
     fn has_requests(&self) -> bool {
         !(self.removals.is_empty() && self.pending.is_empty() && self.steps.is_empty())
     }
@@ -527,7 +544,8 @@ impl Worker {
         }
         self.store.metrics().checkpoints_total.inc();
         self.merges_levels = true;
-        // Frees the pages that the last commit replaced now: the next checkpoint needs their space.
+        // An empty commit frees the pages that the last commit replaced. Do it now, because the
+        // next checkpoint needs their space.
         self.last_written = self.store.redb().written_bytes() - written_before;
         if self.last_written >= RELEASE_BYTES_MIN
             && let Err(error) = self.store.redb().commit_unchanged()
@@ -538,8 +556,8 @@ impl Worker {
         true
     }
 
-    /// Splits the pending memtables into slices for one commit each: during a commit the rows that
-    /// it writes take their space twice.
+    /// Splits the pending memtables into slices, one per commit. Commits are limited because the
+    /// rows that a commit writes take their space twice until it ends.
     fn slices(&mut self) -> VecDeque<Vec<(usize, Frozen)>> {
         let snapshot = self.store.redb().snapshot();
         let bytes_min = self.store.redb().options().slice_bytes_min;
@@ -567,7 +585,8 @@ impl Worker {
         slices
     }
 
-    /// Merges a slice; false if the disk failed.
+    /// Commits one slice of the pending memtables and notifies their lanes; false if the disk
+    /// failed.
     fn checkpoint_slice(&mut self, slice: Vec<(usize, Frozen)>) -> bool {
         let (lanes, frozen): (Vec<usize>, Vec<Frozen>) = slice.into_iter().unzip();
         let redb = self.store.redb();
@@ -578,7 +597,8 @@ impl Worker {
         let report = match written {
             Ok(report) => report,
             Err(error) => {
-                // It may have written tables of levels.
+                // The failed checkpoint may have written tables of new levels, which are orphaned
+                // now.
                 self.sweep.get_or_insert_default();
                 self.pending = lanes.into_iter().zip(frozen).collect();
                 self.begin_outage(&error);
@@ -592,8 +612,8 @@ impl Worker {
                 done.push((frozen.group(), frozen.applied()));
             }
         }
-        // Frees thousands of rows on this thread, before lanes are notified that the memory is
-        // free.
+        // Free the memtables, thousands of rows, on this thread, before lanes are notified that the
+        // memory is free.
         drop(frozen);
         for (lane, done) in done {
             if !done.is_empty() {
@@ -614,7 +634,8 @@ impl Worker {
     /// Reports shards whose rows this thread found damaged.
     fn report_damaged(&mut self, groups: impl IntoIterator<Item = GroupId>) {
         self.begin_sweep();
-        // Only this thread replaces rows, so the damaged ones are of the current generation.
+        // Only this thread replaces a shard's rows, so the damaged rows belong to the current
+        // generation.
         let snapshot = self.store.redb().snapshot();
         let of_generation = |group| (group, snapshot.generation(group));
         let damaged: Vec<_> = groups.into_iter().map(of_generation).collect();
@@ -651,7 +672,8 @@ impl Worker {
                     None
                 }
                 Err(error) => {
-                    // The outcome is unknown: retried after the file was reopened.
+                    // The outcome of the swap is unknown: retry it after the file has been
+                    // reopened.
                     self.steps.push_front((id, group, range, ImportStep::Swap(done)));
                     Some(error)
                 }
@@ -682,14 +704,14 @@ impl Worker {
         self.report_new_damage();
     }
 
-    /// Reopens the file after a pause, unless that was done before it. Returns true if the disk
-    /// seems to have recovered.
+    /// Reopens the file after the retry pause, unless it was already reopened before the pause.
+    /// Returns true if the disk seems to have recovered.
     fn try_reopen(&mut self) -> bool {
         let is_reopened = std::mem::take(&mut self.is_reopened);
         match if is_reopened { Ok(()) } else { self.store.reopen() } {
             Ok(()) => {
                 self.report_new_damage();
-                // Otherwise the outage ends with the first success of the pending work.
+                // If work is pending, the outage ends only when that work first succeeds.
                 if !self.has_requests() {
                     self.end_outage();
                 }

@@ -1,5 +1,5 @@
-//! The layer between redb and the disk: counts traffic, writes in the order of the
-//! file and in small pieces, and closes reliably.
+//! The layer between redb and the disk: counts written bytes, sorts writes by file offset and syncs
+//! them in small pieces, and closes the file reliably.
 //!
 //! redb consumes a backend and closes it with the database. Since the store reopens the file after
 //! a failed commit, it holds a function that opens a backend rather than the backend itself.
@@ -36,10 +36,11 @@ pub(crate) struct FileIo {
 pub(super) struct Opened {
     backend: Box<dyn StorageBackend>,
     is_closed: AtomicBool,
-    /// Another file has its name: its length is not that of the store.
+    /// Another file has replaced this one, so its length is no longer the length of the store's
+    /// file.
     is_detached: AtomicBool,
-    /// Locked while data is written to the file, so that older data never replaces newer, and none
-    /// is written after closing: the file may be open again.
+    /// Held while data is written to the file, so that older data never overwrites newer data, and
+    /// nothing is written after closing, when the file may have been opened again.
     writing: Mutex<()>,
 }
 
@@ -74,7 +75,7 @@ struct Damage {
     /// True if `pages` is not empty, so that reads without damage cost one atomic load.
     are_any: AtomicBool,
     total: IntCounter,
-    /// The total at the time when the file was opened.
+    /// Value of `total` when the file was last opened.
     opened_at: AtomicU64,
 }
 
@@ -88,8 +89,8 @@ impl FileIo {
         FileIo { written_bytes, file_bytes, live_bytes_max, refuses_writes, opened, damage }
     }
 
-    /// Refuses all writes to the file, or allows them again. redb makes all commits durable when it
-    /// closes a writable file; this prevents it.
+    /// Refuses all writes to the file, or allows them again. Refusing keeps redb from making all
+    /// commits durable, which it does when it closes a writable file.
     pub(crate) fn refuse_writes(&self, refuse: bool) {
         self.refuses_writes.store(refuse, Ordering::Release);
     }
@@ -108,8 +109,8 @@ impl FileIo {
             .inspect(|opened| opened.is_detached.store(true, Ordering::Relaxed))
     }
 
-    /// Records that a page has the checksum `found`, which is wrong. Returns true if this damage is
-    /// new; the same content again is not.
+    /// Records that `page` has the wrong checksum `found`. Returns true if the damage is new, and
+    /// false if the same wrong content was seen before.
     pub(crate) fn note_damage(&self, page: u64, found: u32) -> bool {
         let mut pages = self.damage.pages.lock();
         let is_new = pages.insert(page, found) != Some(found);
@@ -121,7 +122,7 @@ impl FileIo {
         is_new
     }
 
-    /// Records that a page is sound or was rewritten. Later damage of it counts as new.
+    /// Records that a page is intact or was rewritten. Later damage of that page counts as new.
     pub(crate) fn note_sound(&self, page: u64) {
         if self.has_damaged_pages() {
             let mut pages = self.damage.pages.lock();
@@ -135,13 +136,13 @@ impl FileIo {
         self.damage.are_any.load(Ordering::Acquire)
     }
 
-    /// How often new damage was found.
+    /// Number of times that new damage of a page was found.
     pub(crate) fn damaged_pages(&self) -> u64 {
         self.damage.total.get()
     }
 
-    /// The file was opened: the pages leading to its tables are sound, or no commit is allowed.
-    /// Damage found from now on may be in redb's cache.
+    /// Records that the file was opened: either the pages leading to its tables are intact, or no
+    /// commit is allowed. Damage found from now on may be in redb's cache.
     pub(crate) fn opened(&self) {
         self.damage.opened_at.store(self.damaged_pages(), Ordering::Release);
     }
@@ -162,7 +163,8 @@ impl FileIo {
         self.live_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Another file has replaced the one before.
+    /// Resets the peak of live bytes and the damaged pages, after a new file has replaced the old
+    /// one.
     pub(crate) fn replaced(&self) {
         self.live_bytes_max.store(0, Ordering::Relaxed);
         let mut pages = self.damage.pages.lock();
@@ -181,32 +183,33 @@ impl FileIo {
     }
 }
 
-/// Number of bytes after which written data is synced, even if redb does not request it. Syncs of
-/// the journal, and with them all writes of clients, wait for whatever the disk is writing: behind
-/// the tens of megabytes of a checkpoint that took a fifth of a second. Half a MiB was too little:
-/// large checkpoints took so long that writes had to wait for memory.
+/// Number of written bytes after which the backend calls fsync, even if redb does not request it.
+/// The journal's fsyncs, and with them all client writes, wait for whatever the disk is writing;
+/// behind the tens of megabytes of a checkpoint, that wait was a fifth of a second. Half a MiB was
+/// too little: large checkpoints took so long that writes had to wait for memory.
 const UNSYNCED_BYTES_MAX: usize = 2 << 20;
 
-/// The most bytes that wait for the next sync in memory: most of a usual commit.
+/// Maximum bytes buffered in memory until the next sync; enough for most of a typical commit.
 const HELD_BYTES_MAX: usize = 32 << 20;
 
-/// The longest single write. Neighbouring pages are written together.
+/// Maximum size of a single write. Adjacent pages are coalesced up to this size.
 const RUN_BYTES_MAX: usize = 256 << 10;
 
-/// A backend that counts traffic, and writes in the order of the file and in small pieces.
+/// A backend that counts written bytes, sorts writes by file offset, and syncs them in small
+/// pieces.
 ///
-/// redb writes its pages in no order. They wait here until it requests a sync: written as they come, and
-/// synced in pieces, each of them would be a request of its own to the disk.
+/// redb writes its pages in arbitrary order. They are buffered here until redb requests a sync: if
+/// they were written as they come and synced in pieces, each page would be a separate disk request.
 pub(crate) struct MeteredBackend {
     opened: Arc<Opened>,
     file_io: Arc<FileIo>,
     held: RwLock<Held>,
-    /// Why a write or sync failed. The operating system reports that once and may drop the data that it
-    /// could not write.
+    /// Why a write or sync failed. Kept because the operating system reports the failure only once,
+    /// and may drop the data that it could not write.
     failed: OnceLock<io::ErrorKind>,
 }
 
-/// Data that waits for the next sync, by offset. Pieces do not overlap.
+/// Buffered writes that wait for the next sync, by offset. Pieces do not overlap.
 #[derive(Default)]
 struct Held {
     pieces: BTreeMap<u64, Arc<[u8]>>,
@@ -222,8 +225,8 @@ impl Held {
         before.into_iter().chain(inside).map(|(at, piece)| (*at, piece))
     }
 
-    /// The first pieces that follow each other without a gap, and their offset; `None` if no more than
-    /// `bytes_max` are held.
+    /// The first run of contiguous pieces, and its offset; `None` if no more than `bytes_max` are
+    /// buffered.
     fn first_run(&self, bytes_max: usize) -> Option<(u64, Vec<Arc<[u8]>>)> {
         if self.bytes <= bytes_max {
             return None;
@@ -240,7 +243,7 @@ impl Held {
         Some((start, run))
     }
 
-    /// Drops everything from `len` on: the file is being shortened.
+    /// Drops the buffered data from offset `len` on, because the file is being truncated.
     fn cut(&mut self, len: u64) {
         while let Some((at, piece)) = self.pieces.last_key_value() {
             let (at, piece) = (*at, piece.clone());
@@ -275,8 +278,9 @@ impl MeteredBackend {
         MeteredBackend { opened, file_io, held, failed }
     }
 
-    /// After a failed sync nothing counts as durable, even if later syncs succeed; redb ignores the
-    /// errors of some of its writes.
+    /// Fails if the file is closed, writes are refused, or an earlier write or sync failed. After a
+    /// failed sync nothing counts as durable, even if later syncs succeed. The backend enforces
+    /// that because redb ignores the errors of some of its writes.
     fn check(&self) -> io::Result<()> {
         self.opened.check()?;
         if self.file_io.refuses_writes.load(Ordering::Acquire) {
@@ -290,8 +294,8 @@ impl MeteredBackend {
         }
     }
 
-    /// Writes what is held, in the order of the file, until at most `bytes_max` are left, and syncs it in
-    /// pieces. The lock is [`Opened::writing`].
+    /// Writes buffered data in offset order until at most `bytes_max` are left, and syncs it in
+    /// pieces. The caller holds the lock [`Opened::writing`].
     fn write_held(&self, bytes_max: usize, _writing: &MutexGuard<'_, ()>) -> io::Result<()> {
         let mut unsynced = 0;
         let mut joined = Vec::new();
@@ -301,7 +305,8 @@ impl MeteredBackend {
             run.iter().for_each(|piece| joined.extend_from_slice(piece));
             self.opened.check()?;
             self.opened.backend.write(start, &joined)?;
-            // Readers find the data in the file from now on, except for what was written again meanwhile.
+            // Readers find the data in the file from now on. Remove it from the buffer, except for
+            // pieces that were overwritten meanwhile.
             let mut held = self.held.write();
             let mut at = start;
             for piece in run {
@@ -363,7 +368,8 @@ impl StorageBackend for MeteredBackend {
                 }
             }
         }
-        // The file may have been reopened in the meantime, and written at this place.
+        // Check again after reading: the file may have been reopened in the meantime, and written
+        // at this offset.
         self.opened.check()
     }
 
@@ -401,13 +407,15 @@ impl StorageBackend for MeteredBackend {
         let is_full = held.bytes > HELD_BYTES_MAX;
         drop(held);
         if !is_apart {
-            // Pages that were divided or joined since the last sync are not held.
+            // This write partly overlaps buffered data, because redb has split or joined pages
+            // since the last sync. Flush the buffer and write directly.
             let writing = self.opened.writing.lock();
             let written = self.write_held(0, &writing);
             return self.note(written.and_then(|()| self.opened.backend.write(offset, data)));
         }
         if is_full {
-            // A piece at a time: readers of redb write, too, when its cache is full.
+            // Flush only one piece, to keep the delay short: readers of redb also write when its
+            // cache is full.
             let writing = self.opened.writing.lock();
             return self.note(self.write_held(HELD_BYTES_MAX - UNSYNCED_BYTES_MAX, &writing));
         }
@@ -499,7 +507,7 @@ mod tests {
         assert_eq!(*disk.0.lock(), [2 << 20, 2 << 20, 1 << 20, 0]);
     }
 
-    /// redb writes every 131st page, then begins again.
+    /// Simulates redb's unordered writes: every 131st page, wrapping around.
     #[test]
     fn pages_are_written_in_the_order_of_the_file_and_together() {
         let (disk, backend) = open();
@@ -550,7 +558,7 @@ mod tests {
         let place = || (0..FILE_BYTES, 1..FILE_BYTES / 4);
         let within = |at: usize, len: usize| len.min(FILE_BYTES - at);
         let step = prop_oneof![
-            // Whole pages, as redb writes them, which it divides and joins.
+            // Whole pages of two sizes, because redb splits and joins its pages.
             6 => (0..8usize, prop_oneof![Just(8usize), Just(16)], any::<u8>())
                 .prop_map(move |(page, len, fill)| Step::Write { at: page * 8, len: within(page * 8, len), fill }),
             1 => (place(), any::<u8>())

@@ -1,6 +1,6 @@
 //! Metadata of the file: its format, the table counter and the records of all shards.
 //!
-//! What is absent: rows (`row_tables`), and when to read or write all this (`file`).
+//! What is absent: rows (`row_tables`), and when to read or write the metadata (`file`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::GroupId;
 use crate::store::StoreOptions;
 use crate::store::error::{StoreError, guarded};
 
-/// Facts about the whole file, by name.
+/// Properties of the whole file (called facts in the code), by name.
 pub(crate) const STORE_TABLE: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("store");
 /// The shards' records, by group.
 pub(crate) const SHARDS_TABLE: TableDefinition<'static, u64, &[u8]> =
@@ -29,15 +29,16 @@ pub(crate) const TABLE_NEXT_KEY: &str = "table_next";
 const REOPENS_KEY: &str = "reopens";
 const RECORDS_KEY: &str = "records";
 const PEAK_KEY: &str = "peak";
-/// Prefix of facts that name a table whose pages are abandoned.
+/// Key prefix of the properties that mark a table as abandoned: its pages are never freed.
 const ABANDONED_PREFIX: &str = "abandoned.";
 
-/// A shard whose record cannot be read, or names a table that does not exist. Its tables are kept.
+/// A shard whose record cannot be read, or refers to a table that does not exist. Its tables are
+/// kept.
 #[derive(Clone, Debug)]
 pub struct DamagedShard {
     /// The shard.
     pub group: GroupId,
-    /// The damage of its record.
+    /// Describes the damage of the shard's record.
     pub error: StoreError,
 }
 
@@ -49,8 +50,8 @@ pub(crate) struct Catalog {
     pub(crate) table_next: u64,
 }
 
-/// Checks the format of the file, or writes it to an empty one. `must_exist`: an empty file is
-/// damaged, and nothing is written to it.
+/// Checks the format of the file, or initializes an empty file. `must_exist`: an empty file counts
+/// as damaged, and nothing is written to it.
 pub(crate) fn initialize(database: &Database, must_exist: bool) -> Result<(), StoreError> {
     let tables = database::list_tables(&database::begin_read(database)?)?;
     if tables.is_empty() {
@@ -96,7 +97,7 @@ pub(crate) fn not_new() -> StoreError {
     damaged("it has no tables, and is no new one")
 }
 
-/// No release writes such a file: it is damaged, not of another format.
+/// The error for a file that no release could have written: it is damaged, not of another format.
 fn damaged(what: &str) -> StoreError {
     StoreError::Unreadable { what: what.to_owned() }
 }
@@ -110,7 +111,8 @@ pub(crate) fn load(database: &Database) -> Result<Catalog, StoreError> {
         Some(Ok(bytes)) => u64::from_le_bytes(bytes),
         _ => return Err(damaged("its table counter is missing")),
     };
-    // The counter has no checksum of its own. The number of an existing table must never be reused.
+    // The table counter has no checksum of its own, so raise it above all existing tables: their
+    // numbers must never be reused.
     let names = database::list_tables(&transaction)?;
     let tables: BTreeSet<_> = names.iter().filter_map(|name| TableId::from_name(name)).collect();
     let table_next = recorded.max(tables.last().map_or(0, |last| last.0 + 1));
@@ -123,8 +125,8 @@ pub(crate) fn load(database: &Database) -> Result<Catalog, StoreError> {
         let (group, record) = entry.map_err(reading)?;
         let group = GroupId(group.value());
         match ShardState::decode(group, record.value()) {
-            // Checked by name only: opening a table reads its page, and redb refuses all reads
-            // after a page that cannot be read.
+            // Check the tables by name only: opening a table reads its page, and after one
+            // unreadable page redb refuses all reads.
             Ok(state) => {
                 match state.extents.iter().find(|extent| !tables.contains(&extent.table)) {
                     None => states.push(Arc::new(state)),
@@ -149,8 +151,8 @@ pub(crate) fn load(database: &Database) -> Result<Catalog, StoreError> {
     Ok(Catalog { transaction, states, damaged, table_next })
 }
 
-/// Opens and reads the file on a disk that refuses writes. `is_known`: the records were read
-/// before, so damage on the way to them is an error.
+/// Opens and reads the file on a disk that refuses writes. `is_known`: the shard records were read
+/// before, so damage in the pages that lead to them is an error.
 pub(crate) fn load_unwritable(
     file: &dyn StoreFile,
     options: StoreOptions,
@@ -178,8 +180,8 @@ pub(crate) fn load_unwritable(
     }
 }
 
-/// Checks that the pages leading to the records are sound, for a file that was open before. A
-/// record hidden by damage would look like a shard without rows.
+/// Checks that the pages leading to the shard records are intact, for a file that was open before.
+/// A record hidden by damage would look like a shard without rows.
 pub(crate) fn check_known(database: &Database, access: Access) -> Result<(), StoreError> {
     match access {
         Access::Full => read_records(database),
@@ -187,8 +189,8 @@ pub(crate) fn check_known(database: &Database, access: Access) -> Result<(), Sto
     }
 }
 
-/// Reads the facts and the records as strictly as a commit that rewrites them: a damaged page is an
-/// error.
+/// Reads the file's properties and the shard records as strictly as a commit that rewrites them: a
+/// damaged page is an error.
 fn read_records(database: &Database) -> Result<(), StoreError> {
     guarded("read the records", || {
         page_checksums::refusing_damage(|| {
@@ -203,8 +205,9 @@ fn read_records(database: &Database) -> Result<(), StoreError> {
     })
 }
 
-/// Compares the records with their common checksum. A shard whose record redb no longer finds would
-/// seem never to have existed, and an older record would bring back old rows.
+/// Compares the shard records with the stored checksum over all of them. A shard whose record redb
+/// no longer finds would seem never to have existed, and an outdated record would bring back old
+/// rows.
 fn check_records(
     transaction: &ReadTransaction,
     states: &[Arc<ShardState>],
@@ -220,7 +223,7 @@ fn check_records(
     Err(StoreError::Unreadable { what })
 }
 
-/// Number of records and checksum over all of them, as stored in the facts.
+/// Number of shard records and checksum over all of them, encoded as the property `records`.
 pub(crate) fn records_checksum<'a>(states: impl Iterator<Item = &'a ShardState>) -> [u8; 16] {
     let (mut count, mut sum) = (0u64, 0u64);
     for state in states {
@@ -249,7 +252,8 @@ pub(crate) fn write_record(
         .map_err(|error| StoreError::database("record a shard", error))
 }
 
-/// Stores the number and checksum of all records; `None`: they are unknown.
+/// Stores the number and checksum of all shard records; `None` removes them, because they are
+/// unknown.
 pub(crate) fn write_records(
     transaction: &WriteTransaction,
     records: Option<[u8; 16]>,
@@ -262,13 +266,14 @@ pub(crate) fn write_records(
     }
 }
 
-/// The most live bytes that the file has held, if it records them. Only an estimate depends on it, so a failure counts as none.
+/// Reads the peak of live bytes that the file has held, if it is recorded. Only an estimate depends
+/// on the value, so a read error returns `None`.
 pub(crate) fn read_peak(transaction: &ReadTransaction) -> Option<u64> {
     let fact = guarded("read the store's facts", || read_fact(transaction, PEAK_KEY)).ok()??;
     Some(u64::from_le_bytes(fact.try_into().ok()?))
 }
 
-/// See [`read_peak`].
+/// Stores the peak of live bytes; see [`read_peak`].
 pub(crate) fn write_peak(transaction: &WriteTransaction, bytes: u64) -> Result<(), StoreError> {
     open_store_table(transaction)?
         .insert(PEAK_KEY, &bytes.to_le_bytes()[..])
@@ -276,7 +281,7 @@ pub(crate) fn write_peak(transaction: &WriteTransaction, bytes: u64) -> Result<(
         .map_err(|error| StoreError::database("record the most live bytes", error))
 }
 
-/// Records the format of the file. It never goes back.
+/// Records the format version of the file. The version never decreases.
 pub(crate) fn write_format(transaction: &WriteTransaction, format: u32) -> Result<(), StoreError> {
     open_store_table(transaction)?
         .insert(FORMAT_KEY, &format.to_le_bytes()[..])
@@ -284,7 +289,8 @@ pub(crate) fn write_format(transaction: &WriteTransaction, format: u32) -> Resul
         .map_err(|error| StoreError::database("record the format", error))
 }
 
-/// Confirms the state of the file by one small commit that changes nothing else.
+/// Makes the state found in a reopened file durable, by one small commit that only counts the
+/// reopening.
 pub(crate) fn confirm(database: &Database) -> Result<(), StoreError> {
     let transaction = database::begin_durable(database)?;
     {
@@ -311,7 +317,7 @@ pub(crate) fn write_table_next(
         .map_err(|error| StoreError::database("record the table counter", error))
 }
 
-/// Records that the pages of `table` are abandoned.
+/// Records that `table` is abandoned: it is not dropped, and its pages are never freed.
 pub(crate) fn abandon_table(
     transaction: &WriteTransaction,
     table: TableId,
@@ -323,7 +329,7 @@ pub(crate) fn abandon_table(
         .map_err(|error| StoreError::database("abandon a table", error))
 }
 
-/// True if the pages of `table` are abandoned.
+/// True if `table` is abandoned: it is not dropped, and its pages are never freed.
 pub(crate) fn is_abandoned(
     transaction: &ReadTransaction,
     table: TableId,

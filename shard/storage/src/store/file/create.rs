@@ -1,4 +1,5 @@
-//! Creating a file: written beside the store's file, which it replaces once it is complete.
+//! Creates a store file atomically: the new file is written beside the store's file, and replaces
+//! it once it is complete.
 //!
 //! redb creates a file in several steps. If they are interrupted, redb refuses the result, and it
 //! looks like a damaged store. So an incomplete file never has the store's name.
@@ -22,8 +23,8 @@ use crate::store::metrics::StoreMetrics;
 ///
 /// # Errors
 ///
-/// If the disk fails: there is either no file then or the complete new one.
-/// [`StoreError::Unreadable`] if a file must exist; nothing is written then.
+/// If the disk fails; afterwards there is either no file or the complete new file.
+/// [`StoreError::Unreadable`] if the options say that a file must exist; nothing is written then.
 pub(crate) fn make_if_missing(
     file: &dyn StoreFile,
     options: StoreOptions,
@@ -40,12 +41,12 @@ pub(crate) fn make_if_missing(
     put_in_place(file, false)
 }
 
-/// Writes a new file beside the store's. `fill` receives the empty database and a function that
-/// returns the file's length.
+/// Writes a new file beside the store's file. `fill` receives the empty database and a function
+/// that returns the new file's length.
 ///
 /// # Errors
 ///
-/// Those of `fill`, or if the disk fails. The new file is removed then.
+/// Errors of `fill` or of the disk. The new file is removed then.
 pub(crate) fn write_sibling<T>(
     file: &dyn StoreFile,
     options: StoreOptions,
@@ -63,19 +64,20 @@ pub(crate) fn write_sibling<T>(
     written.inspect_err(|_| discard_sibling(file))
 }
 
-/// Removes the new file. If that fails, the next new file or the next start does it.
+/// Removes the incomplete new file. If that fails, it is removed before the next new file is
+/// created, or at the next start.
 pub(crate) fn discard_sibling(file: &dyn StoreFile) {
     if let Err(error) = file.remove_sibling() {
         tracing::warn!(%error, "removing an incomplete store file failed");
     }
 }
 
-/// Replaces the store's file by the one written beside it. `keep`: the old one is kept under
+/// Replaces the store's file with the new file beside it. `keep`: the old file is kept under
 /// another name.
 ///
 /// # Errors
 ///
-/// If the disk fails; the store's name leads to the old or the new file then.
+/// If the disk fails; the store's file name then refers to either the old or the new file.
 pub(crate) fn put_in_place(file: &dyn StoreFile, keep: bool) -> Result<(), StoreError> {
     file.replace(keep).map_err(failed("replace the file"))
 }

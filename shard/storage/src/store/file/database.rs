@@ -47,7 +47,7 @@ pub(crate) fn open_with(
         list_tables(&begin_read(&database)?)?;
         Ok(database)
     };
-    // Commits depend on the pages read here, so damage is an error as in a commit.
+    // Commits depend on the pages read here, so a damaged page is an error, as it is in a commit.
     match guarded("open the file", || page_checksums::refusing_damage(open_sound)) {
         Err(error) if error.is_of_whole_file() => {
             let database = open_read_only(&open_backend, file_io)?;
@@ -73,8 +73,8 @@ pub(crate) fn open_read_only(
     open_backend: impl Fn() -> io::Result<Box<dyn StorageBackend>>,
     file_io: &Arc<FileIo>,
 ) -> Result<Database, StoreError> {
-    // Without a cache: redb commits when it closes the file, and must meet the damaged page again
-    // then.
+    // Use no cache: redb commits when it closes the file, and that commit must read the damaged
+    // page again, so that it fails.
     guarded("open the file", || create(&open_backend, 0, file_io, Access::ReadOnly))
 }
 
@@ -97,7 +97,7 @@ fn create(
         .map_err(|error| StoreError::database("open the file", error))
 }
 
-/// True if redb's magic number is at the place of the first page checksums.
+/// True if the file begins with redb's magic number instead of a page of checksums.
 fn lacks_page_checksums(backend: &dyn StorageBackend) -> io::Result<bool> {
     let mut first = [0; 4];
     if backend.len()? >= first.len() as u64 {

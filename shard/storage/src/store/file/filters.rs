@@ -1,19 +1,21 @@
-//! What is known about tables beyond redb, in memory only: which keys a table certainly lacks, what it hides, and
-//! whether its rows are sound.
+//! In-memory metadata of row tables: a Bloom filter of each table's keys, an estimate of the older
+//! rows that the table hides, and whether its rows are verified or damaged.
 //!
-//! A lookup asks every level from the newest to the one with the key. With a filter it passes the
-//! tables above without reading them. Filters are made when a table is written, or later while there is
-//! nothing else to do; without one the table is read.
+//! A lookup searches the LSM levels from the newest to the first one that has the key. Filters let
+//! it skip the newer tables without reading them. A filter is built when its table is written, or
+//! later when the checkpoint thread is idle; a table without a filter is read.
 //!
 //! Invariants:
 //!
-//! * A filter never denies a key that its reader has in the table. Merges and compactions remove rows that the newest record
-//!   no longer refers to, while older snapshots keep them. So a filter that is made later serves only within the clips of
-//!   that time.
-//! * Everything but damage is forgotten when the file is reopened: a table that was not durable is gone
-//!   then, and its number may name another one. Damage is only found in tables that records refer to.
+//! * A filter has no false negatives for any reader. Merges and compactions remove rows that the
+//!   newest record no longer refers to, while older snapshots keep them. So a filter that is built
+//!   later is valid only within the table's clips at that time.
+//! * Everything but damage is forgotten when the file is reopened: a table that was not durable is
+//!   gone then, and its number may be given to another table. Damage is only found in tables that
+//!   records refer to.
 //!
-//! What is absent: the base. Nothing lies below it, so that a filter would spare no table.
+//! What is absent: filters for the base level. No level lies below it, so a filter would save no
+//! table read.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::BuildHasher;
@@ -27,11 +29,11 @@ use super::hidden::HiddenBytes;
 use super::record::TableId;
 use crate::range::KeyRange;
 
-/// Words of a block, which one cache line has.
+/// Number of 64-bit words in a filter block, which fills one cache line.
 const BLOCK_WORDS: usize = 8;
 const BLOCK_BITS: usize = BLOCK_WORDS * 64;
 
-/// Bits of memory for each key: one absent key in a hundred is not recognized.
+/// Filter bits per key; gives a false positive rate of about 1%.
 const KEY_BITS: usize = 10;
 
 /// Bits that each key sets in its block.
@@ -42,11 +44,11 @@ pub(crate) fn hash(key: &[u8]) -> u64 {
     FixedState::with_seed(0x0f10_7111_a000).hash_one(key)
 }
 
-/// Tells which keys a table certainly lacks.
+/// A blocked Bloom filter of a table's keys.
 #[derive(Debug)]
 pub(crate) struct Filter {
     blocks: Vec<[u64; BLOCK_WORDS]>,
-    /// The parts of the table whose keys it certainly has.
+    /// The key ranges of the table for which the filter is valid.
     clips: Vec<KeyRange>,
 }
 
@@ -65,31 +67,33 @@ impl Filter {
         filter
     }
 
-    /// The same for a table that may have lost rows outside of `clips`.
+    /// A filter that is valid only within `clips`, for a table that may have lost rows outside of
+    /// them.
     pub(crate) fn within(hashes: &[u64], clips: Vec<KeyRange>) -> Filter {
         Filter { clips, ..Filter::new(hashes) }
     }
 
-    /// True if it may be asked about an extent with this clip.
+    /// True if the filter is valid for an extent with this clip.
     pub(crate) fn serves(&self, clip: &KeyRange) -> bool {
         self.clips.iter().any(|own| own.covers(clip))
     }
 
-    /// False if the table lacks the key with this hash.
+    /// False if the table certainly lacks the key with this hash.
     pub(crate) fn may_have(&self, hash: u64) -> bool {
         let block = &self.blocks[self.block(hash)];
         bits(hash).all(|(word, bit)| block[word] & bit != 0)
     }
 
-    /// The upper half of the hash chooses the block, the lower one the bits in it.
+    /// The index of the block for `hash`. The upper half of the hash chooses the block, the lower
+    /// half the bits in it.
     fn block(&self, hash: u64) -> usize {
         (((hash >> 32) * self.blocks.len() as u64) >> 32) as usize
     }
 }
 
-/// Words and bits in the block of a key.
+/// Yields word index and bit mask of each bit that a key sets in its block.
 fn bits(hash: u64) -> impl Iterator<Item = (usize, u64)> {
-    // An odd multiplier spreads the lower half over all nine-bit pieces.
+    // An odd multiplier spreads the lower half of the hash over the nine-bit fields of all probes.
     let spread = (hash & 0xffff_ffff).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (0..PROBES).map(move |probe| {
         let bit = (spread >> (probe * 9 + 10)) as usize % BLOCK_BITS;
@@ -97,16 +101,18 @@ fn bits(hash: u64) -> impl Iterator<Item = (usize, u64)> {
     })
 }
 
-/// The filter of a table above a base, and what the table hides.
+/// The Bloom filter of a table above the base level, and the estimate of older bytes that the table
+/// hides.
 type Summary = (Arc<Filter>, Arc<HiddenBytes>);
 
-/// Filters by table, and the tables whose rows were verified.
+/// In-memory metadata of row tables: Bloom filters, verified ranges and known damage.
 #[derive(Debug, Default)]
 pub(crate) struct KnownTables {
     filters: RwLock<HashMap<TableId, Summary>>,
-    /// Parts of tables whose rows match their totals, with the number of damaged pages then.
+    /// Key ranges of tables whose rows match their totals, each with the file's count of damaged
+    /// pages at the time of the check.
     verified: RwLock<HashMap<TableId, Vec<(u64, KeyRange)>>>,
-    /// Tables above a base with damaged rows.
+    /// Tables above the base level that have damaged rows.
     damaged: RwLock<BTreeSet<TableId>>,
     any_damaged: AtomicBool,
     /// All tables that need a filter have one.
@@ -119,12 +125,13 @@ impl KnownTables {
         self.filters.read().get(&table).map(|(filter, _)| filter.clone())
     }
 
-    /// What `table` hides, if it has a filter.
+    /// The estimate of older bytes that `table` hides; `None` if the table has no filter yet.
     pub(crate) fn hidden(&self, table: TableId) -> Option<Arc<HiddenBytes>> {
         self.filters.read().get(&table).map(|(_, hidden)| hidden.clone())
     }
 
-    /// Keeps the filter of a table, and what it hides. Call this before a record refers to it.
+    /// Stores the filter of a table and the estimate of bytes that it hides. Call this before a
+    /// record refers to the table.
     pub(crate) fn add_filter(&self, table: TableId, filter: Filter, hidden: HiddenBytes) {
         self.filters.write().insert(table, (Arc::new(filter), Arc::new(hidden)));
     }
@@ -134,19 +141,21 @@ impl KnownTables {
         self.has_filters.load(Ordering::Relaxed)
     }
 
-    /// Filters were made for all tables that were in the file when it was opened.
+    /// Records that filters were built for all tables that were in the file when it was opened.
     pub(crate) fn set_complete(&self) {
         self.has_filters.store(true, Ordering::Relaxed);
     }
 
-    /// True if these rows of `table` were verified, with this number of damaged pages in the file.
+    /// True if the rows of `table` within `clip` were verified while the file's count of damaged
+    /// pages was `damaged_pages`.
     pub(crate) fn is_verified(&self, table: TableId, clip: &KeyRange, damaged_pages: u64) -> bool {
         let verified = self.verified.read();
         let mut parts = verified.get(&table).into_iter().flatten();
         parts.any(|(at, part)| *at == damaged_pages && part.covers(clip))
     }
 
-    /// These rows of `table` match their totals, with this number of damaged pages in the file.
+    /// Records that the rows of `table` within `clip` match their totals, as of the count
+    /// `damaged_pages`.
     pub(crate) fn mark_verified(&self, table: TableId, clip: &KeyRange, damaged_pages: u64) {
         let mut verified = self.verified.write();
         let parts = verified.entry(table).or_default();
@@ -154,19 +163,20 @@ impl KnownTables {
         parts.push((damaged_pages, clip.clone()));
     }
 
-    /// True if a row of `table`, which lies above others, is damaged: it is not known what it hides.
-    /// Costs one atomic load without damage.
+    /// True if `table`, which lies above the base level, has a damaged row, so that it is unknown
+    /// which older rows it hides. Costs one atomic load if there is no damage.
     pub(crate) fn is_damaged(&self, table: TableId) -> bool {
         self.any_damaged.load(Ordering::Acquire) && self.damaged.read().contains(&table)
     }
 
-    /// See [`KnownTables::is_damaged`].
+    /// Records that `table` has a damaged row; see [`KnownTables::is_damaged`].
     pub(crate) fn mark_damaged(&self, table: TableId) {
         self.damaged.write().insert(table);
         self.any_damaged.store(true, Ordering::Release);
     }
 
-    /// Forgets tables that no record refers to. `uses`: the others.
+    /// Forgets tables that no record refers to. `uses` returns the tables that are still
+    /// referenced.
     pub(crate) fn retain(&self, uses: impl FnOnce() -> BTreeMap<TableId, usize>) {
         let is_empty = self.filters.read().is_empty() && self.verified.read().is_empty();
         if is_empty && !self.any_damaged.load(Ordering::Acquire) {
@@ -178,7 +188,7 @@ impl KnownTables {
         self.damaged.write().retain(|table| uses.contains_key(table));
     }
 
-    /// Forgets everything but damage: the file was reopened.
+    /// Forgets everything but damage. Called when the file is reopened.
     pub(crate) fn clear(&self) {
         self.has_filters.store(false, Ordering::Relaxed);
         self.filters.write().clear();

@@ -1,12 +1,12 @@
-//! The levels of a large shard: sets of extents, of which newer ones hide older ones.
+//! The LSM levels of a large shard: sets of extents, where newer levels hide older ones.
 //!
-//! Rewriting a table costs as much as the table is long, however few of its rows change. So a
+//! The cost of rewriting a table is proportional to its size, however few of its rows change. So a
 //! checkpoint of a large shard writes only what has changed, as a new *level*. Within a level the
-//! clips of the extents do not overlap. A lookup asks the newest level first; a key that was deleted
-//! has a deletion there, which hides the row below. The oldest level is the *base*: it has no
-//! deletions. Levels are merged later, in small steps.
+//! clips of the extents do not overlap. A lookup searches the newest level first; a deleted key has
+//! a tombstone there, which hides the older row. The oldest level is the *base*: it has no
+//! tombstones. Levels are merged later, in small steps.
 //!
-//! What is absent: when to merge levels, and how (`store::levels`); bytes (`record`).
+//! What is absent: when and how to merge levels (`store::levels`), and their encoding (`record`).
 
 use std::ops::Range;
 
@@ -21,7 +21,7 @@ impl ShardState {
         self.above.is_some()
     }
 
-    /// The places of each level in the list of extents: the newest level first, the base last.
+    /// The index range of each level in the list of extents: the newest level first, the base last.
     pub(crate) fn levels(&self) -> Vec<Range<usize>> {
         let mut start = 0;
         let mut levels = Vec::with_capacity(self.above.as_ref().map_or(1, |above| above.len() + 1));
@@ -43,7 +43,8 @@ impl ShardState {
         levels
     }
 
-    /// The same record with other extents, for reading only.
+    /// Returns this record with its extents replaced by `levels`. The totals are not updated, so
+    /// the result is for reading only.
     pub(crate) fn with_extents(mut self, levels: &[Vec<Extent>]) -> ShardState {
         let above = &levels[..levels.len() - 1];
         self.above = Some(above.iter().map(Vec::len).collect());
@@ -86,7 +87,7 @@ pub(crate) fn position_of(extents: &[Extent], level: &Range<usize>, key: &[u8]) 
     extents[position].clip.encloses(key).then_some(position)
 }
 
-/// What `region` leaves of a clip: the keys before it, and those behind it.
+/// The parts of `clip` before and after `region`.
 pub(crate) fn around(clip: &KeyRange, region: &KeyRange) -> (Option<KeyRange>, Option<KeyRange>) {
     let before = KeyRange { start: Default::default(), end: Some(region.start.clone()) };
     let behind = region.end.clone().map(|start| KeyRange { start, end: None });

@@ -2,10 +2,10 @@
 //!
 //! Invariants:
 //!
-//! * After a crash at any point the store's name leads to the old file or to the new one, each
-//!   complete.
+//! * After a crash at any point the store's file name refers to the old file or to the new file,
+//!   and that file is complete.
 //! * The directory entry of the file is durable when [`StoreFile::open`] returns.
-//! * A replaced file that contains data missing from the new one is kept under another name.
+//! * A replaced file that contains data missing from the new file is kept under another name.
 //!
 //! What is absent: the content of the file, and when to replace it (`rewrite_file`).
 
@@ -23,7 +23,7 @@ use crate::store::error::StoreError;
 
 /// The redb file inside the store's directory.
 const FILE_NAME: &str = "store.redb";
-/// Suffix of a new file until it is complete and replaces the store's.
+/// Suffix of a new file until it is complete and replaces the store's file.
 const BESIDE: &str = ".new";
 
 /// Disk space of the store's file, in bytes.
@@ -38,7 +38,8 @@ pub struct Space {
 /// The store's file, on a real or a simulated disk.
 pub trait StoreFile: Send + Sync {
     /// True if the file is missing or empty and can be replaced: a new store is then written beside
-    /// it. False if there can be no second file: an empty file is filled in place.
+    /// it. Always false if the location allows no second file: an empty file is then initialized in
+    /// place.
     ///
     /// # Errors
     ///
@@ -69,24 +70,24 @@ pub trait StoreFile: Send + Sync {
         None
     }
 
-    /// Creates an empty file beside it, and removes one left from before.
+    /// Creates an empty file beside the store's file, after removing any left over from before.
     ///
     /// # Errors
     ///
-    /// If the disk fails, or there can be no second file.
+    /// If the disk fails, or the location allows no second file.
     fn create_sibling(&self) -> io::Result<Box<dyn StorageBackend>>;
 
-    /// Replaces the store's file by the one created beside it, which is closed. A backend of
-    /// the old one may be open, and goes on reading the old content. The next
-    /// [`open`](StoreFile::open) makes this durable. `keep`: the old one is kept under another
-    /// name.
+    /// Replaces the store's file with the new file beside it, which must be closed. A backend of
+    /// the old file may still be open, and continues to read the old content. The next
+    /// [`open`](StoreFile::open) makes the replacement durable. `keep`: the old file is kept under
+    /// another name.
     ///
     /// # Errors
     ///
     /// If the disk fails. The old or the new file is in place then.
     fn replace(&self, keep: bool) -> io::Result<()>;
 
-    /// Removes the file created beside it, if there is one.
+    /// Removes the new file beside the store's file, if there is one.
     ///
     /// # Errors
     ///
@@ -131,8 +132,8 @@ impl DirectoryFile {
         Ok(DirectoryFile { dir: dir.to_owned() })
     }
 
-    /// Path of the file itself if the store's name is a symbolic link, so that a replacement does
-    /// not overwrite the link.
+    /// Path of the store's file with symbolic links resolved, so that replacing the file does not
+    /// overwrite a link.
     fn path(&self) -> io::Result<PathBuf> {
         let path = self.dir.join(FILE_NAME);
         match fs::canonicalize(&path) {
@@ -148,7 +149,8 @@ impl DirectoryFile {
 
 impl StoreFile for DirectoryFile {
     fn is_missing(&self) -> io::Result<bool> {
-        // A symbolic link shows where the operator wants the file: it is never replaced.
+        // A symbolic link shows where the operator wants the file, so a link never counts as
+        // missing and is never replaced.
         let path = self.dir.join(FILE_NAME);
         match fs::symlink_metadata(&path).map_err(naming(&path)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
@@ -173,16 +175,16 @@ impl StoreFile for DirectoryFile {
         // A file system may become read-only after errors, and syncs fail on a full or broken disk.
         let path = self.dir.join(FILE_NAME);
         let file = File::open(&path).map_err(naming(&path))?;
-        // Drops the header from the page cache: a commit syncs all other pages before the header
-        // refers to them.
+        // Drop the header from the page cache. Only the header can differ from the disk, because a
+        // commit syncs all other pages before the header refers to them.
         forget_start(&file);
         Ok(Box::new(DatabaseFile::new(file, &path)?))
     }
 
     fn space(&self) -> Option<Space> {
         let path = self.dir.join(FILE_NAME);
-        // In blocks of 512 bytes, whatever the file system uses. The length would be too much: the
-        // file is sparse.
+        // `blocks` counts 512-byte units, whatever the file system uses. The file's length would
+        // overstate its space, because the file is sparse.
         let taken = fs::metadata(&path).ok()?.blocks() * 512;
         Some(Space { taken, free: free_bytes(&path).ok()? })
     }
@@ -200,7 +202,8 @@ impl StoreFile for DirectoryFile {
         let beside = self.beside()?;
         File::open(&beside).and_then(|file| file.sync_all()).map_err(naming(&beside))?;
         if keep && path.try_exists().map_err(naming(&path))? {
-            // A hard link, so that the store's name always leads to a file.
+            // Use a hard link instead of a rename, so that the store's file name always refers to a
+            // file.
             let aside = free_name(&path)?;
             fs::hard_link(&path, &aside).map_err(naming(&aside))?;
             tracing::error!(file = %aside.display(), "the damaged store file was kept under another name");
@@ -218,7 +221,7 @@ impl StoreFile for DirectoryFile {
     }
 }
 
-/// Renames the file in `dir` to an unused name. Does nothing if there is none.
+/// Renames the store's file in `dir` to an unused name. Does nothing if there is no such file.
 pub(crate) fn set_aside(dir: &Path) -> Result<Option<PathBuf>, StoreError> {
     let path = dir.join(FILE_NAME);
     if !path.try_exists().map_err(file_error(&path))? {
@@ -291,7 +294,8 @@ mod tests {
             std::os::unix::fs::symlink(&target, directory.path().join(FILE_NAME)).unwrap();
             (DirectoryFile::new(directory.path()).unwrap(), directory, target)
         };
-        // Both are replaced at the same time, and neither takes the other's file.
+        // Two stores with link targets in one directory are replaced at the same time, and neither
+        // takes the other's new file.
         let places = [linked("store.1"), linked("store.2")];
         let written = ["2", "3"];
         for ((place, ..), content) in places.iter().zip(written) {

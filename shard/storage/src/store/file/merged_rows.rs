@@ -1,6 +1,7 @@
-//! The rows of a shard in key order: its levels merged, of each key only what the newest has.
+//! Scans the rows of a shard in key order: merges its LSM levels, and returns only the newest entry
+//! of each key.
 //!
-//! [`MergedRows`] returns stored rows and deletions as they are, for those that copy them;
+//! [`MergedRows`] returns stored rows and tombstones undecoded, for callers that copy them;
 //! [`ShardRowsCursor`] verifies and decodes rows, for readers.
 
 use std::ops::Range;
@@ -14,9 +15,9 @@ use crate::range::KeyRange;
 use crate::store::error::{StoreError, guarded};
 use crate::store::row::{self, Row};
 
-/// What a table has under a key: a row or a deletion, not verified.
+/// An entry of a table as stored: a row or a tombstone, not verified.
 pub(crate) struct StoredEntry {
-    /// The position of the extent.
+    /// Index of the entry's extent in the shard's list of extents.
     pub(crate) position: usize,
     pub(crate) key: AccessGuard<'static, &'static [u8]>,
     pub(crate) stored: AccessGuard<'static, &'static [u8]>,
@@ -24,31 +25,32 @@ pub(crate) struct StoredEntry {
 
 /// One level in a scan, with its next entry read ahead.
 struct LevelWalk {
-    /// Its places in the list of extents.
+    /// Index range of the level in the shard's list of extents.
     level: Range<usize>,
-    /// The part of the range behind the current extent. `None`: nothing.
+    /// The part of the scanned range that comes after the current extent; `None` if nothing is
+    /// left.
     rest: Option<KeyRange>,
     current: Option<ExtentWalk>,
     head: Option<StoredEntry>,
 }
 
-/// The extent of a level that is read.
+/// The scan of a level's current extent.
 struct ExtentWalk {
     position: usize,
     rows: StoredRows,
-    /// The last key read, or where the scan has begun.
+    /// The last key read; before the first read, the key at which the scan began.
     last: Vec<u8>,
 }
 
 /// A scan of stored entries over some levels of a shard, in key order or in reverse.
 pub(crate) struct MergedRows {
     shard: Arc<ShardRows>,
-    /// The newest first.
+    /// The scanned levels, newest first.
     levels: Vec<LevelWalk>,
     reverse: bool,
     /// Extents are compared with their totals before any of their rows is returned.
     verifies: bool,
-    /// The extent that was read last.
+    /// Index of the extent that was read last.
     position: Option<usize>,
 }
 
@@ -72,8 +74,8 @@ impl MergedRows {
         MergedRows { shard: shard.clone(), levels, reverse, verifies: false, position: None }
     }
 
-    /// A scan for copying `levels` (places in the shard's list of levels): extents are compared with
-    /// their totals first.
+    /// A scan for copying `levels` (indexes into the shard's list of levels): each extent is first
+    /// verified against its totals.
     pub(crate) fn verified(
         shard: &Arc<ShardRows>,
         levels: Range<usize>,
@@ -89,12 +91,13 @@ impl MergedRows {
         Ok(next.map(|level| self.levels[level].head.as_ref().expect("it has one").key.value()))
     }
 
-    /// The next entry. `take` gets it too, and before it those of the same key that it hides.
+    /// Returns the newest entry of the next key. Calls `take` for each older entry of that key, and
+    /// then for the returned entry.
     ///
     /// # Errors
     ///
-    /// Those of redb. [`StoreError::Corrupt`] if a hidden entry is damaged: it may have had another key,
-    /// which would be missing without a word. The entry that is returned is not verified.
+    /// Errors of redb. [`StoreError::Corrupt`] if a hidden entry is damaged: its real key may be
+    /// another one, whose row would be lost silently. The returned entry is not verified.
     pub(crate) fn next(
         &mut self,
         mut take: impl FnMut(&StoredEntry),
@@ -136,7 +139,7 @@ impl MergedRows {
         Ok(next.map(|(level, _)| level))
     }
 
-    /// Reads the next entry of a level ahead, if there is none.
+    /// Reads the next entry of a level ahead, unless one is already buffered.
     fn fill(&mut self, level: usize) -> Result<(), StoreError> {
         while self.levels[level].head.is_none() {
             let Some(walk) = &mut self.levels[level].current else {
@@ -214,7 +217,7 @@ impl ShardRowsCursor {
         ShardRowsCursor { rows: MergedRows::new(shard, range, reverse) }
     }
 
-    /// The next row; with `keys_only` without its value, which is verified all the same.
+    /// Returns the next row. With `keys_only` its value is left out, but is still verified.
     pub(crate) fn next(&mut self, keys_only: bool) -> Result<Option<(Bytes, Row)>, StoreError> {
         let next = guarded("walk over rows", || self.next_unguarded(keys_only));
         match next {

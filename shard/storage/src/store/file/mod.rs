@@ -7,8 +7,9 @@
 //!
 //! * Every call into redb is guarded: its panics become errors.
 //! * Commits are durable (two-phase, with quick repair) before the snapshot of their state is
-//!   published. The only others write rows that no record references, and publish nothing.
-//! * A failed commit has an unknown outcome. The error says nothing about it: only reopening and
+//!   published. The only non-durable commits write rows that no record references, and publish
+//!   nothing.
+//! * A failed commit has an unknown outcome. The error does not reveal it: only reopening and
 //!   reading the file does.
 //! * After a failure nothing is written before a small commit has confirmed the state that was
 //!   read.
@@ -21,10 +22,11 @@
 //! * `backend`, `page_checksums`: the layers between redb and the disk.
 //! * `database`: opening and closing redb's database, and its transactions.
 //! * `catalog`, `record`, `totals`: format, table counter, and the record of each shard.
-//! * `levels`: newer rows of a shard above older ones.
-//! * `row_tables`, `shard_rows`, `merged_rows`, `read_snapshot`: rows, by table, by shard, in order,
-//!   and of all shards.
-//! * `filters`, `hidden`: keys that a table certainly lacks, and bytes that it hides.
+//! * `levels`: the LSM levels of a large shard.
+//! * `row_tables`, `shard_rows`, `merged_rows`, `read_snapshot`: rows, by table, by shard, in
+//!   order, and of all shards.
+//! * `filters`, `hidden`: Bloom filters of tables, and estimates of the older bytes that a table
+//!   hides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -73,47 +75,50 @@ pub(crate) struct RedbFile {
     pub(super) options: StoreOptions,
     pub(super) file: Box<dyn StoreFile>,
     pub(super) handle: Mutex<DatabaseHandle>,
-    /// The new file while a compaction is under way. Locked after `handle`.
+    /// The new file while a compaction is in progress. Lock order: after `handle`.
     pub(super) copy: Mutex<Option<FileCopy>>,
     snapshot: RwLock<Arc<ReadSnapshot>>,
     /// The transactions of earlier snapshots that readers may still use.
     pub(super) superseded: Mutex<Vec<Weak<ReadTransaction>>>,
-    /// Each holder of pinned rows has a clone.
+    /// Counts pins: each holder of pinned rows has a clone of this `Arc`.
     pins: Arc<()>,
-    /// The checkpoint thread was asked to end, and cuts short what can be done later.
+    /// The checkpoint thread was asked to stop, and aborts work that can be done later.
     is_stopping: AtomicBool,
-    /// The records that an import or a removal (`None`) is about to leave. If the file has them
-    /// after a failed commit, the shard has a new generation.
+    /// The shard records that a pending import or removal (`None`) is about to commit. If the file
+    /// has such a record after a failed commit, that commit took effect and the shard gets a new
+    /// generation.
     pub(super) pending_records: Mutex<BTreeMap<GroupId, Option<Arc<ShardState>>>>,
     pub(super) health: Arc<Health>,
     pub(super) known: Arc<KnownTables>,
-    /// Large shards get levels: see [`levels`].
+    /// Large shards may get LSM levels: see [`levels`].
     uses_levels: AtomicBool,
-    /// Commits record the most live bytes that the file has held.
+    /// True if commits record the peak of live bytes that the file has held.
     records_peak: AtomicBool,
-    /// The node refuses writes for lack of room.
+    /// The node refuses writes for lack of disk space.
     pub(super) is_disk_full: AtomicBool,
-    /// While memtables are being written: the bytes of the disk that the file took before, and their memory.
+    /// While a checkpoint is being written: the disk space that the file took before it, and the
+    /// memory of its memtables.
     pub(super) writing: Mutex<Option<(u64, u64)>>,
     pub(super) file_io: Arc<FileIo>,
     pub(super) metrics: StoreMetrics,
 }
 
 pub(crate) struct DatabaseHandle {
-    /// `None` after a failed reopening, until one succeeds.
+    /// The open database; `None` after a failed reopening, until a reopening succeeds.
     pub(super) database: Option<Database>,
     /// False while the file can be read but its state could not be confirmed by a commit.
     pub(super) confirmed: bool,
     /// A commit failed since the file was opened: redb may refuse all reads.
     pub(super) has_failed: bool,
-    /// Failures that the content of the file may have caused.
+    /// Counts the failures that damaged content of the file may have caused.
     pub(super) failures: FileFailures,
-    /// The file before the last compaction, until its readers have ended.
+    /// The old file that the last compaction replaced, kept open until its readers have ended.
     pub(super) replaced: Option<ReplacedFile>,
 }
 
 impl RedbFile {
-    /// Opens the file in `dir`. Creates and syncs both if they do not exist.
+    /// Opens the store's file in `dir`. Creates and syncs the directory and the file if they do not
+    /// exist.
     pub(crate) fn open(
         dir: &Path,
         options: StoreOptions,
@@ -122,7 +127,7 @@ impl RedbFile {
         RedbFile::open_file(Box::new(DirectoryFile::new(dir)?), options, metrics)
     }
 
-    /// Opens the file; an empty one becomes an empty store.
+    /// Opens the file; an empty file becomes an empty store.
     pub(crate) fn open_file(
         file: Box<dyn StoreFile>,
         options: StoreOptions,
@@ -138,7 +143,7 @@ impl RedbFile {
         };
         // redb may panic while it closes a damaged file, as well as while it opens one.
         let opened = match guarded("open the store", read) {
-            // Reads work on a full disk, and the first checkpoint reopens the file.
+            // On a full disk, open the file for reading only. The first checkpoint reopens it.
             Err(full) if full.is_disk_full() => {
                 catalog::load_unwritable(&*file, options, &file_io, false)
                     .map(|(database, loaded)| (database, loaded, false))
@@ -151,7 +156,8 @@ impl RedbFile {
         for DamagedShard { group, error } in &loaded.damaged {
             health.mark_record_damaged(*group, 0, error);
         }
-        // The caller receives the list of damaged shards from this call.
+        // Mark the damage as reported: the caller receives the list of damaged shards as this
+        // call's result.
         health.take_unreported();
         let Catalog { transaction, states, damaged, table_next } = loaded;
         let (generations, known) = (Arc::default(), Arc::<KnownTables>::default());
@@ -190,8 +196,8 @@ impl RedbFile {
             file_io,
             metrics,
         };
-        // No other thread uses the store yet, so any new file beside it is left from an interrupted
-        // rewrite or compaction.
+        // No other thread uses the store yet, so any new file beside the store's file is left from
+        // an interrupted rewrite or compaction.
         redb.file.remove_sibling().map_err(|error| {
             StoreError::database("remove an incomplete file", redb::Error::Io(error))
         })?;
@@ -275,12 +281,13 @@ impl RedbFile {
         self.uses_levels.load(Ordering::Relaxed)
     }
 
-    /// Has commits record the most live bytes that the file has held.
+    /// Makes commits record the peak of live bytes that the file has held.
     pub(crate) fn record_peak(&self) {
         self.records_peak.store(true, Ordering::Relaxed);
     }
 
-    /// To be held by a reader that keeps its snapshot for long: the file is not compacted meanwhile.
+    /// Returns a guard for a reader that keeps its snapshot for a long time. The file is not
+    /// compacted while a guard exists.
     pub(crate) fn pin(&self) -> Arc<()> {
         self.pins.clone()
     }
@@ -298,7 +305,7 @@ impl RedbFile {
         self.is_stopping.load(Ordering::Relaxed)
     }
 
-    /// Closes the file, whatever still reads it.
+    /// Closes the file, even if readers still use it.
     pub(crate) fn close_all(&self) {
         // redb may panic while it closes a damaged file.
         let mut handle = self.handle.lock();
@@ -307,7 +314,7 @@ impl RedbFile {
         self.close(&mut handle);
     }
 
-    /// Ends a compaction, if one is under way, and removes its file.
+    /// Aborts a compaction, if one is in progress, and removes its file.
     pub(crate) fn discard_copy(&self) {
         if let Some(copy) = self.copy.lock().take() {
             copy.abandon();
@@ -315,7 +322,8 @@ impl RedbFile {
         }
     }
 
-    /// To be called by a commit that changes these keys in a table that a record already refers to.
+    /// Tells a running compaction that these keys of `table` have changed. A commit must call this
+    /// when it changes a table that a record already refers to.
     pub(crate) fn note_changes(&self, table: TableId, changes: impl Iterator<Item = KeyRange>) {
         if let Some(copy) = &mut *self.copy.lock() {
             copy.note_changes(table, changes);
@@ -340,7 +348,7 @@ impl RedbFile {
     ///
     /// # Errors
     ///
-    /// Those of `write`, in which case nothing is committed; [`StoreError::UnknownOutcome`] if the
+    /// Errors of `write`, in which case nothing is committed; [`StoreError::UnknownOutcome`] if the
     /// commit itself failed. After any error, call [`RedbFile::reopen`] next: redb refuses all work
     /// after an I/O error.
     pub(crate) fn commit(
@@ -411,7 +419,7 @@ impl RedbFile {
         if self.file_io.is_cache_sound() { Ok(()) } else { Err(StoreError::Reopened) }
     }
 
-    /// Writes the checksum over all records, if some of them change.
+    /// Writes the checksum over all shard records, if the commit changes any of them.
     fn write_records(
         &self,
         transaction: &WriteTransaction,
@@ -424,7 +432,8 @@ impl RedbFile {
         if committed.states.iter().any(|state| state.has_levels()) {
             catalog::write_format(transaction, FORMAT_VERSION)?;
         }
-        // As of the last commit: one that makes the content smaller follows the peak.
+        // The peak is that of the previous commits. This suffices, because a commit that shrinks
+        // the content always comes after the peak.
         if self.records_peak.load(Ordering::Relaxed) {
             catalog::write_peak(transaction, self.file_io.live_bytes_max())?;
         }
@@ -439,8 +448,8 @@ impl RedbFile {
         catalog::write_records(transaction, Some(catalog::records_checksum(records)))
     }
 
-    /// Runs `write` in a transaction that becomes durable only with the next durable one, and
-    /// publishes nothing: for rows that no record references yet.
+    /// Runs `write` in a transaction that becomes durable only with the next durable commit, and
+    /// publishes no snapshot. For rows that no record references yet.
     ///
     /// # Errors
     ///
@@ -498,11 +507,13 @@ impl RedbFile {
         result.map(|()| first)
     }
 
-    /// Counts a commit that succeeded or failed.
+    /// Records the result of a commit in the failure counts that decide whether the file is
+    /// rewritten.
     fn note(&self, handle: &mut DatabaseHandle, result: &Result<(), StoreError>) {
         match result.is_err() && !self.file_io.is_cache_sound() {
-            // Newly found damage. The next commit knows of it and is not refused again, unless the
-            // disk returns different data on each read.
+            // The commit failed because of newly found damage. The next commit takes that damage
+            // into account and is not refused again, unless the disk returns different data on each
+            // read.
             true => handle.failures.note_damage(),
             false => handle.failures.note(result),
         }
@@ -518,16 +529,16 @@ impl RedbFile {
             transaction
                 .set_durability(Durability::None)
                 .expect("without savepoints every durability is allowed");
-            // Guarded inside of the transaction, as in `commit_into`.
+            // Catch panics while the transaction still exists, as in `commit_into`.
             guarded("write rows", || write(&transaction).and_then(|()| self.check_cache()))?;
             Ok(transaction)
         })?;
         finish(transaction)
     }
 
-    /// Commits no change. This makes rows durable that no record references yet, and lets redb
-    /// reuse the pages that the previous commit replaced, unless a snapshot from before that commit
-    /// still exists.
+    /// Makes an empty durable commit. It makes rows durable that no record references yet, and lets
+    /// redb reuse the pages that the previous commit replaced, unless a snapshot from before that
+    /// commit still exists.
     ///
     /// # Errors
     ///
@@ -545,23 +556,26 @@ impl RedbFile {
         superseded.push(Arc::downgrade(&old.transaction));
     }
 
-    /// True if a commit failed and the file was not reopened since: readers wait for that.
+    /// True if a commit failed and the file has not been reopened since. Readers wait for the
+    /// reopening.
     pub(crate) fn has_failed(&self) -> bool {
         self.handle.lock().has_failed
     }
 
-    /// Announces that a commit is about to replace the rows of `group` as a whole, and to leave
-    /// `record`. `None`: the shard is removed.
+    /// Announces that a commit is about to replace all rows of `group` and to write `record`.
+    /// `None`: the commit removes the shard.
     pub(crate) fn expect_record(&self, group: GroupId, record: Option<Arc<ShardState>>) {
         self.pending_records.lock().insert(group, record);
     }
 
-    /// The commit announced by [`RedbFile::expect_record`] was published, or will never happen.
+    /// Withdraws the announcement of [`RedbFile::expect_record`], once its commit was published or
+    /// will never happen.
     pub(crate) fn forget_expected(&self, group: GroupId) {
         self.pending_records.lock().remove(&group);
     }
 
-    /// Resets the failures that count towards a rewrite: damage of single shards explains them.
+    /// Resets the failures that count towards a rewrite of the file, because damage of single
+    /// shards explains them.
     pub(crate) fn clear_failures(&self) {
         self.handle.lock().failures.clear();
     }

@@ -41,7 +41,8 @@ thread_local! {
     static REFUSES_DAMAGE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `commit` so that damaged pages are errors: the data that it writes depends on them.
+/// Runs `commit` in a mode in which reading a damaged page on this thread is an error, because the
+/// data that a commit writes depends on the pages that it reads.
 pub(crate) fn refusing_damage<T>(commit: impl FnOnce() -> T) -> T {
     struct Ended;
     impl Drop for Ended {
@@ -78,7 +79,7 @@ struct ChecksumGroup {
 }
 
 impl Pages {
-    /// The pages of a store's file, for tools that open it with redb alone.
+    /// Wraps the backend of a store's file, for tools that open it with redb alone.
     pub fn of_file(backend: Box<dyn StorageBackend>) -> Pages {
         Pages::new(backend, Arc::new(FileIo::new(&StoreMetrics::new())), Access::Full)
     }
@@ -106,7 +107,8 @@ impl Pages {
             if groups.len() <= position {
                 groups.resize_with(position + 1, || None);
             }
-            // Another thread may have read them first, and changed them since.
+            // Do not overwrite: another thread may have read the checksums first, and changed them
+            // since.
             groups[position].get_or_insert(ChecksumGroup { checksums, is_unwritten: false });
         }
     }
@@ -131,7 +133,8 @@ impl Pages {
         Ok(())
     }
 
-    /// Records a damaged page with its actual checksum `found`; an error in a commit.
+    /// Records a damaged page with its actual checksum `found`. Returns an error if called within a
+    /// commit.
     fn note_damage(&self, page: u64, found: u32) -> io::Result<()> {
         if self.file_io.note_damage(page, found) {
             // redb may panic when it reads the page.
@@ -153,7 +156,8 @@ impl Pages {
         Ok(())
     }
 
-    /// redb writes the first page when it opens a file; nothing else is written to a read-only one.
+    /// Refuses writes to a read-only file, except for the first page, which redb writes when it
+    /// opens a file.
     fn check_writable(&self, offset: u64) -> io::Result<()> {
         if self.access == Access::ReadOnly && (offset > 0 || REFUSES_DAMAGE.get()) {
             return Err(invalid("redb's list of free pages is damaged".to_owned()));
@@ -214,7 +218,8 @@ fn group_offset(group: u64) -> u64 {
     group * (GROUP_PAGES + 1) * PAGE_BYTES
 }
 
-/// Offset in the file of a byte of a page.
+/// Translates an offset as redb sees it to the offset in the file, which also has pages of
+/// checksums.
 fn place(offset: u64) -> u64 {
     offset + (offset / (GROUP_PAGES * PAGE_BYTES) + 1) * PAGE_BYTES
 }
@@ -249,7 +254,7 @@ impl StorageBackend for Pages {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         match self.read_unchecked(offset, out) {
-            // redb reads behind the end of the file only if a damaged page refers to it.
+            // redb reads beyond the end of the file only if a damaged page points there.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && offset > 0 => {
                 out.fill(0);
                 self.note_damage(offset / PAGE_BYTES, 0)
@@ -355,7 +360,8 @@ mod tests {
             pages.set_len(len).unwrap();
             assert_eq!(pages.len().unwrap(), len);
         }
-        // Across two group borders, and the first page, of which redb writes only the beginning.
+        // Write across two group borders, and write the first page, of which redb writes only the
+        // beginning.
         let written: Vec<u8> = (0..GROUP_BYTES + 4 * PAGE_BYTES).map(|at| (at / 7) as u8).collect();
         let offset = GROUP_BYTES - 2 * PAGE_BYTES;
         pages.write(offset, &written).unwrap();
@@ -392,7 +398,7 @@ mod tests {
 
         pages.write(PAGE_BYTES, &content).unwrap();
         assert!(refusing_damage(|| read(&pages, PAGE_BYTES, PAGE_BYTES)).is_ok());
-        // A reference behind the end of the file is damage, not a disk failure.
+        // A reference beyond the end of the file is damage, not a disk failure.
         assert_eq!(read(&pages, 100 * PAGE_BYTES, PAGE_BYTES).unwrap(), vec![0; 4096]);
         assert_eq!(damaged(&pages), 3);
     }

@@ -1,11 +1,11 @@
 //! The state of the file as of one read transaction, shared by all readers until the next commit.
 //!
-//! A get starts no transaction and opens no table. Snapshots must be dropped soon: redb cannot
-//! reuse pages that one of them may still read, so the file grows.
+//! With the shared snapshot, a get starts no transaction and opens no table. Snapshots must be
+//! dropped soon: redb cannot reuse pages that a snapshot may still read, so the file grows.
 //!
 //! The *generation* of a shard counts how often its rows were replaced as a whole: by an import, or
-//! because the shard was removed. Memtables of an older generation than that of a snapshot must not
-//! be combined with it: they lie above other rows.
+//! because the shard was removed. Memtables of an older generation than a snapshot's must not be
+//! combined with that snapshot: they hold changes to different rows.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
@@ -27,7 +27,8 @@ pub(crate) type Generations = BTreeMap<GroupId, u64>;
 /// The state of the file as of one read transaction.
 pub(crate) struct ReadSnapshot {
     pub(crate) transaction: Arc<ReadTransaction>,
-    /// Their order decides which levels are merged first, and must be the same in each run of a simulation.
+    /// The shards' records and opened tables. The hasher has a fixed seed: iteration order decides
+    /// which levels are merged first, and must be the same in each run of a simulation.
     shards: HashMap<GroupId, ShardEntry, FixedState>,
     pub(crate) generations: Arc<Generations>,
     health: Arc<Health>,
@@ -94,18 +95,20 @@ impl ReadSnapshot {
         Ok(Some(shard.opened.get_or_init(opened).clone()))
     }
 
-    /// The rows that a record names, which may be another one than that of this snapshot.
+    /// Opens the rows that the record `state` refers to. It may differ from the shard's record in
+    /// this snapshot.
     pub(crate) fn rows_of(&self, state: &Arc<ShardState>, metrics: &StoreMetrics) -> ShardRows {
         let health = (self.health.clone(), self.generation(state.group), self.opening);
         ShardRows::new(&self.transaction, state, &self.known, health, metrics.clone())
     }
 
-    /// Result of `read`, which reads rows of `group`. If damaged pages were found, all rows of the shard
-    /// are verified, and it reads again: it may have missed rows, or found some that newer ones hide.
+    /// Runs `read`, which reads rows of `group`. If damaged pages were found, verifies all rows of
+    /// the shard and runs `read` again: the first run may have missed rows, or returned rows that
+    /// newer entries hide.
     ///
     /// # Errors
     ///
-    /// Those of `read`, and of [`ReadSnapshot::verify`].
+    /// Errors of `read` and of [`ReadSnapshot::verify`].
     pub(crate) fn verified<T>(
         &self,
         group: GroupId,
@@ -121,12 +124,14 @@ impl ReadSnapshot {
     }
 
     /// Verifies that no damaged page hides or changes rows of `group`. Cheap if no damage was
-    /// found. Returns true if the rows had to be verified: it was not known which are damaged.
+    /// found. Returns true if the rows had to be scanned, because it was not yet known which of
+    /// them are damaged.
     ///
     /// # Errors
     ///
-    /// If one does: the shard is not read from then on. [`StoreError::Reopened`] if damage was
-    /// found and the file was reopened since: its pages may have changed under this snapshot.
+    /// If a damaged page hides or changes rows: the shard is not read from then on.
+    /// [`StoreError::Reopened`] if damage was found and the file was reopened since: its pages may
+    /// have changed under this snapshot.
     pub(crate) fn verify(
         &self,
         group: GroupId,
@@ -143,14 +148,14 @@ impl ReadSnapshot {
         Ok(true)
     }
 
-    /// True if some page of the file is known to be damaged. Tables must be verified before they
-    /// are dropped then: redb frees all pages that they refer to.
+    /// True if some page of the file is known to be damaged. Tables must then be verified before
+    /// they are dropped, because redb frees all pages that they refer to.
     pub(crate) fn has_damaged_pages(&self) -> bool {
         self.health.has_damaged_pages()
     }
 
-    /// Verifies all rows of `group` and returns the number of damaged ones. `table_uses`: how many
-    /// extents name each table.
+    /// Verifies all rows of `group` and returns the number of damaged rows. `table_uses`: how many
+    /// extents refer to each table.
     ///
     /// # Errors
     ///
@@ -179,7 +184,7 @@ impl ReadSnapshot {
         self.shards.values().map(|shard| &shard.state)
     }
 
-    /// Number of extents that name each table, over all shards.
+    /// Number of extents that refer to each table, over all shards.
     pub(crate) fn table_uses(&self) -> BTreeMap<TableId, usize> {
         let mut uses = BTreeMap::new();
         for extent in self.states().flat_map(|state| &state.extents) {
@@ -198,7 +203,7 @@ impl ReadSnapshot {
 /// Changes of a commit other than rows: the difference between two snapshots.
 #[derive(Debug, Default)]
 pub(crate) struct Committed {
-    /// New records.
+    /// The new shard records.
     pub(crate) states: Vec<Arc<ShardState>>,
     /// Groups whose records were removed.
     pub(crate) removed: Vec<GroupId>,
@@ -209,7 +214,7 @@ pub(crate) struct Committed {
 }
 
 impl Committed {
-    /// Neither a record nor the table counter has changed since `current`.
+    /// The result of a commit that changes neither a record nor the table counter of `current`.
     pub(crate) fn unchanged(current: &ReadSnapshot) -> Committed {
         Committed { table_next: current.table_next, ..Committed::default() }
     }

@@ -19,7 +19,8 @@ use crate::range::KeyRange;
 const RECORD_VERSION: u8 = 3;
 const RECORD_VERSION_WITHOUT_CHECKSUM: u8 = 2;
 const RECORD_VERSION_WITH_LEVELS: u8 = 4;
-/// Bits of an extent's totals in a record with levels: they are known; so is their checksum.
+/// Flags of an extent in a record with levels: `TOTALS_KNOWN` if its totals follow,
+/// `CHECKSUM_KNOWN` if their checksum does too.
 const TOTALS_KNOWN: u8 = 1;
 const CHECKSUM_KNOWN: u8 = 2;
 /// Bit of a clip's kind byte: the clip has an end.
@@ -53,8 +54,8 @@ pub struct Extent {
     pub table: TableId,
     /// The keys of the table that belong to the shard.
     pub clip: KeyRange,
-    /// Totals of the rows in the clip, deletions included. Known in shards with levels only, and
-    /// there unless the extent is from before.
+    /// Totals of the rows in the clip, tombstones included. Known only in shards with levels, and
+    /// even there it may be `None` for an extent from before the shard had levels.
     pub(crate) totals: Option<Totals>,
 }
 
@@ -72,26 +73,27 @@ pub struct ShardState {
     pub group: GroupId,
     /// Index and term of the last command whose effects are in the rows. (0, 0) if none.
     pub applied: (u64, u64),
-    /// The shard's version counter after that command.
+    /// The shard's version counter after the last applied command.
     pub version: u64,
     /// Number of rows in the extents. Exact if no other shard uses the tables and there are no
     /// levels.
     pub rows: u64,
-    /// Bytes of their keys and stored values.
+    /// Bytes of the rows' keys and stored values.
     pub bytes: u64,
     /// Checksum over all rows. `None` if unknown, until the rows are rewritten.
     pub checksum: Option<u64>,
-    /// The location of the rows. Those of one level have disjoint clips, in key order; the newest
-    /// level comes first.
+    /// The location of the rows. The extents of one level have disjoint clips, in key order; the
+    /// newest level comes first.
     pub extents: Vec<Extent>,
-    /// Numbers of extents in the levels above the base, the newest first; the base has the others.
-    /// `None`: the shard has no levels, and its totals are those of the record.
+    /// Number of extents in each level above the base, the newest level first; the remaining
+    /// extents form the base. `None`: the shard has no levels, and its totals are those of the
+    /// record.
     pub(crate) above: Option<Vec<usize>>,
     /// Timestamp of the last command in the rows, for shards with levels: rows that expired before
     /// it are absent.
     pub(crate) now_ms: u64,
-    /// The bytes that the layer above passed to [`freeze`](crate::store::Shard::freeze), not
-    /// interpreted here.
+    /// The bytes that the layer above passed to [`freeze`](crate::store::Shard::freeze). Opaque to
+    /// the store.
     pub meta: Bytes,
 }
 
@@ -117,13 +119,13 @@ impl ShardState {
         Totals { rows: self.rows, bytes: self.bytes, checksum: self.checksum }
     }
 
-    /// True if no other shard uses its tables, so that its totals are exact. `table_uses`: how many
-    /// extents name each table.
+    /// True if no other shard uses this shard's tables, so that its totals are exact. `table_uses`:
+    /// how many extents refer to each table.
     pub(crate) fn has_own_tables(&self, table_uses: &BTreeMap<TableId, usize>) -> bool {
         self.extents.iter().all(|extent| table_uses[&extent.table] == 1)
     }
 
-    /// The record's bytes.
+    /// Encodes the record.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let layout = match (&self.above, self.checksum) {
             (Some(_), _) => RECORD_VERSION_WITH_LEVELS,
@@ -161,7 +163,7 @@ impl ShardState {
         out
     }
 
-    /// Reads the record of `group`.
+    /// Decodes the stored record of `group`.
     ///
     /// # Errors
     ///
@@ -249,7 +251,8 @@ fn put_totals(out: &mut Vec<u8>, totals: Option<Totals>) {
     checksum.into_iter().for_each(|checksum| out.put_u64_le(checksum));
 }
 
-/// `None` if the record ends early; the inner one is that of the extent.
+/// Decodes the totals of an extent. `None` if the record ends early or is invalid; `Some(None)` if
+/// the totals are unknown.
 fn take_totals(body: &mut Bytes) -> Option<Option<Totals>> {
     let known = body.try_get_u8().ok()?;
     if known == 0 {
@@ -302,7 +305,8 @@ mod tests {
         }
     }
 
-    /// The two extents above another one that covers both, with all kinds of totals.
+    /// A record with levels: two extents above a base extent that covers both, with every kind of
+    /// totals.
     fn levelled() -> ShardState {
         let mut state = ShardState { checksum: None, above: Some(vec![1, 0, 1]), ..state() };
         state.now_ms = 77;

@@ -1,6 +1,7 @@
 //! A file that a compacted copy has replaced, kept open for the readers that began in it.
 //!
-//! It has no name any more, so its space returns to the disk when it is closed. Nothing is committed to it.
+//! The old file is unlinked, so its disk space is freed when it is closed. Nothing is committed to
+//! it.
 
 use std::sync::{Arc, Weak};
 
@@ -10,7 +11,8 @@ use super::backend::{FileIo, Opened};
 use super::page_checksums;
 use crate::store::error::guarded;
 
-/// Dropping it closes the file; readers that are left get [`Reopened`](crate::store::StoreError::Reopened).
+/// The store's old file after a compaction. Dropping the value closes the file; remaining readers
+/// get [`Reopened`](crate::store::StoreError::Reopened).
 pub(crate) struct ReplacedFile {
     database: Option<Database>,
     opened: Option<Arc<Opened>>,
@@ -34,7 +36,8 @@ impl ReplacedFile {
 
 impl Drop for ReplacedFile {
     fn drop(&mut self) {
-        // The file first, so that redb's last commit writes nothing. Errors concern data that nothing reads again.
+        // Close the file before the database, so that redb's final commit writes nothing. Errors
+        // are ignored: they concern data that is never read again.
         let _ = self.opened.take().map(|opened| opened.close());
         let _ = guarded("close a replaced file", || {
             page_checksums::refusing_damage(|| drop(self.database.take()));

@@ -40,11 +40,11 @@ fn definition(name: &str) -> TableDefinition<'_, &'static [u8], &'static [u8]> {
     TableDefinition::new(name)
 }
 
-/// Appends rows behind the last one of a table, which is created if it does not exist.
+/// Appends rows after the last row of a table, which is created if it does not exist.
 ///
 /// # Errors
 ///
-/// Those of `append`, and those of redb.
+/// Errors of the `append` callback and of redb.
 pub(crate) fn append<T>(
     transaction: &WriteTransaction,
     table: TableId,
@@ -55,12 +55,13 @@ pub(crate) fn append<T>(
     fill(cursor, append)
 }
 
-/// Inserts rows before those whose keys follow `first`, the first new key. Shards may share a table,
-/// and the one with the higher keys may have been written first.
+/// Inserts rows into a table at the position of `first`, the first new key, before any rows with
+/// higher keys. Shards may share a table, and the shard with the higher keys may have been written
+/// first.
 ///
 /// # Errors
 ///
-/// Those of `insert`, and those of redb.
+/// Errors of the `insert` callback and of redb.
 pub(crate) fn insert_from<T>(
     transaction: &WriteTransaction,
     table: TableId,
@@ -111,12 +112,12 @@ pub(crate) struct KeyOrder {
 }
 
 impl KeyOrder {
-    /// Begins behind `key`; `None`: before the first key.
+    /// Creates a checker that expects keys above `key`; with `None`, any first key.
     pub(crate) fn after(key: Option<&[u8]>) -> KeyOrder {
         KeyOrder { last: key.map(<[u8]>::to_vec) }
     }
 
-    /// Takes the next key; false if it does not follow the one before.
+    /// Checks the next key; false if it is not greater than the previous key.
     pub(crate) fn accepts(&mut self, key: &[u8]) -> bool {
         if self.last.as_deref().is_some_and(|last| last >= key) {
             return false;
@@ -127,7 +128,7 @@ impl KeyOrder {
         true
     }
 
-    /// The last key taken.
+    /// The last key that was accepted.
     pub(crate) fn into_last(self) -> Option<Vec<u8>> {
         self.last
     }
@@ -142,12 +143,13 @@ pub(crate) fn delete(transaction: &WriteTransaction, table: TableId) -> Result<(
         .map_err(|error| StoreError::database("drop a table", error))
 }
 
-/// True if `table` is a sound tree: every row is reached once and in order, and their number
-/// matches redb's counter. Freeing the pages of a damaged tree could free those of other tables.
+/// True if `table` is a valid B-tree: every row is reached once and in order, and the number of
+/// rows matches redb's counter. Freeing the pages of a damaged tree could free pages of other
+/// tables.
 ///
 /// # Errors
 ///
-/// If it cannot be read.
+/// If the table cannot be read.
 pub(crate) fn is_tree(transaction: &ReadTransaction, table: TableId) -> Result<bool, StoreError> {
     guarded("walk over rows", || {
         let walking = |error| StoreError::database("walk over rows", error);

@@ -1,7 +1,8 @@
 //! Reading the rows of one shard in redb: lookups, and access to the tables behind its extents.
 //!
 //! Every row is verified against its checksum before any part of it is returned; a damaged row is
-//! an error that names shard and table. An error in a newer level never leads to the row below.
+//! an error that names shard and table. After an error in a newer level, a lookup never falls
+//! through to an older row.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -24,21 +25,21 @@ use crate::store::row::{self, Lookup, Row};
 pub(crate) struct ShardRows {
     pub(crate) state: Arc<ShardState>,
     transaction: Arc<ReadTransaction>,
-    /// The places of each level in the state's extents, the newest first.
+    /// The index range of each level in the record's extents, the newest level first.
     levels: Vec<Range<usize>>,
-    /// One for each extent of the state, in the same order; opened when it is needed.
+    /// The table of each extent of the record, in the same order; opened on first use.
     tables: Vec<OnceLock<RowTable>>,
-    /// The same for filters of the extents above the base.
+    /// The Bloom filter of each extent above the base level; fetched on first use.
     filters: Vec<OnceLock<Arc<Filter>>>,
     known: Arc<KnownTables>,
-    /// Receives failures, together with the shard's generation and the number of the file's
-    /// opening.
+    /// The `Health` that failures are reported to, the shard's generation, and the number of the
+    /// file's opening.
     health: (Arc<Health>, u64, u64),
     metrics: StoreMetrics,
 }
 
 impl ShardRows {
-    /// The rows that `state` names.
+    /// Creates a reader for the rows that the record `state` refers to.
     pub(crate) fn new(
         transaction: &Arc<ReadTransaction>,
         state: &Arc<ShardState>,
@@ -60,7 +61,7 @@ impl ShardRows {
         }
     }
 
-    /// The places of each level in the state's extents, the newest first.
+    /// The index range of each level in the record's extents, the newest level first.
     pub(crate) fn levels(&self) -> &[Range<usize>] {
         &self.levels
     }
@@ -81,7 +82,7 @@ impl ShardRows {
                 false => error,
             }
         })?;
-        // Another reader may have been faster; both are equal.
+        // Another reader may have opened the table first; both handles are equivalent.
         Ok(self.tables[position].get_or_init(|| opened))
     }
 
@@ -90,8 +91,9 @@ impl ShardRows {
         self.get_in(&self.levels, key)
     }
 
-    /// Looks up the entry `stored` of the level at `place` in the older ones, as a sample for `weight` entries. Damage is
-    /// left to those that need the rows.
+    /// Samples the entry `stored` of the level at index `place`: looks its key up in the older
+    /// levels, and adds the hidden bytes to `hidden` with `weight`. Read errors are ignored: they
+    /// are left to readers that need the rows.
     pub(crate) fn sample_below(
         &self,
         place: usize,
@@ -122,7 +124,7 @@ impl ShardRows {
         Ok(None)
     }
 
-    /// False if the shard certainly has neither a row nor a deletion under `key`.
+    /// False if the shard certainly has neither a row nor a tombstone under `key`.
     pub(crate) fn may_have(&self, key: &[u8]) -> bool {
         let hash = if self.filters.is_empty() { 0 } else { filters::hash(key) };
         self.levels.iter().any(|level| {
@@ -142,9 +144,9 @@ impl ShardRows {
         filter.is_none_or(|filter| filter.may_have(hash))
     }
 
-    /// Makes a filter for the first extent above the base that has none; false if all have one. Rows are
-    /// verified first: with a damaged key, the filter would deny the true one. `piece_bytes`: the size of
-    /// tables.
+    /// Builds a Bloom filter for the first extent above the base that has none; false if all have
+    /// one. Rows are verified first: a damaged key would give a false negative for the true key.
+    /// `piece_bytes`: the size of tables.
     pub(crate) fn make_filter(&self, piece_bytes: u64) -> Result<bool, StoreError> {
         let above = &self.state.extents[..self.filters.len()];
         let lacks_it = |extent: &Extent| {
@@ -164,7 +166,7 @@ impl ShardRows {
         let hashes = guarded("walk over rows", || {
             let every =
                 row_tables::count(&self.transaction, extent.table)?.div_ceil(SAMPLES).max(1);
-            // The whole table: other extents may have parts of it.
+            // Scan the whole table: other extents may refer to parts of it.
             let table = row_tables::open(&self.transaction, extent.table)?;
             let mut hashes = Vec::new();
             for entry in redb::ReadableTable::iter(&table).map_err(walking)? {
@@ -183,8 +185,8 @@ impl ShardRows {
         Ok(true)
     }
 
-    /// Refuses to read an extent above the base with a damaged row: that row may have another key now, so
-    /// that the one below its true key would be visible again.
+    /// Refuses to read an extent above the base that has a damaged row. The damage may have changed
+    /// that row's key, so that an older row under its true key would be visible again.
     pub(crate) fn check_extent(&self, position: usize) -> Result<(), StoreError> {
         match self.known.is_damaged(self.state.extents[position].table) {
             true => Err(self.corrupt(position, "a row above older ones is damaged".to_owned())),
@@ -197,7 +199,7 @@ impl ShardRows {
         position < self.filters.len()
     }
 
-    /// What one extent has under `key`.
+    /// Looks up `key` in the extent at `position`.
     fn look_up(&self, position: usize, key: &[u8]) -> Result<Lookup, StoreError> {
         self.check_extent(position)?;
         let table = self.table(position)?;
@@ -212,7 +214,7 @@ impl ShardRows {
         }
     }
 
-    /// True if a lookup of the key in this extent finds this very row.
+    /// True if a lookup of `key` in the extent at `position` returns exactly the bytes `stored`.
     pub(crate) fn finds(
         &self,
         position: usize,
@@ -227,7 +229,8 @@ impl ShardRows {
     }
 
     /// Verifies the rows on both sides of a key that was not found. A damaged key in a leaf
-    /// misleads the search, which then ends beside it; the row's checksum covers the key.
+    /// misleads the search, which then ends beside that key; the row's checksum covers the key and
+    /// reveals the damage.
     fn check_neighbours(&self, position: usize, key: &[u8]) -> Result<(), StoreError> {
         use std::ops::Bound::{Excluded, Unbounded};
         let reading = |error| StoreError::database("read a row", error);
@@ -242,8 +245,9 @@ impl ShardRows {
         Ok(())
     }
 
-    /// Verifies the rows on both sides of where a scan has begun, or has ended, for the same reason. Call it
-    /// once the scan has read the pages there: without damaged ones this costs nothing.
+    /// Verifies the rows on both sides of the key at which a scan began or ended, because a damaged
+    /// key could have misled the search. Call it after the scan has read the pages there: it costs
+    /// nothing if no damaged page was found.
     pub(crate) fn check_edge(&self, position: usize, key: &[u8]) -> Result<(), StoreError> {
         match self.health.0.damaged_pages() {
             0 => Ok(()),
@@ -251,7 +255,7 @@ impl ShardRows {
         }
     }
 
-    /// Passes `result` on. Failures are recorded in the shard's health, and possible damage becomes
+    /// Returns `result`. Failures are recorded in the store's health, and possible damage becomes
     /// an error that names the shard.
     pub(crate) fn report<T>(
         &self,
@@ -273,7 +277,8 @@ impl ShardRows {
         })
     }
 
-    /// The stored rows of one extent in `range`, not verified; `None` if they do not overlap.
+    /// The stored rows of one extent in `range`, not verified; `None` if extent and range do not
+    /// overlap.
     pub(crate) fn walk(
         &self,
         position: usize,
@@ -284,14 +289,14 @@ impl ShardRows {
         rows.map(Some).map_err(|error| StoreError::database("walk over rows", error))
     }
 
-    /// Compares the rows of an extent with their totals, once for each opening of the file and each
-    /// damaged page that is found. Without its row or deletion in a level, a key would have the one
-    /// below again.
+    /// Compares the rows of an extent with their totals: once per opening of the file, and again
+    /// after each newly found damaged page. If a row or tombstone were missing from a level, the
+    /// key's older row would be visible again.
     ///
     /// # Errors
     ///
-    /// If they differ: the shard is not read from then on. [`StoreError::Corrupt`] for a damaged row
-    /// above the base, since its key may be another one.
+    /// If rows and totals differ: the shard is not read from then on. [`StoreError::Corrupt`] for a
+    /// damaged row above the base, since its true key is unknown.
     pub(crate) fn verify_extent(&self, position: usize) -> Result<(), StoreError> {
         let Extent { table, clip, totals: Some(_) } = &self.state.extents[position] else {
             return Ok(());
@@ -306,7 +311,8 @@ impl ShardRows {
         Ok(())
     }
 
-    /// The error for a damaged tree: the shard is not read from now on.
+    /// Marks the shard as damaged, so that it is not read from now on, and returns the error for
+    /// its damaged B-tree.
     pub(crate) fn broken(&self, what: String) -> StoreError {
         self.metrics.corruptions_total.inc();
         let table = self.state.extents.first().map_or_else(String::new, |first| first.table.name());

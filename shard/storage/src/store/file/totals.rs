@@ -1,7 +1,7 @@
 //! Number, size and checksum of a shard's rows in redb, updated with every change.
 //!
-//! The checksum shows whether a full scan found exactly the rows of the record: none missing, none
-//! too many, none of an earlier time. redb does not notice when a damaged reference leads to other
+//! The checksum shows whether a full scan found exactly the rows of the shard's record: none
+//! missing, none extra, none outdated. redb does not notice when a damaged reference leads to other
 //! pages.
 
 use crate::store::row;
@@ -36,14 +36,14 @@ impl Totals {
     pub(crate) fn remove(&mut self, key: &[u8], stored: &[u8]) {
         self.rows = self.rows.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub((key.len() + stored.len()) as u64);
-        // It is unknown what a damaged row contributed.
+        // It is unknown what a damaged row contributed to the checksum.
         self.checksum = match row::decode(key, stored) {
             Ok(_) => self.checksum.map(|checksum| checksum.wrapping_sub(row_checksum(key, stored))),
             Err(_) => None,
         };
     }
 
-    /// Adds the rows of another set.
+    /// Adds the totals of another set of rows.
     pub(crate) fn add_all(&mut self, others: &Totals) {
         self.rows += others.rows;
         self.bytes += others.bytes;
@@ -51,20 +51,22 @@ impl Totals {
             self.checksum.zip(others.checksum).map(|(own, theirs)| own.wrapping_add(theirs));
     }
 
-    /// Removes `part`, a part of these rows. Exact, since a checksum is a sum over rows.
+    /// Subtracts the totals of `part`, a subset of these rows. Exact, since the checksum is a sum
+    /// over rows.
     pub(crate) fn remove_all(&mut self, part: &Totals) {
         self.rows = self.rows.saturating_sub(part.rows);
         self.bytes = self.bytes.saturating_sub(part.bytes);
         self.checksum = self.checksum.zip(part.checksum).map(|(own, part)| own.wrapping_sub(part));
     }
 
-    /// True if a scan with the totals `seen` may have found exactly these rows.
+    /// True if the totals `seen` of a scan agree with these totals. The checksum is compared only
+    /// if it is known.
     pub(crate) fn matches(&self, seen: &Totals) -> bool {
         self.rows == seen.rows && (self.checksum.is_none() || self.checksum == seen.checksum)
     }
 
-    /// As [`Totals::matches`] for a scan with this number of damaged rows, which change the
-    /// checksum.
+    /// Like [`Totals::matches`] for a scan that found `damaged` damaged rows. They change the
+    /// checksum, so then only the number of rows is compared.
     pub(crate) fn matches_damaged(&self, seen: &Totals, damaged: u64) -> bool {
         match damaged {
             0 => self.matches(seen),

@@ -1,16 +1,18 @@
-//! Which levels are merged next.
+//! The merge policy: decides which LSM levels are merged next.
 //!
 //! Three rules:
 //!
-//! * All levels are merged into the base once they have half as many rows or bytes as it. Steps go
-//!   through the key space from its begin to its end, and again. So the rows that a step finds are
-//!   those of a whole round, and each row of the base is written once for about one new row.
-//! * Levels above the base are joined once there are too many. Joined are the newest ones that have
-//!   together at least as many bytes as the next older one: so a row takes part in few joins.
-//! * An extent of the base is merged once the levels above hide a quarter as many bytes there as it has. That comes first
-//!   on a disk that is nearly full, and last on others.
+//! * All levels are merged into the base once together they have half as many rows or bytes as the
+//!   base. Steps cycle through the key space from start to end. So each step finds the rows of a
+//!   whole cycle, and about one row of the base is rewritten per new row.
+//! * Levels above the base are *joined* (merged with each other) once there are too many. A join
+//!   takes the newest levels that together have at least as many bytes as the next older level, and
+//!   that level: so a row takes part in few joins.
+//! * An extent of the base is merged once the newer levels hide a quarter of its bytes. This rule
+//!   comes first on a disk that is nearly full, and last otherwise.
 //!
-//! Damaged rows are not merged: then only the newer levels are joined, so that their number stays limited.
+//! Levels with damaged rows are not merged. Only the newer levels are joined then, so that their
+//! number stays bounded.
 //!
 //! What is absent: how levels are merged (`step`), and when there is time for it (`worker`).
 
@@ -26,69 +28,74 @@ use crate::store::file::hidden::HiddenBytes;
 use crate::store::file::levels::position_of;
 use crate::store::file::record::{Extent, ShardState, TableId};
 
-/// Levels are merged into the base once they have one part in this many of its rows or bytes.
+/// Levels are merged into the base once they have 1/`BASE_SHARE` of its rows or bytes.
 const BASE_SHARE: u64 = 2;
 
-/// A part of the base is merged once that frees one byte for this many that it has.
+/// An extent of the base is merged once that would free 1/`HIDDEN_SHARE` of its bytes.
 const HIDDEN_SHARE: u64 = 4;
 
-/// Checkpoints wait for a merge once there are this many times more rows or levels.
+/// A merge is urgent, and checkpoints wait for it, once the size or number of levels reaches this
+/// multiple of its limit.
 const URGENT: u64 = 2;
 
 /// The levels of a shard that are merged, and where a step begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LevelMerge {
     pub(crate) group: GroupId,
-    /// Places in the list of levels: the newest first, the last one gets the result.
+    /// Indexes into the shard's list of levels, newest first. The last of these levels receives the
+    /// result.
     pub(crate) levels: Range<usize>,
-    /// The last one is the base.
+    /// The last of the merged levels is the base.
     pub(crate) into_base: bool,
     /// The first key that may be merged.
     pub(crate) from: Bytes,
-    /// The step is one of the round through the key space.
+    /// The step belongs to the cycle through the key space, and advances its position.
     in_round: bool,
 }
 
-/// Levels above the base that are being joined, named by tables: their places change when a
-/// checkpoint adds a level.
+/// A merge of levels above the base that is in progress. The levels are identified by tables,
+/// because their indexes change when a checkpoint adds a level.
 #[derive(Debug)]
 struct Join {
     group: GroupId,
-    /// The last table of each of the newer levels: steps use up its rows last.
+    /// The last table of each of the newer levels. Steps consume its rows last, so it identifies
+    /// the level to the end.
     newer: Vec<TableId>,
     /// A table of the level that gets the result.
     target: TableId,
 }
 
-/// Remembers what has been merged, to go on there. Nothing depends on it: after a restart the plan
-/// begins where most is to be merged.
+/// Chooses the next merge step, and remembers where the previous one ended. Correctness does not
+/// depend on this state: after a restart the plan begins where most is to be merged.
 #[derive(Debug)]
 pub(crate) struct MergePlan {
-    /// More levels above the base than this are joined.
+    /// Maximum number of levels above the base; more are merged with each other.
     above_max: usize,
-    /// Where the next step into the base begins.
+    /// For each shard, the key at which the next merge step into the base begins.
     from: BTreeMap<GroupId, Bytes>,
     join: Option<Join>,
     /// Shards whose levels could not be merged.
     refused: BTreeMap<GroupId, Refusal>,
 }
 
-/// What cannot be merged in a shard, because a row is damaged.
+/// Records that merging a shard's levels has failed because a row is damaged.
 #[derive(Clone, Copy, Debug)]
 struct Refusal {
-    /// The generation of its rows. Others are merged again.
+    /// The generation of the shard's rows. The refusal does not apply to other generations.
     generation: u64,
-    /// Number of joins that failed. If there are none, only the base is refused.
+    /// Number of failed merges among levels above the base. If it is 0, only merging into the base
+    /// is refused.
     joins: u32,
 }
 
-/// A shard is not merged any more after this many joins have failed.
+/// A shard's levels are no longer merged at all after this many merges above the base have failed.
 const FAILED_JOINS_MAX: u32 = 3;
 
-/// The disk is nearly full: levels are merged once they have one part in this many of the free space.
+/// On a nearly full disk, levels are merged once their size exceeds 1/`FREE_SHARE` of the free
+/// space.
 const FREE_SHARE: u64 = 4;
 
-/// What the plan depends on besides the records.
+/// Inputs of the merge plan besides the shard records.
 pub(crate) struct MergeConditions<'a> {
     /// Generation of a shard's rows.
     pub(crate) generation: &'a dyn Fn(GroupId) -> u64,
@@ -96,24 +103,24 @@ pub(crate) struct MergeConditions<'a> {
     pub(crate) is_damaged: &'a dyn Fn(TableId) -> bool,
     /// Free bytes, if the disk is nearly full.
     pub(crate) scarce: Option<u64>,
-    /// What a table above the base hides, if that is known.
+    /// The estimate of older bytes that a table above the base hides, if there is one.
     pub(crate) hidden: &'a dyn Fn(TableId) -> Option<Arc<HiddenBytes>>,
-    /// The size of a usual table.
+    /// The target size of a table.
     pub(crate) piece_bytes: u64,
 }
 
-/// How much of their limits the levels of a shard take, in percent.
+/// How close a shard's levels are to their limits, in percent. At 100 a merge is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Pressure {
-    /// By the rows and bytes above the base.
+    /// Pressure from the rows and bytes above the base.
     share: u64,
-    /// By the number of levels.
+    /// Pressure from the number of levels.
     count: u64,
     /// Levels are merged although they are few, because the disk is nearly full.
     is_eager: bool,
     /// No damage keeps the levels from being merged into the base.
     reaches_base: bool,
-    /// Number of the newest levels that can be joined.
+    /// Number of newest levels that have no damaged row, and so can be merged with each other.
     joined_max: usize,
 }
 
@@ -142,12 +149,13 @@ impl Pressure {
         if joined_max == above.len() { pressure } else { pressure.without_base() }
     }
 
-    /// The same for levels that cannot be merged into the base.
+    /// This pressure, adjusted for a shard whose levels cannot be merged into the base.
     fn without_base(self) -> Pressure {
         Pressure { share: 0, is_eager: false, reaches_base: false, ..self }
     }
 
-    /// True if a join is urgent. A round through the base takes too long to keep the levels few.
+    /// True if merging levels above the base is urgent. A full cycle of merging into the base takes
+    /// too long to keep the number of levels low.
     fn has_far_too_many(self) -> bool {
         self.count >= 100 * URGENT
     }
@@ -166,7 +174,7 @@ fn bytes(extent: &Extent) -> u64 {
 }
 
 impl MergePlan {
-    /// Nothing was merged yet.
+    /// Creates a plan without history. `above_max`: the maximum number of levels above the base.
     pub(crate) fn new(above_max: usize) -> MergePlan {
         MergePlan { above_max, from: BTreeMap::new(), join: None, refused: BTreeMap::new() }
     }
@@ -191,7 +199,7 @@ impl MergePlan {
         best.map(|(_, merge)| (merge, false)).or(due)
     }
 
-    /// The next step as far as the sizes and the number of levels decide.
+    /// The next step that the size or number of levels calls for, and whether it is urgent.
     fn due_by_size(
         &mut self,
         levelled: &[(Pressure, &Arc<ShardState>)],
@@ -207,13 +215,14 @@ impl MergePlan {
         if pressure.count >= 100 {
             return self.join(state, pressure.joined_max).map(|merge| (merge, is_urgent));
         }
-        // A join that has begun is completed: its levels take space twice.
+        // Complete a merge above the base that has begun: until then its levels take their space
+        // twice.
         let joining = self.join.as_ref().map(|join| join.group)?;
         let (_, state) = levelled.iter().find(|(_, state)| state.group == joining)?;
         self.go_on_joining(state).map(|merge| (merge, false))
     }
 
-    /// `None` if no levels of the shard can be merged.
+    /// The merge pressure of a shard; `None` if none of its levels can be merged.
     fn pressure(&self, state: &ShardState, conditions: &MergeConditions<'_>) -> Option<Pressure> {
         let pressure = Pressure::of(state, self.above_max, conditions);
         let generation = (conditions.generation)(state.group);
@@ -230,7 +239,7 @@ impl MergePlan {
         LevelMerge { group, levels, into_base: true, from, in_round: true }
     }
 
-    /// The next step of joining the newest levels, at most `joined_max`.
+    /// The next step of merging the newest levels with each other, at most `joined_max` of them.
     fn join(&mut self, state: &ShardState, joined_max: usize) -> Option<LevelMerge> {
         if let Some(merge) = self.go_on_joining(state) {
             return Some(merge);
@@ -245,7 +254,7 @@ impl MergePlan {
         self.go_on_joining(state)
     }
 
-    /// The next step of a join of this shard that has begun.
+    /// The next step of this shard's merge above the base, if one is in progress.
     fn go_on_joining(&mut self, state: &ShardState) -> Option<LevelMerge> {
         let join = self.join.as_ref().filter(|join| join.group == state.group)?;
         let levels = state.levels();
@@ -266,7 +275,8 @@ impl MergePlan {
         Some(LevelMerge { group, levels, into_base: false, from: Bytes::new(), in_round: false })
     }
 
-    /// A step was made: it ended before the key `end`, or with the last one, and wrote `table`.
+    /// Records a completed step. It ended before the key `end` (`None`: at the end of the key
+    /// space) and wrote `table`.
     pub(crate) fn merged(
         &mut self,
         merge: &LevelMerge,
@@ -280,7 +290,7 @@ impl MergePlan {
         }
     }
 
-    /// These levels cannot be merged, because a row is damaged.
+    /// Records that the levels of `merge` cannot be merged, because a row is damaged.
     pub(crate) fn refuse(&mut self, merge: &LevelMerge, generation: u64) {
         let refusal = self.refused.entry(merge.group).or_insert(Refusal { generation, joins: 0 });
         if refusal.generation != generation {
@@ -299,11 +309,13 @@ impl MergePlan {
     }
 }
 
-/// The step that frees most for each byte that it writes, with that ratio in percent; `None` if none is worth it.
+/// The step that frees the most bytes per byte written, with that ratio in percent; `None` if no
+/// step is worth it.
 fn most_hidden(state: &ShardState, conditions: &MergeConditions<'_>) -> Option<(u64, LevelMerge)> {
     let levels = state.levels();
     let base = levels.last()?;
-    // For each extent of the base, and for the keys outside of all: the first key that hides something, and the sum.
+    // For each extent of the base (`None`: keys outside of all extents): the first key that hides
+    // older rows, and the sum of hidden bytes.
     let mut parts: BTreeMap<Option<usize>, (Bytes, u64)> = BTreeMap::new();
     for extent in &state.extents[..base.start] {
         let Some(hidden) = (conditions.hidden)(extent.table) else { continue };
@@ -326,8 +338,8 @@ fn most_hidden(state: &ShardState, conditions: &MergeConditions<'_>) -> Option<(
     (percent * HIDDEN_SHARE >= 100).then_some((percent, merge))
 }
 
-/// The first key of that extent of the base which has the most rows above it for each of its own: there the
-/// last round has not been yet.
+/// The first key of the base extent with the highest ratio of newer rows above it to its own rows.
+/// The last merge cycle has not reached that extent yet.
 fn densest(state: &ShardState) -> Bytes {
     let base = state.levels().last().map_or(0, |base| base.start);
     let (above, base) = state.extents.split_at(base);
@@ -340,7 +352,8 @@ fn densest(state: &ShardState) -> Bytes {
     densest.map_or_else(Bytes::new, |(_, extent)| extent.clip.start.clone())
 }
 
-/// About the part of the rows of an extent that lie above another one, as if keys were spread evenly.
+/// Estimates the fraction of the rows of `above` that lie in the key range of `below`, assuming
+/// evenly spread keys.
 fn share(above: &Extent, below: &Extent) -> f64 {
     let (Some(common), Some(end)) = (above.clip.clip(&below.clip), &above.clip.end) else {
         return 0.0;
@@ -356,7 +369,7 @@ fn share(above: &Extent, below: &Extent) -> f64 {
     length(&common) / length(&above.clip).max(1.0)
 }
 
-/// The oldest level to join with all newer ones.
+/// Index of the oldest level that is merged together with all newer levels.
 fn last_joined(above: &[&[Extent]]) -> usize {
     let bytes_of = |level: &&[Extent]| level.iter().map(bytes).sum::<u64>();
     let is_reached = |oldest: &usize| {
@@ -460,7 +473,8 @@ mod tests {
         assert_eq!(next(&mut plan, &|_| false), None);
     }
 
-    /// A join goes on although new levels arrive, and ends when the newer levels are used up.
+    /// A merge above the base continues although new levels arrive, and ends when its newer levels
+    /// are used up.
     #[test]
     fn too_many_levels_are_joined() {
         let mut plan = MergePlan::new(ABOVE_MAX);

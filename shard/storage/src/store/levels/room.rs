@@ -1,7 +1,8 @@
 //! Merging levels on a disk that is nearly full.
 //!
-//! A step needs room for its new table before it frees the old ones, and only merging frees the space of deleted rows. So
-//! steps become smaller with the room, which is known only roughly, and again after each one that has not fitted.
+//! A step needs space for its new table before it frees the old tables, and only merging frees the
+//! space of deleted rows. So steps shrink with the available space, which is known only roughly,
+//! and shrink again after each step that ran out of space.
 //!
 //! What is absent: which levels are merged (`plan`).
 
@@ -9,34 +10,36 @@ use std::sync::atomic::Ordering;
 
 use crate::store::Store;
 
-/// With less free space on the disk, levels are merged once they have a part of it.
+/// The disk counts as nearly full below this much free space. Levels are then merged once their
+/// size reaches a fraction of the free space.
 const SCARCE_BYTES: u64 = 256 << 20;
 
-/// A step writes at most one part in this many of the room. Its pages may take twice as much, and those that it frees can
-/// be used only by the step after the next.
+/// A merge step writes at most 1/`ROOM_SHARE` of the available space. Its pages may take twice as
+/// much, and the pages that it frees can be reused only by the step after the next.
 const ROOM_SHARE: u64 = 8;
 
-/// The smallest step writes one part in this many of a usual table.
+/// The smallest merge step writes 1/`SMALLEST_SHARE` of the target size of a table.
 const SMALLEST_SHARE: u64 = 32;
 
-/// What earlier steps have shown about the room.
+/// Limits the size of merge steps, based on which earlier steps ran out of space.
 #[derive(Debug, Default)]
 pub(crate) struct StepRoom {
-    /// The most bytes of a step, since a larger one has not fitted.
+    /// Maximum bytes of a step, set after a larger step ran out of space.
     bytes_max: Option<u64>,
-    /// The free space with which not even the smallest step has fitted.
+    /// The free disk space at the time when even the smallest step ran out of space.
     starved_at: Option<u64>,
 }
 
 impl Store {
-    /// Sets whether the node refuses writes because its disk is full. It then needs more room than the reserve to accept them
-    /// again, and levels are merged until it has that.
+    /// Sets whether the node refuses writes because its disk is full. It then needs more free space
+    /// than the reserve to accept writes again, and levels are merged until it has that.
     pub fn set_disk_full(&self, is_full: bool) {
         self.redb().is_disk_full.store(is_full, Ordering::Relaxed);
     }
 
-    /// If the disk is nearly full: the free bytes that levels are compared with. None count as free while the node is
-    /// refusing writes, so that everything is merged: a small level may hide more than its samples say.
+    /// If the disk is nearly full, returns the free bytes that the size of levels is compared with.
+    /// Returns 0 when the space is below the reserve (plus a margin while the node refuses writes),
+    /// so that everything is merged: a small level may hide more than its samples show.
     pub(crate) fn scarce_bytes(&self) -> Option<u64> {
         let (free, reserve) = (self.free_bytes()?, self.redb().options().free_bytes_min);
         let margin = if self.redb().is_disk_full.load(Ordering::Relaxed) { reserve / 2 } else { 0 };
@@ -50,7 +53,7 @@ impl Store {
 }
 
 impl StepRoom {
-    /// The most bytes that the next step writes; `None` if space is no concern.
+    /// Maximum bytes that the next merge step may write; `None` if space is no concern.
     pub(crate) fn step_bytes(&self, store: &Store) -> Option<u64> {
         let piece_bytes = store.redb().options().piece_bytes;
         let room = store.scarce_bytes().and(store.free_bytes());
@@ -59,14 +62,16 @@ impl StepRoom {
         Some(bytes.min(piece_bytes).max(smallest(store)))
     }
 
-    /// A step has fitted. The next ones grow slowly, since a failure costs a reopening of the file.
+    /// Records that a step had enough space. The limit grows only slowly, since a failure costs a
+    /// reopening of the file.
     pub(crate) fn fitted(&mut self, store: &Store) {
         let grown = self.bytes_max.map(|bytes| bytes + bytes.div_ceil(4));
         self.bytes_max = grown.filter(|bytes| *bytes < store.redb().options().piece_bytes);
         self.starved_at = None;
     }
 
-    /// A step that was allowed `step_bytes` has found no space. True if a smaller one can be tried.
+    /// Records that a step limited to `step_bytes` ran out of space. Returns true if a smaller step
+    /// can be tried.
     pub(crate) fn failed(&mut self, store: &Store, step_bytes: Option<u64>) -> bool {
         let tried = step_bytes.unwrap_or(store.redb().options().piece_bytes);
         self.bytes_max = Some((tried / 2).max(smallest(store)));
@@ -75,12 +80,13 @@ impl StepRoom {
         !is_starved
     }
 
-    /// True if not even the smallest step has fitted.
+    /// True if even the smallest step ran out of space.
     pub(crate) fn is_starved(&self) -> bool {
         self.starved_at.is_some()
     }
 
-    /// True if levels should be looked at although no checkpoint has changed them: others fill and free the disk too.
+    /// True if the merge plan should be checked although no checkpoint has changed the levels:
+    /// other files fill and free the disk too.
     pub(crate) fn calls_for_a_look(&self, store: &Store) -> bool {
         match self.starved_at {
             Some(before) => store.free_bytes().is_some_and(|free| free > before),

@@ -1,9 +1,9 @@
-//! One step of merging levels: the next rows of some levels, written into one new table of the oldest
-//! of them.
+//! One step of merging LSM levels: the next rows of some levels are written into one new table of
+//! the oldest of these levels.
 //!
-//! A step covers a *region* of keys. It begins with an extent of the oldest level, and ends with one
-//! where possible, so that tables neither split without end nor shrink. In the other levels the region
-//! is cut out of the clips.
+//! A step covers a *region* of keys. The region begins at the start of an extent of the oldest
+//! level, and where possible ends at the end of one, so that tables neither keep splitting nor
+//! shrink. In the other levels the region is cut out of the extents' clips.
 //!
 //! What is absent: the choice of the levels (`plan`).
 
@@ -31,54 +31,57 @@ use crate::store::file::shard_rows::ShardRows;
 use crate::store::file::totals::Totals;
 use crate::store::row;
 
-/// A step reads at most this many times the bytes of a table, however few it writes.
+/// A step reads at most this many times the target size of a table, however little it writes.
 pub(super) const READ_TABLES_MAX: u64 = 3;
 
-/// A table with more than this many times the bytes of a usual one is trimmed by each step.
+/// A base table larger than this many times the target size has its merged rows removed by each
+/// step.
 const LONG_TABLES: u64 = 4;
 
-/// What a step has done.
+/// Result of one merge step.
 #[derive(Debug, Default)]
 pub(crate) struct MergedStep {
     /// The first key that was not merged; `None` if there is none.
     pub(crate) end: Option<Bytes>,
     /// The new table, unless no row was left.
     pub(crate) table: Option<TableId>,
-    /// True if tables without references were not dropped.
+    /// True if some unreferenced tables were not dropped.
     pub(crate) leaves_tables: bool,
 }
 
-/// The end of an extent of the oldest level.
+/// The end of an extent of the oldest merged level: a key at which a step may stop.
 struct Border {
     end: Bytes,
-    /// There is nothing to merge behind it that belongs to this step.
+    /// The step must stop here: what follows does not need to be merged in this step.
     must_stop: bool,
 }
 
 /// Copies the rows of a region.
 struct Copier<'a> {
     rows: &'a ShardRows,
-    /// Position of the first extent of the base, if that is the oldest level.
+    /// Index of the first extent of the base, if the base is the oldest merged level.
     base: Option<usize>,
-    /// Has the size of tables, and shows whether a shutdown waits.
+    /// Provides the target size of tables, and shows whether a shutdown is waiting.
     redb: &'a RedbFile,
     borders: std::iter::Peekable<std::vec::IntoIter<Border>>,
-    /// Totals of the rows taken from each extent, by its position.
+    /// Totals of the rows read from each extent, by the extent's index.
     taken: BTreeMap<usize, Totals>,
     taken_bytes: u64,
     written: Totals,
     first: Option<Bytes>,
     last: Vec<u8>,
     hashes: Vec<u64>,
-    /// The most bytes that are written, if the disk is nearly full.
+    /// Maximum bytes to write, if the disk is nearly full.
     scarce_bytes: Option<u64>,
-    /// The place of the oldest level. Above the base, one entry in so many is looked up below it.
+    /// Index of the oldest merged level, and the sampling interval: above the base, every n-th
+    /// entry is looked up in the older levels.
     sampling: (usize, u64),
     hidden: HiddenBytes,
 }
 
 impl Store {
-    /// Makes one step, which writes at most `scarce_bytes` if the disk is nearly full. Blocks for the disk.
+    /// Runs one merge step, which writes at most `scarce_bytes` if the disk is nearly full. Blocks
+    /// on disk IO.
     ///
     /// # Errors
     ///
@@ -105,7 +108,8 @@ impl Store {
         let mut merged = MergedRows::verified(&rows, merge.levels.clone(), from);
         let mut step = MergedStep::default();
         let written_before = redb.written_bytes();
-        // Rows are verified before the transaction begins: damage is no failure of the file.
+        // Verify rows before the transaction begins, so that their damage does not count as a
+        // failure of the file.
         let verified = guarded("merge levels", || merged.peek().map(drop));
         rows.report(None, verified)?;
         redb.commit(|transaction, current| {
@@ -135,8 +139,8 @@ impl Store {
     }
 }
 
-/// The first key of a step: that of the first extent of the oldest level with newer rows above it, from
-/// `from` on or else from the first key on.
+/// The key at which a step begins: the start of the first extent of the oldest level that has newer
+/// rows above it. The search begins at `from` and wraps around.
 fn first_key(levels: &[Vec<Extent>], from: &Bytes) -> Option<Bytes> {
     let (oldest, newer) = levels.split_last()?;
     let first_from = |from: &Bytes| {
@@ -192,7 +196,8 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Copies rows until the region ends; returns the first key behind it.
+    /// Copies rows until the region ends. Returns the first key after the region; `None` if no rows
+    /// are left.
     fn fill(
         &mut self,
         merged: &mut MergedRows,
@@ -226,7 +231,7 @@ impl<'a> Copier<'a> {
         }
         let is_full = self.written.bytes >= bytes_max;
         let is_long = self.taken_bytes >= piece_bytes * READ_TABLES_MAX;
-        // A region may end at any key but its first.
+        // A shutdown ends the region early, at any key but its first.
         let is_cut_short = self.taken_bytes > 0 && self.redb.is_stopping();
         (is_full || is_long || is_cut_short).then(|| Bytes::copy_from_slice(key))
     }
@@ -235,8 +240,9 @@ impl<'a> Copier<'a> {
         self.redb.options().piece_bytes
     }
 
-    /// Copies an entry, unless nothing needs it. A damaged row of the base is copied as it is: left out,
-    /// it would look deleted.
+    /// Copies an entry, except for tombstones and expired rows that are merged into the base. A
+    /// damaged row of the base is copied as it is, because it would look deleted if it were left
+    /// out.
     fn copy(&mut self, entry: &StoredEntry, out: &mut RowAppender<'_>) -> Result<(), StoreError> {
         let (key, stored) = (entry.key.value(), entry.stored.value());
         let is_needed = match row::decode_entry(key, stored) {
@@ -250,7 +256,7 @@ impl<'a> Copier<'a> {
             }
             Err(what) => {
                 tracing::error!(what, "a merge of levels found a damaged row");
-                // It is unknown what it has contributed to the totals of its extent.
+                // It is unknown what the damaged row contributed to the checksum of its extent.
                 self.taken.entry(entry.position).or_default().checksum = None;
                 true
             }
@@ -272,14 +278,15 @@ impl<'a> Copier<'a> {
         out.push(key, stored)
     }
 
-    /// Makes known what the new table above the base has, and what it hides.
+    /// Registers the Bloom filter of a new table above the base, and the estimate of bytes that it
+    /// hides.
     fn add_filter(&mut self, table: TableId) {
         let hidden = std::mem::replace(&mut self.hidden, HiddenBytes::new(0));
         self.redb.known().add_filter(table, Filter::new(&self.hashes), hidden);
     }
 
-    /// The new extent; `None` if it has no rows. In the base it has the whole region, so that later
-    /// changes lie in an extent.
+    /// The new extent; `None` if it has no rows. In the base its clip is the whole region, so that
+    /// later changes lie in an extent.
     fn extent(&self, table: TableId, region: &KeyRange) -> Option<Extent> {
         let start = self.first.clone()?;
         let clip = match self.base {
@@ -314,9 +321,10 @@ impl<'a> Copier<'a> {
         Ok(levels)
     }
 
-    /// Removes the rows of the region from tables that stay in use: otherwise their space would come back with their last
-    /// row only. That pays for a table of the base that is much longer than a step, as an import leaves it, and for all on a
-    /// disk that is nearly full, where the next step needs the space.
+    /// Removes the region's rows from tables that stay in use; otherwise their space would be freed
+    /// only with the table's last row. This is done for a base table that is much larger than a
+    /// step, as an import leaves it, and for all tables on a nearly full disk, where the next step
+    /// needs the space.
     fn trim(
         &self,
         transaction: &WriteTransaction,
@@ -331,7 +339,7 @@ impl<'a> Copier<'a> {
             let extent = &state.extents[position];
             let bytes = extent.totals.map_or(state.bytes, |totals| totals.bytes);
             let is_long = !self.rows.is_above(position) && bytes > LONG_TABLES * self.piece_bytes();
-            // Where shards share a table, their clips do not overlap.
+            // Safe for shared tables: the clips of different shards do not overlap.
             let Some(clip) = extent.clip.clip(region).filter(|_| is_long || trims_all) else {
                 continue;
             };
@@ -345,7 +353,7 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Adds what the region leaves of an extent to `rest`.
+    /// Adds the parts of `extent` outside of `region` to `rest`.
     fn cut(
         &self,
         position: usize,
@@ -374,7 +382,8 @@ impl<'a> Copier<'a> {
     }
 }
 
-/// Drops the tables that only `old` refers to. Returns true if some were left.
+/// Drops the tables that only `old` refers to. Returns true if some had to be left because the file
+/// has damaged pages.
 fn drop_unused(
     transaction: &WriteTransaction,
     current: &ReadSnapshot,

@@ -1,10 +1,11 @@
-//! Comparing long tables with their totals before they are merged.
+//! Verifies large tables against their totals before they are merged.
 //!
-//! Only rows that match their totals are merged. The tables that levels have are read within a moment, but one
-//! in the base may have all rows of a shard, as an import leaves it. That one is compared in slices, so that
-//! checkpoints do not wait for it.
+//! Only rows that match their totals are merged. The tables of levels are small enough to verify at
+//! once, but a table in the base may hold all rows of a shard, as after an import. Such a table is
+//! verified in slices, so that checkpoints do not wait for it.
 //!
-//! What is absent: other tables, which are compared when a step begins them (`merged_rows`).
+//! What is absent: smaller tables, which are verified when a merge step begins to read them
+//! (`merged_rows`).
 
 use std::collections::BTreeMap;
 
@@ -20,23 +21,24 @@ use crate::store::file::record::Extent;
 use crate::store::file::shard_rows::ShardRows;
 use crate::store::file::totals::Totals;
 
-/// The long table of each shard that is being compared, between two slices.
+/// The verification of a large table that is in progress, for each shard.
 pub(crate) type LongChecks = BTreeMap<GroupId, LongCheck>;
 
-/// How far an extent was compared. Keeps no snapshot, so that the file does not grow meanwhile.
+/// Progress of verifying a large extent. Holds no snapshot, so that the file does not grow
+/// meanwhile.
 #[derive(Debug)]
 pub(crate) struct LongCheck {
     extent: Extent,
-    /// The file's opening, and the number of its damaged pages when this began.
+    /// The number of the file's opening and its count of damaged pages when the verification began.
     since: (u64, u64),
     seen: Totals,
-    /// The keys that were not read yet begin here.
+    /// Start of the keys that have not been read yet.
     rest: Bytes,
 }
 
 impl Store {
-    /// Compares the next slice of a long table that `merge` may read. False if there is none: the step can be
-    /// made. Blocks for the disk.
+    /// Verifies the next slice of a large table that `merge` may read. Returns false if no such
+    /// table is left, so that the merge step can run. Blocks on disk IO.
     ///
     /// # Errors
     ///
@@ -75,7 +77,8 @@ impl Store {
         } else if extent.totals.is_some_and(|totals| totals.matches(&check.seen)) {
             redb.known().mark_verified(extent.table, &extent.clip, since.1);
         } else {
-            // A damaged key may have misled the search for the place where a slice begins.
+            // The totals differ, so verify the extent in one scan: a damaged key may have misled
+            // the search for the start of a slice.
             rows.verify_extent(position)?;
         }
         Ok(true)
@@ -83,7 +86,8 @@ impl Store {
 }
 
 impl LongCheck {
-    /// Adds the next rows, about `bytes_max`; true if these were the last ones.
+    /// Adds about `bytes_max` of further rows to the totals seen. Returns true at the end of the
+    /// extent.
     fn walk(
         &mut self,
         rows: &ShardRows,

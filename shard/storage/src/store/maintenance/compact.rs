@@ -1,21 +1,25 @@
-//! Giving the space of deleted rows back while the store is in use.
+//! Online compaction of the store's file: returns the space of deleted rows to the disk while the
+//! store is in use.
 //!
 //! redb writes every change to free pages and returns space to the file system only from the end of
-//! the file, so the file keeps the size of its largest content. After many deletions the content is
-//! copied into a new file, which replaces the old one. redb could also move pages within the file,
-//! but in one-phase commits: interrupted, they leave pages without their checksums
+//! the file, so the file stays at its peak size. After many deletions the content is copied into a
+//! new file, which replaces the old one. redb could also move pages within the file, but only in
+//! one-phase commits, which leave pages without their checksums if they are interrupted
 //! (`page_checksums`).
 //!
 //! Invariants:
 //!
 //! * The new file replaces the old one only if it is complete and synced, has the same records, and
-//!   nothing was committed since its last step began. So both have the same rows, and a crash may leave either.
-//! * Nothing is committed to the old file once the new one may have its name.
-//! * A copy does not outlast a reopening of the old file, which follows every failure.
+//!   nothing was committed since its last step began. So both have the same rows, and a crash may
+//!   leave either.
+//! * Nothing is committed to the old file once the new file may have taken its name.
+//! * A copy is discarded when the old file is reopened, which follows every failure.
 //! * A file with any known damage is not copied: a damaged page would get a valid checksum.
-//! * Readers neither wait nor fail: the old file stays open for those that began in it (`replaced`).
+//! * Readers neither wait nor fail: the old file stays open for readers that began in it
+//!   (`replaced`).
 //!
-//! What is absent: when to try it (`checkpoint::compaction`), and how rows are copied (`file_copy`).
+//! What is absent: when to compact (`checkpoint::compaction`), and how rows are copied
+//! (`file_copy`).
 
 use std::sync::Arc;
 
@@ -27,10 +31,10 @@ use crate::store::file::read_snapshot::ReadSnapshot;
 use crate::store::file::replaced::ReplacedFile;
 use crate::store::file::{DatabaseHandle, RedbFile, create};
 
-/// A row takes up to this many times its bytes in pages.
+/// Worst-case ratio of the page bytes that a row occupies to its own bytes.
 const PAGES_PER_BYTE: u64 = 2;
 
-/// How a step of compacting the file has ended.
+/// Outcome of one step of compacting the file.
 #[derive(Debug)]
 pub(crate) enum Compacted {
     /// Further steps have to follow.
@@ -39,14 +43,14 @@ pub(crate) enum Compacted {
     Done,
     /// The copy could not be written or used, and is removed. Nothing has changed.
     Postponed,
-    /// Rows are damaged. Nothing has changed.
+    /// The file has damaged rows and is not compacted. Nothing has changed.
     Refused,
     /// The disk failed under the store's file, which must be reopened next.
     Failed(StoreError),
 }
 
 impl RedbFile {
-    /// The size of the file, if it is sound and much larger than its content.
+    /// The size of the file, if it is undamaged and much larger than its content.
     pub(crate) fn oversized(&self) -> Option<FileSize> {
         let bytes_min = self.options.compact_file_bytes_min;
         if self.file_bytes() <= bytes_min || !self.is_sound() {
@@ -56,15 +60,16 @@ impl RedbFile {
     }
 
     fn size(&self) -> FileSize {
-        // The file grows by doubling, and takes no blocks before they are written.
+        // The file is sparse: it grows by doubling, and takes no blocks before they are written.
         let length = self.file_bytes();
         let taken_bytes = self.file.space().map_or(length, |space| space.taken.min(length));
         let live_bytes = self.snapshot().states().map(|state| state.bytes).sum();
         FileSize { taken_bytes, live_bytes }
     }
 
-    /// True if the disk can take a copy of this many bytes of rows, besides its reserve. A small copy may use the reserve:
-    /// room inside the file serves neither the journal nor snapshots, and nothing else gives it back.
+    /// True if the disk has space for a copy of `bytes` of rows, besides its reserve. A small copy
+    /// may use the reserve: free pages inside the file are of no use to the journal or to
+    /// snapshots, and only a compaction returns them to the disk.
     pub(crate) fn has_space_for(&self, bytes: u64) -> bool {
         let reserve = self.options.free_bytes_min;
         let is_small = self.size().live_bytes * PAGES_PER_BYTE < reserve / 2;
@@ -81,7 +86,7 @@ impl RedbFile {
         self.copy.lock().is_some()
     }
 
-    /// The reason why the compaction that is under way should be given up, if there is one.
+    /// The reason why the compaction in progress should be abandoned, if there is one.
     pub(crate) fn compaction_obstacle(&self) -> Option<&'static str> {
         let copy = self.copy.lock();
         let copy = copy.as_ref()?;
@@ -96,10 +101,10 @@ impl RedbFile {
         obstacles.into_iter().find_map(|(holds, reason)| holds.then_some(reason))
     }
 
-    /// Makes the first or the next step of a copy; after the last one the copy replaces this file. Tables that no
-    /// record refers to are left out: no import may be under way.
+    /// Runs the first or the next step of copying the file; after the last step the copy replaces
+    /// this file. Tables that no record refers to are left out, so no import may be in progress.
     pub(crate) fn compact(&self) -> Compacted {
-        // Held to the end, so that nothing is committed after the snapshot.
+        // Hold the lock to the end, so that nothing is committed after the snapshot.
         let mut handle = self.handle.lock();
         let snapshot = self.snapshot();
         let is_writable = handle.database.is_some() && handle.confirmed && !handle.has_failed;
@@ -115,7 +120,7 @@ impl RedbFile {
         outcome
     }
 
-    /// True if the copy is complete and closed.
+    /// Runs one step of the copy. Returns true if the copy is now complete and closed.
     fn copy_step(&self, snapshot: &Arc<ReadSnapshot>) -> Result<bool, CopyError> {
         let mut slot = self.copy.lock();
         let copy = match slot.take() {
@@ -123,7 +128,8 @@ impl RedbFile {
             None => FileCopy::begin(&*self.file, self.options).map_err(CopyError::WriteFailed)?,
         };
         let is_current = slot.insert(copy).step(snapshot)?;
-        // Pinned rows would keep the old file on the disk beside the new one, for as long as a backup takes.
+        // Do not finish while rows are pinned: they would keep the old file on the disk beside the
+        // new one, for as long as a backup takes.
         match slot.take_if(|_| is_current && !self.is_pinned()) {
             Some(copy) => copy.complete(snapshot).map(|()| true),
             None => Ok(false),
@@ -134,7 +140,8 @@ impl RedbFile {
         match self.swap(handle, last) {
             Ok(()) => Compacted::Done,
             Err(error) => {
-                // It is unknown which file has the name, and whether that is durable.
+                // It is unknown which file has the store's name now, and whether the rename is
+                // durable.
                 (handle.confirmed, handle.has_failed) = (false, true);
                 create::discard_sibling(&*self.file);
                 Compacted::Failed(error)
@@ -142,7 +149,8 @@ impl RedbFile {
         }
     }
 
-    /// Gives the new file the store's name and opens it. `last`: the newest snapshot of the old one.
+    /// Gives the new file the store's name and opens it. `last`: the newest snapshot of the old
+    /// file.
     fn swap(&self, handle: &mut DatabaseHandle, last: &ReadSnapshot) -> Result<(), StoreError> {
         create::put_in_place(&*self.file, false)?;
         let mut readers = std::mem::take(&mut *self.superseded.lock());
@@ -155,7 +163,8 @@ impl RedbFile {
         Ok(())
     }
 
-    /// Closes the replaced file once its last reader has ended, which returns its space. True while it is open.
+    /// Closes the replaced file once its last reader has ended, which frees its space. Returns true
+    /// while the file is still open.
     pub(crate) fn close_replaced(&self) -> bool {
         let mut handle = self.handle.lock();
         handle.replaced.take_if(|replaced| !replaced.has_readers());

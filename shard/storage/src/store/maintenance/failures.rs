@@ -8,13 +8,14 @@ use crate::store::error::StoreError;
 /// Consecutive failures caused by the file's content after which it is rewritten. The file is
 /// reopened after each of them.
 const FAILURES_MAX: u32 = 3;
-/// The same if the file cannot even be read, so that a rewrite would lose all rows.
+/// Consecutive failures after which a file that cannot even be read is rewritten. Higher than
+/// `FAILURES_MAX`, because that rewrite loses all rows.
 const UNREADABLE_FAILURES_MAX: u32 = 10;
-/// Further failures before the next attempt, after a rewrite has failed.
+/// Number of further failures after which a failed rewrite of the file is retried.
 const FAILURES_BETWEEN: u32 = 8;
 
-/// Failed reads after which a shard is lost and not tried again: redb refuses all reads after a
-/// page that cannot be read.
+/// Number of failed reads after which a rewrite of the file counts a shard as lost and no longer
+/// reads it: redb refuses all reads after a page that cannot be read.
 pub(super) const READ_FAILURES_MAX: u32 = 2;
 
 /// Number of failed reads of each shard, by generation.
@@ -47,17 +48,18 @@ impl FileFailures {
         self.failures += 1;
     }
 
-    /// Counts an opening. Its success says nothing about the commits after it.
+    /// Counts the result of opening the file. Success does not reset the count, because it says
+    /// nothing about later commits.
     pub(crate) fn note_opening(&mut self, result: &Result<(), StoreError>) {
         match result {
             // Counted even if the damage may be that of a single shard: if that is confirmed, the
             // counter is reset.
             Err(error) if error.is_of_whole_file() || error.is_structural() => self.failures += 1,
-            // Nothing was tried.
+            // These results do not count: no write was attempted.
             Ok(())
             | Err(StoreError::Import { .. } | StoreError::Closed { .. } | StoreError::Reopened) => {
             }
-            // The disk has failed, or is full.
+            // The disk has failed or is full, so the file's content is not the cause.
             Err(_) => self.clear(),
         }
     }
@@ -67,8 +69,8 @@ impl FileFailures {
         (self.failures, self.retry_at) = (0, 0);
     }
 
-    /// Adds shards that could not be read before the rewrite: they are tried only once more.
-    /// Returns all known ones.
+    /// Adds shards that were already unreadable before the rewrite: they get only one more attempt.
+    /// Returns all shards with failed reads.
     pub(crate) fn add_unreadable(&mut self, shards: Vec<(GroupId, u64)>) -> Unreadable {
         for shard in shards {
             let failures = self.unreadable.entry(shard).or_default();
@@ -77,13 +79,14 @@ impl FileFailures {
         self.unreadable.clone()
     }
 
-    /// The rewrite failed, but a shard to leave out is known now: the next failure triggers another
-    /// one.
+    /// Makes the next failure trigger another rewrite. Called when a rewrite failed but has
+    /// identified a shard to leave out.
     pub(crate) fn retry_soon(&mut self) {
         self.retry_at = self.failures + 1;
     }
 
-    /// The file was rewritten. If that did not help, the next rewrite waits for more failures.
+    /// Records that the file was rewritten. If that did not help, the next rewrite waits for more
+    /// failures.
     pub(crate) fn rewritten(&mut self) {
         self.clear();
         self.rewrites += 1;

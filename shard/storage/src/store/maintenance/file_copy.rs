@@ -1,15 +1,18 @@
-//! A copy of the store's file that is written in steps, while checkpoints go on changing the file.
+//! A copy of the store's file that is written in steps, while checkpoints continue to change the
+//! file.
 //!
-//! Tables keep their numbers in the copy. For each of them it knows the *stale* key ranges: those in which it
-//! may differ from the rows that records refer to. A step replaces some of these by the rows of the newest snapshot.
-//! No snapshot is held between steps, so the old file reuses its pages as always.
+//! Tables keep their numbers in the copy. For each table the copy tracks the *stale* key ranges, in
+//! which it may differ from the rows that records refer to. A step replaces some stale ranges with
+//! the rows of the newest snapshot. No snapshot is held between steps, so the old file reuses its
+//! pages as usual.
 //!
 //! Invariants:
 //!
-//! * Table numbers are never reused while the file is open. So rows become stale in three ways only: a table is new,
-//!   its clips have changed, or a checkpoint has changed it in place and called [`FileCopy::note_changes`].
-//! * The totals of each table are those of its rows in the copy. They are compared with the records before the
-//!   copy is complete, which finds both damage of the old file and a change that was missed.
+//! * Table numbers are never reused while the file is open. So rows become stale in three ways
+//!   only: a table is new, its clips have changed, or a checkpoint has changed it in place and
+//!   called [`FileCopy::note_changes`].
+//! * The copy keeps totals of the rows in each of its tables. They are compared with the records
+//!   before the copy is complete, which detects both damage of the old file and a missed change.
 //! * An incomplete copy has no records, and is never used after a restart.
 //!
 //! What is absent: when steps are made, and how the copy replaces the file (`compact`).
@@ -33,27 +36,31 @@ use crate::store::file::{catalog, database, page_checksums};
 use crate::store::metrics::StoreMetrics;
 use crate::store::row;
 
-/// Bytes of rows in one step. A checkpoint or a shutdown waits for no more than these.
+/// Maximum bytes of rows copied in one step. A checkpoint or a shutdown waits for one step at most.
 const STEP_BYTES_MAX: u64 = 2 << 20;
 
-/// What a range counts in a step besides its rows: at least one page is written for it.
+/// Fixed cost of each key range in a step's byte budget, on top of its rows: at least one page is
+/// written for it.
 const RANGE_BYTES: u64 = 4 << 10;
 
-/// A table of up to this many steps is dropped in one. Larger ones lose their rows step by step.
+/// An obsolete table of the copy with up to this many steps' worth of bytes is dropped in one step.
+/// Larger tables are emptied step by step.
 const DROPPED_STEPS_MAX: u64 = 32;
 
-/// The new file is mostly appended to, and its cache comes on top of the store's memory.
+/// Maximum cache of the new file. Small, because the file is mostly appended to and its cache adds
+/// to the store's memory.
 const CACHE_BYTES_MAX: usize = 16 << 20;
 
-/// The new file, and what it still lacks.
+/// The new file of a compaction, and the key ranges that still have to be copied into it.
 pub(crate) struct FileCopy {
     database: Database,
     file_io: Arc<FileIo>,
     tables: BTreeMap<TableId, CopiedTable>,
-    /// The snapshot that the clips of the tables are from.
+    /// The snapshot from which the tables' clips were last taken.
     followed: Weak<ReadSnapshot>,
     step_bytes: u64,
-    /// Memory for the keys that checkpoints have changed. Beyond it, tables are copied again as a whole.
+    /// Memory limit for tracking the keys that checkpoints have changed. Beyond it, a table is
+    /// copied again as a whole.
     noted_bytes_max: usize,
     /// The most live bytes that the old file had at any step.
     live_bytes_max: u64,
@@ -63,19 +70,19 @@ pub(crate) struct FileCopy {
 
 #[derive(Default)]
 struct CopiedTable {
-    /// The keys that records refer to, in order. Without any the table is dropped.
+    /// The key ranges that records refer to, in order. If there are none, the table is dropped.
     clips: Vec<KeyRange>,
-    /// In any order; they may overlap.
+    /// Key ranges that still have to be copied, in any order; they may overlap.
     stale: VecDeque<KeyRange>,
-    /// Memory of the changes that were noted since no range was stale.
+    /// Memory of the changed ranges that were recorded since `stale` was last empty.
     noted_bytes: usize,
     totals: Totals,
-    /// Rows that failed their checksum and were copied as they are.
+    /// Number of rows that failed their checksum and were copied as they are.
     damaged: u64,
 }
 
 impl FileCopy {
-    /// Creates an empty file beside the store's.
+    /// Creates an empty file beside the store's file.
     ///
     /// # Errors
     ///
@@ -109,14 +116,14 @@ impl FileCopy {
         self.step_bytes
     }
 
-    /// True if a new copy would be better: this one has pages for many more rows than are left, or rows change
-    /// about as fast as they are copied.
+    /// True if starting over would be better: this copy has pages for many more rows than are left,
+    /// or rows change about as fast as they are copied.
     pub(super) fn is_wasteful(&self, live_bytes: u64) -> bool {
         let twice = 2 * live_bytes + self.step_bytes;
         self.live_bytes_max > twice || self.wasted_bytes > twice
     }
 
-    /// A checkpoint changes these keys of `table` in place.
+    /// Marks keys of `table` as stale, because a checkpoint changes them in place.
     pub(crate) fn note_changes(&mut self, table: TableId, changes: impl Iterator<Item = KeyRange>) {
         let noted_bytes: usize = self.tables.values().map(|table| table.noted_bytes).sum();
         let Some(table) = self.tables.get_mut(&table) else { return };
@@ -136,7 +143,7 @@ impl FileCopy {
     ///
     /// # Errors
     ///
-    /// After any of them the copy is useless.
+    /// After any error the copy must be discarded.
     pub(super) fn step(&mut self, newest: &Arc<ReadSnapshot>) -> Result<bool, CopyError> {
         self.follow(newest);
         let transaction = writing(|| database::begin_durable(&self.database))?;
@@ -147,10 +154,10 @@ impl FileCopy {
             dropped_bytes_max: self.step_bytes * DROPPED_STEPS_MAX,
             removed_bytes: 0,
         };
-        // The oldest tables first: they are the least likely to be replaced meanwhile.
+        // Copy the oldest tables first: they are the least likely to be replaced meanwhile.
         let renewed = self.tables.iter_mut().try_for_each(|(id, table)| step.renew(*id, table));
         self.wasted_bytes += step.removed_bytes;
-        // Dropping the transaction is guarded, too: after a panic of redb it panics again.
+        // Dropping the transaction is guarded, too: after a panic in redb, the drop panics again.
         let commits = renewed.is_ok();
         let ended = writing(move || if commits { database::commit(transaction) } else { Ok(()) });
         renewed.and(ended)?;
@@ -158,7 +165,8 @@ impl FileCopy {
         Ok(self.tables.values().all(|table| table.stale.is_empty()))
     }
 
-    /// Marks the keys as stale that records have begun or ceased to refer to.
+    /// Marks as stale the key ranges that records have started or stopped referring to since the
+    /// last step.
     fn follow(&mut self, newest: &Arc<ReadSnapshot>) {
         let followed = std::mem::replace(&mut self.followed, Arc::downgrade(newest));
         if followed.ptr_eq(&self.followed) {
@@ -184,11 +192,12 @@ impl FileCopy {
         }
     }
 
-    /// Adds the records of `newest`, of which the last step left nothing stale, and closes the file.
+    /// Writes the shard records of `newest` and closes the file. The last step must have left
+    /// nothing stale for this snapshot.
     ///
     /// # Errors
     ///
-    /// After any of them the copy is useless.
+    /// After any error the copy must be discarded.
     pub(super) fn complete(self, newest: &ReadSnapshot) -> Result<(), CopyError> {
         if let Err(error) = self.write_records(newest) {
             self.abandon();
@@ -201,7 +210,7 @@ impl FileCopy {
     /// Closes the file without another write.
     pub(crate) fn abandon(self) {
         self.file_io.refuse_writes(true);
-        // Errors concern data that nothing reads again.
+        // Ignore errors: they concern data that is never read again.
         let _ = database::close(self.database, &self.file_io);
     }
 
@@ -211,7 +220,7 @@ impl FileCopy {
         self.check_totals(&states, &newest.table_uses())?;
         let (lost, to) = (BTreeSet::new(), &self.database);
         writing(|| rewrite_file::write_records(&states, &lost, newest.table_next, to))?;
-        // Reads the records as a start would: once the file is in use there is no way back.
+        // Load the records as a restart would: once the new file is in use there is no way back.
         let loaded = writing(|| catalog::load(to))?;
         let is_same = loaded.damaged.is_empty()
             && loaded.states.len() == states.len()
@@ -222,7 +231,7 @@ impl FileCopy {
         }
     }
 
-    /// Compares the copied rows with all totals that the records know.
+    /// Compares the copied rows with all totals that are stored in the shard records.
     fn check_totals(
         &self,
         states: &[&Arc<ShardState>],
@@ -270,7 +279,7 @@ impl Step<'_> {
         self.bytes_left = self.bytes_left.saturating_sub(bytes);
     }
 
-    /// Replaces stale ranges of a table, as far as this step goes.
+    /// Copies stale ranges of a table again, until the step's budget is used up.
     fn renew(&mut self, id: TableId, table: &mut CopiedTable) -> Result<(), CopyError> {
         while self.bytes_left > 0 {
             let Some(range) = table.stale.pop_front() else { break };
@@ -319,7 +328,8 @@ impl Step<'_> {
         Ok(part == *range)
     }
 
-    /// Copies the first rows in `range`, of which the copy has none. Returns the keys that are left.
+    /// Copies the first rows in `range`, which must be empty in the copy. Returns the part of the
+    /// range that is left.
     fn copy(
         &mut self,
         id: TableId,
@@ -369,13 +379,14 @@ impl Step<'_> {
     }
 }
 
-/// Runs a call into the new file. A damaged page of it is an error: there is nothing to save.
+/// Runs a redb operation on the new file. A damaged page there is always an error, since the copy
+/// can simply be discarded.
 fn writing<T>(write: impl FnOnce() -> Result<T, StoreError>) -> Result<T, CopyError> {
     guarded("write a new file", || page_checksums::refusing_damage(write))
         .map_err(CopyError::WriteFailed)
 }
 
-/// The keys of `ranges` that none of `others` has.
+/// The parts of `ranges` that none of `others` covers.
 fn without(ranges: &[KeyRange], others: &[KeyRange]) -> Vec<KeyRange> {
     let gaps = KeyRange::gaps_between(others.iter());
     ranges.iter().flat_map(|range| gaps.iter().filter_map(|gap| range.clip(gap))).collect()

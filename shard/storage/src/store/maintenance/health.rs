@@ -1,12 +1,12 @@
 //! Known damage and failures of the store, shared by readers and the checkpoint thread.
 //!
-//! A *shard* is damaged if its record cannot be read or its tables are not sound trees. It is
+//! A *shard* is damaged if its record cannot be read or its tables are not valid B-trees. It is
 //! neither read nor merged from then on, because a damaged tree can lose rows without an error. The
-//! *file* has failed if redb refuses all further work until it is reopened; readers cannot do that
-//! and request it.
+//! *file* has failed if redb refuses all further work until it is reopened; readers cannot reopen
+//! it themselves, and ask the checkpoint thread to do so.
 //!
-//! Damage belongs to a generation of the shard: imported rows begin sound. However many readers
-//! request it, the file is reopened at most once per opening.
+//! Damage belongs to a generation of the shard: imported rows start out undamaged. However many
+//! readers request a reopening, each opening of the file causes at most one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,9 +36,9 @@ struct Damage {
 enum DamagedPart {
     /// The record: the tables of the shard are unknown.
     Record,
-    /// The rows: the disk returns wrong data.
+    /// The rows are corrupt: the disk returns wrong data.
     Rows,
-    /// The rows: the disk returns no data.
+    /// The rows are unreadable: the disk returns errors.
     Unreadable,
 }
 
@@ -50,10 +50,10 @@ type Rows = (GroupId, u64);
 pub(crate) struct Health {
     /// Number of times that the file was reopened; identifies its current opening.
     opening: AtomicU64,
-    /// One more than the last opening whose end a reader has requested.
+    /// One more than the number of the last opening for which a reader has requested a reopening.
     requested: AtomicU64,
     request_reopen: Mutex<Option<RequestReopen>>,
-    /// True while a thread reopens the file whenever necessary.
+    /// True while a thread is running that reopens the file after failures.
     has_reopener: Mutex<bool>,
     has_reopened: Condvar,
     any_damage: AtomicBool,
@@ -64,14 +64,15 @@ pub(crate) struct Health {
     file_io: Option<Arc<FileIo>>,
     /// Count of damaged pages when all rows of a shard were last verified.
     verified_at: Mutex<BTreeMap<Rows, u64>>,
-    /// Locked while all rows of a shard are being verified.
+    /// One lock per shard, held while all of its rows are being verified.
     verifying: Mutex<BTreeMap<Rows, Arc<Mutex<()>>>>,
-    /// Opening of the last failed read of a shard, and the number of openings with one.
+    /// For each shard: the opening of the file in which a read last failed, and the number of
+    /// openings with a failed read.
     read_failures: Mutex<BTreeMap<Rows, (u64, u32)>>,
 }
 
 impl Health {
-    /// For a file that is read through `file_io`.
+    /// Creates the health record of a file that is read through `file_io`.
     pub(crate) fn new(file_io: Arc<FileIo>) -> Health {
         Health { file_io: Some(file_io), ..Health::default() }
     }
@@ -85,15 +86,16 @@ impl Health {
         self.file_io.as_ref().map_or(0, |file_io| file_io.damaged_pages())
     }
 
-    /// True if damaged pages were found since all of `rows` were verified: they may hide some of
-    /// them. Costs one atomic load without damage.
+    /// True if damaged pages were found since the shard `rows` was last fully verified: they may
+    /// hide some of its rows. Costs one atomic load if there is no damage.
     pub(crate) fn needs_verification(&self, rows: Rows) -> bool {
         let damaged_pages = self.damaged_pages();
         damaged_pages > 0 && self.verified_at.lock().get(&rows).is_none_or(|at| *at < damaged_pages)
     }
 
-    /// Records that all of `rows` were verified in `opening`, with this count of damaged pages
-    /// before. Ignored if the file was reopened: redb's cache may have differed from the file.
+    /// Records that the shard `rows` was fully verified in `opening`; `damaged_pages` is the count
+    /// from before the verification. Ignored if the file was reopened since: redb's cache may have
+    /// differed from the file.
     pub(crate) fn mark_verified(&self, rows: Rows, opening: u64, damaged_pages: u64) {
         if damaged_pages > 0 && opening == self.opening() {
             self.verified_at.lock().insert(rows, damaged_pages);
@@ -122,8 +124,8 @@ impl Health {
         self.opening.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Sets the function through which readers request a reopening; its argument is the opening
-    /// that failed.
+    /// Sets the callback through which readers request a reopening of the file; its argument is the
+    /// number of the opening that failed.
     pub(crate) fn set_reopen_request(&self, ask: Option<RequestReopen>) {
         *self.request_reopen.lock() = ask;
     }
@@ -134,14 +136,14 @@ impl Health {
         self.has_reopened.notify_all();
     }
 
-    /// Wakes waiting readers: a snapshot of the reopened file is published.
+    /// Wakes waiting readers, once a snapshot of the reopened file is published.
     pub(crate) fn reopened(&self) {
         drop(self.has_reopener.lock());
         self.has_reopened.notify_all();
     }
 
-    /// Waits until `is_over`, which is checked after each reopening. False if `until` passes first,
-    /// or if no thread reopens the file.
+    /// Waits until `is_over` returns true; it is checked after each reopening of the file. Returns
+    /// false if the deadline `until` passes first, or if no thread reopens the file.
     pub(crate) fn wait_for_reopening(&self, until: Instant, is_over: impl Fn() -> bool) -> bool {
         let mut has_reopener = self.has_reopener.lock();
         while !is_over() {
@@ -175,7 +177,7 @@ impl Health {
         let mut all = self.damage.write();
         if all.get(&group).is_none_or(|known| {
             let is_worse = damage.part == DamagedPart::Record && known.part != DamagedPart::Record;
-            // Readers of replaced rows may report late.
+            // Ignore late reports from readers of an older generation.
             known.generation < damage.generation
                 || known.generation == damage.generation && is_worse
         }) {
@@ -236,7 +238,8 @@ impl Health {
         damaged.map(|(group, damage)| (*group, damage.generation)).collect()
     }
 
-    /// A checkpoint has succeeded: earlier read failures were transient and count no more.
+    /// Resets the read failures after a successful checkpoint, which shows that they were
+    /// transient.
     pub(crate) fn clear_read_failures(&self) {
         self.read_failures.lock().clear();
     }
@@ -255,7 +258,8 @@ impl Health {
         if error.is_io() {
             let mut failures = self.read_failures.lock();
             let (last, count) = failures.entry((group, generation)).or_insert((opening, 1));
-            // Reads of other shards may have failed at the same bad sector in between.
+            // Count once per opening, and not only for consecutive openings: reads of other shards
+            // may have failed at the same bad sector in between.
             if *last < opening {
                 (*last, *count) = (opening, *count + 1);
             }
@@ -283,7 +287,7 @@ mod tests {
         StoreError::Corrupt { group: GROUP, table: "rows".to_owned(), what: "damaged".to_owned() }
     }
 
-    /// Readers of replaced rows may still find damage in them.
+    /// Readers of an older generation may still report damage after the rows were replaced.
     #[test]
     fn late_damage_of_replaced_rows_does_not_hide_that_of_the_new_ones() {
         let health = Health::default();

@@ -1,12 +1,12 @@
 //! Dropping orphaned tables, which no shard's record references, in slices.
 //!
-//! A swap or an interrupted import leaves a table as large as a shard. It is verified before its
-//! pages are freed: freeing the pages of a damaged tree could free those of other tables.
-//! Verification and removal both run in slices of bounded size, each removal in a commit of its
-//! own, so that checkpoints of all shards continue in between. An interruption at any point leaves
-//! a smaller orphaned table.
+//! A completed or interrupted import leaves an orphaned table as large as a shard. The table is
+//! verified before its pages are freed: freeing the pages of a damaged tree could free pages of
+//! other tables. Verification and removal both run in slices of bounded size, each removal in a
+//! commit of its own, so that checkpoints of all shards continue in between. An interruption at any
+//! point leaves a smaller orphaned table.
 //!
-//! What is absent: when to do this (`worker`).
+//! What is absent: when to drop orphaned tables (`worker`).
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -18,17 +18,17 @@ use crate::store::file::read_snapshot::{Committed, ReadSnapshot};
 use crate::store::file::record::TableId;
 use crate::store::file::row_tables::{self, KeyOrder};
 
-/// Rows and bytes of one slice of a verification: some tens of milliseconds.
+/// Maximum rows and bytes of one slice of verifying a table: some tens of milliseconds.
 const WALKED_ROWS_MAX: u64 = 65_536;
 const WALKED_BYTES_MAX: usize = 32 << 20;
-/// Rows and bytes of one slice of a removal.
+/// Maximum rows and bytes of one slice of removing a table.
 const REMOVED_ROWS_MAX: u64 = 16_384;
 const REMOVED_BYTES_MAX: usize = 16 << 20;
 
-/// Failures after which the pages of a table are abandoned. The file is reopened after each of
-/// them.
+/// Number of failures after which an orphaned table is abandoned and its pages are never freed. The
+/// file is reopened after each failure.
 const FAILURES_MAX: u32 = 3;
-/// The same for interruptions by failures elsewhere.
+/// Number of interruptions by failures elsewhere after which an orphaned table is abandoned.
 const INTERRUPTIONS_MAX: u32 = 32;
 
 /// Progress of dropping orphaned tables.
@@ -38,11 +38,11 @@ pub(crate) struct OrphanSweep {
     /// The file's opening in which the verification began. Its results are not valid in another
     /// one.
     opening: u64,
-    /// Rows verified so far, and the last key of them.
+    /// Number of rows verified so far, and the last of their keys.
     walked: u64,
     last: Option<Vec<u8>>,
     is_sound: bool,
-    /// Its pages will be abandoned.
+    /// The table cannot be dropped: the next step abandons its pages.
     gives_up: bool,
     /// Number of times that the table could not be read or dropped.
     failures: u32,
@@ -63,7 +63,7 @@ impl OrphanSweep {
     ///
     /// # Errors
     ///
-    /// If the disk fails. Reopen the file then; [`OrphanSweep::can_continue`] returns whether to
+    /// If the disk fails. Reopen the file then; [`OrphanSweep::can_continue`] tells whether to
     /// continue with this sweep.
     pub(crate) fn step(
         &mut self,
@@ -104,7 +104,7 @@ impl OrphanSweep {
         };
     }
 
-    /// The next slice of the verification or of the removal.
+    /// Runs the next slice of verifying or removing `table`, or abandons the table.
     fn go_on(&mut self, redb: &RedbFile, table: TableId) -> Result<(), StoreError> {
         if self.gives_up {
             redb.commit(|transaction, current| {
@@ -143,8 +143,8 @@ impl OrphanSweep {
             Err(error) if error.is_io() || matches!(error, StoreError::Reopened) => {
                 return Err(error);
             }
-            // The commit that removed the last rows seemed to fail but took effect. A table whose
-            // name is damaged is still listed.
+            // The table is gone: the commit that removed its last rows seemed to fail but took
+            // effect. A table whose name is damaged would still be listed.
             Err(error) if error.is_missing_table() && !snapshot.row_tables()?.contains(&table) => {
                 *self = OrphanSweep::default();
             }
@@ -168,8 +168,8 @@ impl OrphanSweep {
 
 impl RedbFile {
     #[cfg(test)]
-    /// Drops all orphaned tables, such as those left by an interrupted import or by a swap. The
-    /// pages of a damaged table are abandoned instead.
+    /// Drops all orphaned tables, such as the tables that an interrupted or completed import
+    /// leaves. The pages of a damaged table are abandoned instead.
     ///
     /// # Errors
     ///
@@ -199,7 +199,8 @@ fn next_orphan(redb: &RedbFile, used: &BTreeSet<TableId>) -> Result<Option<Table
     })
 }
 
-/// The rows behind `after`, limited in number and size. They must be in order.
+/// Scans the rows after the key `after`, limited in number and size. Keys out of order are an
+/// error.
 fn slice(
     snapshot: &ReadSnapshot,
     table: TableId,
@@ -232,8 +233,8 @@ fn slice(
     })
 }
 
-/// Removes the first rows of a sound table, and the table itself with the last of them; returns
-/// true then.
+/// Removes the first rows of a verified table, and with the last rows the table itself. Returns
+/// true if the table is gone.
 fn remove_slice(redb: &RedbFile, table: TableId) -> Result<bool, StoreError> {
     let slice = slice(&redb.snapshot(), table, None, REMOVED_ROWS_MAX, REMOVED_BYTES_MAX)?;
     redb.commit(|transaction, current| {

@@ -1,9 +1,9 @@
-//! When a file is much larger than its content.
+//! Decides whether the store's file is so much larger than its content that it should be compacted.
 
 /// A file is compacted if it is larger than its live bytes by this factor.
 const FILE_SHARE: u64 = 3;
 
-/// What a file takes of its disk, and what it holds.
+/// The disk space that a file occupies, and the bytes of its live rows.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FileSize {
     pub(crate) taken_bytes: u64,
@@ -11,13 +11,14 @@ pub(crate) struct FileSize {
 }
 
 impl FileSize {
-    /// True if new rows have taken so much of the space that a copy would return little. Lower than the limit at
-    /// which a copy begins, so that a file near that limit is not begun again and again.
+    /// True if new rows have filled so much of the file that a copy would free little. The
+    /// threshold is lower than the one at which a copy begins, so that a file near that threshold
+    /// does not start and abort copies repeatedly.
     pub(crate) fn is_refilled(self) -> bool {
         self.taken_bytes < self.live_bytes.saturating_mul(FILE_SHARE - 1)
     }
 
-    /// True if it takes half as much more for each live byte than `other`.
+    /// True if the ratio of disk space to live bytes is more than 1.5 times that of `other`.
     pub(crate) fn wastes_more_than(self, other: FileSize) -> bool {
         let product = |taken: u64, live: u64| u128::from(taken) * u128::from(live.max(1));
         2 * product(self.taken_bytes, other.live_bytes)
@@ -25,7 +26,7 @@ impl FileSize {
     }
 }
 
-/// True if the file is so much larger than its content that a copy pays.
+/// True if the file is so much larger than its content that compacting it is worthwhile.
 pub(crate) fn is_oversized(file_bytes: u64, live_bytes: u64, file_bytes_min: u64) -> bool {
     file_bytes > file_bytes_min.max(live_bytes.saturating_mul(FILE_SHARE))
 }

@@ -19,8 +19,8 @@ use crate::store::file::read_snapshot::ReadSnapshot;
 use crate::store::file::{DatabaseHandle, RedbFile, database};
 
 impl RedbFile {
-    /// Closes and reopens the file after a failure; its content then is the truth. After repeated
-    /// failures the file is rewritten.
+    /// Closes and reopens the file after a failure; what it contains then is authoritative. After
+    /// repeated failures the file is rewritten.
     ///
     /// Older views return [`StoreError::Reopened`] for everything that they have not read yet.
     ///
@@ -31,7 +31,8 @@ impl RedbFile {
     /// called again.
     pub(crate) fn reopen(&self) -> Result<(), StoreError> {
         let mut handle = self.handle.lock();
-        // Table numbers may be used again, a full disk needs the space, and a rewrite the name.
+        // Abort any compaction: table numbers may be reused after the reopening, a full disk needs
+        // the copy's space, and a rewrite needs its file name.
         self.discard_copy();
         handle.has_failed = false;
         self.metrics.reopens_total.inc();
@@ -45,8 +46,8 @@ impl RedbFile {
     }
 
     pub(super) fn open_again(&self, handle: &mut DatabaseHandle) -> Result<(), StoreError> {
-        // This comes first, so that errors of readers of the closed file do not count as disk
-        // failures.
+        // Advance the number of the opening first, so that errors of readers of the closed file do
+        // not count as disk failures.
         self.health.begin_opening();
         self.close(handle);
         let opened = database::open(&*self.file, self.options, &self.file_io);
@@ -103,8 +104,9 @@ impl RedbFile {
         }
     }
 
-    /// Opens a file with damaged records for reading, with the records of the last known commit. If
-    /// a later commit has taken effect, the rows do not match these records, which is noticed.
+    /// Opens a file with damaged records for reading, using the records of the last known commit
+    /// from memory. If a later commit has taken effect, the rows do not match these records, which
+    /// is detected.
     fn open_damaged(&self, handle: &mut DatabaseHandle) -> Result<(), StoreError> {
         let database =
             database::open_read_only(|| database::unwritable(&*self.file), &self.file_io)?;
@@ -116,7 +118,7 @@ impl RedbFile {
         Ok(())
     }
 
-    /// Copies all sound shards into a new file that replaces the old one. Rows are served from the
+    /// Copies all intact shards into a new file that replaces the old one. Rows are served from the
     /// old file until then. Shards that cannot be copied are marked as damaged.
     ///
     /// # Errors
@@ -187,12 +189,14 @@ impl RedbFile {
                 *Arc::make_mut(&mut generations).entry(*group).or_default() += 1;
             }
         }
-        // Otherwise a shard whose record is damaged now would look like one without rows.
+        // Record the damage, or a shard whose record is now damaged would look like a shard without
+        // rows.
         for DamagedShard { group, error } in damaged {
             let generation = generations.get(&group).copied().unwrap_or(0);
             self.health.mark_record_damaged(group, generation, &error);
         }
-        // Before the snapshot: its tables may have the numbers of others that were lost.
+        // Clear the filters before publishing the snapshot: its tables may reuse the numbers of
+        // tables that were lost.
         self.known.clear();
         let (health, known) = (self.health.clone(), self.known.clone());
         self.publish(ReadSnapshot::new(

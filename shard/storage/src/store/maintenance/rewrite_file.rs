@@ -1,19 +1,20 @@
 //! Rewriting the whole file, if it can be read but no longer be written.
 //!
 //! redb does not verify its list of free pages before it needs it: a damaged bit there makes all
-//! commits fail for good, although all rows are readable. So everything that is provably sound is
-//! copied into a new file.
+//! commits fail permanently, although all rows are readable. So everything that is provably intact
+//! is copied into a new file.
 //!
 //! Invariants:
 //!
-//! * A shard is copied row for row, and the rows match the totals in its record. Otherwise it is
-//!   *lost*: its record in the new file references a table that never exists, which marks it as
+//! * A shard is copied row for row, and the rows must match the totals in its record. Otherwise it
+//!   is *lost*: its record in the new file references a table that never exists, which marks it as
 //!   damaged.
-//! * A row that fails its checksum is copied as it is, and stays an error.
-//! * If the disk fails while reading or writing, the copy is discarded: no sound shard is lost that
-//!   way.
+//! * A row that fails its checksum is copied as it is, and reading it remains an error.
+//! * If the disk fails while reading or writing, the copy is discarded, so that no intact shard is
+//!   lost that way.
 //!
-//! What is absent: when to do this, and how the new file replaces the old one (`reopen`, `create`).
+//! What is absent: when to rewrite the file, and how the new file replaces the old one (`reopen`,
+//! `create`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,10 +41,10 @@ use crate::store::file::totals::Totals;
 use crate::store::metrics::StoreMetrics;
 use crate::store::row;
 
-/// Bytes of rows written by one commit; they are in memory twice during it.
+/// Maximum bytes of rows per commit; they are in memory twice during the commit.
 const SLICE_BYTES_MAX: usize = 8 << 20;
 
-/// Never exists: tables are numbered from 1.
+/// The id of a table that never exists: tables are numbered from 1.
 const NO_TABLE: TableId = TableId(0);
 
 /// The file to be copied.
@@ -73,8 +74,8 @@ pub(crate) fn write(
         let lost = copy(source, unreadable, database, metrics)?;
         let live_bytes = source.snapshot.states().map(|state| state.bytes).sum();
         if is_oversized(file_bytes(), live_bytes, options.compact_file_bytes_min) {
-            // The file grows by doubling. If this is interrupted, the incomplete file is never
-            // used.
+            // Shrink the new file, which has grown by doubling. An interruption is harmless,
+            // because an incomplete file is never used.
             guarded("truncate a new file", || {
                 page_checksums::refusing_damage(|| database.compact())
                     .map_err(|error| StoreError::database("truncate a new file", error))
@@ -84,7 +85,7 @@ pub(crate) fn write(
     })
 }
 
-/// Copies all shards into `to`, which is empty. Returns the lost ones.
+/// Copies all shards into `to`, which is empty. Returns the shards that are lost.
 ///
 /// # Errors
 ///
@@ -132,7 +133,8 @@ fn copy(
     Ok(lost)
 }
 
-/// The rows of a shard with an empty health record: only they themselves decide whether it is sound.
+/// Opens the rows of a shard with a fresh health record, so that only the rows themselves decide
+/// whether the shard is intact.
 fn rows_of(snapshot: &ReadSnapshot, state: &Arc<ShardState>, metrics: &StoreMetrics) -> ShardRows {
     let health = (Arc::new(Health::default()), 0, 0);
     ShardRows::new(&snapshot.transaction, state, &Arc::default(), health, metrics.clone())
@@ -140,9 +142,9 @@ fn rows_of(snapshot: &ReadSnapshot, state: &Arc<ShardState>, metrics: &StoreMetr
 
 /// Reasons why a shard was not copied.
 pub(super) enum CopyError {
-    /// Its rows are damaged or missing.
+    /// The shard's rows are damaged or missing.
     Lost(String),
-    /// The disk failed to read it, which says nothing about the rows.
+    /// The disk failed to read the shard, which says nothing about its rows.
     ReadFailed(StoreError),
     /// Writing to the new file failed.
     WriteFailed(StoreError),
@@ -179,7 +181,7 @@ fn copy_rows(shard: &ShardRows, is_exact: bool, to: &Database) -> Result<(), Cop
     }
 }
 
-/// Copies the rows of an extent. Returns their totals, and the number of damaged ones.
+/// Copies the rows of an extent. Returns their totals, and the number of damaged rows.
 fn copy_extent(
     shard: &ShardRows,
     position: usize,

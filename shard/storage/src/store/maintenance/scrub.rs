@@ -1,11 +1,12 @@
 //! Verifying all rows of a shard against the totals in its record.
 //!
 //! Rows have checksums, but redb does not verify the references between its pages when it reads
-//! them. A damaged reference can hide rows, or lead to pages of an earlier time whose rows are
-//! sound in themselves. The record has the number of rows and a checksum over all of them. Since a
-//! lookup takes other paths than a scan, every row that the scan finds is looked up, too.
+//! them. A damaged reference can hide rows, or lead to outdated pages whose rows have valid
+//! checksums. So the shard's record has the number of rows and a checksum over all of them. Since a
+//! lookup takes other paths through the tree than a scan, every row that the scan finds is looked
+//! up, too.
 //!
-//! What is absent: when to do this.
+//! What is absent: when to verify a shard.
 
 use crate::range::KeyRange;
 use crate::store::error::{StoreError, guarded};
@@ -15,8 +16,9 @@ use crate::store::file::totals::Totals;
 use crate::store::row;
 
 impl ShardRows {
-    /// Verifies all rows; returns the number of damaged ones. Each of them is an error only for its own
-    /// readers, or above the base for those of its table. `is_exact`: no other shard uses the tables.
+    /// Verifies all rows, and returns the number of damaged rows. A damaged row is an error only
+    /// for readers of that row or, above the base level, for readers of its table. `is_exact`: no
+    /// other shard uses the tables.
     ///
     /// # Errors
     ///
@@ -37,9 +39,9 @@ impl ShardRows {
         Ok(damaged)
     }
 
-    /// As [`ShardRows::scrub`] for one extent, whose totals are compared if they are known. Returns
-    /// the totals found, too.
-    /// `looks_up`: each row is looked up, too, which takes several times as long.
+    /// Like [`ShardRows::scrub`] for one extent, whose totals are compared if they are known. Also
+    /// returns the totals found. `looks_up`: each row is also looked up by its key, which takes
+    /// several times as long.
     pub(crate) fn scrub_extent(
         &self,
         position: usize,
@@ -73,7 +75,7 @@ impl ShardRows {
         Ok(seen)
     }
 
-    /// The error for rows that do not match the record.
+    /// Marks the shard as damaged because its rows do not match its record, and returns the error.
     pub(crate) fn totals_mismatch(&self, recorded: &Totals, seen: &Totals) -> StoreError {
         let what = match recorded.rows == seen.rows {
             true => format!("its {} rows are not those of its record", seen.rows),
@@ -82,7 +84,7 @@ impl ShardRows {
         self.broken(what)
     }
 
-    /// Totals of the rows of an extent, and the number of damaged ones.
+    /// Scans an extent. Returns the totals of its rows, and the number of damaged rows.
     fn walk_extent(&self, position: usize, looks_up: bool) -> Result<(Totals, u64), StoreError> {
         let walking = |error| StoreError::database("walk over rows", error);
         let (mut seen, mut damaged) = (Totals::default(), 0);

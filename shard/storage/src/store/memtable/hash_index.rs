@@ -1,12 +1,12 @@
-//! A hash table of positions: finds the entries whose key may be the one that is looked up.
+//! An open-addressing hash table that maps the hashes of keys to the positions of their entries.
 //!
-//! Slots are probed one after the other, from the one that the hash names. Unlike a general hash
-//! table it can name a candidate without looking at its key ([`HashIndex::candidate`]), so that the
-//! memory of many keys can be requested at once.
+//! The table uses linear probing. Unlike a general hash table it can return a candidate without
+//! comparing its key ([`HashIndex::candidate`]), so that the entries of many keys can be prefetched
+//! at once.
 //!
 //! Invariants:
 //!
-//! * A slot in four is free, so every search ends soon.
+//! * At least a quarter of the slots is free, so every probe sequence is short.
 //! * Positions are added, never removed.
 //!
 //! What is absent: keys, which the caller compares.
@@ -17,8 +17,8 @@ pub(super) type Position = u32;
 /// Number of slots of the first allocation. Always a power of two.
 const SLOTS_MIN: usize = 8;
 
-/// A position and the hash of its key, which growth needs and which spares most comparisons.
-/// The lower half is the position plus one; 0 marks a free slot.
+/// A slot of the table. The upper half is the key's hash, which is needed to grow the table and
+/// saves most key comparisons. The lower half is the position plus one; 0 marks a free slot.
 type Slot = u64;
 
 /// Positions by the hashes of their keys.
@@ -43,8 +43,8 @@ impl HashIndex {
         }
     }
 
-    /// A position that may have this `hash`: nearly always the right one if there is any. Reads one
-    /// slot.
+    /// The position in the first slot for `hash`, without any comparison: nearly always the right
+    /// one if the key is present. Reads one slot.
     pub(super) fn candidate(&self, hash: u32) -> Option<Position> {
         let slot = self.slots[self.first_slot(hash)?];
         (slot != 0).then(|| position_of(slot))

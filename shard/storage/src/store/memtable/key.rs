@@ -2,17 +2,18 @@
 //!
 //! A lookup compares about seventeen keys in a map of 100,000. With each key behind a pointer that
 //! is as many cache misses; with short keys inline it is a few. Keys compare, hash and borrow as
-//! their bytes, whichever way they are stored.
+//! their bytes, however they are stored.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-/// The longest inline key: the rest of the enum's size, which [`Bytes`] determines.
+/// Maximum length of an inline key: the space that the enum has anyway, because of its [`Bytes`]
+/// variant.
 const INLINE_BYTES_MAX: usize = 38;
-/// Longer keys and values are not copied on insert: they fill most of the network frame that they
-/// are slices of, so that keeping the frame alive costs little.
+/// Keys and values up to this length are copied on insert. Longer ones fill most of the network
+/// frame that they are slices of, so keeping the frame alive costs little.
 pub(crate) const COPY_BYTES_MAX: usize = 16 << 10;
 
 /// A key in a memtable.
@@ -51,10 +52,11 @@ impl Key {
     }
 }
 
-/// `bytes` without the larger buffer that it may be a slice of.
+/// Returns `bytes` detached from the larger buffer that it may be a slice of: a copy, unless it is
+/// longer than `COPY_BYTES_MAX`.
 ///
-/// Keys and values from the network are slices of a frame: kept as it is, a value of 100 bytes
-/// would hold 64 KiB in memory for as long as it stays in a memtable.
+/// Keys and values from the network are slices of a frame: without a copy, a value of 100 bytes
+/// would keep 64 KiB alive for as long as it stays in a memtable.
 pub(crate) fn detached(bytes: &Bytes) -> Bytes {
     if bytes.len() <= COPY_BYTES_MAX { Bytes::copy_from_slice(bytes) } else { bytes.clone() }
 }
@@ -142,7 +144,7 @@ mod tests {
         assert_ne!(other.as_ptr(), at);
         assert_eq!((&reader[..], &other[..]), (&[2; 256][..], &[3; 256][..]));
 
-        // After the reader is gone its memory has a single owner.
+        // After the reader is gone, the buffer has a single owner and is reused.
         let again = detached_into(reader, &Bytes::from(vec![4; 256]));
         assert_eq!((again.as_ptr(), &again[..]), (at, &[4; 256][..]));
 

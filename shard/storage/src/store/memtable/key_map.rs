@@ -1,15 +1,16 @@
 //! A map from keys to values for memtables: lookups by hash, scans in key order.
 //!
-//! Lookups and overwrites are nearly all that a memtable does. They take one step through a hash
-//! table instead of a descent through a tree, of which every level is a cache miss. The order,
-//! which only scans and checkpoints need, is kept beside it and may lag: new keys gather in a short
-//! list and enter the tree together, sorted, so that neighbours find its nodes in the cache.
+//! Lookups and overwrites are nearly all that a memtable does. They take one hash table probe
+//! instead of a descent through a tree, where every level is a cache miss. Only scans and
+//! checkpoints need the key order. It is kept in a separate tree that may lag: new keys gather in a
+//! short list and are inserted together, sorted, so that neighbouring keys find the tree's nodes in
+//! the CPU cache.
 //!
 //! Invariants:
 //!
 //! * Keys are added, never removed: an entry keeps its position.
-//! * The list of keys without order is short ([`UNORDERED_MAX`]), so ordering them takes little
-//!   time.
+//! * The list of keys that are not in the tree yet is short ([`UNORDERED_MAX`]), so inserting them
+//!   takes little time.
 //! * Nothing depends on hash values: hash tables are searched, never iterated.
 //!
 //! What is absent: locks, versions, the meaning of values.
@@ -24,11 +25,11 @@ use foldhash::fast::RandomState;
 use super::hash_index::{HashIndex, Position};
 use super::key::Key;
 
-/// Number of new keys that enter the order together: enough to make their common path through the
-/// tree pay, few enough to take a fraction of a millisecond.
+/// Number of new keys that are inserted into the ordered tree together: enough to profit from
+/// shared paths through the tree, few enough to take a fraction of a millisecond.
 const UNORDERED_MAX: usize = 1024;
 
-/// Entries in one piece of memory. A full piece never moves.
+/// Number of entries per allocation. A full piece is never reallocated.
 const PIECE_ENTRIES: usize = 128;
 
 /// A map from keys to values of type `V`.
@@ -36,7 +37,7 @@ const PIECE_ENTRIES: usize = 128;
 pub(crate) struct KeyMap<V> {
     hasher: RandomState,
     by_hash: HashIndex,
-    /// Pieces of [`PIECE_ENTRIES`], all full but the last.
+    /// The entries, in pieces of [`PIECE_ENTRIES`]; all pieces but the last are full.
     pieces: Vec<Vec<(Key, V)>>,
     ordered: BTreeMap<Key, Position>,
     unordered: Vec<Position>,
@@ -84,8 +85,9 @@ impl<V> KeyMap<V> {
         }
     }
 
-    /// The entries that writes of `keys` will probably touch, each read by a single step, so that
-    /// the waits for the memory of different keys overlap. `None`, or a wrong one, costs a wait.
+    /// Fills `found` with the entries that writes of `keys` will probably touch, for prefetching.
+    /// Each takes a single probe, so that the cache misses of different keys overlap. A missing or
+    /// wrong candidate only costs a cache miss later.
     pub(crate) fn candidates<'a>(&'a self, keys: &[Bytes], found: &mut [Option<&'a (Key, V)>]) {
         for (found, key) in found.iter_mut().zip(keys) {
             *found = self.by_hash.candidate(self.hash(key)).map(|at| self.entry_at(at));
@@ -97,7 +99,7 @@ impl<V> KeyMap<V> {
         self.unordered.is_empty()
     }
 
-    /// Sorts the new keys into the order. Takes a fraction of a millisecond at most.
+    /// Inserts the new keys into the ordered tree. Takes a fraction of a millisecond at most.
     pub(crate) fn order(&mut self) {
         let mut unordered = std::mem::take(&mut self.unordered);
         unordered.sort_unstable_by(|a, b| self.entry_at(*a).0.cmp(&self.entry_at(*b).0));
@@ -147,7 +149,7 @@ impl<V> KeyMap<V> {
 
     fn push(&mut self, key: Key, value: V) -> Position {
         if self.pieces.last().is_none_or(|piece| piece.len() == PIECE_ENTRIES) {
-            // The first piece grows with its content: most of many shards hold few rows.
+            // The first piece grows on demand: a node has many shards, and most hold few rows.
             let is_first = self.pieces.is_empty();
             let piece = if is_first { Vec::new() } else { Vec::with_capacity(PIECE_ENTRIES) };
             self.pieces.push(piece);

@@ -1,4 +1,4 @@
-//! Merged memtables that stay readable above redb, and their memory limit.
+//! A read cache of memtables that are already merged into redb, and its memory limit.
 //!
 //! The latest writes are often read next. After a checkpoint, reads from redb would cost a descent
 //! through a tree and, if the page is not cached, a disk read. So the memtable that a shard merged
@@ -6,9 +6,10 @@
 //!
 //! Invariants:
 //!
-//! * A merged memtable is a part of the newest state of redb: only the next checkpoint of its shard
-//!   changes the rows below, and removes it in the same step that publishes them.
-//! * Their total memory stays below a limit: the one that was merged first is freed first.
+//! * A merged memtable is a subset of the newest state of redb: only the next checkpoint of its
+//!   shard changes the rows in redb, and removes the memtable in the same step that publishes them.
+//! * The total memory of merged memtables stays below a limit: the one that was merged first is
+//!   evicted first.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -18,7 +19,7 @@ use parking_lot::Mutex;
 use super::Memtable;
 use crate::GroupId;
 
-/// A shard on whose stack a merged memtable stays.
+/// A shard that keeps a merged memtable on its stack as a read cache.
 pub(crate) trait MergedOwner: Send + Sync {
     fn group(&self) -> GroupId;
 
@@ -32,7 +33,8 @@ pub(crate) trait MergedOwner: Send + Sync {
 /// The merged memtables of all shards.
 pub(crate) struct MergedMemtables {
     bytes_max: u64,
-    /// Oldest first. May contain memtables that are already dropped.
+    /// The cached memtables with their shards, oldest first. May contain memtables that are already
+    /// dropped.
     queue: Mutex<VecDeque<(Weak<dyn MergedOwner>, Weak<Memtable>)>>,
 }
 
@@ -41,12 +43,13 @@ impl MergedMemtables {
         MergedMemtables { bytes_max, queue: Mutex::default() }
     }
 
-    /// Counts `memtable`, which is on the stack of `shard`. Call [`MergedMemtables::trim`] next.
+    /// Adds `memtable`, which is on the stack of `shard`, to the cache. Call
+    /// [`MergedMemtables::trim`] next.
     pub(crate) fn keep(&self, shard: Arc<dyn MergedOwner>, memtable: &Arc<Memtable>) {
         self.queue.lock().push_back((Arc::downgrade(&shard), Arc::downgrade(memtable)));
     }
 
-    /// Frees the oldest until the rest stays below the limit.
+    /// Evicts the oldest merged memtables until the rest is within the memory limit.
     pub(crate) fn trim(&self) {
         let mut queue = self.queue.lock();
         queue.retain(|(shard, memtable)| {
@@ -67,12 +70,12 @@ impl MergedMemtables {
         }
     }
 
-    /// Frees all of them.
+    /// Evicts all merged memtables.
     pub(crate) fn clear(&self) {
         self.free(|_| true);
     }
 
-    /// Frees those of a shard that was removed.
+    /// Evicts the merged memtables of a shard that was removed.
     pub(crate) fn release(&self, group: GroupId) {
         self.free(|shard| shard.group() == group);
     }

@@ -1,17 +1,18 @@
 //! A memtable: the newest rows of one shard, in memory, above redb.
 //!
 //! There is one writer (the lane of the shard's replica) and many readers (the lane itself and the
-//! read pool). A map ([`KeyMap`]) behind one lock; the lock is held for one command, one lookup or
-//! one chunk of a scan, never during a read from redb.
+//! read pool). The rows are in a map ([`KeyMap`]) behind one lock; the lock is held for one
+//! command, one lookup or one chunk of a scan, never during a read from redb.
 //!
 //! Invariants:
 //!
-//! * All changes of a command are applied under one hold of the write lock: no reader sees half.
+//! * All changes of a command are applied under one acquisition of the write lock: no reader sees
+//!   half a command.
 //! * Versions only grow. A scan pins the current version; while it does, the cell of each key that
 //!   was newest at that version is kept. Cells without a pin are overwritten in place.
 //! * Pins are taken under the read lock, so that a writer holding the write lock sees every pin
 //!   that could need the cell that it is about to overwrite.
-//! * A frozen memtable never changes again, except that a scan may put its new keys in order.
+//! * A frozen memtable never changes again, except that a scan may sort its new keys.
 //!
 //! Range deletions are stored separately, as ranges ([`Tombstones`]), and hide every older cell. A
 //! scan takes a copy-on-write snapshot of them together with its pin, so they need no history.
@@ -42,28 +43,29 @@ pub(super) mod key_map;
 pub(super) mod merged;
 pub(super) mod tombstones;
 
-/// Memory of a key beyond its bytes and cells: its entries in the order and in the hash table, and
-/// the space for an inline key.
+/// Memory of a key beyond its bytes and cells: its entries in the ordered tree and in the hash
+/// table, and the space for an inline key.
 const KEY_OVERHEAD_BYTES: u64 = 112;
 /// Memory of a cell beyond its value: the cell and the allocation of the value.
 const CELL_OVERHEAD_BYTES: u64 = 96;
 
-/// Number of keys that are looked up before their values are read.
+/// Batch size of prefetching: this many keys are looked up before their values are read.
 const ANTICIPATED_KEYS: usize = 64;
 
 /// The state of a key at one version.
 #[derive(Clone, Debug)]
 pub(crate) struct Cell {
-    /// The command that wrote it: orders the cells of a shard.
+    /// Version of the command that wrote the cell; orders the cells of a shard.
     pub(crate) version: u64,
     /// `None`: the key was deleted.
     pub(crate) content: Option<Content>,
 }
 
-/// A row. Without an `Option` for the expiry, which would take eight bytes more.
+/// A row in a memtable. The expiry is a number and a flag, because an `Option` would take eight
+/// bytes more.
 #[derive(Clone, Debug)]
 pub(crate) struct Content {
-    /// That of the cell, or that of a restored row in its backup.
+    /// The row's version: that of the cell or, for a restored row, the version in its backup.
     version: u64,
     expires_at_ms: u64,
     expires: bool,
@@ -71,7 +73,7 @@ pub(crate) struct Content {
     pub(crate) value: Bytes,
 }
 
-/// Most of the memory of small rows.
+/// A cell must stay small: it is most of the memory of a small row.
 const _: () = assert!(size_of::<Cell>() <= 64);
 
 impl Content {
@@ -125,7 +127,8 @@ impl KeyHistory {
         std::iter::once(&self.newest).chain(&self.older).find(|cell| cell.version <= version)
     }
 
-    /// Takes the value that is about to be overwritten, if no pin needs it; else an empty one.
+    /// Takes the buffer of the value that is about to be overwritten, for reuse. Returns an empty
+    /// buffer if there are pins or the key is deleted.
     fn take_value(&mut self, pins: &[u64]) -> Bytes {
         match &mut self.newest.content {
             Some(content) if pins.is_empty() => std::mem::take(&mut content.value),
@@ -133,7 +136,7 @@ impl KeyHistory {
         }
     }
 
-    /// Replaces the newest cell, keeping only those older ones that `pins` need.
+    /// Replaces the newest cell, keeping only the older cells that `pins` need.
     fn overwrite(&mut self, cell: Cell, pins: &[u64]) {
         let previous = std::mem::replace(&mut self.newest, cell);
         if pins.is_empty() && self.older.is_empty() {
@@ -157,11 +160,11 @@ impl KeyHistory {
 #[derive(Debug, Default)]
 pub(crate) struct MemtableData {
     rows: KeyMap<KeyHistory>,
-    /// Shared with scans; copied on write while one holds it.
+    /// The range tombstones. Shared with scans, and copied on write while a scan holds them.
     tombstones: Arc<Tombstones>,
-    /// Keys whose newest cell is a row.
+    /// Number of keys whose newest cell is a row.
     puts: u64,
-    /// Keys whose newest cell is a deletion.
+    /// Number of keys whose newest cell is a tombstone.
     deletes: u64,
     bytes: u64,
 }
@@ -198,8 +201,8 @@ impl MemtableData {
         }
     }
 
-    /// The rows and deletions that a checkpoint merges, in key order, without those that a range
-    /// deletion of this memtable hides. Needs ordered content.
+    /// The rows and tombstones that a checkpoint merges, in key order, except for cells that a
+    /// range deletion of this memtable hides. The keys must have been sorted (`read_ordered`).
     pub(crate) fn newest(&self) -> impl Iterator<Item = (&[u8], &Cell)> {
         let shown = |key: &[u8], version| {
             self.tombstones.is_empty()
@@ -227,12 +230,13 @@ struct Pins {
 pub(crate) struct Memtable {
     data: RwLock<MemtableData>,
     pins: Pins,
-    /// Version of the last command applied; at first that of the memtable before.
+    /// Version of the last command applied; initially the version of the previous memtable.
     version: AtomicU64,
-    /// True if the shard was emptied when this memtable began: older memtables and redb are hidden.
+    /// True if this memtable began with a clear of the shard: it hides all older memtables and
+    /// redb.
     hides_older: bool,
-    /// Memtables that such an emptying replaced. Kept until this one is dropped, so that the
-    /// checkpoint thread frees their memory and not the lane.
+    /// Memtables that a clear of the shard has replaced. Kept until this memtable is merged or
+    /// dropped, so that the checkpoint thread frees their memory instead of the lane.
     garbage: Mutex<Vec<Arc<Memtable>>>,
     bytes: AtomicU64,
     /// True once redb contains the rows too.
@@ -246,9 +250,11 @@ impl Memtable {
         Memtable::begin(version, gauges, false, Vec::new())
     }
 
-    /// An empty memtable that replaces `emptied` and hides everything below.
+    /// An empty memtable for a cleared shard: it replaces `emptied` and hides all older memtables
+    /// and redb.
     pub(crate) fn emptying(version: u64, emptied: &Arc<Memtable>) -> Memtable {
-        // Flat, not a chain: dropping a chain of a million memtables would overflow the stack.
+        // Keep the garbage in a flat list: dropping a chain of a million memtables would overflow
+        // the stack.
         let mut garbage = std::mem::take(&mut *emptied.garbage.lock());
         if emptied.own_bytes() > 0 {
             garbage.push(emptied.clone());
@@ -282,8 +288,8 @@ impl Memtable {
         let overruled = overruled_by_range_deletes(changes);
 
         let mut data = self.data.write();
-        // Pins are rare and few. They are taken under the read lock, so none can appear until this
-        // ends.
+        // Copying the pins is cheap, as they are rare and few. They are taken under the read lock,
+        // so none can appear while the write lock is held.
         let pins = match self.pins.count.load(Ordering::Acquire) {
             0 => Vec::new(),
             _ => self.pins.versions.lock().clone(),
@@ -324,9 +330,8 @@ impl Memtable {
 
     /// Prefetches the memory that writes of `keys` will touch.
     ///
-    /// A write waits for memory three times, each access depending on the one before: the hash
-    /// table, the cell, the value. Reading many keys in a row lets the waits of different keys
-    /// overlap.
+    /// A write has three dependent cache misses: the hash table, the cell, the value. Reading many
+    /// keys in a row lets the misses of different keys overlap.
     pub(crate) fn anticipate(&self, keys: &[Bytes]) {
         let data = self.data.read();
         let mut entries = [None; ANTICIPATED_KEYS];
@@ -359,7 +364,7 @@ impl Memtable {
         }
     }
 
-    /// Pins the current version: the newest cells of now stay readable through the pin.
+    /// Pins the current version: the cells that are newest now stay readable through the pin.
     pub(crate) fn pin(self: &Arc<Memtable>) -> PinnedMemtable {
         let data = self.data.read();
         let version = self.version();
@@ -368,7 +373,7 @@ impl Memtable {
         PinnedMemtable { memtable: self.clone(), version, tombstones: data.tombstones.clone() }
     }
 
-    /// Number of keys whose newest cell is a row, and of those whose newest cell is a deletion.
+    /// Number of keys whose newest cell is a row, and of keys whose newest cell is a tombstone.
     pub(crate) fn key_counts(&self) -> (u64, u64) {
         let data = self.data.read();
         (data.puts, data.deletes)
@@ -419,7 +424,7 @@ impl Memtable {
         }
     }
 
-    /// True if it contains neither a row nor a deletion.
+    /// True if the memtable contains no change: no row, no tombstone, and no clear of the shard.
     pub(crate) fn is_empty(&self) -> bool {
         !self.hides_older && self.own_bytes() == 0
     }
@@ -439,8 +444,8 @@ impl Drop for Memtable {
     }
 }
 
-/// Positions of puts and deletes that a later range deletion of the same command covers. They have
-/// the same version, so the version does not show the order.
+/// Positions of the puts and deletes that a later range deletion of the same command covers. All
+/// changes of a command have the same version, so versions cannot show their order.
 fn overruled_by_range_deletes(changes: &[RowChange]) -> BTreeSet<usize> {
     let mut ranges = Vec::new();
     let mut overruled = BTreeSet::new();
@@ -468,7 +473,8 @@ pub(crate) struct PinnedMemtable {
 }
 
 impl Clone for PinnedMemtable {
-    /// Another pin at the same version. This one keeps the cells until the other is registered.
+    /// Creates another pin at the same version. The original pin keeps the cells alive until the
+    /// new one is registered.
     fn clone(&self) -> PinnedMemtable {
         let pins = &self.memtable.pins;
         pins.versions.lock().push(self.version);

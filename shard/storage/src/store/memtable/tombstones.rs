@@ -1,9 +1,9 @@
-//! The ranges deleted in a memtable, each with the version of its deletion.
+//! Range tombstones: the ranges deleted in a memtable, each with the version of its deletion.
 //!
-//! A map of pieces that do not overlap. A newer deletion replaces the older ones that it covers; a
-//! pinned scan has a copy of the whole map from its own version, see [`memtable`](super). So the
-//! map grows with the number of deletions (each adds at most two pieces), not with the number of
-//! deleted rows.
+//! The ranges are kept as a map of pieces that do not overlap. A newer deletion replaces the older
+//! ones that it covers; a pinned scan has a copy of the whole map from its own version, see
+//! [`memtable`](super). So the map grows with the number of deletions (each adds at most two
+//! pieces), not with the number of deleted rows.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -50,7 +50,7 @@ impl Tombstones {
             let tail = Piece { end: piece.end.replace(start.clone()), ..*piece };
             self.pieces.insert(start.clone(), tail);
         }
-        // A piece that begins inside the range and ends behind it is cut at the range's end.
+        // A piece that begins inside the range and ends after it is cut at the range's end.
         if let Some(end) = &end
             && let Some((_, piece)) = self.pieces.range::<[u8], _>(below(end)).next_back()
             && piece.end.as_ref().is_none_or(|piece_end| piece_end > end)
@@ -102,7 +102,8 @@ fn below(key: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
 mod tests {
     use super::*;
 
-    /// Every combination of three deletions over eight one-byte keys, against a plain array.
+    /// Checks every combination of three range deletions over a few one-byte keys against a plain
+    /// array.
     #[test]
     fn three_deletions_agree_with_an_array() {
         let ranges: Vec<(u8, Option<u8>)> = (0..5)

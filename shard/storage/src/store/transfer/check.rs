@@ -1,4 +1,4 @@
-//! Adding up the rows of a shard on their way, and checking their order.
+//! Counts, digests and checks the order of a shard's rows while they are transferred.
 
 use bytes::Bytes;
 
@@ -7,14 +7,14 @@ use super::row::{self, Row};
 use crate::pages::{self, PageId};
 use crate::range::KeyRange;
 
-/// The rows of one shard so far.
+/// Running counts and digest of the rows of one shard in a transfer.
 #[derive(Clone, Debug, Default)]
 pub struct RowsCheck {
     digest: Digest,
     last_key: Option<Bytes>,
     bytes: u64,
     pages: u64,
-    /// The number in the last head, if it has pages.
+    /// The collection number in the last head row, if that collection has pages.
     collection: Option<u128>,
 }
 
@@ -30,7 +30,8 @@ impl RowsCheck {
         }
     }
 
-    /// Adds the next row if its key lies in `range` and behind those before, and a page only behind its head.
+    /// Adds the next row, after checking that its key lies in `range` and follows the previous key,
+    /// and that a page follows the head of its collection.
     ///
     /// # Errors
     ///
@@ -63,12 +64,12 @@ impl RowsCheck {
         self.digest.rows
     }
 
-    /// The number of keys: of the rows that are no pages.
+    /// The number of client keys: the rows that are not collection pages.
     pub fn keys(&self) -> u64 {
         self.digest.rows - self.pages
     }
 
-    /// The digest over all of them, for [`ImportEnd`](crate::store::ImportEnd).
+    /// The digest over all rows added, for [`ImportEnd`](crate::store::ImportEnd).
     pub fn digest(&self) -> u64 {
         self.digest.value
     }
@@ -83,7 +84,7 @@ impl RowsCheck {
 ///
 /// # Errors
 ///
-/// A description of the damage: a row fails its checksum, or the chunk ends inside one.
+/// A description of the damage: a row fails its checksum, or the chunk ends inside a row.
 pub fn rows_of(chunk: &Bytes) -> Result<Vec<(Bytes, Bytes)>, String> {
     chunk::decode(chunk)
 }
@@ -118,7 +119,7 @@ pub fn changes_of(chunk: &Bytes) -> Result<Vec<(Bytes, Bytes)>, String> {
     chunk::decode_changes(chunk)
 }
 
-/// Appends a row to a chunk; with an empty stored form a deleted key.
+/// Appends a row to a chunk. An empty stored form stands for a deleted key.
 pub fn push_row(chunk: &mut Vec<u8>, key: &[u8], stored: &[u8]) {
     chunk::put_row(chunk, key, stored);
 }

@@ -66,7 +66,7 @@ pub(crate) fn decode(chunk: &Bytes) -> Result<Vec<(Bytes, Bytes)>, String> {
     }
 }
 
-/// As [`decode`]; a key without stored form was deleted.
+/// Like [`decode`], but accepts an empty stored form, which stands for a deleted key.
 ///
 /// # Errors
 ///
@@ -139,7 +139,7 @@ mod tests {
             assert!(decode(&damaged.into()).is_err(), "bit {bit}");
         }
         for len in 0..chunk.len() {
-            // A cut between two rows is detected by the digest.
+            // Truncation between two rows decodes without error; the digest detects it.
             let rows = decode(&chunk.slice(..len)).map_or(0, |rows| rows.len());
             assert!(rows < whole.len(), "cut to {len}");
         }

@@ -32,8 +32,8 @@ pub struct Export {
     /// Keeps the read transaction alive, and with it the pages.
     snapshot: Arc<ReadSnapshot>,
     state: Arc<ShardState>,
-    /// True if no other shard uses the tables and there are no levels, so that the totals in the record
-    /// are exact. Those of levels are compared for each extent.
+    /// True if no other shard uses the tables and there are no levels, so that the totals in the
+    /// record are exact. With levels, totals are compared for each extent instead.
     rows_are_exact: bool,
     last_key: Option<Bytes>,
     progress: ExportProgress,
@@ -106,12 +106,12 @@ impl Export {
         self.state.applied
     }
 
-    /// The shard's version counter after that command.
+    /// The shard's version counter after the last applied command.
     pub fn version(&self) -> u64 {
         self.state.version
     }
 
-    /// The bytes that the layer above recorded with it.
+    /// The opaque metadata that the layer above recorded with the checkpoint.
     pub fn meta(&self) -> &Bytes {
         &self.state.meta
     }
@@ -121,12 +121,12 @@ impl Export {
         self.state.rows
     }
 
-    /// Number of rows returned so far, from the first on.
+    /// Number of rows up to the current position of the export.
     pub fn rows(&self) -> u64 {
         self.progress.digest.rows
     }
 
-    /// Digest of the rows returned so far, from the first on.
+    /// Digest of the rows up to the current position of the export.
     pub fn digest(&self) -> u64 {
         self.progress.digest.value
     }
@@ -171,8 +171,8 @@ impl Export {
         Ok(Some(out.into()))
     }
 
-    /// Continues behind `after`, or from the first row. Cheap for the last key of a chunk; for any
-    /// other all rows up to it are read.
+    /// Resumes the export after the key `after`, or from the first row. Cheap for the last key of a
+    /// chunk; for any other key, all rows up to it are read.
     ///
     /// # Errors
     ///
@@ -201,8 +201,8 @@ impl Export {
         Ok(())
     }
 
-    /// Calls `visit` for the rows behind `after` until it returns false; returns true if it got all
-    /// of them.
+    /// Calls `show` for each row after the key `after`, until it returns false. Returns true if all
+    /// rows were visited.
     fn walk(
         &self,
         after: Option<&[u8]>,

@@ -1,20 +1,20 @@
 //! Replacing all rows of one shard by rows from another store.
 //!
-//! Chunks are loaded into a new table without references, verified, and swapped in by one durable
-//! commit that writes the shard's record. Each step is a short job of the checkpoint thread, so
-//! that checkpoints of all shards continue in between, and no checkpoint of this shard runs during
-//! its swap.
+//! Chunks are loaded into a new, unreferenced table, verified, and swapped in by one durable commit
+//! that writes the shard's record. Each step is a short job of the checkpoint thread, so that
+//! checkpoints of all shards continue in between, and no checkpoint of this shard runs during its
+//! swap.
 //!
 //! Invariants:
 //!
 //! * Readers see the old rows before the swap and the new ones after it, never a mixture. Older
 //!   snapshots keep the old rows.
-//! * The rows are durable before they are reported as verified. A failure of the file before that
-//!   ends the import. After it the swap is retried until it has certainly happened, unless the
-//!   loaded rows are found damaged before: that ends the import too.
-//! * A swap begins a new generation of the shard: memtables above the old rows are never merged
-//!   into the new ones.
-//! * The table of an unfinished import is dropped with it, or on the next opening.
+//! * The rows are durable before they are reported as verified. A failure of the file before
+//!   verification ends the import. After verification the swap is retried until it has certainly
+//!   happened, unless the loaded rows are found damaged first: that ends the import too.
+//! * A swap begins a new generation of the shard: memtables that belong to the old rows are never
+//!   merged into the new rows.
+//! * The table of an unfinished import is dropped with the import, or on the next opening.
 //!
 //! What is absent: the source of the chunks, and when to swap.
 
@@ -36,7 +36,8 @@ use crate::store::file::row_tables;
 use crate::store::file::totals::Totals;
 use crate::store::{Shard, Store};
 
-/// Bytes of rows that may be written without a sync: a checkpoint in between has to sync them too.
+/// Maximum bytes of imported rows written without an fsync: a checkpoint in between has to sync
+/// them too.
 const UNSYNCED_BYTES_MAX: usize = 8 << 20;
 
 /// Failed reads of the loaded rows before the swap, after which they count as lost to bad sectors.
@@ -47,17 +48,18 @@ const READ_FAILURES_MAX: u32 = 3;
 pub struct ImportEnd {
     /// Index and term of the last command whose effects are in the rows.
     pub applied: (u64, u64),
-    /// The shard's version counter after that command.
+    /// The shard's version counter after the last applied command.
     pub version: u64,
-    /// The bytes that the layer above records with it.
+    /// The opaque metadata that the layer above records with the rows.
     pub meta: Bytes,
-    /// How many rows there are.
+    /// Total number of rows.
     pub rows: u64,
-    /// [`Export::digest`](crate::store::Export::digest) of all of them.
+    /// [`Export::digest`](crate::store::Export::digest) of all rows.
     pub digest: u64,
 }
 
-/// Called on the checkpoint thread when a step is done: forward the result and return.
+/// Callback for the result of an import step. Called on the checkpoint thread, so it should only
+/// forward the result and return.
 pub type ImportDone<T> = Box<dyn FnOnce(Result<T, StoreError>) + Send>;
 
 /// One step of an import.
@@ -79,7 +81,8 @@ impl ImportStep {
     }
 }
 
-/// Replaces the rows of one shard. If it is dropped before the swap, nothing changes.
+/// An import that replaces the rows of one shard. If it is dropped before the swap, nothing
+/// changes.
 ///
 /// Steps run in the order of the calls. After a failed step all later ones fail too; a new import
 /// may be started.
@@ -97,18 +100,18 @@ impl Import {
         self.send(ImportStep::Write(chunk, done));
     }
 
-    /// Compares the loaded rows with those that were sent, and makes them durable.
+    /// Compares the loaded rows with the count and digest in `end`, and makes them durable.
     pub fn verify(&self, end: ImportEnd, done: ImportDone<()>) {
         self.send(ImportStep::Verify(end, done));
     }
 
-    /// Replaces the shard's rows by the verified ones in one durable commit, and returns a new
-    /// shard for them. Memtables of the old shard that were submitted before are merged before;
-    /// later ones are neither merged nor reported.
+    /// Replaces the shard's rows with the verified rows in one durable commit, and passes a new
+    /// shard for them to `done`. Memtables of the old shard that were submitted earlier are merged
+    /// first; later ones are neither merged nor reported.
     ///
-    /// While the disk fails this waits. The swap is certain to happen, with three exceptions: the
-    /// verified rows are found damaged, or the shard is removed, which ends the import, or the store
-    /// is shut down, after which only the file shows the outcome.
+    /// While the disk fails, the swap stays pending. It is certain to happen, with three
+    /// exceptions: the verified rows are found damaged or the shard is removed, either of which
+    /// ends the import; or the store is shut down, after which only the file shows the outcome.
     pub fn swap(&self, done: ImportDone<Shard>) {
         self.send(ImportStep::Swap(done));
     }
@@ -144,7 +147,7 @@ pub(crate) struct ImportTask {
     unsynced_bytes: usize,
     /// The record to be swapped in, once verified.
     verified: Option<Arc<ShardState>>,
-    /// Number of failed reads of the rows since.
+    /// Number of failed reads of the loaded rows since they were verified.
     read_failures: u32,
     failed: Option<StoreError>,
 }
@@ -323,8 +326,9 @@ impl ImportTask {
     ///
     /// # Errors
     ///
-    /// [`StoreError::Import`] if they are not verified, or were damaged since: nothing has changed,
-    /// and nothing will. After any other error, reopen the file and call this again.
+    /// [`StoreError::Import`] if the rows are not verified, or were damaged since: nothing has
+    /// changed, and retrying cannot help. After any other error, reopen the file and call this
+    /// again.
     pub(crate) fn swap(&mut self, store: &Store) -> Result<Shard, StoreError> {
         if let Some(failed) = &self.failed {
             return Err(failed.clone());
@@ -335,11 +339,11 @@ impl ImportTask {
         let redb = store.redb();
         let mut before = redb.snapshot();
         if before.state(self.group) != Some(&state) {
-            // The rows were durable, so the swap would reference this table whatever has failed
-            // since. The record in the file shows that the swap has not happened, and damage is
-            // permanent.
+            // Check the table again: it was durable, so the swap would reference it whatever has
+            // failed since. The record in the file shows that the swap has not happened yet, and
+            // damage is permanent, so the import can end on damage.
             if let Err(error) = self.check_table(store) {
-                // Limits the retries: other work waits behind this.
+                // Limit the retries: other work is queued behind this swap.
                 self.read_failures += u32::from(error.is_io());
                 if !is_damage(&error) && self.read_failures < READ_FAILURES_MAX {
                     return Err(error);

@@ -1,9 +1,9 @@
-//! All rows of one shard on their way to another node, and from there into the store.
+//! Transfers all rows of one shard from the store of one node into that of another.
 //!
 //! * `export`: reads the rows of the last checkpoint in chunks.
 //! * `import`: loads chunks into a new table and puts it in place of the shard's rows.
-//! * `check`: checks chunks on their way.
-//! * `chunk`: the bytes of a chunk, and the digest over all of them.
+//! * `check`: verifies chunks in transit.
+//! * `chunk`: the encoding of a chunk, and the digest over all chunks.
 
 // `chunk` refers to `super::row`, because the fuzz targets compile these two files by themselves.
 use super::row;

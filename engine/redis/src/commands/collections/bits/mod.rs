@@ -54,7 +54,7 @@ fn setbit(run: &mut Run<'_>) -> RunResult {
     run.put_string(&key, bytes.into(), Expiry::Keep)
 }
 
-/// The bits in the unit that the optional argument at `index` names.
+/// The size in bits of the unit (`BIT` or `BYTE`) that the optional argument at `index` names.
 fn unit(run: &Run<'_>, index: usize) -> Result<i64, CommandError> {
     match index {
         _ if run.is(index, "bit") => Ok(1),
@@ -63,7 +63,8 @@ fn unit(run: &Run<'_>, index: usize) -> Result<i64, CommandError> {
     }
 }
 
-/// The offsets from unit `first` to unit `last` of `bytes`. Negative ones count from the end, but not beyond the start.
+/// The bit offsets from unit `first` to unit `last` of `bytes`. Negative indexes count from the
+/// end, and are clamped to the start.
 fn offsets(bytes: &[u8], first: i64, last: i64, unit: i64) -> Range<u64> {
     let length = bytes.len() as i64 * 8 / unit;
     let from_start = |index: i64| if index < 0 { (index + length).max(0) } else { index };
@@ -71,7 +72,8 @@ fn offsets(bytes: &[u8], first: i64, last: i64, unit: i64) -> Range<u64> {
     (from_start(first).min(end) * unit) as u64..(end * unit) as u64
 }
 
-/// Divides offsets into those before the first whole byte, the indexes of the whole bytes, and the offsets behind them.
+/// Splits a range of bit offsets into the bits before the first whole byte, the indexes of the
+/// whole bytes, and the bits after them.
 fn divide(offsets: Range<u64>) -> (Range<u64>, Range<usize>, Range<u64>) {
     let start = offsets.start.next_multiple_of(8).min(offsets.end);
     let end = (offsets.end / 8 * 8).max(start);
@@ -131,7 +133,7 @@ fn bitpos(run: &mut Run<'_>) -> RunResult {
     let unit = unit(run, 5)?;
     let last = if arguments > 4 { Some(run.integer(4)?) } else { None };
     let searched = offsets(&bytes, first, last.unwrap_or(-1), unit);
-    // Without an end, the search goes on into the zeros behind the string.
+    // Without an end argument, the search continues into the implicit zeros after the string.
     let behind = (!bit && last.is_none() && !searched.is_empty()).then_some(searched.end);
     let found = find_bit(&bytes, searched, bit).or(behind);
     run.replies().integer(found.map_or(-1, |offset| offset as i64));
@@ -178,17 +180,18 @@ fn bitop(run: &mut Run<'_>) -> RunResult {
     Ok(())
 }
 
-/// The bits of Redis's largest string. Reads beyond the end of a string are valid up to here.
+/// The valid bit offsets: those of Redis's largest string. Reads beyond the end of a string are
+/// valid within this range.
 const OFFSETS: Range<i64> = 0..1 << 32;
 
-/// The offset of a bit, given in units of `bits`.
+/// Parses an offset given in units of `bits` bits, and returns it in bits.
 pub fn parse_offset(text: &[u8], bits: u32) -> Result<u64, CommandError> {
     let offset = parse_integer(text).and_then(|offset| offset.checked_mul(bits.into()));
     let offset = offset.filter(|offset| OFFSETS.contains(offset)).map(i64::unsigned_abs);
     offset.ok_or(CommandError::fixed("ERR bit offset is not an integer or out of range"))
 }
 
-/// Bits beyond the end are 0.
+/// The bit at `offset`. Bits beyond the end are 0.
 pub fn bit_at(bytes: &[u8], offset: u64) -> bool {
     bytes.get((offset / 8) as usize).is_some_and(|byte| byte & (0x80 >> (offset % 8)) != 0)
 }

@@ -13,7 +13,7 @@ const HALF_EQUATOR_METERS: f64 = 20_037_726.37;
 const NEIGHBOURS: [(i32, i32); 9] =
     [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
-/// Lengths are in the unit of the area.
+/// The shape of a search area. Lengths are in the area's unit.
 #[derive(Clone, Copy)]
 pub enum Shape {
     Circle { radius: f64 },
@@ -25,12 +25,12 @@ pub enum Shape {
 pub struct Area {
     pub center: Place,
     pub shape: Shape,
-    /// The meters in the client's unit.
+    /// The length of the client's unit in meters.
     pub unit: f64,
 }
 
 impl Area {
-    /// The meters from the center to `place`, if that is inside.
+    /// The distance in meters from the center to `place`; `None` if `place` is outside the area.
     pub fn meters_to(&self, place: Place) -> Option<f64> {
         let meters = self.center.meters_to(place);
         let (east, north) = self.reach();
@@ -45,7 +45,7 @@ impl Area {
         is_inside.then_some(meters)
     }
 
-    /// Up to nine different cells that cover it.
+    /// Up to nine distinct grid cells that cover the area.
     pub fn cells(&self) -> Vec<Cell> {
         let (longitudes, latitudes) = self.degrees();
         let mut level = self.level();
@@ -83,12 +83,12 @@ impl Area {
         }
     }
 
-    /// The longitudes and latitudes that it spans.
+    /// The ranges of longitudes and latitudes that the area spans.
     fn degrees(&self) -> (Range<f64>, Range<f64>) {
         let Place { longitude, latitude } = self.center;
         let (east, north) = self.reach();
         let north = (north / EARTH_RADIUS_METERS).to_degrees();
-        // It spans most longitudes at the edge that is nearer to a pole.
+        // The area spans the most longitudes at the edge that is nearer to a pole.
         let edge = if latitude < 0.0 { latitude - north } else { latitude + north };
         let east = (east / EARTH_RADIUS_METERS / edge.to_radians().cos()).to_degrees();
         (longitude - east..longitude + east, latitude - north..latitude + north)

@@ -1,29 +1,30 @@
 //! Places on the earth, the distances between them, and the grid that turns them into scores.
 //!
-//! A grid of level n cuts both longitudes and latitudes into 2^n parts. The number of a cell has the
-//! bits of its column and row in turns, so the places in it are one range of scores, which are the
-//! numbers of level 26.
+//! A grid of level n divides both longitudes and latitudes into 2^n parts. A cell's number
+//! interleaves the bits of its column and row. Scores are the cell numbers of level 26, so the
+//! places in any cell form one range of scores.
 //!
 //! Invariant: formulas round as those of Redis do, because clients see all digits.
 
 use std::ops::Range;
 
-/// The level of scores.
+/// The finest grid level, whose cell numbers are the scores.
 pub const FINEST: u32 = 26;
 pub const EARTH_RADIUS_METERS: f64 = 6_372_797.560_856;
 
-/// An axis, by the degrees that it reaches to both sides.
+/// An axis of the grid, given by its extent in degrees on either side of zero.
 #[derive(Clone, Copy)]
 struct Axis(f64);
 
 const LONGITUDES: Axis = Axis(180.0);
-/// Those of the Web Mercator projection.
+/// The latitudes of the Web Mercator projection.
 const LATITUDES: Axis = Axis(85.051_128_78);
-/// Those of standard geohashes.
+/// The latitudes of standard geohashes.
 const ALL_LATITUDES: Axis = Axis(90.0);
 
 impl Axis {
-    /// The part in which `degrees` lie. The upper end has one of its own, beyond the grid.
+    /// The column or row that contains `degrees` at `level`. The axis's upper limit maps to an
+    /// index just beyond the grid.
     fn part(self, degrees: f64, level: u32) -> u32 {
         ((degrees + self.0) / (2.0 * self.0) * f64::from(1u32 << level)) as u32
     }
@@ -63,7 +64,8 @@ impl Place {
         Cell::around(self, FINEST).number() as f64
     }
 
-    /// Its standard geohash. Scores have bits for ten letters; the last is always `0`.
+    /// The place's standard geohash. Scores have bits for ten characters; the eleventh is always
+    /// `0`.
     pub fn geohash(self) -> [u8; 11] {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let row = ALL_LATITUDES.part(self.latitude, FINEST);
@@ -107,7 +109,7 @@ impl Cell {
         Cell { column, row: LATITUDES.part(place.latitude, level), level }
     }
 
-    /// The cell that lies so many columns east and rows north. Both axes wrap around.
+    /// The cell `east` columns east and `north` rows north of this one. Both axes wrap around.
     pub fn moved(self, east: i32, north: i32) -> Cell {
         let moved = |part: u32, by: i32| match by {
             0 => part,
@@ -124,7 +126,7 @@ impl Cell {
         LATITUDES.degrees(self.row, self.level)
     }
 
-    /// The scores of the places in it.
+    /// The range of scores of the places in this cell.
     pub fn scores(self) -> Range<f64> {
         let (number, shift) = (self.number(), 2 * (FINEST - self.level));
         (number << shift) as f64..((number + 1) << shift) as f64

@@ -22,7 +22,7 @@ pub enum Form {
 }
 
 impl Form {
-    /// The place of the searched key among the arguments.
+    /// The argument index of the key that is searched.
     pub fn source(self) -> usize {
         if self == Form::SearchStore { 2 } else { 1 }
     }
@@ -43,21 +43,21 @@ pub enum Order {
     FarthestFirst,
 }
 
-/// What a search is asked for.
+/// The parsed arguments of a geo search.
 #[derive(Default)]
 pub struct Query {
     center: Option<Place>,
     is_around_member: bool,
-    /// With the meters in its unit.
+    /// The shape of the area, and the length of its unit in meters.
     shape: Option<(Shape, f64)>,
     pub with_distance: bool,
     pub with_score: bool,
     pub with_place: bool,
     pub order: Option<Order>,
     pub count: Option<usize>,
-    /// The search ends when it has found `count` members.
+    /// `ANY`: the search ends as soon as it has found `count` members.
     pub takes_any: bool,
-    /// The place of the key for the results among the arguments.
+    /// The argument index of the key in which the results are stored.
     pub destination: Option<usize>,
     pub stores_distances: bool,
 }
@@ -99,7 +99,7 @@ impl Query {
         Ok(query)
     }
 
-    /// Where to search; it may be absent if the set is empty.
+    /// The area to search. May be `None` if the sorted set is empty.
     pub fn area(&self) -> Option<Area> {
         let (center, (shape, unit)) = self.center.zip(self.shape)?;
         Some(Area { center, shape, unit })
@@ -141,8 +141,8 @@ impl Query {
         Ok(Some(0))
     }
 
-    /// Reads the center or the shape at `at`; returns the number of its values. Each may be repeated, but
-    /// only in the same way.
+    /// Parses the option at `at` that gives the center or the shape; returns the number of its
+    /// values. An option may be repeated, but not mixed with its alternative.
     fn read_area(
         &mut self,
         run: &Run<'_>,

@@ -9,7 +9,7 @@ use crate::commands::collections::sorted_sets::{ScoredMember, SortedSet};
 /// A member in the area.
 struct Hit {
     scored: ScoredMember,
-    /// From the center, in the client's unit.
+    /// The distance from the center, in the client's unit.
     distance: f64,
 }
 

@@ -23,7 +23,7 @@ pub fn place(run: &Run<'_>, at: usize) -> Result<Place, CommandError> {
     Ok(place)
 }
 
-/// Reads a unit, as its meters.
+/// Parses a unit and returns its length in meters.
 pub fn unit(run: &Run<'_>, at: usize) -> Result<f64, CommandError> {
     UNITS.iter().find(|(name, _)| run.is(at, name)).map(|(_, meters)| *meters).ok_or(NO_UNIT)
 }

@@ -1,4 +1,5 @@
-//! From elements to registers, and from registers to a count.
+//! The HyperLogLog algorithm: hashing elements into registers, and estimating the cardinality from
+//! the registers.
 //!
 //! The count is the improved raw estimate of Otmar Ertl, "New cardinality estimation algorithms for
 //! HyperLogLog sketches" (2017), whose functions σ and τ correct for registers that are empty or full.
@@ -6,13 +7,13 @@
 /// The bits of a hash that choose the register.
 const INDEX_BITS: u32 = 14;
 pub const REGISTERS: usize = 1 << INDEX_BITS;
-/// The value for a hash whose other bits are all zero.
+/// The maximum register value, for a hash whose non-index bits are all zero.
 const VALUE_MAX: usize = (u64::BITS - INDEX_BITS) as usize + 1;
 
 /// For each value, the number of registers that have it.
 pub type Histogram = [u32; 64];
 
-/// The register of `element`, and the value that it has at least from now on.
+/// The register that `element` hashes to, and the value to which that register must be raised.
 pub fn observe(element: &[u8]) -> (usize, u8) {
     let hash = murmur_64a(element);
     let zeros = (hash >> INDEX_BITS).trailing_zeros() as usize;

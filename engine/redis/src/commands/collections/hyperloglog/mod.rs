@@ -1,7 +1,7 @@
 //! HyperLogLog: estimates of the number of different elements, kept in strings.
 //!
-//! The strings have Redis' format (`sketch`), and elements and counts are computed as there
-//! (`estimate`), so values can be moved between both with `GET` and `SET`.
+//! The strings have Redis's format (`sketch`), and hashes and counts are computed as in Redis
+//! (`estimate`), so values can be copied between Redis and Flotilla with `GET` and `SET`.
 //!
 //! What is absent: `PFCOUNT` uses a count that Redis has cached in a value, but caches none, since
 //! that would make it a write.
@@ -61,7 +61,7 @@ fn pfmerge(run: &mut Run<'_>) -> RunResult {
     Ok(())
 }
 
-/// The union of the values of all arguments.
+/// The union of the HyperLogLogs at all keys of the command.
 fn union(run: &Run<'_>) -> Result<Sketch, RunError> {
     let mut union: Option<Sketch> = None;
     for index in 1..run.arguments.len() {

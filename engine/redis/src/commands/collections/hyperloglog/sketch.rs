@@ -1,11 +1,12 @@
-//! The registers of a HyperLogLog, and their bytes in a string.
+//! The registers of a HyperLogLog, and their encoding as a string value.
 //!
-//! A value begins with `HYLL`, a byte for its form, three unused bytes, and a cached count of eight
-//! bytes, little-endian, whose highest bit says that it is out of date. Then follow:
+//! A value begins with `HYLL`, a byte for its encoding, three unused bytes, and an 8-byte
+//! little-endian cached count, whose highest bit marks it as stale. The registers follow in one of
+//! two encodings:
 //!
-//! * *dense* (0): six bits for each register, from the lowest bit of each byte on.
-//! * *sparse* (1): runs of equal registers, whose lengths and values are stored less one. `00llllll`
-//!   and `01llllll llllllll` are runs of zeros, `1vvvvvll` is a run of another value.
+//! * *dense* (0): six bits per register, starting at the lowest bit of each byte.
+//! * *sparse* (1): runs of equal registers, whose lengths and values are stored minus one.
+//!   `00llllll` and `01llllll llllllll` are runs of zeros, `1vvvvvll` is a run of another value.
 
 use super::estimate::{Histogram, REGISTERS};
 use crate::error::CommandError;
@@ -36,9 +37,10 @@ const VALUES_MAX: usize = 4;
 
 /// The registers of a HyperLogLog.
 pub enum Sketch {
-    /// Those that are not zero.
+    /// The non-zero registers, by index.
     Sparse(BTreeMap<usize, u8>),
-    /// As they are stored, and a spare byte, so that each can be read from two bytes.
+    /// The packed registers as stored, plus one spare byte so that every register can be read from
+    /// two bytes.
     Dense(Vec<u8>),
 }
 
@@ -48,7 +50,8 @@ impl Default for Sketch {
     }
 }
 
-/// The form of `value`, its cached count, and the bytes of its registers.
+/// Splits `value` into its encoding, its cached count, and the bytes of its registers. `None` if it
+/// is not a HyperLogLog.
 fn split(value: &[u8]) -> Option<(u8, u64, &[u8])> {
     let (header, body) = value.split_first_chunk::<HEADER_BYTES>()?;
     let (form, cached) = (header[MAGIC.len()], u64::from_le_bytes(*header.last_chunk()?));
@@ -69,7 +72,7 @@ impl Sketch {
         }
     }
 
-    /// The string that holds it: sparse if it was so, and still fits.
+    /// Encodes the sketch as a string value. A sparse sketch stays sparse as long as it fits.
     pub fn into_value(mut self) -> Bytes {
         let value = |form: u8, body: &[u8]| {
             Bytes::from([MAGIC, &[form, 0, 0, 0], &OUT_OF_DATE.to_le_bytes(), body].concat())
@@ -87,7 +90,8 @@ impl Sketch {
         }
     }
 
-    /// Sets `register` to `value`, which is not 0, unless it has as much. Returns whether it changed.
+    /// Raises `register` to `value`, which is not 0, unless it is already as high. Returns whether
+    /// it changed.
     pub fn raise(&mut self, register: usize, value: u8) -> bool {
         if value > SPARSE_VALUE_MAX {
             self.make_dense();
@@ -107,7 +111,7 @@ impl Sketch {
         }
     }
 
-    /// Adds the elements of `other`. The result is dense if one of both is.
+    /// Adds the elements of `other`. The result is dense if either sketch is.
     pub fn merge(&mut self, other: &Sketch) {
         if matches!(other, Sketch::Dense(_)) {
             self.make_dense();
@@ -143,7 +147,8 @@ impl Sketch {
     }
 }
 
-/// The two bytes that contain `register`: their place, its first bit in them, and their value.
+/// Locates `register` in the dense encoding: the index of the two bytes that contain it, its bit
+/// offset within them, and their value.
 fn dense_word(bytes: &[u8], register: usize) -> (usize, usize, u16) {
     let (at, shift) = (register * REGISTER_BITS / 8, register * REGISTER_BITS % 8);
     (at, shift, u16::from_le_bytes([bytes[at], bytes[at + 1]]))
@@ -154,7 +159,8 @@ fn dense_value(bytes: &[u8], register: usize) -> u8 {
     (word >> shift & REGISTER_MASK) as u8
 }
 
-/// `None` unless the runs cover exactly all registers.
+/// Decodes the sparse encoding into the non-zero registers. `None` unless the runs cover exactly
+/// all registers.
 fn read_runs(runs: &[u8]) -> Option<BTreeMap<usize, u8>> {
     let (mut used, mut next) = (Vec::new(), 0);
     let mut bytes = runs.iter().copied();

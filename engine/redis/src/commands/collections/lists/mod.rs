@@ -1,4 +1,5 @@
-//! Lists: pushes, and the commands that go by index. `pops` takes and moves elements, `search` goes by value.
+//! Lists: pushes, and the commands that address elements by index. `pops` removes and moves
+//! elements, and `search` finds them by value.
 //!
 //! A list is the sequence [`ELEMENTS`]. Its tree counts its items, so any index costs O(log N), in the middle too.
 
@@ -45,7 +46,7 @@ pub const COMMANDS: &[Command] = commands! {
     }
 };
 
-/// An index counted from the left; negative ones count from the right.
+/// Converts a list index to one counted from the left. A negative index counts from the right.
 fn from_left(list: &Collection<'_>, index: i64) -> i64 {
     if index < 0 { index + list.len(ELEMENTS) as i64 } else { index }
 }
@@ -116,7 +117,7 @@ fn lset(run: &mut Run<'_>) -> RunResult {
     let rank = rank_of(&list, run.integer(2)?);
     let rank = rank.ok_or(CommandError::fixed("ERR index out of range"))?;
     list.set_at(ELEMENTS, rank, run.arguments.get(3))?;
-    // For `WATCH` the same element is a change too, as in Redis.
+    // As in Redis, writing the same element counts as a change for `WATCH`.
     list.touch();
     run.notify(b'l', "lset", &key);
     run.replies().ok();
@@ -139,7 +140,7 @@ fn ltrim(run: &mut Run<'_>) -> RunResult {
         let (kept, length) = (ranks_between(&list, first, last), list.len(ELEMENTS));
         list.remove_range(ELEMENTS, kept.end..length)?;
         list.remove_range(ELEMENTS, 0..kept.start)?;
-        // For `WATCH` it is a change even if all elements stay, as in Redis.
+        // As in Redis, `LTRIM` counts as a change for `WATCH` even if it removes nothing.
         list.touch();
         run.notify(b'l', "ltrim", &key);
     }

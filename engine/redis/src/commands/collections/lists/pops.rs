@@ -1,7 +1,8 @@
 //! Taking elements from the ends of lists, and moving them to other lists.
 //!
-//! A blocking form that finds nothing writes the reply that it has within a transaction, and says which keys it would
-//! wait for. What is absent: the waiting. The command is executed again when one of these keys may have an element.
+//! A blocking command that finds nothing writes the reply that it would give within a transaction,
+//! and reports that it would block. What is absent: the waiting. The command is executed again when
+//! one of its keys may have an element.
 
 use super::{ELEMENTS, End, write_elements};
 use crate::call::{Blocking, Collection, Run, RunError, RunResult};
@@ -14,7 +15,7 @@ use flotilla_shard::collection::Kind;
 use std::ops::Range;
 use std::time::Duration;
 
-/// What to take from a list.
+/// From which end of a list to pop, and how many elements.
 #[derive(Clone, Copy)]
 struct PopOptions {
     end: End,
@@ -42,7 +43,8 @@ fn take<'a>(
     run.save(list)
 }
 
-/// Takes from the first list that these arguments name, and replies with its key too. False if none exists.
+/// Pops from the first existing list among the arguments at `keys`, and includes its key in the
+/// reply. Returns false if none exists.
 fn take_from_first(
     run: &mut Run<'_>,
     keys: Range<usize>,
@@ -91,7 +93,8 @@ pub fn rpop(run: &mut Run<'_>) -> RunResult {
     pop(run, "rpop", End::Right)
 }
 
-/// Takes from the first list, or waits. The argument at `timeout` has the seconds.
+/// Pops from the first existing list, or blocks. The argument at index `timeout` is the timeout in
+/// seconds.
 fn take_or_wait(
     run: &mut Run<'_>,
     keys: Range<usize>,
@@ -171,7 +174,7 @@ pub fn rpoplpush(run: &mut Run<'_>) -> RunResult {
     move_element(run, End::Right, End::Left).map(drop)
 }
 
-/// Moves an element, or waits. The last argument has the seconds.
+/// Moves an element, or blocks. The last argument is the timeout in seconds.
 fn move_or_wait(run: &mut Run<'_>, from: End, to: End) -> RunResult {
     let timeout = timeout_seconds(run.arguments.get(run.arguments.len() - 1))?;
     if move_element(run, from, to)? { Ok(()) } else { wait_for(run, timeout) }

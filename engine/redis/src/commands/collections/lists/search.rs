@@ -6,11 +6,11 @@ use crate::commands::collections::arguments::at_least;
 use crate::error::CommandError;
 use flotilla_shard::collection::Kind;
 
-/// Which matches are wanted.
+/// The parameters of a search for an element in a list.
 #[derive(Clone, Copy)]
 struct Search {
     from: End,
-    /// The number of matches to pass over.
+    /// The number of matches to skip.
     skipped: u64,
     matches_max: u64,
     /// The most elements to compare.
@@ -43,12 +43,12 @@ impl Search {
     }
 }
 
-/// In these commands a limit of 0 means none.
+/// Converts a count argument, in which 0 means no limit.
 fn limit(count: u64) -> u64 {
     if count == 0 { u64::MAX } else { count }
 }
 
-/// Negative numbers search from the right.
+/// The end at which a search starts: the right one if `number` is negative.
 fn start_of(number: i64) -> End {
     if number < 0 { End::Right } else { End::Left }
 }
@@ -77,7 +77,7 @@ pub fn lrem(run: &mut Run<'_>) -> RunResult {
     let matches_max = limit(count.unsigned_abs());
     let search = Search { from: start_of(count), matches_max, ..Search::FIRST };
     let mut ranks = search.ranks(&list, run.arguments.get(3))?;
-    // Adjacent matches together, and from the right, so that the other ranks stay valid.
+    // Remove adjacent matches together, and from the right, so that the remaining ranks stay valid.
     ranks.sort_unstable();
     for adjacent in ranks.chunk_by(|left, right| left + 1 == *right).rev() {
         list.remove_range(ELEMENTS, adjacent[0]..adjacent[0] + adjacent.len() as u64)?;
@@ -104,7 +104,7 @@ pub fn lpos(run: &mut Run<'_>) -> RunResult {
     run.check()
 }
 
-/// The search, and whether it has a `COUNT`.
+/// Parses the options of `LPOS`. Returns the search, and whether `COUNT` was given.
 fn lpos_options(run: &Run<'_>) -> Result<(Search, bool), RunError> {
     const ZERO_RANK: CommandError = CommandError::fixed(
         "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \

@@ -1,7 +1,8 @@
 //! Intersections, unions and differences of sets: returned, counted or stored.
 //!
-//! All sets have the same keys for the same members, so items are looked up as they are. The types of all keys are
-//! checked before any member is read, also if an absent key already decides the result.
+//! A member has the same tree key in every set, so an item of one set can be looked up directly in
+//! another. The types of all keys are checked before any member is read, even if an absent key
+//! already decides the result.
 
 use super::{COMPACT_MEMBERS_MAX, add, ascending};
 use crate::call::{Collection, Run, RunError, RunResult};
@@ -17,7 +18,7 @@ use std::ops::Range;
 /// Computes the members of a result from the sets that these arguments name.
 type Operation = fn(&Run<'_>, Range<usize>) -> Result<Vec<Item>, RunError>;
 
-/// The sets that these arguments name, each once.
+/// Opens the sets that the arguments at `keys` name, skipping duplicates.
 fn open_all<'a>(run: &Run<'a>, keys: Range<usize>) -> Result<Vec<Collection<'a>>, RunError> {
     let mut seen = HashSet::new();
     let distinct = keys.filter(|index| seen.insert(run.arguments.get(*index)));

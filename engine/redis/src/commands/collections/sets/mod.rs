@@ -151,7 +151,7 @@ fn spop(run: &mut Run<'_>) -> RunResult {
             run.replies().bulk(name_of(&item_at(&set, *rank)?));
             run.check()?;
         }
-        // From the end, so that the other ranks stay valid.
+        // Remove from the end, so that the remaining ranks stay valid.
         ranks.sort_unstable();
         for rank in ranks.into_iter().rev() {
             set.remove_range(BY_NAME, rank..rank + 1)?;

@@ -1,6 +1,7 @@
 //! Unions, intersections and differences of sorted sets and plain sets.
 //!
-//! Sums of scores depend on their order. It is that of Redis: from the smallest set to the largest.
+//! Floating-point sums depend on the order of addition, so scores are added in Redis's order: from
+//! the smallest set to the largest.
 
 use super::layout::{ScoredMember, SortedSet, score_of_value};
 use super::listing::Listing;
@@ -22,7 +23,7 @@ pub enum Operation {
     Difference,
 }
 
-/// What becomes of the result.
+/// Whether the result is returned, stored or counted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Output {
     Listed,
@@ -30,10 +31,11 @@ enum Output {
     Counted,
 }
 
-/// Makes one score of two.
+/// Combines two scores into one (`AGGREGATE`).
 type Aggregate = fn(f64, f64) -> f64;
 
-/// Infinities may cancel each other, or meet a weight of 0.
+/// Replaces NaN by 0. NaN arises when opposite infinities are added, or an infinity has the
+/// weight 0.
 fn number_or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
@@ -42,7 +44,8 @@ const SUM: Aggregate = |total, score| number_or_zero(total + score);
 const MIN: Aggregate = |total, score| if score < total { score } else { total };
 const MAX: Aggregate = |total, score| if score > total { score } else { total };
 
-/// A sorted set or a plain set: their trees of members differ only in the values.
+/// An input set with its weight. It may be a sorted set or a plain set, whose trees of members
+/// differ only in the values.
 struct Input<'a> {
     set: Option<Collection<'a>>,
     weight: f64,
@@ -68,27 +71,28 @@ impl<'a> Input<'a> {
         self.set.iter().flat_map(|set| set.items(BY_NAME, 0..set.len(BY_NAME), false))
     }
 
-    /// The member of one of its items, with the weighted score.
+    /// The member of an item of this input, with its weighted score.
     fn weighted(&self, item: &Item) -> ScoredMember {
         let ScoredMember { member, score } = ScoredMember::of_member_item(item);
         ScoredMember { member, score: number_or_zero(score * self.weight) }
     }
 
-    /// The weighted score, which may be NaN, that it has for an item of another input.
+    /// This input's weighted score for an item of another input, if it has that member. The score
+    /// may be NaN.
     fn score(&self, item: &Item) -> Result<Option<f64>, RunError> {
         let Some(set) = &self.set else { return Ok(None) };
         Ok(set.get(BY_NAME, &item.key)?.map(|value| score_of_value(&value) * self.weight))
     }
 }
 
-/// The arguments of one of these commands.
+/// The parsed arguments of a union, intersection or difference.
 struct Query<'a> {
     operation: Operation,
-    /// At least one.
+    /// The input sets; at least one.
     inputs: Vec<Input<'a>>,
     aggregate: Aggregate,
     with_scores: bool,
-    /// An intersection ends with this many members; 0 for no limit.
+    /// `LIMIT`: an intersection stops after this many members; 0 for no limit.
     limit: u64,
 }
 

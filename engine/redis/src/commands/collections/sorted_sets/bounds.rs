@@ -1,4 +1,5 @@
-//! Ranges by rank, by score and by name: how they are read, and which ranks they cover.
+//! Ranges of a sorted set by rank, by score and by name: parsing them, and converting them to
+//! ranks.
 
 use super::layout::SortedSet;
 use crate::call::{Run, RunError};
@@ -19,12 +20,12 @@ pub enum By {
 
 /// The ends of a range.
 pub enum Bounds {
-    /// Both are included; negative ones count from the end.
+    /// The first and the last rank, both inclusive. Negative ranks count from the end.
     Ranks(i64, i64),
     Boundaries(Boundary, Boundary),
 }
 
-/// A place between two members.
+/// A position between two members of a sorted set.
 pub enum Boundary {
     Start,
     End,
@@ -46,7 +47,7 @@ impl Bounds {
         Ok(Bounds::Boundaries(low, high))
     }
 
-    /// The ranks of the members within it; the end is never below the start.
+    /// The ranks of the members within the bounds. The end is never below the start.
     pub fn ranks(&self, set: &SortedSet<'_>) -> Result<Range<u64>, RunError> {
         let (start, end) = match self {
             Bounds::Boundaries(low, high) => (low.rank(set)?, high.rank(set)?),
@@ -76,13 +77,13 @@ impl Boundary {
             ([b'[', name @ ..], false) | ([b'(', name @ ..], true) => {
                 Some(Boundary::BeforeName(name.to_vec()))
             }
-            // No name lies between a name and the same with a zero byte.
+            // The immediate successor of a name is that name followed by a zero byte.
             ([b'[' | b'(', name @ ..], _) => Some(Boundary::BeforeName([name, b"\0"].concat())),
             _ => None,
         }
     }
 
-    /// The number of members before it.
+    /// The number of members before this boundary.
     fn rank(&self, set: &SortedSet<'_>) -> Result<u64, RunError> {
         match self {
             Boundary::Start => Ok(0),
@@ -94,8 +95,8 @@ impl Boundary {
     }
 }
 
-/// Redis accepts more as the end of a range than as a score: an empty text, spaces in front,
-/// anything behind a zero byte, and numbers that overflow.
+/// Parses a score that bounds a range. Redis accepts more here than for a member's score: an empty
+/// string, leading spaces, anything after a zero byte, and numbers that overflow.
 fn lenient_score(text: &[u8]) -> Option<f64> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
     if text.is_empty() {

@@ -1,4 +1,4 @@
-//! How a sorted set lies in two trees.
+//! The storage layout of a sorted set: two trees.
 //!
 //! | tree | key | value |
 //! | --- | --- | --- |
@@ -17,7 +17,8 @@ const BY_SCORE: Tree = Tree(1);
 
 const SCORE_BYTES: usize = 8;
 const SIGN: u64 = 1 << 63;
-/// -0 sorts as 0, so the key in `BY_SCORE` cannot have its sign.
+/// The value in `BY_SCORE` that marks a score of -0. The key cannot hold the sign, since -0 sorts
+/// as 0.
 const NEGATIVE_ZERO: &[u8] = b"-";
 
 /// The encodings that `OBJECT ENCODING` shows, and Redis' default limits for the first.
@@ -50,7 +51,7 @@ impl ScoredMember {
         ScoredMember { member: item.key.slice(SCORE_BYTES.min(item.key.len())..), score }
     }
 
-    /// Sorts as the members of a sorted set do.
+    /// Compares in the order of a sorted set: by score, then by member.
     pub fn order(&self, other: &ScoredMember) -> std::cmp::Ordering {
         (place(self.score), &self.member).cmp(&(place(other.score), &other.member))
     }
@@ -61,7 +62,8 @@ pub fn score_of_value(value: &[u8]) -> f64 {
     value.first_chunk().map_or(1.0, |bytes| f64::from_be_bytes(*bytes))
 }
 
-/// A number that sorts as `score` does. That of infinity is not the largest.
+/// Maps `score` to an integer with the same sort order. Even infinity maps below `u64::MAX`, so 1
+/// can be added.
 fn place(score: f64) -> u64 {
     if score < 0.0 { !score.to_bits() } else { score.to_bits() | SIGN }
 }
@@ -89,7 +91,8 @@ impl<'a> SortedSet<'a> {
         run.save(self.0)
     }
 
-    /// Replaces whatever is at `key` by a set of `members`, which differ, and replies with their number.
+    /// Replaces any value at `key` by a sorted set of the distinct `members`, and replies with
+    /// their number.
     pub fn store(
         run: &mut Run<'a>,
         key: &Bytes,
@@ -118,7 +121,7 @@ impl<'a> SortedSet<'a> {
         self.len() == 0
     }
 
-    /// True while Redis would keep it in a single list.
+    /// True while Redis would keep the set in its compact `listpack` encoding.
     pub fn is_listpack(&self) -> bool {
         self.0.encoding() == LISTPACK
     }
@@ -150,7 +153,7 @@ impl<'a> SortedSet<'a> {
         self.0.items(BY_SCORE, ranks, reverse).map(|item| Ok(ScoredMember::of_order_item(&item?)))
     }
 
-    /// Gives `member` a score. `before` is the one that it has.
+    /// Sets the score of `member`. `before` is its current score, or `None` if it is new.
     pub fn put(&mut self, member: &[u8], score: f64, before: Option<f64>) -> RunResult {
         match before {
             Some(before) => drop(self.0.remove(BY_SCORE, &order_key(place(before), member))?),
@@ -164,7 +167,7 @@ impl<'a> SortedSet<'a> {
         Ok(())
     }
 
-    /// Returns whether `member` was there.
+    /// Removes `member`; returns whether it existed.
     pub fn remove(&mut self, member: &[u8]) -> Result<bool, RunError> {
         let Some(value) = self.0.remove(BY_NAME, &key_of_name(member))? else { return Ok(false) };
         self.0.remove(BY_SCORE, &order_key(place(score_of_value(&value)), member))?;

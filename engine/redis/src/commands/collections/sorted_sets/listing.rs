@@ -16,7 +16,7 @@ pub enum Listing {
 }
 
 impl Listing {
-    /// The usual form, which depends on the protocol.
+    /// The standard listing for the client's protocol version.
     pub fn of(run: &Run<'_>, with_scores: bool) -> Listing {
         match (with_scores, run.protocol) {
             (false, _) => Listing::Members,
@@ -41,7 +41,7 @@ impl Listing {
         Ok(())
     }
 
-    /// Writes one member of such an array.
+    /// Writes one member as an element of an array reply.
     pub fn write_one(self, run: &mut Run<'_>, scored: &ScoredMember) {
         let mut replies = run.replies();
         if matches!(self, Listing::Pairs) {

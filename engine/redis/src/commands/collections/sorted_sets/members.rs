@@ -26,7 +26,8 @@ pub struct AddOptions {
 }
 
 impl AddOptions {
-    /// The score that a member gets for the `given` one, unless an option excludes it.
+    /// A member's new score, from its current one (`before`) and the `given` one. `None` if an
+    /// option excludes the update.
     fn score(self, before: Option<f64>, given: f64) -> Result<Option<f64>, CommandError> {
         let Some(before) = before else { return Ok((!self.only_existing).then_some(given)) };
         if self.only_new {

@@ -94,11 +94,12 @@ pub const COMMANDS: &[Command] = commands! {
     }
 };
 
-/// Up to here a listpack holds whole scores as integers, and `ZSCAN` shows all their digits.
+/// Up to this magnitude a listpack holds whole scores as integers, and `ZSCAN` shows all their
+/// digits.
 const LISTPACK_INTEGER_MAX: f64 = (1u64 << 62) as f64;
 
 pub fn zscan(run: &mut Run<'_>) -> RunResult {
-    // `scan` meets the same error, after it has checked the cursor.
+    // Ignore an error here: `scan` reports the same one, after it has checked the cursor.
     let is_listpack = SortedSet::at_argument(run, 1).is_ok_and(|set| set.is_listpack());
     scan(run, Kind::SortedSet, ascending, Some(if is_listpack { listpack_text } else { text }))
 }

@@ -1,4 +1,5 @@
-//! Commands that take members from an end: `ZPOPMIN`, `ZMPOP`, and those that wait.
+//! Commands that pop members from an end of a sorted set: `ZPOPMIN`, `ZPOPMAX`, `ZMPOP`, and their
+//! blocking forms.
 
 use super::layout::SortedSet;
 use super::listing::Listing;
@@ -20,7 +21,7 @@ pub enum End {
 
 /// A set from which members are taken.
 struct Source<'a> {
-    /// The place of its key among the arguments.
+    /// The argument index of the set's key.
     index: usize,
     key: Bytes,
     set: SortedSet<'a>,
@@ -110,7 +111,7 @@ struct MultiPop {
 }
 
 impl MultiPop {
-    /// Reads them from the number of keys on, which is at `index`.
+    /// Parses the arguments, starting with `numkeys` at `index`.
     fn read(run: &Run<'_>, index: usize) -> Result<MultiPop, RunError> {
         let length = run.arguments.len();
         let keys = index + 1..index + 1 + number_of_keys(run, index)?;
@@ -131,7 +132,8 @@ impl MultiPop {
         Ok(MultiPop { keys, end, count })
     }
 
-    /// Returns false, without a reply, if none of the sets exists.
+    /// Pops from the first existing set and replies. Returns false, without a reply, if none of the
+    /// sets exists.
     fn pop(&self, run: &mut Run<'_>) -> Result<bool, RunError> {
         let Some(source) = Source::first(run, self.keys.clone())? else { return Ok(false) };
         let name = run.arguments.get(source.index);

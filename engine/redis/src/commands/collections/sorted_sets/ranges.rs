@@ -21,12 +21,13 @@ struct Query {
     reverse: bool,
     with_scores: bool,
     offset: i64,
-    /// Negative for all.
+    /// The count of `LIMIT`; negative for no limit.
     count: i64,
 }
 
 impl Query {
-    /// Reads what follows the source at `source`. `form` has what the name of an older command implies.
+    /// Parses the arguments after the source key at index `source`. `form` is the kind of range and
+    /// the direction that an older command, such as `ZREVRANGE`, implies.
     fn read(run: &Run<'_>, source: usize, form: Option<(By, bool)>) -> Result<Query, RunError> {
         let (mut by, mut reverse) = form.unzip();
         let (mut with_scores, mut offset, mut count) = (false, 0, -1);
@@ -59,7 +60,7 @@ impl Query {
         Ok(Query { bounds, reverse, with_scores, offset, count })
     }
 
-    /// The ranks of the members that it selects.
+    /// The ranks of the members that the query selects.
     fn ranks(&self, set: &SortedSet<'_>) -> Result<Range<u64>, RunError> {
         let Range { start, end } = self.bounds.ranks(set)?;
         if matches!(self.bounds, Bounds::Ranks(..)) {
@@ -74,7 +75,7 @@ impl Query {
     }
 }
 
-/// `ZRANGE`, or an older command with its kind of range and its direction.
+/// `ZRANGE`, or an older command whose kind of range and direction are given by `form`.
 pub fn list(run: &mut Run<'_>, form: Option<(By, bool)>) -> RunResult {
     let query = Query::read(run, 1, form)?;
     let set = SortedSet::at_argument(run, 1)?;

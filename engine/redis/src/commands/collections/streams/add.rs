@@ -1,4 +1,4 @@
-//! `XADD`, `XDEL` and `XSETID`: single entries, and the ids that new ones get.
+//! `XADD`, `XDEL` and `XSETID`: adding and deleting entries, and setting a stream's last id.
 
 use super::id::{Id, NewId};
 use super::record::encode_fields;

@@ -1,6 +1,6 @@
-//! `XCLAIM` and `XAUTOCLAIM`: pending entries change their consumer.
+//! `XCLAIM` and `XAUTOCLAIM`: transferring pending entries to another consumer.
 //!
-//! Both drop the pending entries that they meet whose entries were deleted.
+//! Both commands remove any pending entry that they encounter whose stream entry was deleted.
 
 use super::groups::{ConsumerId, Group, PendingEntry};
 use super::id::Id;
@@ -11,19 +11,19 @@ use crate::call::{Run, RunError, RunResult};
 use crate::codec::parse_integer;
 use crate::error::CommandError;
 
-/// What `XAUTOCLAIM` takes without a `COUNT`, and the greatest one that Redis accepts.
+/// The default `COUNT` of `XAUTOCLAIM`, and the largest that Redis accepts.
 const DEFAULT_COUNT: i64 = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
 
-/// `XAUTOCLAIM` looks at this many entries for each that it may take.
+/// `XAUTOCLAIM` scans up to this many pending entries for each one that it may claim.
 const LOOKS_PER_ENTRY: i64 = 10;
 
-/// The terms of a request, and what it has claimed so far.
+/// The options of a claim request, and the entries that it has claimed so far.
 #[derive(Default)]
 struct Claim {
     idle_ms_min: u64,
     delivered_ms: u64,
-    /// `RETRYCOUNT`
+    /// `RETRYCOUNT`: the delivery count to set on claimed entries.
     deliveries: Option<i64>,
     /// `JUSTID`: no delivery is counted, since the client gets no fields.
     is_just_ids: bool,
@@ -88,14 +88,16 @@ fn write_ids(run: &mut Run<'_>, ids: &[Id]) {
     ids.iter().for_each(|id| id.write(&mut replies));
 }
 
-/// Reads the options of `XCLAIM` from `index` on. Returns `FORCE` and `LASTID`, which are no terms.
+/// Parses the options of `XCLAIM` from `index` on into `claim`. Returns `FORCE` and `LASTID`, which
+/// `Claim` does not hold.
 fn read_options(
     run: &Run<'_>,
     mut index: usize,
     claim: &mut Claim,
 ) -> Result<(bool, Id), RunError> {
     let (mut is_forced, mut last_id, now_ms) = (false, Id::ZERO, run.now_ms());
-    // Clients compute times by their own clocks, so an impossible one is no error.
+    // Clients compute times by their own clocks, so a future or negative time is not an error: it
+    // becomes the current time.
     let possible = |ms: i64| u64::try_from(ms).map_or(now_ms, |ms| ms.min(now_ms));
     while index < run.arguments.len() {
         let has_value = index + 1 < run.arguments.len();

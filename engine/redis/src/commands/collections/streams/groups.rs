@@ -15,16 +15,16 @@ const NAMES: Tree = Tree(3);
 const PENDING: Tree = Tree(4);
 const OWNED: Tree = Tree(5);
 
-/// How a count of entries read is stored, and given by clients, if it is not known.
+/// The value of `entries_read`, in storage and in arguments, that means "unknown".
 pub const UNKNOWN: i64 = -1;
 
 /// A consumer group.
 pub struct Group {
     pub name: Bytes,
     number: u64,
-    /// Entries with greater ids have not been delivered.
+    /// The last delivered id: entries with greater ids have not been delivered to the group.
     pub last_id: Id,
-    /// How many of all entries that were ever added lie at or before `last_id`.
+    /// The number of entries ever added with ids up to `last_id`; `None` if unknown.
     pub entries_read: Option<i64>,
 }
 
@@ -40,13 +40,13 @@ impl Group {
         [&self.number.to_be_bytes(), rest].concat()
     }
 
-    /// The key of a pending entry among those of its consumer.
+    /// The key of a pending entry in the tree `OWNED`, which is ordered by consumer.
     fn owned_key(&self, owner: ConsumerId, id: Id) -> Vec<u8> {
         [&self.number.to_be_bytes()[..], &owner.0.to_be_bytes(), &id.bytes()].concat()
     }
 }
 
-/// The number of a consumer.
+/// The number that identifies a consumer within its stream.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ConsumerId(u64);
 
@@ -54,7 +54,7 @@ pub struct ConsumerId(u64);
 pub struct Consumer {
     pub name: Bytes,
     pub number: ConsumerId,
-    /// When it last read or claimed entries.
+    /// When the consumer last read or claimed entries, in milliseconds since the Unix epoch.
     pub seen_ms: u64,
 }
 
@@ -71,7 +71,7 @@ pub struct PendingEntry {
     pub id: Id,
     pub owner: ConsumerId,
     pub delivered_ms: u64,
-    /// `XCLAIM` can set it to anything, so it wraps, as in Redis.
+    /// The delivery count. `XCLAIM` can set it to any value, so it wraps on overflow, as in Redis.
     pub deliveries: i64,
 }
 
@@ -87,7 +87,7 @@ impl PendingEntry {
     }
 }
 
-/// Pending entries that lie next to each other, of a group or of one consumer.
+/// A contiguous range of the pending entries of a group or of one consumer.
 pub struct PendingRange {
     owner: Option<ConsumerId>,
     pub ranks: Range<u64>,
@@ -141,7 +141,7 @@ impl Stream<'_> {
         self.trees.remove(GROUPS, &group.name).map(drop)
     }
 
-    /// Where the items of `group` lie in `tree`.
+    /// The ranks of the items of `group` in `tree`.
     fn ranks_of(&self, group: &Group, tree: Tree) -> Result<Range<u64>, RunError> {
         let rank = |number: u64| self.trees.rank(tree, &number.to_be_bytes());
         Ok(rank(group.number)?..rank(group.number.saturating_add(1))?)
@@ -217,7 +217,7 @@ impl Stream<'_> {
         value.map(|value| PendingEntry::decode(id, &value)).transpose()
     }
 
-    /// Adds a pending entry or changes it, also to another consumer.
+    /// Adds or updates a pending entry, which may move it to another consumer.
     pub fn put_pending(&mut self, group: &Group, pending: PendingEntry) -> RunResult {
         let PendingEntry { id, owner, delivered_ms, deliveries } = pending;
         let value = [owner.0.to_be_bytes(), delivered_ms.to_be_bytes(), deliveries.to_be_bytes()];
@@ -231,7 +231,7 @@ impl Stream<'_> {
         self.trees.put(OWNED, &group.owned_key(owner, id), &[]).map(drop)
     }
 
-    /// False if the entry was not pending.
+    /// Removes a pending entry. Returns false if the entry was not pending.
     pub fn remove_pending(&mut self, group: &Group, id: Id) -> Result<bool, RunError> {
         let Some(old) = self.trees.remove(PENDING, &group.key(&id.bytes()))? else {
             return Ok(false);
@@ -261,7 +261,7 @@ impl Stream<'_> {
             Some(owner) => (OWNED, group.owned_key(owner, start), group.owned_key(owner, end)),
             None => (PENDING, group.key(&start.bytes()), group.key(&end.bytes())),
         };
-        // The least key that is greater.
+        // Appending a zero byte gives the next greater key, the exclusive end.
         behind.push(0);
         let (start, end) = (self.trees.rank(tree, &first)?, self.trees.rank(tree, &behind)?);
         Ok(PendingRange { owner, ranks: start..end.max(start) })
@@ -283,7 +283,8 @@ impl Stream<'_> {
         })
     }
 
-    /// The pending entry at a rank that lies in a range of a whole group.
+    /// The pending entry at `rank` of the tree `PENDING`. The rank must come from the range of a
+    /// whole group, not of one consumer.
     pub fn pending_at(&self, rank: u64) -> Result<PendingEntry, RunError> {
         let item = self.trees.at(PENDING, rank)?.ok_or(DAMAGED)?;
         PendingEntry::decode(id_at_end(&item.key)?, &item.value)
@@ -299,7 +300,7 @@ impl Stream<'_> {
     }
 }
 
-/// Moves `group` to the entry `id`, the next one that it had not read.
+/// Advances `group` to its next unread entry `id`, and updates its count of entries read.
 pub fn advance(stream: &Stream<'_>, group: &mut Group, id: Id) {
     match group.entries_read {
         Some(read) if !has_gap_from(stream, id) => group.entries_read = Some(read.wrapping_add(1)),
@@ -309,10 +310,11 @@ pub fn advance(stream: &Stream<'_>, group: &mut Group, id: Id) {
     group.last_id = id;
 }
 
-/// How many entries were added behind the last one that `group` has read.
+/// The group's lag: the number of entries added after the last one that `group` has read. `None` if
+/// unknown.
 ///
-/// The trees could count this exactly. These are the rules of Redis 7.0 instead, which knows the number only while no
-/// deleted entry lies in the way, so that clients get the same numbers and nulls.
+/// The trees could give the exact lag. This follows the rules of Redis 7.0 instead, which knows the
+/// lag only if no deleted entry is in the way, so that clients get the same numbers and nulls.
 pub fn lag(stream: &Stream<'_>, group: &Group) -> Option<i64> {
     let added = stream.metadata.entries_added;
     let counted = group.entries_read.filter(|_| added != 0 && !has_gap_from(stream, group.last_id));

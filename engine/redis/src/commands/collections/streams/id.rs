@@ -1,4 +1,4 @@
-//! The ids of entries, and the ways in which commands write them.
+//! Stream entry ids, and their syntax in commands.
 
 use crate::codec::Replies;
 use crate::error::CommandError;
@@ -46,14 +46,14 @@ impl Id {
         Id::parse_border(text, 0)
     }
 
-    /// The first id of an interval. Behind `(` stands the one before it.
+    /// Parses the first id of an interval. A leading `(` excludes the given id.
     pub fn parse_start(text: &[u8]) -> Result<Id, CommandError> {
         let Some(excluded) = text.strip_prefix(b"(") else { return Id::parse_border(text, 0) };
         let start = Id::parse(excluded)?.next();
         start.ok_or(CommandError::fixed("ERR invalid start ID for the interval"))
     }
 
-    /// The last id of an interval. Behind `(` stands the one after it.
+    /// Parses the last id of an interval. A leading `(` excludes the given id.
     pub fn parse_end(text: &[u8]) -> Result<Id, CommandError> {
         let Some(excluded) = text.strip_prefix(b"(") else {
             return Id::parse_border(text, u64::MAX);
@@ -75,7 +75,7 @@ impl Id {
         Ok(Id::new(ms, sequence.map_or(Ok(missing_sequence), number)?))
     }
 
-    /// Writes it as a reply.
+    /// Writes the id as a reply.
     pub fn write(self, replies: &mut Replies<'_>) {
         replies.bulk(self.to_string().as_bytes());
     }
@@ -90,9 +90,9 @@ impl fmt::Display for Id {
 /// The id that `XADD` asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewId {
-    /// `*`
+    /// `*`: both the time and the sequence number are generated.
     Any,
-    /// `ms-*`
+    /// `ms-*`: only the sequence number is generated.
     At(u64),
     Exactly(Id),
 }

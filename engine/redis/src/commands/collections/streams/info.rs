@@ -26,7 +26,7 @@ const HELP: [&str; 6] = [
     "    Describe a stream; with FULL also its entries, groups and consumers.",
 ];
 
-/// How many entries each list of `FULL` has without a `COUNT`.
+/// The default `COUNT` of `XINFO STREAM FULL`: the most entries in each list.
 const DEFAULT_COUNT: u64 = 10;
 
 pub fn check(arguments: &Arguments) -> Result<(), CommandError> {
@@ -109,7 +109,7 @@ fn write_progress(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group) {
     number_or_null(run, "lag", lag(stream, group));
 }
 
-/// The most entries in each list if the request says `FULL`.
+/// The maximum number of entries in each list of `XINFO STREAM FULL`; `None` without `FULL`.
 fn full_count(run: &Run<'_>) -> Result<Option<u64>, RunError> {
     match run.arguments.len() {
         3 => Ok(None),
@@ -127,7 +127,7 @@ fn describe_stream(run: &mut Run<'_>) -> RunResult {
     let (full_count, length) = (full_count(run)?, stream.length());
     run.replies().map(if full_count.is_some() { 9 } else { 10 });
     number(run, "length", length);
-    // There is no radix tree, but clients expect its figures.
+    // There is no radix tree, but clients expect its statistics.
     number(run, "radix-tree-keys", length.div_ceil(STEP_ENTRIES));
     number(run, "radix-tree-nodes", length.div_ceil(STEP_ENTRIES) + 1);
     id(run, "last-generated-id", stream.metadata.last_id);

@@ -53,7 +53,7 @@ fn syntax(run: &Run<'_>) -> RunError {
     subcommand_syntax("XGROUP", run.arguments.get(1)).into()
 }
 
-/// The options behind the id.
+/// The options after the id in `XGROUP CREATE` and `XGROUP SETID`.
 #[derive(Default)]
 struct Options {
     creates_stream: bool,

@@ -6,9 +6,9 @@
 //! 1970. An id is two numbers: the time and the sequence. A stream gives each group and each
 //! consumer a number that it never uses again, so that pending entries repeat no names.
 //!
-//! The head's own bytes are the last id that was given, the id of the first entry (0-0 without
-//! one), the greatest id that `XDEL` has removed, how many entries were ever added, and the next
-//! number for a group or a consumer.
+//! The metadata in the collection's head holds the last generated id, the id of the first entry
+//! (0-0 if there is none), the greatest id that `XDEL` has removed, how many entries were ever
+//! added, and the next number for a group or a consumer.
 //!
 //! | tree | key | value |
 //! | --- | --- | --- |
@@ -73,23 +73,24 @@ pub const COMMANDS: &[Command] = commands! {
     }
 };
 
-/// The bytes of a stream do not have the stored layout.
+/// The error for a stream whose stored bytes do not have the expected layout.
 pub const DAMAGED: Limit = Limit::DamagedStream;
 
-/// The key is absent, or has no such group. `tail` ends the text.
+/// The `NOGROUP` error for a key that is absent or has no such group. `tail` is appended to the
+/// text.
 pub fn no_key_or_group(key: &[u8], group: &[u8], tail: &str) -> CommandError {
     let (start, between) = (b"NOGROUP No such key '".as_slice(), b"' or consumer group '");
     let parts = [start, printed(key), between, printed(group), b"'", tail.as_bytes()];
     CommandError::request(parts.concat())
 }
 
-/// The stream has no such group.
+/// The `NOGROUP` error for a stream that has no such group.
 pub fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     let start = b"NOGROUP No such consumer group '".as_slice();
     CommandError::request([start, printed(group), b"' for key name '", printed(key), b"'"].concat())
 }
 
-/// The options of a subcommand, whose `name` is as the client wrote it, are wrong.
+/// The error for invalid options of a subcommand. `name` is the subcommand as the client wrote it.
 pub fn subcommand_syntax(container: &str, name: &[u8]) -> CommandError {
     let name = String::from_utf8_lossy(name);
     CommandError::request(format!(
@@ -97,7 +98,7 @@ pub fn subcommand_syntax(container: &str, name: &[u8]) -> CommandError {
     ))
 }
 
-/// `XCLAIM` has no such option.
+/// The error for an unknown option of `XCLAIM`.
 pub fn unknown_claim_option(option: &[u8]) -> CommandError {
     let start = b"ERR Unrecognized XCLAIM option '".as_slice();
     CommandError::request([start, printed(option), b"'"].concat())

@@ -16,7 +16,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-/// An option that marks the later attempts of a request that waits: Redis has other errors for them.
+/// An internal option that marks the attempts of a blocked request after the first. Redis has
+/// different errors for a client that has waited.
 const WAITED: &str = "flotilla.waited";
 
 /// The most entries of a stream that a client gets after it has waited, unless it gave a `COUNT`.
@@ -52,7 +53,7 @@ struct Options {
     timeout: Option<Duration>,
     skips_pending: bool,
     has_waited: bool,
-    /// The indexes of the keys. As many ids follow.
+    /// The argument indexes of the keys. They are followed by the same number of ids.
     keys: Range<usize>,
 }
 
@@ -121,13 +122,13 @@ fn needs_group(is_of_group: bool, option: &str) -> Result<(), CommandError> {
     )))
 }
 
-/// The streams of a request, by the argument that names them: a key may be there twice.
+/// The streams that a request has opened, by name, since a request may name a key twice.
 type Streams<'a> = BTreeMap<Bytes, Stream<'a>>;
 
 /// What a request asks of one stream.
 struct StreamRead {
     name: Bytes,
-    /// It wants entries with greater ids. In a group, [`Id::MAX`] stands for `>`.
+    /// Entries with greater ids are read. In a group, [`Id::MAX`] stands for `>`.
     after: Id,
 }
 
@@ -176,7 +177,8 @@ fn read(run: &mut Run<'_>, is_of_group: bool) -> RunResult {
         return Ok(());
     }
     write_parts(run, &streams, parts)?;
-    // Only now: entries whose reply is too large must not count as delivered.
+    // Save only after the reply is written: if it is too large, the entries must not count as
+    // delivered.
     if is_of_group { streams.into_values().try_for_each(|stream| stream.save(run)) } else { Ok(()) }
 }
 
@@ -215,12 +217,13 @@ fn parse_id(text: &[u8], stream: &Stream<'_>, is_of_group: bool) -> Result<Id, C
     }
 }
 
-/// The ranks of the entries behind `id`, as many as the request takes.
+/// The ranks of the entries after `id`, up to the request's count.
 fn behind(stream: &Stream<'_>, id: Id, options: &Options) -> Result<Range<u64>, RunError> {
     Ok(first(stream.rank_behind(id)?..stream.length(), options.count()))
 }
 
-/// Gives a consumer the entries that are new to its group, or its pending ones behind `after`.
+/// Delivers to a consumer the entries that are new to its group, or its own pending entries with
+/// ids greater than `after`.
 fn deliver(
     run: &mut Run<'_>,
     options: &Options,
@@ -295,7 +298,7 @@ fn write_parts(
     Ok(())
 }
 
-/// Lets the client wait. Its later attempts ask for what follows the ids that `$` means now.
+/// Blocks the client. For later attempts, each `$` is replaced by the id that it means now.
 fn block(run: &mut Run<'_>, options: &Options, stream_reads: &[StreamRead]) {
     let arguments = (!options.has_waited).then(|| {
         let mut all: Vec<Bytes> =

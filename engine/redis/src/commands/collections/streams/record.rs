@@ -52,7 +52,7 @@ pub fn id_at_end(key: &[u8]) -> Result<Id, CommandError> {
     key.last_chunk().map(|bytes| Id(u128::from_be_bytes(*bytes))).ok_or_else(|| DAMAGED.into())
 }
 
-/// The stored form of `count` strings: the fields and values of an entry, in turns.
+/// Encodes the `count` alternating fields and values of an entry for storage.
 pub fn encode_fields<'a>(count: usize, strings: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut out = Vec::with_capacity(128);
     put_length(&mut out, count);
@@ -71,7 +71,7 @@ fn put_length(out: &mut Vec<u8>, mut length: usize) {
     out.push(length as u8);
 }
 
-/// Writes an entry as a reply. One that was deleted has no `fields`.
+/// Writes an entry as a reply. `fields` is `None` for a deleted entry.
 pub fn write_entry(
     id: Id,
     fields: Option<&[u8]>,

@@ -1,4 +1,4 @@
-//! An open stream: the figures in its head, and its entries.
+//! A stream that a command has opened: its metadata and its entries.
 
 use super::DAMAGED;
 use super::id::Id;
@@ -11,16 +11,17 @@ use std::ops::Range;
 
 const ENTRIES: Tree = Tree(0);
 
-/// What a stream keeps beside its trees.
+/// The metadata of a stream, stored in the collection's head.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Metadata {
-    /// New entries get greater ids. Its entry may be gone.
+    /// The last generated id; new entries get greater ones. Its entry may have been deleted.
     pub last_id: Id,
-    /// That of the oldest entry, or 0-0.
+    /// The id of the oldest entry, or 0-0 if there is none.
     pub first_id: Id,
     /// The greatest id that `XDEL` has removed, or 0-0.
     pub max_deleted_id: Id,
-    /// `XSETID` can set it to anything, so it wraps, as in Redis.
+    /// The number of entries ever added. `XSETID` can set it to any value, so it wraps on overflow,
+    /// as in Redis.
     pub entries_added: i64,
     next_number: u64,
 }
@@ -49,11 +50,11 @@ impl Metadata {
 
 /// A stream that a command has opened. Nothing is written without [`Stream::save`].
 pub struct Stream<'a> {
-    /// In its stored form.
+    /// The stream's key in its stored form.
     pub key: Bytes,
     pub trees: Collection<'a>,
     pub metadata: Metadata,
-    /// The figures when it was opened.
+    /// The metadata when the stream was opened, to detect changes.
     stored: Metadata,
 }
 
@@ -91,7 +92,7 @@ impl<'a> Stream<'a> {
         self.trees.len(ENTRIES)
     }
 
-    /// A number for a new group or consumer.
+    /// Allocates the number for a new group or consumer.
     pub fn draw_number(&mut self) -> u64 {
         let number = self.metadata.next_number;
         self.metadata.next_number = number.wrapping_add(1);
@@ -112,7 +113,8 @@ impl<'a> Stream<'a> {
 
     /// The number of entries with smaller ids.
     pub fn rank(&self, id: Id) -> Result<u64, RunError> {
-        // Readers that wait for new entries, and open ends of ranges, need no page.
+        // Answer from the metadata if possible, so that blocked readers and open-ended ranges read
+        // no page.
         if id > self.metadata.last_id {
             Ok(self.length())
         } else if id <= self.metadata.first_id {

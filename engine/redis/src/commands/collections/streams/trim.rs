@@ -5,15 +5,16 @@ use super::stream::Stream;
 use crate::call::{Run, RunError, RunResult};
 use crate::error::CommandError;
 
-/// With `~` Redis removes only whole blocks, which by default have this many entries or bytes.
-/// Steps of the same size let most calls of `XADD` leave the stream's oldest pages alone.
+/// With `~`, Redis removes only whole blocks, which by default have this many entries or bytes.
+/// Trimming in steps of the same size lets most `XADD` commands leave the stream's oldest pages
+/// alone.
 pub const STEP_ENTRIES: u64 = 100;
 const STEP_BYTES: u64 = 4096;
 
-/// The most entries that go with `~` if the request has no `LIMIT`.
+/// The maximum number of entries that approximate trimming (`~`) removes without a `LIMIT`.
 const DEFAULT_LIMIT: u64 = 100 * STEP_ENTRIES;
 
-/// What remains.
+/// Which entries remain after trimming.
 #[derive(Clone, Copy)]
 enum Threshold {
     MaxLength(u64),
@@ -25,13 +26,13 @@ enum Threshold {
 pub struct Trim {
     threshold: Option<Threshold>,
     is_approximate: bool,
-    /// 0 is no limit.
+    /// `LIMIT`: the maximum number of entries to remove; 0 means no limit.
     limit: Option<u64>,
 }
 
 impl Trim {
-    /// Reads the option at `index` and returns the index behind it, or `None` if it is not one of
-    /// these.
+    /// Parses the option at `index` and returns the index after it, or `None` if it is not a
+    /// trimming option.
     pub fn read_option(&mut self, run: &Run<'_>, index: usize) -> Result<Option<usize>, RunError> {
         let following = run.arguments.len() - index - 1;
         if following == 0 {
@@ -73,7 +74,8 @@ impl Trim {
         Ok(())
     }
 
-    /// Trims `stream`, whose newest entry has `entry_bytes`; returns how many entries went.
+    /// Trims `stream`, whose newest entry has `entry_bytes` bytes. Returns the number of entries
+    /// removed.
     pub fn apply(
         &self,
         run: &mut Run<'_>,
@@ -90,7 +92,7 @@ impl Trim {
             if limit > 0 {
                 excess = excess.min(limit);
             }
-            // The last step may be a short one.
+            // Round down to whole steps, unless the stream is emptied.
             if excess < stream.length() {
                 excess -= excess % (STEP_BYTES / entry_bytes.max(1) as u64).clamp(1, STEP_ENTRIES);
             }

@@ -1,7 +1,9 @@
-//! The items of a collection in a backup, which has its head and its pages as they are stored.
+//! Reads the items of a collection from a backup, which contains its head row and its pages in
+//! their stored form.
 //!
-//! The pages follow the head in the order of their numbers, and are needed in that of the trees: so those of a large
-//! collection wait in a temporary file. The layouts of the types are those of `engine/redis/src/commands/collections`.
+//! The pages follow the head in the order of their numbers, but are needed in tree order. So a
+//! large collection's pages are buffered in a temporary file. The layouts of the types are those of
+//! `engine/redis/src/commands/collections`.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
@@ -18,7 +20,7 @@ use super::part::{Item, Part, PartSplitter, id_text};
 /// Pages are kept in memory up to this size.
 const MEMORY_BYTES: usize = 64 << 20;
 
-/// The hash with which the keys of fields and members begin.
+/// The length of the hash with which the stored keys of fields and members begin.
 const HASH_BYTES: usize = 4;
 
 /// The trees of a stream besides that of its entries.
@@ -26,13 +28,13 @@ const GROUPS: Tree = Tree(1);
 const NAMES: Tree = Tree(3);
 const PENDING: Tree = Tree(4);
 
-/// A collection whose rows are arriving.
+/// A collection whose rows are being read from a backup.
 pub struct StoredCollection {
     db: u8,
     key: Bytes,
     head: Row,
     file: RefCell<SpooledTempFile>,
-    /// The number of each page, and its end in the file.
+    /// The number of each page, and its end offset in the file.
     ends: Vec<(u64, u64)>,
 }
 
@@ -50,7 +52,7 @@ impl Source for &StoredCollection {
         Ok(Some(page.into()))
     }
 
-    /// Only changes need a number.
+    /// Never used: only changes to a collection draw a number.
     fn draw(&self, _: &[u8]) -> u128 {
         0
     }
@@ -61,20 +63,20 @@ impl Source for &StoredCollection {
 }
 
 impl StoredCollection {
-    /// The collection with this key in its database.
+    /// Starts the collection `key` of database `db` from its head row.
     pub fn new(db: u8, key: Bytes, head: Row) -> StoredCollection {
         let file = RefCell::new(SpooledTempFile::new(MEMORY_BYTES));
         StoredCollection { db, key, head, file, ends: Vec::new() }
     }
 
-    /// Takes its next page.
+    /// Adds the collection's next page.
     pub fn add(&mut self, page: PageId, value: &[u8]) -> io::Result<()> {
         let start = self.ends.last().map_or(0, |last| last.1);
         self.ends.push((page.page, start + value.len() as u64));
         self.file.get_mut().write_all(value)
     }
 
-    /// Writes its lines, after all pages were added.
+    /// Writes the collection as export lines. Call it after all pages were added.
     pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
         let (kind, expires_at_ms) = (Kind::of(self.head.flags), self.head.expires_at_ms);
         let trees = Collection::open(self, self.key.clone(), kind, &self.head.value)?;
@@ -84,7 +86,8 @@ impl StoredCollection {
         let mut push = |item: Option<Item>| parts.push(item.ok_or_else(|| self.damaged())?);
         let mut items = trees.items(Tree(0), 0..u64::MAX, false);
         if kind == Kind::Hash && trees.encoding() == 0 {
-            // A small hash keeps the order of insertion, by numbers at the beginning of its values.
+            // A small hash keeps its insertion order, by a sequence number at the beginning of each
+            // stored value.
             let mut fields = items.collect::<io::Result<Vec<_>>>()?;
             fields.sort_by(|one, other| one.value.cmp(&other.value));
             fields.iter().try_for_each(|field| push(item_of(kind, field)))?;
@@ -106,7 +109,8 @@ impl StoredCollection {
     }
 }
 
-/// An item of the first tree.
+/// Converts a stored item of a collection's first tree to an export item; `None` if it is
+/// malformed.
 fn item_of(kind: Kind, collection::Item { key, value }: &collection::Item) -> Option<Item> {
     let name = || key.get(HASH_BYTES..).map(<[u8]>::to_vec);
     Some(match kind {
@@ -129,7 +133,7 @@ fn item_of(kind: Kind, collection::Item { key, value }: &collection::Item) -> Op
     })
 }
 
-/// Seven bits at a time, the lowest first.
+/// Decodes a varint length: seven bits per byte, the lowest first.
 fn take_length(input: &mut &[u8]) -> Option<usize> {
     let mut length = 0;
     for shift in (0..32).step_by(7) {
@@ -150,13 +154,14 @@ fn number_at(bytes: &[u8], at: usize) -> Option<Vec<u8>> {
     Some(i64::from_be_bytes(*bytes.get(at..)?.first_chunk()?).to_string().into_bytes())
 }
 
-/// From the head of a stream, which has no bytes of its own until something changes.
+/// Builds a stream's `last` item from the metadata in its head, which is empty until the stream
+/// first changes.
 fn last_in(meta: &[u8]) -> Option<Item> {
     let meta = if meta.is_empty() { &[0; 56] } else { meta };
     Some(vec![b"last".to_vec(), id_at(meta, 0)?, number_at(meta, 48)?, id_at(meta, 32)?])
 }
 
-/// Passes on a group of a stream, its consumers and its pending entries.
+/// Emits the items for a stream's consumer group, its consumers and its pending entries.
 fn push_group(
     trees: &Collection<&StoredCollection>,
     group: &collection::Item,

@@ -1,9 +1,10 @@
-//! Reading collections from a node or a Redis, with commands that both have.
+//! Reads collections from a node or a Redis server, with commands that both support.
 //!
-//! Most collections are small, so the first requests for several keys are sent together. Requests ask for more items, and
-//! for more keys at once, as long as the replies stay small.
+//! Most collections are small, so the first requests for several keys are pipelined. The number of
+//! items per request and of keys per pipeline grows as long as the replies stay small.
 //!
-//! What is absent: one moment. Items that exist all the time are read; only in a list they may shift, which is reported.
+//! What is absent: a point-in-time view. Items that exist throughout are read, except that the
+//! elements of a list may shift, which is reported.
 
 use std::collections::VecDeque;
 
@@ -16,15 +17,16 @@ use crate::client::resp::{Reply, encode};
 use crate::client::target::parts_of;
 use crate::transfer::line::now_ms;
 
-/// Items in the first request for a key, and in any.
+/// The number of items in the first request for a key, and the maximum in any request.
 const ITEMS_FIRST: u64 = 32;
 const ITEMS_MAX: u64 = 1000;
-/// Keys whose first requests are sent together.
+/// Maximum number of keys whose first requests are pipelined.
 const KEYS_MAX: usize = 64;
-/// Requests grow while their replies are smaller, and shrink otherwise.
+/// The target size of a reply: requests grow while their replies are smaller than this, and shrink
+/// otherwise.
 const REPLY_BYTES: usize = 512 << 10;
 
-/// A server with collections.
+/// A node or Redis server from which collections are read.
 pub trait Server {
     /// Sends the commands together and waits for all replies.
     fn call_all(&mut self, commands: &[Vec<u8>]) -> Result<Vec<Reply>, Failure>;
@@ -35,7 +37,7 @@ pub trait Server {
     /// False for a Redis before 7.0, which lacks `PEXPIRETIME`.
     fn has_expire_time(&self) -> bool;
 
-    /// Called with the fields of a hash before they are passed on.
+    /// Called with the fields of a hash before they are emitted.
     fn check_fields(&mut self, _key: &[u8], _items: &[Item]) -> Result<(), Failure> {
         Ok(())
     }
@@ -48,7 +50,7 @@ pub trait Server {
 pub struct Collections {
     db: u8,
     keys: VecDeque<(Vec<u8>, Kind)>,
-    /// For the first keys, the replies with their expiry and their first items.
+    /// Prefetched replies for the first of `keys`, two per key: its expiry and its first items.
     begun: VecDeque<Reply>,
     keys_at_once: usize,
 }
@@ -58,7 +60,8 @@ impl Collections {
         Collections { db, keys: keys.into(), begun: VecDeque::new(), keys_at_once: 1 }
     }
 
-    /// Passes on the parts of the next collection, unless it is gone. False if none was left.
+    /// Reads the next collection and passes its parts to `on_part`, unless its key was deleted.
+    /// Returns false if no collection was left.
     pub fn read_next<E: From<Failure>>(
         &mut self,
         server: &mut dyn Server,
@@ -115,7 +118,8 @@ fn expiry_request(server: &dyn Server, key: &[u8]) -> Vec<u8> {
     encode(&[if server.has_expire_time() { b"PEXPIRETIME" } else { b"PTTL" }, key])
 }
 
-/// `None` if the key is gone.
+/// Converts a reply to `PEXPIRETIME` or `PTTL` to a Unix time in ms. The outer `None` means that
+/// the key is gone, the inner that it does not expire.
 fn expiry_in(server: &dyn Server, reply: Reply) -> Result<Option<Option<u64>>, Failure> {
     let since = if server.has_expire_time() { 0 } else { now_ms() };
     match reply {
@@ -144,7 +148,8 @@ fn strings_in(reply: Reply) -> Item {
     }
 }
 
-/// The values under `names` in a list of names and values, as far as it has them.
+/// Picks the values of `names` from a reply that alternates names and values. Absent names are
+/// skipped.
 fn fields_in(reply: Reply, names: &[&str]) -> Item {
     let Reply::List(list) = reply else { return Vec::new() };
     let (mut list, mut found) = (list.into_iter(), vec![Vec::new(); names.len()]);
@@ -164,7 +169,8 @@ fn tagged(first: &[&[u8]], rest: Item) -> Item {
 /// Where the next items of a collection begin.
 enum Position {
     Cursor(Vec<u8>),
-    /// With the element before it, which is read again: if it differs, the list has shifted.
+    /// A list index, and the element before it. That element is read again: if it differs, the list
+    /// has shifted.
     Index(u64, Option<Vec<u8>>),
     Id(u128),
 }
@@ -203,7 +209,7 @@ struct CollectionReader<'a, 'b, E> {
     key: &'a [u8],
     kind: Kind,
     parts: PartSplitter<'b, E>,
-    /// Those after the first.
+    /// The number of requests after the first.
     requests: u64,
 }
 
@@ -239,7 +245,8 @@ impl<E: From<Failure>> CollectionReader<'_, '_, E> {
         complain(format_args!("`{}` {words}", escape_key(self.key)));
     }
 
-    /// Reads on from the reply to the first request. False if the key is gone.
+    /// Reads all items of the collection, starting with `reply` to the first request. Returns false
+    /// if the key is gone.
     fn read_items(&mut self, mut reply: Reply) -> Result<bool, E> {
         let (mut position, mut count) = (Position::first(self.kind), ITEMS_FIRST);
         let mut has_shifted = false;
@@ -249,7 +256,7 @@ impl<E: From<Failure>> CollectionReader<'_, '_, E> {
                 _ => count.div_ceil(2),
             };
             if count > 1 && matches!(&reply, Reply::Error(error) if error.starts_with("ERR ")) {
-                // The reply may have been too large.
+                // The reply may have been too large: retry with fewer items.
                 count = count.div_ceil(8);
             } else {
                 let Some(list) = self.list_in(reply)? else { return Ok(false) };
@@ -267,7 +274,8 @@ impl<E: From<Failure>> CollectionReader<'_, '_, E> {
         Ok(true)
     }
 
-    /// Adds the reply to a request for `count` items at `position`, and returns where more follow.
+    /// Adds the items in the reply to a request for `count` items at `position`. Returns the next
+    /// position, or `None` at the end.
     fn add(
         &mut self,
         list: Vec<Reply>,
@@ -304,7 +312,8 @@ impl<E: From<Failure>> CollectionReader<'_, '_, E> {
         Ok(next)
     }
 
-    /// Reads what a stream has besides its entries. False if it is gone.
+    /// Reads a stream's last id, consumer groups, consumers and pending entries. Returns false if
+    /// the stream is gone.
     fn read_groups(&mut self) -> Result<bool, E> {
         let key = self.key;
         let Some(stream) = self.ask_list(&[b"XINFO", b"STREAM", key])? else { return Ok(false) };
@@ -346,7 +355,7 @@ impl<E: From<Failure>> CollectionReader<'_, '_, E> {
     }
 }
 
-/// The next possible id: a Redis before 6.2 has no exclusive bounds.
+/// The next possible stream id after `id`. Redis before 6.2 has no exclusive bounds.
 fn id_behind(id: Option<&Vec<u8>>) -> Option<u128> {
     parse_id(id?)?.checked_add(1)
 }

@@ -1,7 +1,8 @@
 //! The transaction that adds the absent elements of a part to a hash, set or sorted set, and what its reply means.
 //!
-//! It changes no element that is there, so it can be repeated. Lists and streams are never merged: an element of a list has
-//! no name by which it could be recognized, and a stream takes no entry below its last id.
+//! The transaction changes no existing element, so it is idempotent. Lists and streams are never
+//! merged: a list element has no identity to recognize it by, and a stream accepts no entry below
+//! its last id.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +12,13 @@ use super::part::Part;
 use crate::client::resp::{Reply, encode};
 use crate::transfer::pipeline::Request;
 
-/// What became of a part.
+/// The result of merging one part of a collection.
 #[derive(Debug, PartialEq, Eq)]
 pub enum MergeOutcome {
-    /// So many elements were absent.
+    /// `count` elements were absent, and were added.
     Added {
         count: u64,
-        /// The key was absent too.
+        /// True if the key did not exist either.
         is_new: bool,
     },
     /// The key has another type, and is kept.
@@ -25,7 +26,7 @@ pub enum MergeOutcome {
     Refused(String),
 }
 
-/// True for the kinds whose elements have names.
+/// True for the collection types whose elements have an identity: hashes, sets and sorted sets.
 pub fn is_mergeable(kind: Kind) -> bool {
     matches!(kind, Kind::Hash | Kind::Set | Kind::SortedSet)
 }
@@ -85,7 +86,7 @@ pub fn as_if_merged(replies: Vec<Reply>) -> Vec<Reply> {
     replies.into_iter().map(added).collect()
 }
 
-/// Judges the elements of the reply to `EXEC`; `None` if they are not those of the transaction.
+/// Interprets the elements of the reply to `EXEC`; `None` if they do not match the transaction.
 pub fn judge(kind: Kind, replies: &[Reply]) -> Option<MergeOutcome> {
     let [Reply::Simple(found), added @ ..] = replies else { return None };
     let is_new = found == b"none";

@@ -1,4 +1,4 @@
-//! Hashes, sets, sorted sets, lists and streams on their way out and in, a part at a time.
+//! Export and import of hashes, sets, sorted sets, lists and streams, one part at a time.
 //!
 //! * [`part`]: some items of a collection, and their line in an export.
 //! * [`from_server`], [`from_backup`]: parts from a node or a Redis, and from a backup.

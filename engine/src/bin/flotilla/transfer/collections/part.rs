@@ -10,9 +10,10 @@
 //! | `stream` | one of the arrays of [`StreamItem`] |
 //!
 //! * Bytes that are not UTF-8 are written as `{"base64":"…"}`.
-//! * All lines but the last have `"more":true`, and all but the first their number as `part`. So a collection of which a
-//!   line is missing is never taken for whole.
-//! * The expiry of the last line counts. If that of the first has passed, the collection is left out.
+//! * All lines but the last have `"more":true`, and all but the first have their number as `part`.
+//!   So a collection with a missing line is never mistaken for a complete one.
+//! * The expiry in the last line applies. If the expiry in the first line has passed, the
+//!   collection is skipped.
 
 use std::io::{self, Write};
 
@@ -25,14 +26,15 @@ use serde_json::value::RawValue;
 
 use crate::transfer::fields::{bytes_of, write_start};
 
-/// A part ends at so many items or bytes, unless its only item is larger.
+/// Maximum items and bytes in one part of a collection. A part with a single item may have more
+/// bytes.
 const ITEMS_MAX: usize = 1000;
 const BYTES_MAX: usize = 256 << 10;
 
 /// The strings of an item.
 pub type Item = Vec<Vec<u8>>;
 
-/// The kind of collection that `TYPE` names so.
+/// The collection type for a name that `TYPE` returns.
 pub fn kind_named(name: &[u8]) -> Option<Kind> {
     let kinds = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream];
     kinds.into_iter().find(|kind| kind.name().as_bytes() == name)
@@ -45,7 +47,7 @@ pub struct Part {
     pub key: Vec<u8>,
     pub kind: Kind,
     pub items: Vec<Item>,
-    /// From 0.
+    /// The part's position in its collection, counted from 0.
     pub number: u64,
     pub has_more: bool,
     pub expires_at_ms: Option<u64>,
@@ -135,13 +137,14 @@ pub fn parsed<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// The id of an entry, with its time in the upper half.
+/// Parses the id of a stream entry. The milliseconds go into the upper 64 bits, the sequence number
+/// into the lower.
 pub fn parse_id(text: &[u8]) -> Option<u128> {
     let (ms, sequence) = std::str::from_utf8(text).ok()?.split_once('-')?;
     Some(u128::from(ms.parse::<u64>().ok()?) << 64 | u128::from(sequence.parse::<u64>().ok()?))
 }
 
-/// The text of such an id.
+/// Formats the id of a stream entry as `ms-sequence`.
 pub fn id_text(id: u128) -> Vec<u8> {
     format!("{}-{}", id >> 64, id as u64).into_bytes()
 }
@@ -161,7 +164,7 @@ pub enum StreamItem<'a> {
 }
 
 impl StreamItem<'_> {
-    /// `None` unless the strings have one of the forms.
+    /// Parses a stream item; `None` if the strings match none of its forms.
     pub fn of(item: &[Vec<u8>]) -> Option<StreamItem<'_>> {
         let (tag, rest) = item.split_first()?;
         let is_id = |text: &[u8]| parse_id(text).is_some();
@@ -224,7 +227,7 @@ impl<'a, E> PartSplitter<'a, E> {
         Ok(())
     }
 
-    /// Passes on the last part, if there are any items.
+    /// Emits the last part, if the collection has any items.
     pub fn end(self, expires_at_ms: Option<u64>) -> Result<(), E> {
         match self.part.items.is_empty() {
             true => Ok(()),
@@ -232,7 +235,8 @@ impl<'a, E> PartSplitter<'a, E> {
         }
     }
 
-    /// The key was removed while it was read. Parts that were passed on end with an expiry that has passed.
+    /// Ends a collection whose key was removed while it was read. If parts were already emitted,
+    /// emits a last part with an expiry in the past, so that an import deletes them.
     pub fn withdraw(self) -> Result<(), E> {
         if self.part.number == 0 { Ok(()) } else { self.end(Some(1)) }
     }
@@ -246,7 +250,8 @@ pub struct PartSequence {
 }
 
 impl PartSequence {
-    /// Takes the next line, which has `part` or a string; without a part also the end of the file.
+    /// Checks the next line of an export. `part` is `None` for a line with a string, and for the
+    /// end of the file.
     pub fn check(&mut self, part: Option<&Part>) -> Result<(), String> {
         let place = |part: &Part, number| (part.db, part.key.clone(), part.kind, number);
         let next = part.filter(|it| it.has_more).map(|it| place(it, it.number.saturating_add(1)));

@@ -1,7 +1,9 @@
 //! The transaction that stores a part of a collection, and what its reply means.
 //!
-//! Each can be repeated when its reply is lost. The first part deletes the key before it adds items; a list is cut back to
-//! the parts before; a stream refuses the entries that it has. The lengths of both are checked afterwards.
+//! Each transaction is idempotent, so it can be retried when its reply is lost. The first part
+//! deletes the key before it adds items; a list is trimmed back to the earlier parts; a stream
+//! refuses the entries that it already has. The lengths of lists and streams are checked
+//! afterwards.
 
 use std::hash::{DefaultHasher, Hasher};
 
@@ -11,10 +13,12 @@ use super::part::{Part, StreamItem};
 use crate::client::resp::{Reply, encode};
 use crate::transfer::pipeline::Request;
 
-/// Of a longer key only the beginning is used for [`beside`]: the result must be a valid key too.
+/// [`beside`] uses only this many bytes of a longer key, because its result must be a valid key
+/// too.
 const KEY_BYTES_MAX: usize = 1024;
 
-/// Another key that sorts close to `key`, so that it nearly always lies in the same shard and under the same rights.
+/// Derives a temporary key that sorts close to `key`, so that it nearly always lies in the same
+/// shard and matches the same ACL patterns.
 pub fn beside(key: &[u8], suffix: &str) -> Vec<u8> {
     let Some(start) = key.get(..KEY_BYTES_MAX) else {
         return [key, b"\0", suffix.as_bytes()].concat();
@@ -24,27 +28,29 @@ pub fn beside(key: &[u8], suffix: &str) -> Vec<u8> {
     [start, format!("{:016x}\0{suffix}", hasher.finish()).as_bytes()].concat()
 }
 
-/// What the reply to a command of the transaction must be, besides no error.
+/// The check for the reply to one command of the transaction, in addition to its not being an
+/// error.
 #[derive(Clone, Copy)]
 enum Check {
     Nothing,
-    /// An error with these words means that an earlier attempt has done it.
+    /// An error that contains these words means that an earlier attempt has already executed the
+    /// command.
     Repeatable(&'static str),
     Length(u64),
-    /// Empty if the stream lacks the entry.
+    /// The reply to `XCLAIM`, which is empty if the stream lacks the entry.
     Claimed,
-    /// 0 if the key exists.
+    /// The reply to `RENAMENX`, which is 0 if the key exists.
     Renamed,
 }
 
-/// What became of a part.
+/// The result of storing one part of a collection.
 #[derive(Debug, PartialEq, Eq)]
 pub enum StoreOutcome {
-    /// It is stored, except for so many pending entries that are no longer in the stream.
+    /// The part is stored, except for `unclaimed` pending entries that are no longer in the stream.
     Stored { unclaimed: u64 },
     /// The key exists, and is kept.
     Existing,
-    /// The key is as it was, for this reason.
+    /// The part was refused for this reason, and the key is unchanged.
     Refused(String),
     /// The key has only some of the items, for this reason.
     Incomplete(String),
@@ -53,11 +59,11 @@ pub enum StoreOutcome {
 /// The checks for the reply to the transaction of a part.
 pub struct ReplyChecks {
     checks: Vec<Check>,
-    /// The elements of a list or the entries of a stream, with those of this part.
+    /// The length of the list or stream after this part is stored.
     pub length: u64,
 }
 
-/// A transaction that is being put together.
+/// A `MULTI` transaction that is being built.
 struct Transaction {
     bytes: Vec<u8>,
     checks: Vec<Check>,
@@ -69,7 +75,8 @@ impl Transaction {
         self.checks.push(check);
     }
 
-    /// Returns the length of a list or stream afterwards.
+    /// Adds the commands that store a part's items. Returns the resulting length of a list or
+    /// stream, which was `before`.
     fn add_items(&mut self, key: &[u8], part: &Part, before: u64) -> u64 {
         let strings = part.items.iter().flatten().map(Vec::as_slice);
         let (name, strings): (&[u8], Vec<&[u8]>) = match part.kind {
@@ -96,7 +103,7 @@ impl Transaction {
     fn add_stream(&mut self, key: &[u8], part: &Part, mut length: u64) -> u64 {
         let mut items = part.items.iter().filter_map(|item| StreamItem::of(item)).peekable();
         if part.number == 0 && !matches!(items.peek(), Some(StreamItem::Entry { .. })) {
-            // Only a group creates a stream without entries.
+            // Only `XGROUP CREATE … MKSTREAM` can create a stream without entries.
             self.add(&[b"XGROUP", b"CREATE", key, b"import", b"0", b"MKSTREAM"], Check::Nothing);
             self.add(&[b"XGROUP", b"DESTROY", key, b"import"], Check::Nothing);
         }
@@ -145,11 +152,12 @@ fn command_for<'a>(key: &'a [u8], item: &StreamItem<'a>) -> (Vec<&'a [u8]>, Chec
 }
 
 impl ReplyChecks {
-    /// The transaction for `part`. `before` is the [length](ReplyChecks::length) of the part before. `if_absent` is for a part
-    /// that is the whole collection.
+    /// Builds the transaction that stores `part`, and its checks. `before` is the
+    /// [length](ReplyChecks::length) after the previous part. `if_absent` keeps an existing key,
+    /// and requires that the part is the whole collection.
     pub fn of(part: &Part, before: u64, if_absent: bool) -> (Request, ReplyChecks) {
         let mut transaction = Transaction { bytes: encode(&[b"MULTI"]), checks: Vec::new() };
-        // A transaction has no conditions, but a rename has.
+        // `MULTI` has no conditions, so write to a temporary key and move it with `RENAMENX`.
         let key = if if_absent { beside(&part.key, "new") } else { part.key.clone() };
         if part.number == 0 {
             transaction.add(&[b"DEL", &key], Check::Nothing);
@@ -167,13 +175,14 @@ impl ReplyChecks {
         (Request { bytes, commands: checks.len() + 2 }, ReplyChecks { checks, length })
     }
 
-    /// Judges the elements of the reply to `EXEC`; `None` if they are not those of the transaction.
+    /// Interprets the elements of the reply to `EXEC`; `None` if they do not match the transaction.
     pub fn judge(&self, replies: &[Reply]) -> Option<StoreOutcome> {
         let (mut unclaimed, mut problem) = (0, None);
         for (check, reply) in self.checks.iter().zip(replies) {
             let found = match (check, reply) {
                 (Check::Renamed, Reply::Integer(0)) => return Some(StoreOutcome::Existing),
-                // Nothing was stored under the other key, or it has just expired. The key itself is as it was.
+                // Nothing was stored under the temporary key, or it has just expired. The real key
+                // is unchanged.
                 (Check::Renamed, Reply::Error(_)) => {
                     return Some(
                         problem.map_or(StoreOutcome::Stored { unclaimed }, StoreOutcome::Refused),

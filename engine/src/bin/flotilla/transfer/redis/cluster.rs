@@ -3,12 +3,13 @@
 //! `ID IP:PORT@BUS,HOSTNAME FLAGS PRIMARY PING PONG EPOCH LINK SLOTS…`: a primary has slots, and the member that replies has
 //! the flag `myself`.
 
-/// The addresses of all primaries with slots. The one that replies is at `own`, by which it was reached.
+/// The addresses of all primaries with slots. The member that sent `list` gets the address `own`,
+/// by which it was reached.
 pub fn primaries(list: &str, own: &str) -> Vec<String> {
     list.lines().filter_map(|line| primary(line, own)).collect()
 }
 
-/// The slots of the member that replies. Those in brackets are being moved.
+/// The slots of the member that sent `list`. Slots in brackets are being migrated.
 pub fn own_slots(list: &str) -> Option<String> {
     let is_own = |line: &&str| line.split(' ').nth(2).is_some_and(|flags| flags.contains("myself"));
     Some(list.lines().find(is_own)?.splitn(9, ' ').nth(8)?.to_owned())

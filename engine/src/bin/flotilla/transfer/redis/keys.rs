@@ -1,7 +1,7 @@
-//! Copying the keys of one database.
+//! Copies the keys of one database of a Redis server.
 //!
-//! A value and its expiry belong together: the expiry is read before and after the value, and both are read again if
-//! it has changed. That needs no right to `MULTI`.
+//! A value must be copied with its own expiry. So the expiry is read before and after the value,
+//! and both are read again if it has changed. That needs no permission for `MULTI`.
 
 use std::time::Instant;
 
@@ -18,16 +18,17 @@ use crate::transfer::writer::{RejectedWrite, Writer};
 
 /// Keys in one call of `SCAN`.
 const PAGE_KEYS: &[u8] = b"500";
-/// Values that the Redis stores for its reply, unless a single one is larger.
+/// Maximum bytes of values requested at once, which Redis must buffer for its replies. A single
+/// value may be larger.
 const VALUES_BYTES: u64 = 4 << 20;
-/// No node stores larger values, whatever its settings.
+/// The largest value that a node can store, whatever its settings.
 const VALUE_BYTES_MAX: u64 = 60 << 20;
-/// How often a key is read that changes meanwhile.
+/// Maximum attempts to read a key whose expiry keeps changing.
 const ATTEMPTS: u32 = 20;
 
 impl Server<'_> {
-    /// Copies the keys of the selected database that have this prefix, and counts those of unknown types.
-    /// `db` is the number of the database for the copies.
+    /// Copies the keys with this prefix from the selected database to database `db`, and counts
+    /// keys of unknown types as lost.
     pub fn copy_database(
         &mut self,
         db: u8,
@@ -52,7 +53,7 @@ impl Server<'_> {
         }
     }
 
-    /// Reads the values in groups that the Redis can store for its replies.
+    /// Copies `keys`, reading the values in groups that are small enough for Redis to buffer.
     fn copy_keys(
         &mut self,
         db: u8,
@@ -69,7 +70,7 @@ impl Server<'_> {
                 [Reply::Simple(kind), Reply::Integer(bytes)] if kind == b"string" => {
                     bytes.unsigned_abs()
                 }
-                // It has vanished.
+                // The key was deleted after the scan.
                 [Reply::Simple(kind), _] if kind == b"none" => continue,
                 [Reply::Simple(kind), _] => {
                     match kind_named(kind) {
@@ -120,7 +121,8 @@ impl Server<'_> {
         Ok(())
     }
 
-    /// Returns the keys whose expiry changed while they were read.
+    /// Copies string keys with their expiry. Returns the keys that must be read again, because
+    /// their expiry changed meanwhile.
     fn copy_unchanged(
         &mut self,
         db: u8,
@@ -134,7 +136,7 @@ impl Server<'_> {
         });
         let begun = Instant::now();
         let mut replies = self.call_all(&commands.collect::<Vec<_>>())?.into_iter();
-        // The time left gets shorter by itself.
+        // With `PTTL`, the two readings may differ by the time that has passed between them.
         let passed_ms = match self.has_expire_time {
             true => 0,
             false => begun.elapsed().as_millis() as u64 + 1,
@@ -148,7 +150,7 @@ impl Server<'_> {
                     Some(Reply::Bulk(Some(value))),
                     Some(Reply::Integer(after)),
                 ] => (value, before, after),
-                // It has vanished.
+                // The key was deleted after the scan.
                 [_, Some(Reply::Bulk(None)), _] => continue,
                 [_, Some(Reply::Error(error)), _] if error.starts_with("WRONGTYPE") => {
                     writer.lose("of a changed type", 1);

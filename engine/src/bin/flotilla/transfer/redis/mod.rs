@@ -1,14 +1,15 @@
-//! The keys of a Redis: strings and collections with their expiry, in the databases where they were.
+//! Copies the keys of a Redis server or cluster: strings and collections with their expiry, each
+//! into its original database.
 //!
-//! * [`server`]: a connection to one Redis, and what it lacks when it refuses something.
+//! * [`server`]: a connection to one Redis, with advice for its error replies.
 //! * [`cluster`]: the members of a Redis cluster.
 //! * [`keys`]: the keys of one database.
-//! * [`omissions`]: what else a copy lacks.
+//! * [`omissions`]: what a copy lacks besides keys.
 //!
-//! All members are found and asked for their databases before the first key is stored. `SCAN` returns every key that
-//! exists all the time, some of them twice.
+//! All members and their databases are found before the first key is stored. `SCAN` returns every
+//! key that exists throughout, some of them twice.
 //!
-//! What is absent: TLS, and the types of modules, which are counted.
+//! What is absent: TLS, and the types of Redis modules. Keys of such types are only counted.
 
 mod cluster;
 mod keys;
@@ -26,21 +27,22 @@ use super::writer::{WriteOptions, Writer};
 use crate::client::target::Target;
 use crate::client::target::check_db;
 
-/// The port of a Redis.
+/// The default port of Redis.
 const REDIS_PORT: u16 = 6379;
 
 /// The Redis to copy from.
 #[derive(Debug, Args)]
 pub struct RedisArgs {
-    /// Copy the keys of this Redis instead of a file; of a Redis cluster, name any member.
+    /// Copy the keys of this Redis server instead of reading a file. For a Redis cluster, name any
+    /// member.
     #[arg(long, value_name = "HOST:PORT", value_parser = redis_address)]
     redis: Option<String>,
 
-    /// User of the Redis.
+    /// The user to log in to the Redis server as.
     #[arg(long, value_name = "NAME", requires = "redis")]
     redis_user: Option<String>,
 
-    /// File with the password of the Redis; without it, the variable REDISCLI_AUTH.
+    /// File with the password of the Redis server; default: the variable REDISCLI_AUTH.
     #[arg(long, value_name = "FILE", requires = "redis")]
     redis_password_file: Option<PathBuf>,
 
@@ -48,7 +50,7 @@ pub struct RedisArgs {
     #[arg(long, value_name = "N", requires = "redis")]
     redis_db: Option<u32>,
 
-    /// Copy only what this member of a Redis cluster has, instead of the keys of all.
+    /// Copy only the keys of this member of a Redis cluster, instead of all members.
     #[arg(long, requires = "redis")]
     redis_only: bool,
 }
@@ -68,20 +70,20 @@ impl RedisArgs {
 pub struct Redis<'a> {
     args: &'a RedisArgs,
     members: Vec<Member>,
-    /// Why these may not be all members and databases.
+    /// Reasons why some members or databases may not have been found.
     doubts: Vec<String>,
 }
 
-/// A Redis that has keys.
+/// A Redis server to copy from: a standalone server, or a member of a Redis cluster.
 struct Member {
     target: Target,
     databases: Vec<u32>,
-    /// Its slots before the first key was read, if it is a primary of a Redis cluster.
+    /// The member's slots before the first key was read, if it is a primary of a Redis cluster.
     slots: Option<String>,
 }
 
 impl<'a> Redis<'a> {
-    /// Finds everything that is to be copied to `node`, and checks that it can be.
+    /// Finds all members and databases to copy to `node`, and checks that they can be copied.
     pub fn find(
         args: &'a RedisArgs,
         node: &Target,
@@ -129,14 +131,16 @@ impl<'a> Redis<'a> {
         for (at, Member { target, databases, .. }) in self.members.iter().enumerate() {
             let mut server = Server::connect(target, self.args)?;
             server.check_link()?;
-            // All members have the same. Who asks for some keys expects no more.
+            // All members have the same functions and indexes, so check only the first. Skip the
+            // check if the user asked for a subset of the keys.
             if at == 0 && prefix.is_empty() && self.args.redis_db.is_none() {
                 server.check_beside_keys()?;
             }
             for db in databases {
                 server.select(*db)?;
                 server.count_expiring_hashes(*db)?;
-                // Others have been refused, or all keys go into one that exists.
+                // Numbers beyond Flotilla's databases were refused earlier, unless `--db` puts all
+                // keys into one database.
                 let number = u8::try_from(*db).unwrap_or(0);
                 server.copy_database(number, prefix, writer)?;
             }
@@ -147,7 +151,8 @@ impl<'a> Redis<'a> {
         self.check_slots(writer)
     }
 
-    /// A key that has moved to a member which was read already is in no scan.
+    /// Reports members whose slots have changed during the copy. A key that migrated to an already
+    /// scanned member appears in no scan.
     fn check_slots(&self, writer: &mut Writer<'_>) -> Result<(), Failure> {
         for Member { target, slots, .. } in &self.members {
             let Some(before) = slots else { continue };

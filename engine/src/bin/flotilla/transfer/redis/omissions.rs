@@ -1,6 +1,7 @@
-//! Finds what a Redis has that its copy will lack, although all keys are there.
+//! Finds what the copy of a Redis lacks even if it has all keys, such as functions, search indexes
+//! and expiries of hash fields.
 //!
-//! What is absent: keys that are left out, which are counted where they are read.
+//! What is absent: skipped keys, which are counted where they are read.
 
 use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
@@ -11,7 +12,7 @@ use crate::transfer::collections::part::Item;
 use crate::transfer::writer::Writer;
 
 impl Omissions {
-    /// Passes them on to the totals of the import.
+    /// Adds the omissions to the totals of the import.
     pub fn report(self, writer: &mut Writer<'_>) {
         self.reasons.into_iter().for_each(|reason| writer.note_omission(reason));
         writer.lose("changed meanwhile (named above)", self.changed);
@@ -19,13 +20,13 @@ impl Omissions {
     }
 }
 
-/// The number behind `name` in the text of `INFO`.
+/// The number after `name` in the text of `INFO`.
 fn number_behind(text: &str, name: &str) -> Option<u64> {
     text.split_once(name)?.1.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
 }
 
 impl Server<'_> {
-    /// Looks for what belongs to no key.
+    /// Notes the functions and search indexes of the Redis, which are not keys and are not copied.
     pub fn check_beside_keys(&mut self) -> Result<(), Failure> {
         let memory = info(&mut self.connection, b"memory")?.unwrap_or_default();
         if let Some(count @ 1..) = number_behind(&memory, "number_of_functions:") {
@@ -38,7 +39,8 @@ impl Server<'_> {
         Ok(())
     }
 
-    /// Notes a replica that may have old keys, or none yet.
+    /// Notes an omission if the Redis is a replica that has lost its primary, and so may have stale
+    /// keys or none yet.
     pub fn check_link(&mut self) -> Result<(), Failure> {
         let facts = info(&mut self.connection, b"replication")?.unwrap_or_default();
         if facts.contains("master_link_status:down") {
@@ -47,17 +49,18 @@ impl Server<'_> {
         Ok(())
     }
 
-    /// Asks whether this database has hashes with fields that expire. If it has none, no hash is asked.
+    /// Reads from `INFO` how many hashes of this database have expiring fields. If there are none,
+    /// no hash needs to be checked.
     pub fn count_expiring_hashes(&mut self, db: u32) -> Result<(), Failure> {
         let facts = info(&mut self.connection, b"keyspace")?.unwrap_or_default();
         let line = facts.lines().find(|line| line.starts_with(&format!("db{db}:")));
-        // As Redis and Valkey call them.
+        // The counter's names in Redis and in Valkey.
         let names = ["subexpiry=", "keys_with_volatile_items="];
         self.omissions.expiring_hashes = names.iter().find_map(|name| number_behind(line?, name));
         Ok(())
     }
 
-    /// Names the hash if one of these fields expires.
+    /// Warns about the hash `key` if one of these fields expires, and counts such fields.
     pub(super) fn check_expiries(&mut self, key: &[u8], items: &[Item]) -> Result<(), Failure> {
         if items.is_empty() || self.omissions.expiring_hashes == Some(0) {
             return Ok(());

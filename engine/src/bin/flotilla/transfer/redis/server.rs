@@ -1,4 +1,4 @@
-//! A connection to one Redis: login, databases, and advice where it refuses something.
+//! A connection to one Redis server: login, databases, and advice for its error replies.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -15,45 +15,48 @@ use super::cluster::{own_slots, primaries};
 use crate::client::resp::Reply;
 use crate::client::target::{Connection, Target};
 
-/// Contains the password; the same variable as for `redis-cli`.
+/// The environment variable with the password, the same as for `redis-cli`.
 const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
-/// How long a Redis may stand still while it loads its data, and how often to look.
+/// How long a Redis may make no progress while it loads its data, and the interval between polls.
 const LOADING_PATIENCE: Duration = Duration::from_secs(60);
 const LOADING_PAUSE: Duration = Duration::from_millis(200);
-/// So many databases are tried if the Redis does not tell which have keys.
+/// How many databases are probed with `SELECT` if the Redis does not report which have keys.
 const DATABASES_TRIED: u32 = 1 << 16;
 
 /// A connection to a Redis, logged in.
 pub struct Server<'a> {
     pub(super) connection: Connection<'a>,
-    /// Redis before 7.0 lacks `PEXPIRETIME`.
+    /// False for Redis before 7.0, which lacks `PEXPIRETIME`.
     pub(super) has_expire_time: bool,
     selected: u32,
     pub(super) omissions: Omissions,
 }
 
-/// What was found at one Redis, and is not reported yet.
+/// What the copy of one Redis server lacks, and has not been reported yet.
 #[derive(Default)]
 pub struct Omissions {
-    /// Each is a sentence.
+    /// The omissions, a sentence each.
     pub reasons: Vec<String>,
-    /// Collections that changed while they were read. They are named already.
+    /// The number of collections that changed while they were read. A warning has already named
+    /// each.
     pub changed: u64,
     /// Fields of hashes that were copied without their expiry.
     pub expiring_fields: u64,
-    /// The last hash that was named for these.
+    /// The last hash whose expiring fields were warned about, to avoid repeating the warning.
     pub named: Option<Vec<u8>>,
-    /// The hashes of the selected database with fields that expire; `None` if the Redis does not count them.
+    /// The number of hashes with expiring fields in the selected database; `None` if the Redis does
+    /// not count them.
     pub expiring_hashes: Option<u64>,
 }
 
-/// True if the server is a node of this program.
+/// True if the server is a Flotilla node.
 pub fn is_flotilla(connection: &mut Connection<'_>) -> Result<bool, Failure> {
     let info = info(connection, b"server")?;
     Ok(info.is_some_and(|info| info.contains("flotilla_version:")))
 }
 
-/// Facts about the server; `None` if it tells them only after a login, or not to this user.
+/// The text of one section of `INFO`; `None` if the server requires a login first, or denies it to
+/// this user.
 pub fn info(connection: &mut Connection<'_>, section: &[u8]) -> Result<Option<String>, Failure> {
     Ok(match connection.ask(&[b"INFO", section])? {
         Reply::Bulk(Some(text)) => Some(String::from_utf8_lossy(&text).into_owned()),
@@ -64,7 +67,7 @@ pub fn info(connection: &mut Connection<'_>, section: &[u8]) -> Result<Option<St
     })
 }
 
-/// True if the facts about a server name this mode. Valkey has another word for it than Redis.
+/// True if the text of `INFO` reports this mode. Redis and Valkey name the field differently.
 fn has_mode(facts: &str, mode: &str) -> bool {
     let mut fields = facts.lines().filter_map(|line| line.split_once(':'));
     fields.any(|(name, value)| matches!(name, "redis_mode" | "server_mode") && value == mode)
@@ -119,14 +122,16 @@ impl<'a> Server<'a> {
         }
         await_loaded(&mut connection)?;
         if args.redis_only {
-            // Else a replica in a cluster refuses reads. Others refuse this.
+            // Without `READONLY`, a replica in a Redis cluster refuses reads. A standalone server
+            // refuses the command, which is ignored.
             connection.ask(&[b"READONLY"])?;
         }
         let has_expire_time = match connection.ask(&[b"PEXPIRETIME", b"flotilla"])? {
             Reply::Error(error) if error.starts_with("NOAUTH") || error.starts_with("LOADING") => {
                 return Err(refused(target, &error));
             }
-            // Another member of the cluster has this key.
+            // `MOVED` shows that the command exists, and that another member of the cluster has
+            // this key.
             Reply::Error(error) => error.starts_with("MOVED"),
             _ => true,
         };
@@ -138,12 +143,12 @@ impl<'a> Server<'a> {
         refused(self.connection.target, error)
     }
 
-    /// Notes a sentence that begins with the address of this Redis.
+    /// Records an omission: the address of this Redis, followed by `words`.
     pub(super) fn omit(&mut self, words: &str) {
         self.omissions.reasons.push(format!("{} {words}", self.connection.target.addr));
     }
 
-    /// Uses this database for what follows.
+    /// Selects the database for the following commands.
     pub fn select(&mut self, db: u32) -> Result<(), Failure> {
         if db != self.selected {
             if let Reply::Error(error) = self.ask_select(db)? {
@@ -158,7 +163,8 @@ impl<'a> Server<'a> {
         self.connection.ask(&[b"SELECT", db.to_string().as_bytes()])
     }
 
-    /// The databases that have keys, and database 0; or only the one that is wanted, if there is such a one.
+    /// The databases to copy: only `wanted` if it is given, otherwise database 0 and all that have
+    /// keys.
     pub fn databases(&mut self, wanted: Option<u32>) -> Result<Vec<u32>, Failure> {
         if let Some(db) = wanted {
             return self.select(db).map(|()| vec![db]);
@@ -171,7 +177,7 @@ impl<'a> Server<'a> {
             found.extend(text.lines().filter_map(number));
             return Ok(found.into_iter().collect());
         }
-        // This user may not ask which have keys.
+        // This user may not run `INFO keyspace`, so probe the databases with `SELECT`.
         for db in 1..DATABASES_TRIED {
             match self.ask_select(db)? {
                 Reply::Error(error)
@@ -183,7 +189,7 @@ impl<'a> Server<'a> {
                 Reply::Error(_) => break,
                 _ => self.selected = db,
             }
-            // Those that a node does not have matter only if they have keys.
+            // Databases that Flotilla does not have matter only if they have keys.
             if db < u32::from(DATABASES) || self.connection.ask(&[b"DBSIZE"])? != Reply::Integer(0)
             {
                 found.insert(db);
@@ -192,13 +198,13 @@ impl<'a> Server<'a> {
         Ok(found.into_iter().collect())
     }
 
-    /// Its own address; in a Redis cluster those of all primaries.
+    /// The addresses to copy from: this server's own, or in a Redis cluster those of all primaries.
     pub fn members(&mut self) -> Result<Vec<String>, Failure> {
         let addr = self.connection.target.addr.clone();
         let error = match self.connection.ask(&[b"CLUSTER", b"NODES"])? {
             Reply::Bulk(Some(list)) => {
                 let found = primaries(&String::from_utf8_lossy(&list), &addr);
-                // Without slots there are no keys, which the member itself shows.
+                // A cluster without slots has no keys. Reading the member itself shows that.
                 return Ok(if found.is_empty() { vec![addr] } else { found });
             }
             Reply::Error(error) if !error.contains("cluster support disabled") => error,
@@ -220,12 +226,12 @@ impl<'a> Server<'a> {
         Ok(vec![addr])
     }
 
-    /// Whether it is a member of a Redis cluster; `None` if it does not show that.
+    /// Whether the server is a member of a Redis cluster; `None` if that cannot be determined.
     fn is_member(&mut self) -> Result<Option<bool>, Failure> {
         if let Some(facts) = info(&mut self.connection, b"server")? {
             return Ok(Some(has_mode(&facts, "cluster")));
         }
-        // These keys have different slots.
+        // These keys have different slots, so a cluster refuses the command.
         Ok(match self.connection.ask(&[b"EXISTS", b"a", b"b"])? {
             Reply::Error(error) => ["CROSSSLOT", "CLUSTERDOWN", "MOVED"]
                 .iter()
@@ -235,7 +241,7 @@ impl<'a> Server<'a> {
         })
     }
 
-    /// Its [slots](own_slots), if it is a primary of a Redis cluster.
+    /// The server's [slots](own_slots), if it is a primary of a Redis cluster.
     pub fn slots(&mut self) -> Result<Option<String>, Failure> {
         Ok(match self.connection.ask(&[b"CLUSTER", b"NODES"])? {
             Reply::Bulk(Some(list)) => own_slots(&String::from_utf8_lossy(&list)),
@@ -259,7 +265,7 @@ fn log_in(connection: &mut Connection<'_>, args: &RedisArgs) -> Result<(), Failu
     if args.redis_user.is_none()
         && ["no password is set", "without any password"].iter().any(|text| error.contains(text))
     {
-        // It needs none.
+        // The server requires no password.
         return Ok(());
     }
     if password.is_none() {
@@ -283,7 +289,7 @@ fn password(args: &RedisArgs) -> Result<Option<Vec<u8>>, Failure> {
     Ok(Some(text.trim_end_matches(['\r', '\n']).as_bytes().to_vec()))
 }
 
-/// Waits while the Redis loads its data, for as long as it gets on.
+/// Waits while the Redis loads its data, as long as it makes progress.
 fn await_loaded(connection: &mut Connection<'_>) -> Result<(), Failure> {
     let (mut last, mut since) = (None, Instant::now());
     loop {

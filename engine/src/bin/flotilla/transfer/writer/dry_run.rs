@@ -1,4 +1,5 @@
-//! `import --dry-run`: what would become of a batch. It only reads, and only if existing keys are to be kept.
+//! `import --dry-run`: predicts the outcome of a batch. It never writes, and reads only if existing
+//! keys are to be kept.
 
 use std::hash::BuildHasher;
 

@@ -1,7 +1,8 @@
-//! `import --merge`: adds absent elements to the collections that exist, and names those that cannot take any.
+//! `import --merge`: adds absent elements to existing collections, and reports the collections that
+//! cannot be merged.
 //!
-//! A collection that exists keeps its expiry. One of several parts never replaces its key, not even after an interrupted
-//! import: clients may have added to it.
+//! An existing collection keeps its expiry. A collection of several parts never replaces its key,
+//! not even after an interrupted import, because clients may have added to it.
 
 use flotilla::server::process::Failure;
 
@@ -11,9 +12,9 @@ use crate::transfer::collections::merge::{self, MergeOutcome, is_mergeable};
 use crate::transfer::collections::part::Part;
 use crate::transfer::collections::store::beside;
 
-/// A collection of which some parts are merged.
+/// The state of a merge between the parts of one collection.
 pub(super) struct PartialMerge {
-    /// This import has created its key, or one that was interrupted.
+    /// True if the key was created by this import, or by an earlier one that was interrupted.
     is_new: bool,
     added: u64,
 }
@@ -41,7 +42,7 @@ impl Batch<'_> {
 }
 
 impl Writer<'_> {
-    /// Merges collections of one part, whose keys were found to exist.
+    /// Merges single-part collections whose keys were found to exist.
     pub(super) fn merge_whole(
         &mut self,
         db: u8,
@@ -67,7 +68,7 @@ impl Writer<'_> {
         Ok(refused)
     }
 
-    /// Merges the next one of several parts.
+    /// Merges the next part of a collection that has several.
     pub(super) fn merge_part(
         &mut self,
         number: u64,
@@ -106,7 +107,7 @@ impl Writer<'_> {
         Ok(refused)
     }
 
-    /// Counts a collection after its `last` part. A new one gets its expiry.
+    /// Counts a merged collection after its `last` part, and sets its expiry if its key is new.
     fn end_merge(&mut self, last: &Part, merging: &PartialMerge) -> Result<(), Failure> {
         if merging.is_new {
             if let Some(time) = last.expires_at_ms.map(|time| time.to_string()) {
@@ -122,7 +123,8 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Counts a collection that is left out because its key exists. A merge names it, since its elements may be missing.
+    /// Counts a collection that is skipped because its key exists. With `--merge` it is also
+    /// reported, since its elements may be missing.
     pub(super) fn keep_existing(&mut self, part: &Part) {
         if !self.options.merges {
             return self.leave_out("existing", 1);

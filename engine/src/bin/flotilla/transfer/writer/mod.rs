@@ -1,7 +1,8 @@
 //! Stores rows in batches, and counts what happened to them.
 //!
-//! A collection of one part is a row like others. The parts of a larger one are stored one after the other, and meanwhile
-//! a key beside it marks it as incomplete: so `--if-absent` does not keep what an interrupted import has left.
+//! A single-part collection is stored like any other row. The parts of a larger one are stored in
+//! order, and meanwhile a marker key beside it shows that it is incomplete. So `--if-absent` does
+//! not keep what an interrupted import has left.
 
 mod dry_run;
 mod merge;
@@ -24,9 +25,9 @@ use super::{keys, progress};
 use crate::client::resp::{Reply, encode};
 use crate::client::target::Target;
 
-/// Size of the writes that are sent together, unless a single one is larger.
+/// The size at which a batch of writes is sent. A single write may be larger.
 const BATCH_BYTES: usize = 1 << 20;
-/// Beginnings of longer keys are named.
+/// Messages truncate keys to this many bytes.
 const NAME_BYTES: usize = 200;
 
 /// The value of the key that marks a collection as incomplete.
@@ -34,7 +35,7 @@ const INCOMPLETE: &[u8] = b"the key before this one is incomplete: repeat the im
 
 /// A write that can never succeed, because the key or value is too large or the key is empty.
 pub struct RejectedWrite {
-    /// As given to [`Writer::put`].
+    /// The row's number, as given to [`Writer::put`].
     pub number: u64,
     pub key: Vec<u8>,
     pub reason: String,
@@ -43,9 +44,9 @@ pub struct RejectedWrite {
 /// How rows are stored.
 #[derive(Clone, Debug, Default)]
 pub struct WriteOptions {
-    /// The keys are stored with this in front of them.
+    /// The prefix that is added to each stored key.
     pub under: Vec<u8>,
-    /// All keys are stored in this database; `None`: each in its own.
+    /// The database for all keys; `None` keeps each key in its original database.
     pub db: Option<u8>,
     /// Keys that exist keep their values.
     pub if_absent: bool,
@@ -55,20 +56,21 @@ pub struct WriteOptions {
     pub is_dry_run: bool,
 }
 
-/// Rows on their way into a node.
+/// Writes rows to a node in batches.
 pub struct Writer<'a> {
     target: &'a Target,
     options: WriteOptions,
-    /// By the number of their database.
+    /// The unsent batch of each database, by its number.
     batches: BTreeMap<u8, Batch<'a>>,
-    /// How much waits in all batches.
+    /// The number of rows, and their bytes, that wait in all batches.
     rows: usize,
     bytes: usize,
-    /// The [length](ReplyChecks::length) of the collection whose next part follows; `None` if it is left out.
+    /// The [length](ReplyChecks::length) so far of the multi-part collection in progress; `None` if
+    /// that collection is skipped.
     length: Option<u64>,
-    /// The collection whose next part follows, if it is merged.
+    /// The state of the multi-part collection in progress, if it is being merged.
     merging: Option<merge::PartialMerge>,
-    /// The databases of the source from which keys have come.
+    /// The source databases from which keys have come so far.
     sources: BTreeSet<u8>,
     progress: ProgressBar,
     totals: Totals,
@@ -80,32 +82,35 @@ struct Batch<'a> {
     /// `None` in a dry run that need not or cannot ask which keys exist.
     pipeline: Option<Pipeline<'a>>,
     is_dry_run: bool,
-    /// Hashes of the absent keys that a dry run has counted: a later line for the same key would find it.
+    /// Hashes of the absent keys that a dry run has counted as written. A later line for the same
+    /// key would find that it exists.
     predicted: HashSet<u64>,
     commands: Vec<Request>,
     names: Vec<PendingRow>,
     keys: HashSet<Vec<u8>>,
-    /// By their keys: the collections that are merged if they exist.
+    /// The collections of this batch to merge if their keys exist, by key.
     parts: HashMap<Vec<u8>, Part>,
 }
 
 /// The number and key of a row, and the checks if it is a collection.
 type PendingRow = (u64, Vec<u8>, Option<ReplyChecks>);
 
-/// What became of the rows of a batch.
+/// The outcome of storing the rows of a batch.
 #[derive(Default)]
 struct BatchOutcome {
     written: u64,
     existing: u64,
-    /// Collections that exist and are to be merged, with their numbers.
+    /// Collections whose keys exist and that are to be merged, with their row numbers.
     to_merge: Vec<(u64, Part)>,
-    /// Pending entries of streams.
+    /// The number of pending entries of streams that were dropped because the stream no longer has
+    /// the entry.
     unclaimed: u64,
     refused: Vec<RejectedWrite>,
 }
 
 impl Batch<'_> {
-    /// Sends the commands. `if_absent`: they keep the keys that exist.
+    /// Sends the batch's commands, and counts their results. `if_absent` says that the commands
+    /// keep existing keys.
     fn store(&mut self, if_absent: bool) -> Result<BatchOutcome, Failure> {
         let Some(pipeline) = self.pipeline.as_mut().filter(|_| !self.is_dry_run) else {
             return self.predict(if_absent);
@@ -118,7 +123,8 @@ impl Batch<'_> {
         for ((number, key, filling), reply) in names.into_iter().zip(pipeline.request(&commands)?) {
             let filled = match (reply, filling) {
                 (Reply::Simple(_), None) => Some(StoreOutcome::Stored { unclaimed: 0 }),
-                // Also if the reply to the first attempt was lost: then this import stored it.
+                // This reply also follows a retry after a lost reply, although then this import
+                // stored the key.
                 (Reply::Bulk(None), None) => Some(StoreOutcome::Existing),
                 (Reply::List(replies), Some(filling)) => filling.judge(&replies),
                 (Reply::Error(error), _) => match permanent(&error) {
@@ -148,8 +154,8 @@ impl Batch<'_> {
         Ok(stored)
     }
 
-    /// Executes a command at once. True if it replies with a number above 0, which it never does for a key that cannot
-    /// be. A dry run executes only `EXISTS`.
+    /// Executes one command at once. Returns true if the reply is a number above 0, and false for
+    /// an invalid key. A dry run executes only `EXISTS`.
     fn ask(&mut self, words: &[&[u8]]) -> Result<bool, Failure> {
         let is_executed = !self.is_dry_run || words[0] == b"EXISTS";
         let Some(pipeline) = self.pipeline.as_mut().filter(|_| is_executed) else {
@@ -165,7 +171,8 @@ impl Batch<'_> {
 }
 
 impl<'a> Writer<'a> {
-    /// Connects to the node. A dry run does so only to ask which keys exist, and also works without it.
+    /// Connects to the node. A dry run connects only to check which keys exist, and also works if
+    /// the node is unreachable.
     pub fn connect(target: &'a Target, mut options: WriteOptions) -> Result<Writer<'a>, Failure> {
         if options.is_dry_run
             && options.if_absent
@@ -198,7 +205,7 @@ impl<'a> Writer<'a> {
         self.options.is_dry_run
     }
 
-    /// The rows that wait for this database. The first call connects to it.
+    /// The batch of database `db`. The first call for a database opens its connection.
     fn batch(&mut self, db: u8) -> Result<&mut Batch<'a>, Failure> {
         Ok(match self.batches.entry(db) {
             Entry::Occupied(found) => found.into_mut(),
@@ -224,8 +231,8 @@ impl<'a> Writer<'a> {
         db
     }
 
-    /// Stores a row, at the latest with the next [`flush`](Writer::flush). Returns earlier rows that
-    /// were refused; `number` identifies the row there.
+    /// Queues a row, which is stored by the next [`flush`](Writer::flush) at the latest. Returns
+    /// earlier rows that were rejected. `number` identifies this row if it is rejected later.
     pub fn put(&mut self, number: u64, mut row: Row) -> Result<Vec<RejectedWrite>, Failure> {
         row.key.splice(..0, self.options.under.iter().copied());
         if row.expires_at_ms.is_some_and(|time| time <= now_ms()) {
@@ -290,7 +297,8 @@ impl<'a> Writer<'a> {
         Ok(refused)
     }
 
-    /// Sets the `mark` of a collection of several parts. False if its key is to be kept.
+    /// Starts a multi-part collection by setting its marker key `mark`. Returns false if the
+    /// existing key is to be kept.
     fn begin_parts(&mut self, part: &Part, mark: &[u8]) -> Result<bool, Failure> {
         let WriteOptions { if_absent, merges, .. } = self.options;
         let batch = self.batch(part.db)?;
@@ -313,7 +321,8 @@ impl<'a> Writer<'a> {
         request: Request,
         name: PendingRow,
     ) -> Result<Vec<RejectedWrite>, Failure> {
-        // The writes of a batch may be executed in any order.
+        // The writes of a batch may execute in any order, so flush before a second write to the
+        // same key.
         let is_full = self.rows >= COMMANDS_MAX || self.bytes >= BATCH_BYTES;
         let refused = match is_full || self.batch(db)?.keys.contains(&name.1) {
             true => self.flush()?,
@@ -328,7 +337,8 @@ impl<'a> Writer<'a> {
         Ok(refused)
     }
 
-    /// Waits until all rows are stored. Returns those that were refused.
+    /// Sends all batches, and waits until their rows are stored. Returns the rows that were
+    /// rejected.
     pub fn flush(&mut self) -> Result<Vec<RejectedWrite>, Failure> {
         (self.rows, self.bytes) = (0, 0);
         let (mut refused, if_absent) = (Vec::new(), self.options.if_absent);
@@ -353,13 +363,14 @@ impl<'a> Writer<'a> {
         stored.refused
     }
 
-    /// Counts what should have been stored and is not, by a reason or its type.
+    /// Counts `count` items that should have been stored and were not, under the reason or type
+    /// `what`. The import is then incomplete.
     pub fn lose(&mut self, what: &str, count: u64) {
         self.totals.has_lost |= count > 0;
         self.leave_out(what, count);
     }
 
-    /// Reports something else that the copy lacks, or may lack.
+    /// Reports, once, something other than keys that the copy lacks or may lack.
     pub fn note_omission(&mut self, reason: String) {
         if !self.totals.omissions.contains(&reason) {
             self.complain(&reason);
@@ -367,19 +378,19 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Counts keys that are not to be stored, by a reason.
+    /// Counts keys that are skipped, under the reason `what`.
     fn leave_out(&mut self, what: &str, count: u64) {
         if count > 0 {
             *self.totals.left_out.entry(what.to_owned()).or_default() += count;
         }
     }
 
-    /// Writes a line to standard error, above the progress.
+    /// Writes a line to standard error, above the progress bar.
     pub fn complain(&self, line: impl fmt::Display) {
         self.progress.suspend(|| complain(line));
     }
 
-    /// Names and counts rows that were refused.
+    /// Reports and counts rows that were rejected.
     pub fn name_refused(&mut self, refused: &[RejectedWrite]) {
         for RejectedWrite { key, reason, .. } in refused {
             self.name_left_out(key, reason);
@@ -400,7 +411,8 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// The text of an error that concerns the key or value itself.
+/// The text of an error reply that rejects the key or value itself, so that no retry can help;
+/// `None` for other errors.
 fn permanent(error: &str) -> Option<&str> {
     let text = error.strip_prefix("ERR ")?;
     let starts = ["the key is empty", "keys that begin with ", "keys with "];
@@ -409,20 +421,20 @@ fn permanent(error: &str) -> Option<&str> {
     is_permanent.then_some(text)
 }
 
-/// What became of the keys.
+/// The counts of an import: keys written, merged and skipped.
 #[derive(Debug, Default)]
 pub struct Totals {
     is_dry_run: bool,
-    /// By the number of the database.
+    /// The number of keys written, by database.
     written: BTreeMap<u8, u64>,
     /// Collections that existed and were merged, and the elements that were added to them.
     merged_keys: u64,
     merged_elements: u64,
-    /// By reason or type.
+    /// The number of skipped keys, by reason or type.
     left_out: BTreeMap<String, u64>,
-    /// Some of these should have been stored.
+    /// True if some of the skipped keys should have been stored.
     has_lost: bool,
-    /// What else the copy lacks, as sentences.
+    /// What the copy lacks besides keys, a sentence each.
     omissions: Vec<String>,
 }
 

@@ -18,7 +18,7 @@ const SHARDS: u32 = 4;
 
 /// The fault that a server applies to every hundredth write.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Manners {
+enum ServerFault {
     #[default]
     Honest,
     /// Acknowledges the write and drops it.
@@ -36,7 +36,7 @@ enum Manners {
 
 #[derive(Default)]
 struct Store {
-    manners: Manners,
+    server_fault: ServerFault,
     values: HashMap<Vec<u8>, Vec<u8>>,
     writes: u64,
     late: Option<(Vec<u8>, Vec<u8>)>,
@@ -47,9 +47,9 @@ struct Store {
     has_shown_fault: bool,
 }
 
-impl Manners {
+impl ServerFault {
     fn is_faulty(self) -> bool {
-        matches!(self, Manners::Forgets | Manners::LiesAboutRefusal)
+        matches!(self, ServerFault::Forgets | ServerFault::LiesAboutRefusal)
     }
 }
 
@@ -57,20 +57,24 @@ impl Store {
     /// The reply; `None` closes the connection.
     fn set(&mut self, key: Vec<u8>, value: Vec<u8>) -> Option<&'static [u8]> {
         self.writes += 1;
-        let manners = if self.writes.is_multiple_of(100) { self.manners } else { Manners::Honest };
-        if !matches!(manners, Manners::Forgets | Manners::ClosesBefore | Manners::Late) {
+        let server_fault =
+            if self.writes.is_multiple_of(100) { self.server_fault } else { ServerFault::Honest };
+        if !matches!(
+            server_fault,
+            ServerFault::Forgets | ServerFault::ClosesBefore | ServerFault::Late
+        ) {
             self.values.insert(key.clone(), value.clone());
         }
-        if manners.is_faulty() {
+        if server_fault.is_faulty() {
             self.wrong_keys.insert(key.clone());
         } else {
             self.wrong_keys.remove(&key);
         }
-        match manners {
-            Manners::Honest | Manners::Forgets => Some(b"+OK\r\n"),
-            Manners::LiesAboutRefusal => Some(b"-TRYAGAIN without effect\r\n"),
-            Manners::ClosesAfter | Manners::ClosesBefore => None,
-            Manners::Late => {
+        match server_fault {
+            ServerFault::Honest | ServerFault::Forgets => Some(b"+OK\r\n"),
+            ServerFault::LiesAboutRefusal => Some(b"-TRYAGAIN without effect\r\n"),
+            ServerFault::ClosesAfter | ServerFault::ClosesBefore => None,
+            ServerFault::Late => {
                 if let Some((key, value)) = self.late.replace((key, value)) {
                     self.values.insert(key, value);
                 }
@@ -135,17 +139,17 @@ async fn number(stream: &mut BufReader<TcpStream>) -> std::io::Result<usize> {
 
 /// Writes until a thousand writes are acknowledged and a faulty server has returned a wrong value. Then reads all keys,
 /// and counts violations.
-async fn judge(manners: Manners) -> (usize, WriterCounts) {
+async fn judge(server_fault: ServerFault) -> (usize, WriterCounts) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address: SocketAddr = listener.local_addr().unwrap();
-    let store = Arc::new(Mutex::new(Store { manners, ..Store::default() }));
+    let store = Arc::new(Mutex::new(Store { server_fault, ..Store::default() }));
     let server = tokio::spawn(serve(listener, Arc::clone(&store)));
 
     let writers = Writer::spread(WRITERS, SHARDS, 128);
     let writing = RunningWriters::start(writers, &Servers::new(&[address]), SHARDS);
     eventually_async("a thousand writes are acknowledged, and a fault has been read", async || {
         writing.acknowledged().iter().sum::<u64>() >= 1_000
-            && store.lock().unwrap().has_shown_fault == manners.is_faulty()
+            && store.lock().unwrap().has_shown_fault == server_fault.is_faulty()
     })
     .await;
     let mut writers = writing.stop().await.unwrap();
@@ -163,7 +167,7 @@ async fn judge(manners: Manners) -> (usize, WriterCounts) {
 
 #[tokio::test]
 async fn an_honest_server_passes() {
-    let (violations, counts) = judge(Manners::Honest).await;
+    let (violations, counts) = judge(ServerFault::Honest).await;
     assert_eq!(violations, 0);
     assert!(counts.acknowledged >= 1_000 && counts.reads > 0, "{counts:?}");
     assert_eq!((counts.refused, counts.unknown), (0, 0));
@@ -171,8 +175,8 @@ async fn an_honest_server_passes() {
 
 #[tokio::test]
 async fn unknown_outcomes_pass_whatever_became_of_them() {
-    for manners in [Manners::ClosesAfter, Manners::ClosesBefore, Manners::Late] {
-        let (violations, counts) = judge(manners).await;
+    for server_fault in [ServerFault::ClosesAfter, ServerFault::ClosesBefore, ServerFault::Late] {
+        let (violations, counts) = judge(server_fault).await;
         assert_eq!(violations, 0);
         assert!(counts.unknown > 0, "{counts:?}");
     }
@@ -180,12 +184,12 @@ async fn unknown_outcomes_pass_whatever_became_of_them() {
 
 #[tokio::test]
 async fn a_server_that_forgets_is_found() {
-    let (violations, _) = judge(Manners::Forgets).await;
+    let (violations, _) = judge(ServerFault::Forgets).await;
     assert!(violations > 0);
 }
 
 #[tokio::test]
 async fn a_server_that_lies_about_refusals_is_found() {
-    let (violations, counts) = judge(Manners::LiesAboutRefusal).await;
+    let (violations, counts) = judge(ServerFault::LiesAboutRefusal).await;
     assert!(violations > 0 && counts.refused > 0, "{counts:?}");
 }

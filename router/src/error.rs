@@ -137,7 +137,7 @@ impl RouteError {
     }
 
     /// True if the same node may serve the request later.
-    pub(crate) fn may_pass(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         matches!(
             self,
             RouteError::Busy { .. }

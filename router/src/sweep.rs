@@ -18,7 +18,7 @@ const IDLE_SWEEPS: u32 = 10;
 
 /// The interval between sweeps on an idle node. Overdue transactions and handovers that leaders
 /// report may wait this long.
-const DOZE_MAX: Duration = Duration::from_millis(500);
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until the router is dropped.
 pub(crate) async fn run(core: Weak<RouterCore>, interval: Duration) {
@@ -41,7 +41,7 @@ async fn sweep_periodically(core: Weak<RouterCore>, interval: Duration) {
             ticks.tick().await;
         } else {
             // Sweep after the alarm or the timeout, whichever comes first.
-            let _ = tokio::time::timeout(DOZE_MAX, alarm.bell.notified()).await;
+            let _ = tokio::time::timeout(IDLE_INTERVAL, alarm.bell.notified()).await;
             ticks.reset();
         }
         let Some(core) = core.upgrade().filter(|core| !core.closed.load(Ordering::Acquire)) else {
@@ -60,7 +60,7 @@ pub(crate) fn sweep(core: &Arc<RouterCore>) {
     core.budget.tend(now);
     core.forwards.sweep(now);
     core.rpc.sweep(now);
-    core.forwards.lose_overtaken(now, |group| core.known_leader(group));
+    core.forwards.fail_requests_to_deposed_leaders(now, |group| core.known_leader(group));
     resolution::sweep_transactions(core, now);
     driver::sweep_handovers(core, now);
 }

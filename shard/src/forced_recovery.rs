@@ -20,7 +20,7 @@ pub const SKIPPED: u64 = 1 << 32;
 
 /// The key of the internal row that is written to skip versions in a shard with this `range`. No
 /// client uses it. `None` if the key lies outside the range.
-pub(crate) fn skipping_key(range: &KeyRange) -> Option<Bytes> {
+pub(crate) fn version_skip_key(range: &KeyRange) -> Option<Bytes> {
     let key = Bytes::from([&range.start[..], b"\0flotilla:recovered:5b1f0a6e"].concat());
     range.contains(&key).then_some(key)
 }

@@ -23,7 +23,8 @@ const VARIABLES: [(&str, &str); 3] =
     [("$cluster", CLUSTER), ("$instance", ".*"), ("$__rate_interval", "10s")];
 
 /// A valid expression. `TYPOS` lists changes to it that the check must detect.
-const SOUND: &str = r#"sum by (kind) (flotilla_resp_errors_total{kind=~"busy|internal"}) > 0"#;
+const VALID_EXPRESSION: &str =
+    r#"sum by (kind) (flotilla_resp_errors_total{kind=~"busy|internal"}) > 0"#;
 const TYPOS: [(&str, &str); 5] = [
     ("errors_total", "error_total"),
     ("{kind", "{knid"),
@@ -60,9 +61,9 @@ pub(super) async fn check(testbed: &Testbed) -> anyhow::Result<()> {
 async fn find_typos(testbed: &Testbed) -> anyhow::Result<()> {
     let query =
         |expression| Query { place: String::new(), expression, legend: vec!["kind".into()] };
-    has_data(&testbed.prometheus, &query(SOUND.to_owned())).await?;
+    has_data(&testbed.prometheus, &query(VALID_EXPRESSION.to_owned())).await?;
     for (right, wrong) in TYPOS {
-        match has_data(&testbed.prometheus, &query(SOUND.replace(right, wrong))).await {
+        match has_data(&testbed.prometheus, &query(VALID_EXPRESSION.replace(right, wrong))).await {
             Ok(_) => bail!("the planted typo `{wrong}` is not found"),
             Err(error) => testbed.say(&format!("planted `{wrong}`: {error:#}")),
         }

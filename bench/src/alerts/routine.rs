@@ -101,7 +101,7 @@ async fn judge(testbed: &Testbed, clients: &Clients, what: &str) -> anyhow::Resu
     let is_judged = |name: &String| !NOT_JUDGED.contains(&name.as_str());
     loop {
         let rules = testbed.prometheus.rules().await?;
-        let mut fired = ever(testbed, "firing").await?;
+        let mut fired = alerts_ever_in_state(testbed, "firing").await?;
         if clients.has_timed_out() {
             // After a write timeout this alert is correct: the machine stalled for seconds.
             fired.retain(|alert| alert != "FlotillaWritesInDoubt");
@@ -118,13 +118,14 @@ async fn judge(testbed: &Testbed, clients: &Clients, what: &str) -> anyhow::Resu
     if clients.has_timed_out() {
         testbed.say("a write timed out, so FlotillaWritesInDoubt may fire");
     }
-    let pending = ever(testbed, "pending").await?.join(", ").replace("Flotilla", "");
+    let pending =
+        alerts_ever_in_state(testbed, "pending").await?.join(", ").replace("Flotilla", "");
     testbed.say(&format!("silent through {what}; pending at times so far: {pending}"));
     Ok(())
 }
 
 /// The alerts that have been in `state`.
-async fn ever(testbed: &Testbed, state: &str) -> anyhow::Result<Vec<String>> {
+async fn alerts_ever_in_state(testbed: &Testbed, state: &str) -> anyhow::Result<Vec<String>> {
     let query =
         format!("count by (alertname) (count_over_time(ALERTS{{alertstate=\"{state}\"}}[1d]))");
     let series = testbed.prometheus.query(&query).await?;

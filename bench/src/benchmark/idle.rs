@@ -20,7 +20,7 @@ const NODES: u64 = 3;
 const ELECTIONS_MAX: Duration = Duration::from_secs(120);
 
 /// Interval at which the number of leaders is polled.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `idle`.
 #[derive(Clone, Debug, Args)]
@@ -124,7 +124,7 @@ async fn await_leaders(cluster: &Cluster) -> anyhow::Result<()> {
             return Ok(());
         }
         ensure!(Instant::now() < deadline, "only {led} of {shards} shards have a leader");
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -29,7 +29,7 @@ const REFUSAL_PAUSE: Duration = Duration::from_millis(5);
 /// Timeout of reading a counter at the end.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Downtime of a killed node before it is restarted.
-const AWAY: Duration = Duration::from_millis(1500);
+const DOWNTIME: Duration = Duration::from_millis(1500);
 
 /// Arguments of `increments`.
 #[derive(Clone, Debug, Args)]
@@ -165,7 +165,7 @@ async fn inject_faults(args: &IncrementsArgs, cluster: &mut Cluster) -> anyhow::
             if let Some(node) = cluster.leader_of_most().await? {
                 cluster.kill(node);
                 kills += 1;
-                away = Some((node, Instant::now() + AWAY));
+                away = Some((node, Instant::now() + DOWNTIME));
             }
         }
     }

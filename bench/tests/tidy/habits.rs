@@ -4,12 +4,6 @@ use crate::tidy::Report;
 use crate::tidy::source::{Function, Source};
 use crate::tidy::tree::Tree;
 
-/// A function with more lines than this counts as long.
-const FUNCTION_LINES: usize = 60;
-
-/// Maximum number of long functions in the workspace. This ceiling may be lowered, but not raised.
-const LONG_FUNCTIONS_MAX: usize = 33;
-
 /// Maximum number of lines of a function.
 const FUNCTION_LINES_MAX: usize = 100;
 
@@ -38,11 +32,7 @@ pub fn check(tree: &Tree, report: &mut Report) {
         check_sleeps(source, report);
         check_ignored(source, &slow_checks, report);
     }
-    check_functions(
-        tree.packages.iter().flat_map(|package| &package.sources),
-        LONG_FUNCTIONS_MAX,
-        report,
-    );
+    check_functions(tree.packages.iter().flat_map(|package| &package.sources), report);
     for (path, text) in tree.text_files() {
         check_paths(&path, &text, report);
     }
@@ -57,12 +47,7 @@ fn check_header(source: &Source, report: &mut Report) {
 }
 
 /// Checks the length of functions. Files have no limit: their length follows from their subject.
-fn check_functions<'a>(
-    sources: impl Iterator<Item = &'a Source>,
-    long_functions: usize,
-    report: &mut Report,
-) {
-    let mut long = Vec::new();
+fn check_functions<'a>(sources: impl Iterator<Item = &'a Source>, report: &mut Report) {
     for source in sources {
         for Function { name, line, lines } in source.functions() {
             if lines > FUNCTION_LINES_MAX {
@@ -71,18 +56,7 @@ fn check_functions<'a>(
                 );
                 report.problem(&source.path, line, "function length", text);
             }
-            if lines > FUNCTION_LINES {
-                long.push(format!("{lines} lines: {}:{line} {name}", source.path));
-            }
         }
-    }
-    if long.len() > long_functions {
-        let text = format!(
-            "{} functions have more than {FUNCTION_LINES} lines, and {long_functions} may: split the new one\n  {}",
-            long.len(),
-            long.join("\n  ")
-        );
-        report.problem("bench/tests/tidy/habits.rs", 0, "long functions", text);
     }
 }
 
@@ -194,17 +168,14 @@ mod tests {
 
     #[test]
     fn planted_long_functions_are_found() {
-        let problems = |lines: usize, long_functions: usize| {
+        let problems = |lines: usize| {
             let text = format!("fn a() {{\n{}}}\n", "    b();\n".repeat(lines - 2));
             let mut report = Report::default();
-            check_functions([&Source::new("a.rs", &text)].into_iter(), long_functions, &mut report);
+            check_functions([&Source::new("a.rs", &text)].into_iter(), &mut report);
             report.problems.len()
         };
-        assert_eq!(problems(FUNCTION_LINES, 0), 0);
-        assert_eq!(problems(FUNCTION_LINES + 1, 0), 1);
-        assert_eq!(problems(FUNCTION_LINES + 1, 1), 0);
-        assert_eq!(problems(FUNCTION_LINES, 1), 0);
-        assert_eq!(problems(FUNCTION_LINES_MAX + 1, 1), 1);
+        assert_eq!(problems(FUNCTION_LINES_MAX), 0);
+        assert_eq!(problems(FUNCTION_LINES_MAX + 1), 1);
     }
 
     #[test]

@@ -150,7 +150,12 @@ pub fn check(tree: &Tree, report: &mut Report) {
     for prefix in IO_FREE {
         let mut sources = tree.packages.iter().flat_map(|package| &package.sources);
         if !sources.any(|source| source.path.starts_with(prefix)) {
-            report.problem(file!(), 0, "walls", format!("no file is in {prefix}: name its new path"));
+            report.problem(
+                file!(),
+                0,
+                "walls",
+                format!("no file is in {prefix}: name its new path"),
+            );
         }
     }
     check_names(tree, report);

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Timeout for reading the newest node list. After it, the node's own copy is shown.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The nodes of a cluster with their replicas, as one of them sees it. See
 /// [`Engine::nodes`](crate::Engine::nodes).
@@ -115,7 +115,7 @@ impl ClusterNodes {
         changes: &NodeChanges,
         leaders: &BTreeMap<GroupId, NodeId>,
     ) -> ClusterNodes {
-        match changes.change(Instant::now() + LOOK_TIMEOUT, |_, _| Ok(None)).await {
+        match changes.change(Instant::now() + QUERY_TIMEOUT, |_, _| Ok(None)).await {
             Ok(list) => ClusterNodes::of(changes, &list, leaders),
             Err(error) => {
                 let unchangeable = Some(match error {
@@ -165,7 +165,7 @@ impl ClusterNodes {
         order: NodeOrder,
         deadline: Instant,
     ) -> Result<ClusterNodes, Error> {
-        changes.await_rise(deadline).await?;
+        changes.await_first_upgrade(deadline).await?;
         let known = changes.known();
         if let NodeOrder::Replace { node, accept_data_loss: false } = order
             && matches!(order.change(&known, &changes.facts(&known)), Ok(Some(_)))

@@ -69,7 +69,7 @@ impl CallRunner {
     ) -> CallEnd {
         let protocol = request.protocol;
         let scripts = request.has_script().then(|| ScriptRunner::new(&self.scripts));
-        match execution.trial.holds(guards) {
+        match execution.overlay.holds(guards) {
             Ok(true) => {}
             Ok(false) => return CallEnd::Done(reply(protocol, |it| it.null_array())),
             Err(error) => return aborted(error.into(), protocol),
@@ -115,8 +115,9 @@ impl CallRunner {
         debug_assert!(execution.failed.is_none(), "an aborted call has no answer");
         let messages = std::mem::take(&mut execution.messages);
         let answer = CallAnswer { messages, reply: out.freeze() }.encode();
-        let is_read =
-            !execution.may_have_effect && guards.is_empty() && !request.parts.iter().any(may_vary);
+        let is_read = !execution.may_have_effect
+            && guards.is_empty()
+            && !request.parts.iter().any(may_write_on_retry);
         if is_read { CallEnd::Read(answer) } else { CallEnd::Done(answer) }
     }
 }
@@ -130,14 +131,14 @@ impl RunCalls for CallRunner {
         CallRequest::decode(call.body.clone()).is_ok_and(|request| request.has_script())
     }
 
-    fn run(&self, call: &Call, trial: &mut Overlay, deadline: Option<Instant>) -> CallEnd {
+    fn run(&self, call: &Call, overlay: &mut Overlay, deadline: Option<Instant>) -> CallEnd {
         let request = match CallRequest::decode(call.body.clone()) {
             Ok(request) => request,
             Err(error) => return CallEnd::Unread(format!("a script that cannot be read: {error}")),
         };
         let until = deadline.unwrap_or_else(|| Instant::now() + TIME_MAX);
         let mut execution =
-            Execution::new(self.dispatch, &self.options, &self.subscriptions, trial, until);
+            Execution::new(self.dispatch, &self.options, &self.subscriptions, overlay, until);
         let run = AssertUnwindSafe(|| self.run_parts(&request, &call.guards, &mut execution));
         match catch_unwind(run) {
             Ok(CallEnd::TooLong) if deadline.is_none() => {
@@ -204,7 +205,7 @@ fn failed(protocol: Protocol, text: &[u8]) -> CallEnd {
 
 /// True if a part that wrote nothing might write when it is retried. Its reply must then be logged,
 /// so that a retry gets the first reply.
-fn may_vary(part: &CallPart) -> bool {
+fn may_write_on_retry(part: &CallPart) -> bool {
     match part {
         CallPart::Script(script) => !script.is_read_only,
         // An attempt may have discarded its writes.

@@ -33,10 +33,10 @@ const WAIT_MAX: Duration = Duration::from_millis(100);
 const WAIT_FOR_FEW_MAX: Duration = Duration::from_secs(2);
 
 /// After this time, a count pauses between pages.
-const UNHURRIED_AFTER: Duration = Duration::from_millis(50);
+const THROTTLE_AFTER: Duration = Duration::from_millis(50);
 
 /// Ratio of a count's pause to the work before it: 9 limits counting to a tenth of the time.
-const REST: u32 = 9;
+const PAUSE_TO_WORK_RATIO: u32 = 9;
 
 /// The key statistics of each database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl KeyCounter {
     /// True if the caller must start a count.
     fn begin(&self) -> bool {
         let is_due = self.last.lock().is_none_or(|(ended, took, count)| {
-            count.keys() <= FEW_KEYS || ended.elapsed() >= took.saturating_mul(REST)
+            count.keys() <= FEW_KEYS || ended.elapsed() >= took.saturating_mul(PAUSE_TO_WORK_RATIO)
         });
         is_due
             && self.running.send_if_modified(|running| {
@@ -169,8 +169,8 @@ async fn count_rows<B: Backend>(
         }
         counter.running.send_replace(Some(count));
         rest = page.rest;
-        if rest.is_some() && begun.elapsed() > UNHURRIED_AFTER {
-            tokio::time::sleep(page_begun.elapsed() * REST).await;
+        if rest.is_some() && begun.elapsed() > THROTTLE_AFTER {
+            tokio::time::sleep(page_begun.elapsed() * PAUSE_TO_WORK_RATIO).await;
         }
     }
     Ok(count)

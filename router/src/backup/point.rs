@@ -28,10 +28,10 @@ const PIN_TIMEOUT: Duration = Duration::from_millis(400);
 /// longer than this.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// How long to wait for keys that are moving between shards to arrive. `REST_PAUSE` is the polling
+/// How long to wait for keys that are moving between shards to arrive. `HANDOVER_POLL_INTERVAL` is the polling
 /// interval.
-const REST_TIMEOUT: Duration = Duration::from_secs(1);
-const REST_PAUSE: Duration = Duration::from_millis(5);
+const HANDOVER_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Interval of the keep-alive for pinned rows. Without it a shard releases them after a minute.
 const KEEP_INTERVAL: Duration = Duration::from_secs(15);
@@ -206,7 +206,7 @@ impl Router {
         let drained = join_all(self.start_steps(id, shards, &CutStep::Drain { lost }, until)).await;
         match shards.iter().zip(drained).find_map(|(shard, it)| Some((shard, it.err()?))) {
             Some((shard, error)) => {
-                Err(void_by(shard, format!("transactions have not ended: {error}")))
+                Err(failure_of_shard(shard, format!("transactions have not ended: {error}")))
             }
             None => Ok(()),
         }
@@ -257,7 +257,7 @@ impl Router {
         may_lack: bool,
         deadline: Instant,
     ) -> Result<ShardSelection, BackupPointError> {
-        let until = deadline.min(self.core.environment.now() + REST_TIMEOUT);
+        let until = deadline.min(self.core.environment.now() + HANDOVER_WAIT_TIMEOUT);
         loop {
             let chosen = self.choose(is_wanted, false)?;
             if chosen.0.iter().all(|shard| shard.epoch.version == Epoch::FIRST.version) {
@@ -270,7 +270,7 @@ impl Router {
                 return Ok(chosen);
             }
             if self.core.environment.now() >= until
-                || self.core.environment.after(REST_PAUSE).await.is_err()
+                || self.core.environment.after(HANDOVER_POLL_INTERVAL).await.is_err()
             {
                 let moving =
                     BackupPointError::Void("keys are on their way to another shard".to_owned());
@@ -331,11 +331,11 @@ impl Router {
                 Ok(Answer::Cut(CutAnswer::Pinned(pinned))) => {
                     shards.push((descriptor.clone(), pinned));
                 }
-                Ok(_) => void = Some(void_by(descriptor, "changed its leader")),
+                Ok(_) => void = Some(failure_of_shard(descriptor, "changed its leader")),
                 Err(error @ (RouteError::DiskFull | RouteError::Restoring)) => {
                     void = Some(error.into());
                 }
-                Err(error) => void = Some(void_by(descriptor, error)),
+                Err(error) => void = Some(failure_of_shard(descriptor, error)),
             }
         }
         if void.is_none() {
@@ -344,8 +344,8 @@ impl Router {
             for (descriptor, confirmation) in descriptors.iter().zip(confirmations) {
                 match confirmation {
                     Ok(Answer::Cut(CutAnswer::Done)) => {}
-                    Ok(_) => void = Some(void_by(descriptor, "went on too early")),
-                    Err(error) => void = Some(void_by(descriptor, error)),
+                    Ok(_) => void = Some(failure_of_shard(descriptor, "went on too early")),
+                    Err(error) => void = Some(failure_of_shard(descriptor, error)),
                 }
             }
         }
@@ -377,7 +377,7 @@ impl Router {
     }
 }
 
-fn void_by(shard: &Descriptor, reason: impl std::fmt::Display) -> BackupPointError {
+fn failure_of_shard(shard: &Descriptor, reason: impl std::fmt::Display) -> BackupPointError {
     BackupPointError::Void(format!("shard {}: {reason}", shard.group))
 }
 
@@ -409,7 +409,7 @@ impl BackupPoint {
     ///
     /// As [`BackupPoint::chunk`].
     pub async fn record(&self, at: usize) -> Result<Bytes, BackupPointError> {
-        match self.ask_again(at, CutStep::Record).await? {
+        match self.ask_with_retries(at, CutStep::Record).await? {
             CutAnswer::Record(record) => Ok(record),
             _ => Err(self.over(at)),
         }
@@ -429,7 +429,7 @@ impl BackupPoint {
         since: u64,
         bytes_max: u32,
     ) -> Result<PinnedChunk, BackupPointError> {
-        match self.ask_again(at, CutStep::Chunk { after, since, bytes_max }).await? {
+        match self.ask_with_retries(at, CutStep::Chunk { after, since, bytes_max }).await? {
             CutAnswer::Chunk(chunk) => Ok(chunk),
             _ => Err(self.over(at)),
         }
@@ -442,7 +442,7 @@ impl BackupPoint {
 
     /// Sends `step` to the node that pinned the shard, and retries for about twenty seconds at
     /// most.
-    async fn ask_again(&self, at: usize, step: CutStep) -> Result<CutAnswer, RouteError> {
+    async fn ask_with_retries(&self, at: usize, step: CutStep) -> Result<CutAnswer, RouteError> {
         let (descriptor, pinned) = &self.shards[at];
         let mut pause = PAUSE_MIN;
         let mut attempt = 1;

@@ -40,7 +40,7 @@ const ROWS_BYTES: usize = 256 << 10;
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait for a new cluster to reach a format that supports restores.
-const RISE_MAX: Duration = Duration::from_secs(5);
+const UPGRADE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Timeout for rolling back a failed restore.
 const WITHDRAW_MAX: Duration = Duration::from_secs(5);
@@ -127,7 +127,7 @@ impl Router {
         range: &KeyRange,
         deadline: Instant,
     ) -> Result<Begun, RestoreError> {
-        let shards = self.restores_after_rise(deadline).await?;
+        let shards = self.restores_after_upgrade(deadline).await?;
         let found: Vec<&Restoring> = shards.iter().filter_map(|it| it.current.as_ref()).collect();
         if found.iter().any(|other| other.range != *range) {
             return Err(RestoreError::Other);
@@ -325,9 +325,12 @@ impl Router {
 
     /// Like [`Router::restores`], but waits for the shards of a new cluster, which upgrade to the
     /// newest format in their first seconds.
-    async fn restores_after_rise(&self, deadline: Instant) -> Result<Vec<Restores>, RestoreError> {
+    async fn restores_after_upgrade(
+        &self,
+        deadline: Instant,
+    ) -> Result<Vec<Restores>, RestoreError> {
         let environment = &self.core.environment;
-        let until = deadline.min(environment.now() + RISE_MAX);
+        let until = deadline.min(environment.now() + UPGRADE_WAIT_MAX);
         loop {
             match self.restores(deadline).await {
                 Err(RestoreError::OlderFormat)

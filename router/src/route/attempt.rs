@@ -24,7 +24,7 @@ const REQUEST_OVERHEAD_BYTES: u64 = 256;
 /// A request's remaining time divided by this is reserved for serving it, and it waits for
 /// admission only until then. A write proposed at the last moment would end with an unknown
 /// outcome.
-const SERVED_WITHIN_PART: u32 = 5;
+const SERVICE_TIME_DIVISOR: u32 = 5;
 
 /// An attempt that is ready to be sent.
 pub(crate) enum Attempt {
@@ -103,7 +103,7 @@ pub(crate) fn admit(
 ) -> Admission {
     let until = || {
         let left = deadline.saturating_duration_since(core.environment.now());
-        deadline - left / SERVED_WITHIN_PART
+        deadline - left / SERVICE_TIME_DIVISOR
     };
     let admission = core.budget.admit(group, cost_bytes(operation), until);
     if matches!(admission, Admission::Waits(_)) {

@@ -29,7 +29,7 @@ const STRIPES: usize = 16;
 
 /// Time that a node has to reply after another node has become the leader. A deposed leader may still
 /// reply; one that lost its network or power never does, and its connection may take seconds to break.
-const OVERTAKEN_AFTER: Duration = Duration::from_millis(200);
+const DEPOSED_LEADER_GRACE: Duration = Duration::from_millis(200);
 
 /// Forwarded requests without a reply.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ struct Stripe {
     entries: HashMap<u64, Entry>,
     /// Lower bound of all deadlines. Raised by a sweep only.
     earliest: Option<Instant>,
-    /// Lower bound of all send times. Raised by [`ForwardTable::lose_overtaken`] only.
+    /// Lower bound of all send times. Raised by [`ForwardTable::fail_requests_to_deposed_leaders`] only.
     oldest: Option<Instant>,
 }
 
@@ -156,8 +156,12 @@ impl ForwardTable {
 
     /// Fails the requests whose target node was replaced by another known leader since they were
     /// sent.
-    pub(crate) fn lose_overtaken(&self, now: Instant, leader: impl Fn(GroupId) -> Option<NodeId>) {
-        let is_due = |at: Instant| now.saturating_duration_since(at) >= OVERTAKEN_AFTER;
+    pub(crate) fn fail_requests_to_deposed_leaders(
+        &self,
+        now: Instant,
+        leader: impl Fn(GroupId) -> Option<NodeId>,
+    ) {
+        let is_due = |at: Instant| now.saturating_duration_since(at) >= DEPOSED_LEADER_GRACE;
         let is_overtaken = |sent: &ForwardInfo| {
             let leader = leader(sent.group);
             leader.is_some_and(|leader| leader != sent.node) && leader != sent.leader
@@ -296,7 +300,10 @@ mod tests {
         // leader.
         let (mut write, mut read, mut hinted) = (enter(2, true), enter(2, false), enter(3, true));
         let look = |after_ms, leader| {
-            forwards.lose_overtaken(now + Duration::from_millis(after_ms), |_| leader);
+            forwards
+                .fail_requests_to_deposed_leaders(now + Duration::from_millis(after_ms), |_| {
+                    leader
+                });
         };
         for (after_ms, leader) in [(1000, None), (1000, Some(NodeId(2))), (199, Some(NodeId(3)))] {
             look(after_ms, leader);

@@ -87,7 +87,7 @@ use tokio::sync::oneshot;
 
 /// Maximum number of immediate retries after a leader hint or a new descriptor. Then the request
 /// backs off, since nodes may be redirecting it in a circle.
-const FOLLOWS_MAX: u32 = 3;
+const IMMEDIATE_RETRIES_MAX: u32 = 3;
 
 /// The future of an operation's result. Dropping it does not cancel what was sent.
 #[must_use = "later attempts are made, and the answer is given, only when it is awaited"]
@@ -450,7 +450,7 @@ impl Pending {
     /// Retries at once, or after a pause if there were too many retries in a row.
     fn follow(&mut self, cause: Cause) {
         let now = self.core.environment.now();
-        if self.tries.follows >= FOLLOWS_MAX || now >= self.terms.deadline {
+        if self.tries.follows >= IMMEDIATE_RETRIES_MAX || now >= self.terms.deadline {
             return self.pause(cause);
         }
         self.core.metrics.retried(cause);
@@ -707,12 +707,12 @@ impl Pending {
             }
             return;
         }
-        if self.fits_after_rise(&refusal) {
+        if self.fits_after_upgrade(&refusal) {
             return self.pause(Cause::Rising);
         }
         if let Some(error) = RouteError::of_final(&refusal) {
             // A node that refuses now may later return the outcome of the attempt in doubt.
-            match self.in_doubt && error.may_pass() {
+            match self.in_doubt && error.is_transient() {
                 true => self.pause(Cause::Unable),
                 false => self.fail(error),
             }
@@ -857,7 +857,7 @@ impl Pending {
 
     /// True for a write that is too large only for its shard's current format, which is about to be
     /// upgraded.
-    fn fits_after_rise(&self, refusal: &Refusal) -> bool {
+    fn fits_after_upgrade(&self, refusal: &Refusal) -> bool {
         let Refusal::TooLarge { bytes, bytes_max } = *refusal else { return false };
         let cluster = &self.core.cluster;
         self.operation.is_write()

@@ -29,7 +29,7 @@ const GRACE_PART_MIN: f64 = 0.25;
 
 /// The number of connections that a node opens at once. Many groups of this size do not count as a
 /// flood.
-const HONEST_MAX: usize = 3;
+const CONNECTIONS_PER_NODE: usize = 3;
 
 /// Connections outside the largest group get this multiple of the grace period.
 const MINORITY_FACTOR: u32 = 10;
@@ -109,7 +109,7 @@ impl Lobby {
                 // moves at the same rate.
                 let filled = seats.count as f64 / self.0.capacity as f64;
                 let grace = self.0.grace.mul_f64(filled.max(GRACE_PART_MIN));
-                let Some((due, group, id)) = seats.next_to_go(grace) else { return false };
+                let Some((due, group, id)) = seats.next_to_displace(grace) else { return false };
                 if due <= Instant::now()
                     && let Some(occupant) = seats.remove(group, id)
                 {
@@ -151,9 +151,9 @@ impl Seats {
     }
 
     /// The connection whose grace period ends first, and when it ends.
-    fn next_to_go(&self, grace: Duration) -> Option<(Instant, Group, u64)> {
+    fn next_to_displace(&self, grace: Duration) -> Option<(Instant, Group, u64)> {
         let largest = self.groups.values().map(BTreeMap::len).max()?;
-        let is_flood = largest > HONEST_MAX || largest * 4 > self.count;
+        let is_flood = largest > CONNECTIONS_PER_NODE || largest * 4 > self.count;
         let oldest = self.groups.iter().filter_map(|(group, members)| {
             let (id, occupant) = members.first_key_value()?;
             let factor = if is_flood && members.len() == largest { 1 } else { MINORITY_FACTOR };

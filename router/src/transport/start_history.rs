@@ -65,7 +65,7 @@ pub trait OwnStartHistory: Send + Sync {
 
 impl fmt::Debug for dyn OwnStartHistory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Lineage")
+        f.write_str("OwnStartHistory")
     }
 }
 

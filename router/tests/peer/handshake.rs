@@ -259,7 +259,7 @@ async fn older_releases_get_no_messages_that_they_cannot_read() {
     let (listener, _) = listen();
     let one = start(options(1, &[(2, &address)]), listener);
     let [liveness, data, _bulk] = peer.welcome_all().await;
-    all_stand(&one.transport).await;
+    until_all_connected(&one.transport).await;
     assert_eq!(one.transport.reads(NodeId(2)), Some(1));
     let newer = [
         PeerMessage::Question { id: 1, question: "who".into() },

@@ -1,8 +1,8 @@
 //! Large values, snapshots and small messages between two nodes: which of them delay others.
 
 use crate::peer::support::{
-    Event, FakePeer, FrameReader, Node, all_stand, append, heartbeat, ids, listen, metric, options,
-    recorder, request, start, until_metric,
+    Event, FakePeer, FrameReader, Node, append, heartbeat, ids, listen, metric, options, recorder,
+    request, start, until_all_connected, until_metric,
 };
 use bytes::Bytes;
 use flotilla_router::transport::{LocalNetwork, PeerMessage, SendReport, Transport};
@@ -139,7 +139,7 @@ async fn a_full_bulk_outbox_delays_nothing_else() {
     let [liveness, data, bulk] = peer.welcome_all().await;
     let (mut liveness, mut data) = (FrameReader::new(liveness), FrameReader::new(data));
     one.events.until(Event::Connected(TWO)).await;
-    all_stand(&one.transport).await;
+    until_all_connected(&one.transport).await;
     // The peer reads nothing from the bulk connection.
     let mut number = 0;
     eventually_async("the outbox is full", async || {

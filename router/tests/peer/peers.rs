@@ -47,7 +47,7 @@ async fn a_removed_peer_is_disconnected_and_its_requests_are_reported() {
     let (peer, peer_address) = FakePeer::new(2).await;
     let mut one = start(options(1, &[(2, &peer_address)]), listen().0);
     let [_liveness, mut data, _bulk] = peer.welcome_all().await;
-    all_stand(&one.transport).await;
+    until_all_connected(&one.transport).await;
     one.events.until(Event::Connected(TWO)).await;
     let (mut caller, (kind, _)) =
         greet(one.transport.local_address(), &Hello::good(2, 1).bytes()).await;
@@ -113,7 +113,7 @@ async fn a_new_address_is_dialed_at_once() {
     (one_options.timing.reconnect_min, one_options.timing.reconnect_max) = (NEVER, NEVER);
     one_options.timing.handshake_timeout = NEVER;
     let mut one = start(one_options, listen().0);
-    all_stand(&one.transport).await;
+    until_all_connected(&one.transport).await;
     two.transport.shutdown().await;
     one.events.until(Event::Disconnected(TWO)).await;
 
@@ -128,7 +128,7 @@ async fn a_new_address_is_dialed_at_once() {
     let mut moved = start(moved_options(2), listen().0);
     one.transport.set_peers(listed(&[(2, &address(&moved))]));
     one.events.until(Event::Connected(TWO)).await;
-    all_stand(&one.transport).await;
+    until_all_connected(&one.transport).await;
     one.transport.send(TWO, vec![append(7, Bytes::new())]);
     assert_eq!(ids(&moved.events.received(ONE).await), [7]);
 
@@ -206,7 +206,7 @@ async fn messages_to_the_others_flow_while_peers_change() {
         assert_ne!(event, Event::Disconnected(NodeId(3)));
     }
     one.transport.set_peers(with_two);
-    all_stand(&one.transport).await;
+    until_all_connected(&one.transport).await;
     within("the end of all tasks", one.transport.shutdown()).await;
     assert_eq!(metric(&one.metrics, "flotilla_peer_connections"), 0.0);
 }

@@ -70,8 +70,8 @@ async fn pair() -> (Node, Node, TcpSocket) {
     let second = std::net::TcpListener::bind(&second_address).unwrap();
     let one = start(patient(Duration::from_secs(10), quick(1, 1, &[(2, &second_address)])), first);
     let two = start(quick(2, 1, &[(1, &first_address)]), second);
-    all_stand(&one.transport).await;
-    all_stand(&two.transport).await;
+    until_all_connected(&one.transport).await;
+    until_all_connected(&two.transport).await;
     (one, two, reserved)
 }
 
@@ -120,8 +120,8 @@ async fn others_know_that_the_original_is_alive() {
     let ((second, second_address), (third, third_address)) = (listen(), listen());
     let two = start(quick(2, 1, &[(3, &third_address)]), second);
     let three = start(patient(Duration::from_secs(1), quick(3, 1, &[(2, &second_address)])), third);
-    all_stand(&two.transport).await;
-    all_stand(&three.transport).await;
+    until_all_connected(&two.transport).await;
+    until_all_connected(&three.transport).await;
     let mut returned = quick(1, 2, &[(2, ""), (3, &third_address)]);
     let met = BTreeMap::from([(TWO, Start { number: 1, nonce: 1001 })]);
     returned.starts = Arc::new(Starts::new(met, Box::new(|_| Ok(()))));
@@ -143,8 +143,8 @@ async fn a_late_answer_of_a_living_node_counts() {
     let met = BTreeMap::from([(TWO, Start { number: 1, nonce: 1001 })]);
     returned.starts = Arc::new(Starts::new(met, Box::new(|_| Ok(()))));
     let one = start(patient(Duration::from_secs(1), returned), first);
-    all_stand(&two.transport).await;
-    all_stand(&three.transport).await;
+    until_all_connected(&two.transport).await;
+    until_all_connected(&three.transport).await;
     let copy = Hello { from: (2, incarnation(2), 9 << 32 | 5), ..Hello::good(2, 1) }.bytes();
     let greeted = tokio::spawn(async move { greet(first_address.parse().unwrap(), &copy).await.1 });
     eventually_async("node 1 has decided", async || {

@@ -170,7 +170,7 @@ pub async fn until_metric(metrics: &PeerMetrics, name: &str, value: f64) {
 }
 
 /// Waits until the connections of all classes are open, since earlier messages would be lost.
-pub async fn all_stand(transport: &TcpTransport) {
+pub async fn until_all_connected(transport: &TcpTransport) {
     eventually_async("all connections are open", async || {
         transport.peers().iter().all(|peer| peer.is_connected())
     })

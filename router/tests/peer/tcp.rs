@@ -179,7 +179,7 @@ async fn heartbeats_pass_large_values() {
     one_options.outbox_bytes_max = 256 << 20;
     let one = start(one_options, listener);
     let [liveness, _data_never_read, _bulk] = peer.welcome_all().await;
-    all_stand(&one.transport).await;
+    until_all_connected(&one.transport).await;
 
     let value = Bytes::from(vec![1; 8 << 20]);
     let mut turn: Vec<_> = (0..20).map(|group| append(group, value.clone())).collect();

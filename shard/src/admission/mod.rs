@@ -512,7 +512,7 @@ impl Drop for Permit {
         let before = shared.part(Part::Admitted).fetch_sub(self.bytes, SeqCst);
         assert!(before >= self.bytes, "more bytes were returned to a budget than were taken");
         if shared.waiting.load(SeqCst) != 0 {
-            self.budget().pass_on(self.group);
+            self.budget().grant_returned_bytes(self.group);
         }
     }
 }

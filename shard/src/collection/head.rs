@@ -1,4 +1,4 @@
-//! The encoding of a collection's head, as specified in `docs/redis/collections.md`, and the kinds
+//! The encoding of a collection's head, as specified in `docs/internals/collections.md`, and the kinds
 //! of values.
 
 use super::node::{Node, put_bytes, put_number, take_bytes, take_number};

@@ -205,7 +205,7 @@ fn a_missing_or_invalid_page_is_an_error() {
     }
 }
 
-/// Compares with `docs/redis/collections.md`, so that every change of the layout fails a test.
+/// Compares with `docs/internals/collections.md`, so that every change of the layout fails a test.
 #[test]
 fn the_bytes_are_those_of_the_document() {
     let rows = Rows::default();

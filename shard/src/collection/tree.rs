@@ -178,13 +178,13 @@ impl<S: Source> Collection<S> {
         reverse: bool,
     ) -> impl Iterator<Item = Result<Item, S::Error>> {
         let mut work = Vec::new();
-        unfold(self.root(tree), 0, &ranks, reverse, &mut work);
+        push_slots_in_range(self.root(tree), 0, &ranks, reverse, &mut work);
         std::iter::from_fn(move || {
             loop {
                 match work.pop()? {
                     PendingSlot::Item(item) => return Some(Ok(item)),
                     PendingSlot::Child(parent, link, first) => match self.child(&parent, link) {
-                        Ok(node) => unfold(&node, first, &ranks, reverse, &mut work),
+                        Ok(node) => push_slots_in_range(&node, first, &ranks, reverse, &mut work),
                         Err(error) => {
                             work.clear();
                             return Some(Err(error));
@@ -288,7 +288,7 @@ enum PendingSlot {
 
 /// Pushes the slots of `node` that overlap `ranks` onto `work`. `first` is the rank of the node's
 /// first item.
-fn unfold(
+fn push_slots_in_range(
     node: &Node,
     mut first: u64,
     ranks: &Range<u64>,

@@ -93,7 +93,7 @@ pub enum HandoverStep {
     Finish(Handover),
     /// Ends a shard that has no keys and is in no handover.
     Retire,
-    /// Sets the shard's range by force. Used after a [lost majority](crate::survivors), when a log
+    /// Sets the shard's range by force. Used after a [lost majority](crate::forced_recovery), when a log
     /// lacks handover steps that other shards have relied on.
     Assign {
         /// The version of the shard's range for which this step was planned.

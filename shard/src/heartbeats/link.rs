@@ -71,7 +71,7 @@ impl Link {
     /// Advances the link to the generation `remote` of `message`, and adds the groups whose covers
     /// end to `woken`. Returns false if the message does not continue the known generation, which
     /// ends the link.
-    pub(super) fn succeed(
+    pub(super) fn advance_generation(
         &self,
         remote: LaneGeneration,
         message: &LaneHeartbeat,
@@ -101,7 +101,7 @@ impl Link {
     /// Marks the link as silent, and adds its busy groups to `woken`. Idle groups are woken later,
     /// in an order that depends on `seed`: two followers of a group that woke together would split
     /// the vote.
-    pub(super) fn fall_silent(&self, now: Time, seed: u64, woken: &mut Vec<GroupId>) {
+    pub(super) fn mark_silent(&self, now: Time, seed: u64, woken: &mut Vec<GroupId>) {
         if self.is_silent.replace(true) || planted(Mutation::SleepThroughSilence) {
             return;
         }

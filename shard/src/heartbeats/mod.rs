@@ -230,7 +230,7 @@ impl Liveness {
         // Elections are more urgent than the heartbeats of leaders.
         for link in inner.followed.values().chain(inner.follower_lanes.values()) {
             if now.since(link.contact.get().received_at) > self.options.patience {
-                link.fall_silent(now, self.last.get().0, &mut inner.woken);
+                link.mark_silent(now, self.last.get().0, &mut inner.woken);
                 let mut unwoken = link.unwoken.borrow_mut();
                 let count = room.min(unwoken.len());
                 let rest = unwoken.len() - count;
@@ -264,7 +264,7 @@ impl Liveness {
         let (place, leader) = ((from, heartbeat.lane), heartbeat.generations.leader);
         let contact = Contact { sent_at: now, received_at: now };
         let known = inner.followed.get(&place);
-        if !known.is_some_and(|link| link.succeed(leader, heartbeat, &mut inner.woken)) {
+        if !known.is_some_and(|link| link.advance_generation(leader, heartbeat, &mut inner.woken)) {
             let own = GenerationLog::new(self.next_generation());
             inner.followed.insert(place, Rc::new(Link::new(leader, Some(own), contact)));
         }
@@ -297,7 +297,7 @@ impl Liveness {
         if known.is_some_and(|link| contact.sent_at < link.contact.get().sent_at) {
             return;
         }
-        if !known.is_some_and(|link| link.succeed(follower, reply, &mut inner.woken)) {
+        if !known.is_some_and(|link| link.advance_generation(follower, reply, &mut inner.woken)) {
             inner.follower_lanes.insert(place, Rc::new(Link::new(follower, None, contact)));
         }
         inner.follower_lanes[&place].record(contact, reply);

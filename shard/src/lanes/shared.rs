@@ -387,12 +387,12 @@ impl LanesShared {
         if lane == 0 {
             let sum = loads.iter().fold(LaneLoad::default(), |sum, load| sum + *load);
             drop(loads);
-            self.conclude(sum);
+            self.update_conditions(sum);
         }
     }
 
     /// Derives the conditions of the node from the load of all lanes.
-    fn conclude(&self, sum: LaneLoad) {
+    fn update_conditions(&self, sum: LaneLoad) {
         // Repeatedly overwritten rows take no more memory, but their log grows.
         let waiting_bytes = sum.memtable_bytes.max(sum.pressure_bytes);
         self.is_memory_full

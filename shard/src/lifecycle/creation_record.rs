@@ -12,7 +12,7 @@ use flotilla_raft::ReplicaId;
 
 /// The first byte of the creation record of a replica with an explicit id. Records from a cluster's
 /// bootstrap consist of the shard's record alone, which begins with its version.
-const BY_ORDER: u8 = 128;
+const WITH_REPLICA_ID: u8 = 128;
 
 /// Identifies a replica, and the state of its shard when it was created.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl CreationRecord {
         let Some(replica) = self.replica else { return meta };
         let mut buffer = BytesMut::with_capacity(13 + meta.len());
         let mut out = Writer::new(&mut buffer);
-        out.u8(BY_ORDER);
+        out.u8(WITH_REPLICA_ID);
         out.u64(replica.0);
         out.bytes(&meta);
         buffer.freeze()
@@ -43,7 +43,7 @@ impl CreationRecord {
     ///
     /// [`DecodeError`] when bytes are missing or invalid.
     pub fn decode(bytes: Bytes) -> Result<CreationRecord, DecodeError> {
-        if bytes.first() != Some(&BY_ORDER) {
+        if bytes.first() != Some(&WITH_REPLICA_ID) {
             return Ok(CreationRecord { replica: None, meta: ShardMeta::decode(bytes)? });
         }
         let mut input = Reader::new(bytes);

@@ -88,6 +88,6 @@ impl Machine {
     /// True if `write` would need one of the rows that are missing in `rows` because they are damaged.
     pub(crate) fn needs_lost(&self, write: &Write, rows: &Fetched, value_bytes_max: u64) -> bool {
         let mut execution = Execution::new(&self.shard, rows, self.stamp_ms, value_bytes_max);
-        execution.write(write).is_ok() && execution.has_met_lost()
+        execution.write(write).is_ok() && execution.has_read_damaged_row()
     }
 }

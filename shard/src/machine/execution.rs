@@ -91,7 +91,7 @@ pub(super) struct Execution<'a> {
     /// The write consumes a version even if it changes nothing.
     pub(super) takes_version: bool,
     /// A row was needed that is damaged: see `damaged_rows`.
-    has_met_lost: Cell<bool>,
+    has_read_damaged_row: Cell<bool>,
     /// For each key the position of its last change in `changes`; kept only while several steps
     /// share the run.
     latest: Option<BTreeMap<Bytes, usize>>,
@@ -132,7 +132,7 @@ impl<'a> Execution<'a> {
             version,
             changes: Vec::new(),
             takes_version: false,
-            has_met_lost: Cell::new(false),
+            has_read_damaged_row: Cell::new(false),
             latest: None,
             expiring_until_ms: 0,
             put_bytes: 0,
@@ -148,8 +148,8 @@ impl<'a> Execution<'a> {
     }
 
     /// True if a damaged row was needed: the outcome is unknown.
-    pub(super) fn has_met_lost(&self) -> bool {
-        self.has_met_lost.get()
+    pub(super) fn has_read_damaged_row(&self) -> bool {
+        self.has_read_damaged_row.get()
     }
 
     /// The version before this write.
@@ -483,7 +483,7 @@ impl<'a> Execution<'a> {
         };
         let found = row.filter(|row| !row.is_expired(self.stamp_ms)).map(Entry::from);
         if found.as_ref().is_some_and(Entry::is_lost) {
-            self.has_met_lost.set(true);
+            self.has_read_damaged_row.set(true);
         }
         Ok(found)
     }

@@ -142,7 +142,7 @@ fn records_of_all_formats_keep_their_bytes() {
         // A forced recovery writes this key to advance the version counter.
         file.bytes(
             "recovery_key",
-            crate::forced_recovery::skipping_key(&descriptor().range).unwrap(),
+            crate::forced_recovery::version_skip_key(&descriptor().range).unwrap(),
         );
     });
 }

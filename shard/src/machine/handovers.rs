@@ -142,7 +142,8 @@ impl Machine {
         }
         let is_whole = piece.rows.iter().all(|(key, _)| piece.range.contains(key));
         let range = self.descriptor.range.adjoin(&piece.range).filter(|_| is_next && is_whole);
-        let (Some(range), Ok((sessions, history))) = (range, passed_with(piece)) else {
+        let (Some(range), Ok((sessions, history))) = (range, decode_sessions_and_history(piece))
+        else {
             return Refused;
         };
         // Shard records of earlier formats cannot store the history, so watchers then have to read
@@ -261,7 +262,9 @@ impl Machine {
 }
 
 /// Decodes the session table and the change history that the source sent with a piece.
-fn passed_with(piece: &HandedPiece) -> Result<(SessionTable, History), DecodeError> {
+fn decode_sessions_and_history(
+    piece: &HandedPiece,
+) -> Result<(SessionTable, History), DecodeError> {
     let input = &mut Reader::new(piece.sessions.clone());
     let sessions = SessionTable::decode(input)?;
     Ok((sessions, if input.remaining() > 0 { History::decode(input)? } else { History::default() }))

@@ -54,7 +54,7 @@ impl Execution<'_> {
         if only_if_absent && self.present(to)?.is_some() {
             return Ok(WriteOutcome::Renamed { version, renamed: false });
         }
-        if let Some(failure) = self.put_elsewhere(from, &source, to, false)? {
+        if let Some(failure) = self.put_moved_or_copied(from, &source, to, false)? {
             return failed(failure);
         }
         self.delete(from);
@@ -71,7 +71,7 @@ impl Execution<'_> {
         let taken = !replace && self.present(to)?.is_some();
         match source {
             Some(source) if !taken && from != to => {
-                if let Some(failure) = self.put_elsewhere(from, &source, to, true)? {
+                if let Some(failure) = self.put_moved_or_copied(from, &source, to, true)? {
                     return failed(failure);
                 }
                 Ok(WriteOutcome::Copied { version: self.version, copied: true })
@@ -81,7 +81,7 @@ impl Execution<'_> {
     }
 
     /// Gives `to` the value of another key, with its expiry and its pages.
-    fn put_elsewhere(
+    fn put_moved_or_copied(
         &mut self,
         from: &Bytes,
         source: &Entry,

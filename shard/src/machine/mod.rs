@@ -455,7 +455,7 @@ impl Machine {
         execution.has_whole_steps = self.format >= FORMAT_20;
         let mut outcome =
             execution.write(write).map_err(|missing| execution.with_pages_read(missing))?;
-        let has_met_lost = execution.has_met_lost();
+        let has_read_damaged_row = execution.has_read_damaged_row();
         let (changes, expiring_until_ms) = execution.finish();
         debug_assert!(
             !matches!(outcome, WriteOutcome::Failed(_)) || changes.iter().all(Vec::is_empty),
@@ -479,7 +479,7 @@ impl Machine {
             && matches!(outcome, WriteOutcome::Batch { written: true, .. })
         {
             self.record_calls(called, stamp_ms);
-        } else if has_met_lost {
+        } else if has_read_damaged_row {
             outcome = WriteOutcome::Failed(CommandFailure::RowDamaged);
         }
         Ok(outcome)

@@ -614,10 +614,10 @@ impl Overlay {
     ///
     /// As [`Overlay::execute`].
     pub fn value(&self, key: &Bytes) -> Result<Option<(Kind, Bytes)>, OverlayError> {
-        Ok(self.living(key)?.map(|row| (Kind::of(row.flags), row.value)))
+        Ok(self.unexpired_row(key)?.map(|row| (Kind::of(row.flags), row.value)))
     }
 
-    fn living(&self, key: &Bytes) -> Result<Option<Row>, OverlayError> {
+    fn unexpired_row(&self, key: &Bytes) -> Result<Option<Row>, OverlayError> {
         self.check_range(key)?;
         let found = self.find(key).map_err(|_| self.unread())?;
         Ok(found.filter(|row| !row.is_expired(self.now_ms())))
@@ -631,7 +631,7 @@ impl Overlay {
     pub fn page(&self, name: &Bytes) -> Result<Option<Bytes>, OverlayError> {
         let found = self.find_page(name).map_err(|_| self.unread())?;
         if found.is_none() {
-            self.ask_for_more(name);
+            self.read_ahead_pages(name);
         }
         Ok(found.map(|row| row.value))
     }
@@ -661,7 +661,7 @@ impl Overlay {
     pub fn save(&mut self, saved: CollectionWrite, stores: bool) -> Result<(), OverlayError> {
         let CollectionWrite { key, kind, head, existed, pages } = saved;
         self.check_range(&key)?;
-        let before = if existed { self.living(&key)? } else { None };
+        let before = if existed { self.unexpired_row(&key)? } else { None };
         let change = |key, value: Option<Bytes>, flags, expires_at_ms| match value {
             Some(value) => RowChange::Put { key, value, flags, expires_at_ms },
             None => RowChange::Delete { key },
@@ -698,7 +698,7 @@ impl Overlay {
 
     /// Read-ahead for a transaction that lacks the page `name`: also requests other pages of that
     /// collection, if it seems to need many.
-    fn ask_for_more(&self, name: &Bytes) {
+    fn read_ahead_pages(&self, name: &Bytes) {
         let (BaseRows::Locked(locked, unlocked), Some(id)) = (&self.rows, PageId::of(name)) else {
             return;
         };

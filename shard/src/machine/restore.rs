@@ -13,7 +13,7 @@
 
 use super::Machine;
 use crate::command::{CommandFailure, RestoreStep, Restores, Restoring, Write, WriteOutcome};
-use crate::forced_recovery::skipping_key;
+use crate::forced_recovery::version_skip_key;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, OWNER, PageId};
@@ -119,7 +119,7 @@ impl Machine {
     fn skip_versions(&mut self, step: &RestoreStep) {
         if let RestoreStep::Rows(rows) = step
             && let [(key, row)] = &rows[..]
-            && skipping_key(&self.descriptor.range).as_ref() == Some(key)
+            && version_skip_key(&self.descriptor.range).as_ref() == Some(key)
         {
             // Watchers may have seen changes that are lost.
             self.history.keep(&[]);

@@ -70,12 +70,13 @@ impl Machine {
                 }
                 let mut execution =
                     Execution::new(&self.shard, fetched, stamp_ms, command.value_bytes_max);
-                let (outcome, has_met_lost) = (execution.write(write)?, execution.has_met_lost());
+                let (outcome, has_read_damaged_row) =
+                    (execution.write(write)?, execution.has_read_damaged_row());
                 debug_assert!(!self.is_locked_for(write), "locks are exclusive");
                 // Lock even if the read failed: on other replicas the rows may be intact.
                 self.transactions.lock(lock);
-                self.note_name(&lock.transaction.name, stamp_ms);
-                if has_met_lost {
+                self.record_request_id(&lock.transaction.name, stamp_ms);
+                if has_read_damaged_row {
                     WriteOutcome::Failed(CommandFailure::RowDamaged)
                 } else {
                     outcome
@@ -86,19 +87,21 @@ impl Machine {
             }
             TransactionStep::Resolve { name } => {
                 self.transactions.unlock(TransactionId::of(name));
-                self.note_name(name, stamp_ms);
+                self.record_request_id(name, stamp_ms);
                 let owed = self.transactions.owed(TransactionId::of(name), stamp_ms);
                 owed.map_or(DONE, |owed| {
                     WriteOutcome::Transaction(TransactionOutcome::Owed(owed.into()))
                 })
             }
-            TransactionStep::Release { name, .. } if self.has_locks_beside(write, name) => CONFLICT,
+            TransactionStep::Release { name, .. } if self.has_locks_outside_step(write, name) => {
+                CONFLICT
+            }
             TransactionStep::Release { name, decision } => {
                 let rows = self.still_locked(TransactionId::of(name), &decision.rows);
                 if self.transactions.unlock(TransactionId::of(name)).is_some() {
                     self.store(decision.version, &rows, stamp_ms);
                 }
-                self.note_name(name, stamp_ms);
+                self.record_request_id(name, stamp_ms);
                 DONE
             }
             TransactionStep::Forget(ids) => {
@@ -143,7 +146,7 @@ impl Machine {
 
     /// True if the transaction has locks here outside the step's range. The sender then took this
     /// shard for several, and the step lacks the rows for those locks.
-    fn has_locks_beside(&self, write: &Write, name: &Origin) -> bool {
+    fn has_locks_outside_step(&self, write: &Write, name: &Origin) -> bool {
         let Write::Transaction { range, .. } = write else { return false };
         self.has_changed_range()
             && !self.transactions.locks().lie_in(TransactionId::of(name), range)
@@ -183,7 +186,7 @@ impl Machine {
 
     /// Records the transaction's request id, so that from now on it can take further locks only
     /// while it holds some. An id that the session table refuses stays refused for ever.
-    fn note_name(&mut self, name: &Origin, stamp_ms: u64) {
+    fn record_request_id(&mut self, name: &Origin, stamp_ms: u64) {
         if self.sessions.look_up(name) == SessionLookup::Never {
             self.sessions.record(name, stamp_ms, &DONE);
         }

@@ -66,7 +66,7 @@ const RUN_MAX: Duration = Duration::from_secs(10);
 
 /// While the shard's format does not support calls, a waiting call is refused once its deadline is
 /// nearer than this.
-const RISE_MARGIN: Duration = Duration::from_secs(2);
+const UPGRADE_WAIT_MARGIN: Duration = Duration::from_secs(2);
 
 /// Width of the counter in a batch's serial; the bits above hold the replica's id. A script may
 /// outlast its replica, and its result then reaches the group's next replica on the node.
@@ -140,17 +140,17 @@ struct RunningBatch {
     term: Term,
     last: Index,
     /// The whole log was applied when the batch was started.
-    is_exact: bool,
+    was_all_applied: bool,
     /// The leader held a lease when the batch was started.
-    is_current: bool,
+    had_lease: bool,
     /// Some calls of the batch were refused while it ran, so the rest must run again.
-    is_void: bool,
+    must_rerun: bool,
     /// The generation of the rows on which the batch runs.
     generation: u64,
     /// The range's version and the last restore's number when the batch was started. Rows that
     /// return by a handover or a restore keep their versions, but collections get new page ids,
     /// which no guard detects.
-    arrivals: (u64, u64),
+    range_and_restore: (u64, u64),
 }
 
 /// Calls whose entry is in the log.
@@ -251,9 +251,9 @@ impl Replica {
         if !may_run {
             return;
         }
-        let is_exact = self.apply_queue.applied().index == self.raft.last().index;
+        let was_all_applied = self.apply_queue.applied().index == self.raft.last().index;
         let held = self.calls.held_until.filter(|_| self.holds_for_calls(now));
-        if held.is_some() && !is_exact {
+        if held.is_some() && !was_all_applied {
             // Wait until in-flight writes are applied. New ones are held back, so the wait ends.
             return;
         }
@@ -377,28 +377,28 @@ impl Replica {
             is_long,
         });
         let (term, last) = (self.raft.term(), self.raft.last().index);
-        let is_exact = self.apply_queue.applied().index == last;
-        let is_current = self
+        let was_all_applied = self.apply_queue.applied().index == last;
+        let had_lease = self
             .raft
             .lease_read(now.time)
             .is_some_and(|index| index <= self.apply_queue.applied().index);
-        let (begun, is_void, generation) = (now.time, false, self.machine.shard().generation());
+        let (begun, must_rerun, generation) = (now.time, false, self.machine.shard().generation());
         let batch = RunningBatch {
             requests,
             begun,
             is_long,
             term,
             last,
-            is_exact,
-            is_current,
-            is_void,
+            was_all_applied,
+            had_lease,
+            must_rerun,
             generation,
-            arrivals: self.arrivals(),
+            range_and_restore: self.range_and_restore(),
         };
         self.calls.running.insert(serial, batch);
     }
 
-    fn arrivals(&self) -> (u64, u64) {
+    fn range_and_restore(&self) -> (u64, u64) {
         (self.descriptor().epoch.version, self.machine.restores().latest)
     }
 
@@ -420,7 +420,10 @@ impl Replica {
             }
             return;
         };
-        if batch.is_void || batch.term != self.raft.term() || batch.arrivals != self.arrivals() {
+        if batch.must_rerun
+            || batch.term != self.raft.term()
+            || batch.range_and_restore != self.range_and_restore()
+        {
             // The result is stale: calls were withdrawn, the term has changed, or rows have moved
             // in. Run the calls again.
             self.needs_turn = true;
@@ -440,7 +443,7 @@ impl Replica {
         if !answers.is_empty() {
             self.conclude_calls(now, &batch, ran, answers, effects);
         }
-        self.calls_had_turn(serial & ((1 << SERIAL_BITS) - 1));
+        self.resume_locks_after_calls(serial & ((1 << SERIAL_BITS) - 1));
         self.needs_turn = true;
     }
 
@@ -522,12 +525,12 @@ impl Replica {
     ) {
         let CallBatchResult { mut called, stores, meets_unlogged, reads_ranges, rewritten, .. } =
             ran;
-        let was_alone = batch.is_exact && self.raft.last().index == batch.last;
+        let was_alone = batch.was_all_applied && self.raft.last().index == batch.last;
         let stores = stores && called.rows.iter().any(|(_, row)| *row != CalledRow::Deleted);
         // If a call's keys have moved, its retries go to another shard, which would not know what
         // it did here.
         let has_moved = |(it, _): &(Request, Bytes)| self.out_of_range(&it.operation).is_some();
-        if called.rows.is_empty() && batch.is_current && !meets_unlogged {
+        if called.rows.is_empty() && batch.had_lease && !meets_unlogged {
             for (request, reply) in answers {
                 self.answer_unlogged(now, request, WriteOutcome::Called { reply }, effects);
             }
@@ -650,8 +653,8 @@ impl Replica {
     /// Refuses calls near their deadline while the shard's format does not support them. A new
     /// cluster upgrades its shards within seconds, which calls wait for; a rolling upgrade may take
     /// days.
-    fn refuse_before_rise(&mut self, now: &Now, effects: &mut Effects) {
-        let is_over = |request: &mut Request| request.deadline <= now.instant + RISE_MARGIN;
+    fn refuse_until_upgraded(&mut self, now: &Now, effects: &mut Effects) {
+        let is_over = |request: &mut Request| request.deadline <= now.instant + UPGRADE_WAIT_MARGIN;
         let mut waiting = Vec::from(std::mem::take(&mut self.calls.waiting));
         for request in waiting.extract_if(.., is_over) {
             let text = crate::until_upgraded!("scripts wait");
@@ -663,7 +666,7 @@ impl Replica {
     /// Refuses calls whose deadline has passed.
     pub(super) fn expire_calls(&mut self, now: &Now, effects: &mut Effects) {
         if self.machine.format() < FORMAT_10 {
-            self.refuse_before_rise(now, effects);
+            self.refuse_until_upgraded(now, effects);
         }
         let mut late = Vec::new();
         let is_late = |request: &Request| request.deadline <= now.instant;
@@ -685,7 +688,7 @@ impl Replica {
             let expired = batch.requests.extract_if(.., |request| is_late(request));
             let count = late.len();
             late.extend(expired.map(|request| (request, false)));
-            batch.is_void |= late.len() > count;
+            batch.must_rerun |= late.len() > count;
         }
         let is_stuck = |batch: &RunningBatch| {
             now.time >= batch.begun + if batch.is_long { RUN_MAX } else { BATCH_MAX }
@@ -738,7 +741,7 @@ fn take_earlier(
     for batch in running.values_mut().filter(|batch| batch.is_long) {
         let count = earlier.len();
         earlier.extend(batch.requests.extract_if(.., |request| is_same(request)));
-        batch.is_void |= earlier.len() > count;
+        batch.must_rerun |= earlier.len() > count;
     }
     earlier
 }

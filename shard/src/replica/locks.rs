@@ -265,7 +265,7 @@ impl Replica {
 
     /// Resumes the lock requests that waited for calls, once the batch with this number has run and
     /// its writes are proposed.
-    pub(super) fn calls_had_turn(&mut self, batch: u64) {
+    pub(super) fn resume_locks_after_calls(&mut self, batch: u64) {
         if self.locks.calls_first.take_if(|before| *before < batch).is_some() {
             let locks = self.locks.waiting.remove(&CALLS).unwrap_or_default();
             self.resume(locks);
@@ -416,8 +416,8 @@ impl Replica {
         if now.time >= self.locks_tick() {
             self.locks.checked_at = now.time;
             self.report_overdue(now, effects);
-            self.resume_forgotten();
-            self.forget_strays(now);
+            self.resume_unblocked();
+            self.forget_owed_outside_range(now);
         }
     }
 
@@ -449,7 +449,7 @@ impl Replica {
 
     /// Resumes requests whose lock was released by an earlier leader's entry, and lock requests
     /// that wait behind calls which do not run.
-    fn resume_forgotten(&mut self) {
+    fn resume_unblocked(&mut self) {
         self.locks.calls_first = None;
         let (locks, in_log) = (self.machine.transactions().locks(), &self.locks.in_log);
         let is_over = |id: &TransactionId| !locks.has(*id) && !in_log.contains_key(id);
@@ -498,7 +498,7 @@ impl Replica {
 
     /// Drops the owed rows of transactions whose anchor key is outside the range. Routers ask the
     /// anchor's current shard, so they would never clean up this one.
-    fn forget_strays(&mut self, now: &Now) {
+    fn forget_owed_outside_range(&mut self, now: &Now) {
         let own = &self.descriptor().range;
         let strays = self.machine.transactions().owed_outside(own);
         if !strays.is_empty() {

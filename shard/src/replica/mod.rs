@@ -17,6 +17,7 @@
 //! | `expiry`, `sweep` | the shard's clock and expired rows; garbage collection of pages |
 //! | `compaction`, `log_size` | checkpoints, log compaction, snapshots |
 //! | `membership` | membership changes, including forced recovery |
+//! | `read_clock` | the times by which a read judges expiry |
 //! | `quiescence` | idle groups that leave their heartbeats to the lane |
 //! | `events`, `lag` | what operators see: events, and replicas that lag behind |
 //!
@@ -52,6 +53,7 @@ mod locks;
 mod log_size;
 mod membership;
 mod quiescence;
+mod read_clock;
 pub mod reads;
 mod start;
 mod sweep;
@@ -82,8 +84,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 pub use consensus::Inspector;
-pub use expiry::shift_ms;
 pub use locks::OverdueTransaction;
+pub use read_clock::shift_ms;
 pub use start::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
 pub(crate) use watchers::HistoryUsage;
 
@@ -377,7 +379,7 @@ impl Replica {
             Event::Raft(event) => self.step_raft(now, event),
             Event::Message(node, message) => {
                 self.membership.learn_node(message.from, node);
-                self.make_room_for(node, message.to, effects);
+                self.check_superseded_by(node, message.to, effects);
                 self.answer_removed(node, message.from, &message.message, effects);
                 self.receive(now, message, effects);
             }
@@ -623,7 +625,7 @@ impl Replica {
                 self.report_suspect(node, &message.message, effects);
             }
             Event::Message(node, message) => {
-                self.make_room_for(node, message.to, effects);
+                self.check_superseded_by(node, message.to, effects);
             }
             Event::Note(node, note) => self.receive_note(node, note, effects),
             Event::GroupEnded => self.end_as_removed(effects),

@@ -155,7 +155,7 @@ pub(crate) fn from(first: PageId, goes_on: bool) -> KeyRange {
 
 /// The part of the stored pages' range that follows all pages of the collections numbered below
 /// `collection`.
-pub(crate) fn behind_those_below(collection: u128) -> KeyRange {
+pub(crate) fn range_from_collection(collection: u128) -> KeyRange {
     // Strip trailing zero bytes, to include shorter keys that sort just before the collection's
     // first page.
     let zeros = collection.trailing_zeros() as usize / 8;

@@ -32,10 +32,10 @@ fn run(
     let rows = found.iter().map(|(key, entry)| (bytes(key), (*entry).clone())).collect();
     let (version, value_bytes_max) = (VERSION, VALUE_BYTES_MAX);
     let locked = LockedRows { rows, ranges: Vec::new(), version, now_ms, value_bytes_max };
-    let mut trial = Overlay::over_locked(Arc::new(locked), 1 << 20);
-    trial.execute(Step::Write(write)).unwrap();
-    trial.keep();
-    trial.into_rows()
+    let mut overlay = Overlay::over_locked(Arc::new(locked), 1 << 20);
+    overlay.execute(Step::Write(write)).unwrap();
+    overlay.keep();
+    overlay.into_rows()
 }
 
 fn rename(from: &str, to: &str) -> Write {

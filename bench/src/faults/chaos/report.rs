@@ -105,7 +105,7 @@ impl Report {
             blank_refusals: nemesis_report.blank_refusals,
             joined: nemesis_report.joined,
             notes: nemesis_report.notes.clone(),
-            longest_gap: with_majority(nemesis_report, reports),
+            longest_gap: longest_gap_with_majority(nemesis_report, reports),
             gaps: gaps(nemesis_report, reports, shards),
             judgement: String::new(),
             windows: 0,
@@ -126,7 +126,7 @@ impl Report {
 }
 
 /// The longest time without any acknowledged write, except in periods without a majority.
-fn with_majority(nemesis_report: &NemesisReport, reports: &[ClientReport]) -> Gap {
+fn longest_gap_with_majority(nemesis_report: &NemesisReport, reports: &[ClientReport]) -> Gap {
     let written: Vec<_> = arrivals(replies(reports), ReplyKind::Written).collect();
     let (Some(from), Some(to)) = (written.iter().min(), written.iter().max()) else {
         return Gap::NONE;
@@ -295,6 +295,9 @@ mod tests {
             .collect();
         // Neither the period without a majority nor the time after the load counts for the kill.
         assert_eq!(gaps, [(Kind::Kill, 900), (Kind::Scatter, 500)]);
-        assert_eq!(with_majority(&nemesis_report, &reports).length, Duration::from_millis(900));
+        assert_eq!(
+            longest_gap_with_majority(&nemesis_report, &reports).length,
+            Duration::from_millis(900)
+        );
     }
 }

@@ -52,13 +52,13 @@ pub(super) async fn run(args: &ShardsArgs) -> anyhow::Result<bool> {
         // Most splits and merges are near the scan's cursor, ahead of it or behind it.
         let near = (step as f64 + random.random_range(-1.0..2.0)) / (steps + 3) as f64;
         let at = if step % 3 == 0 { random.random() } else { near.clamp(0.001, 0.999) };
-        tokio::try_join!(scan.go_to(until_step(step)), hand_over(&cluster, is_merge, at))?;
+        tokio::try_join!(scan.advance_to(until_step(step)), hand_over(&cluster, is_merge, at))?;
     }
     for step in [steps, steps + 1] {
         let node = args.cluster.nodes - (step - steps);
-        moves += tokio::try_join!(scan.go_to(until_step(step)), drain(&cluster, node))?.1;
+        moves += tokio::try_join!(scan.advance_to(until_step(step)), drain(&cluster, node))?.1;
     }
-    scan.go_to(u64::MAX).await?;
+    scan.advance_to(u64::MAX).await?;
     let (took, left) = (begun.elapsed(), shards(&cluster).await?.len());
     println!("{SPLITS} splits, {MERGES} merges and {moves} moves in {took:.1?}; {left} shards");
     let mut by_count: BTreeMap<u8, u64> = BTreeMap::new();
@@ -71,7 +71,7 @@ pub(super) async fn run(args: &ShardsArgs) -> anyhow::Result<bool> {
 
 impl Scan {
     /// Continues the scan until it has returned `keys` keys in total.
-    async fn go_to(&mut self, keys: u64) -> anyhow::Result<()> {
+    async fn advance_to(&mut self, keys: u64) -> anyhow::Result<()> {
         while let Some(cursor) = self.cursor.take_if(|_| self.returned < keys) {
             let (next, page) = self.connection.scan(&cursor, 100).await.context("SCAN")?;
             for key in page {

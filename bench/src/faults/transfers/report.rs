@@ -54,11 +54,11 @@ pub fn print_gaps(
     let text = |gap: Duration| duration(gap.as_secs_f64() * 1e3);
     println!("longest time in which {title} was not read:");
     if faults.is_empty() {
-        let longest = text(unread(&parts, bank.measured_from..end, end));
+        let longest = text(longest_read_gap(&parts, bank.measured_from..end, end));
         println!("  without faults: {longest}; the slowest probe took {}", text(slowest));
     }
     let nexts = faults.iter().skip(1).map(|(_, start)| *start).chain([end]);
-    let gap = |(&(fault, start), next)| (fault, unread(&parts, start..next, end));
+    let gap = |(&(fault, start), next)| (fault, longest_read_gap(&parts, start..next, end));
     let gaps: Vec<(Fault, Duration)> = faults.iter().zip(nexts).map(gap).collect();
     for (kind, name) in
         [(Fault::Kill, "kill"), (Fault::Stop, "stop"), (Fault::Partition, "partition")]
@@ -72,7 +72,7 @@ pub fn print_gaps(
 
 /// The longest gap between successful reads of any one of the `parts`, among gaps that begin in
 /// `period`. A gap counts in full even if it lasts beyond the period.
-fn unread(parts: &[Vec<Instant>], period: Range<Instant>, end: Instant) -> Duration {
+fn longest_read_gap(parts: &[Vec<Instant>], period: Range<Instant>, end: Instant) -> Duration {
     let longest = |reads: &Vec<Instant>| {
         let to = reads.iter().copied().filter(|at| *at >= period.end).fold(end, Instant::min);
         longest_gap(reads.iter().copied(), period.start, to).length
@@ -152,7 +152,7 @@ mod tests {
         let zero = Instant::now();
         let at = |seconds: u64| zero + Duration::from_secs(seconds);
         let parts = [[1, 2, 8, 9].map(at).to_vec(), (0..10).map(at).collect()];
-        assert_eq!(unread(&parts, at(0)..at(5), at(10)).as_secs(), 6);
-        assert_eq!(unread(&parts, at(5)..at(10), at(10)).as_secs(), 3);
+        assert_eq!(longest_read_gap(&parts, at(0)..at(5), at(10)).as_secs(), 6);
+        assert_eq!(longest_read_gap(&parts, at(5)..at(10), at(10)).as_secs(), 3);
     }
 }

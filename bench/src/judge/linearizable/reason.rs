@@ -20,17 +20,17 @@ pub fn reason(contradiction: &Contradiction) -> String {
         .unwrap_or_else(|| "no order of these operations explains their results".to_owned())
 }
 
-fn finders(history: &KeyHistory) -> impl Iterator<Item = (&Call, Content)> {
+fn calls_requiring_content(history: &KeyHistory) -> impl Iterator<Item = (&Call, Content)> {
     let certain = history.calls.iter().filter(|call| call.is_certain());
     certain.filter_map(|call| Some((call, call.transition.needs()?)))
 }
 
-fn leavers(history: &KeyHistory, content: Content) -> impl Iterator<Item = &Call> {
+fn calls_setting(history: &KeyHistory, content: Content) -> impl Iterator<Item = &Call> {
     history.calls.iter().filter(move |call| call.transition.leaves() == Some(content))
 }
 
 /// Describes a call with its client and line, such as `client 3 (line 7) read "a"`.
-fn who(history: &KeyHistory, call: &Call) -> String {
+fn describe_with_client(history: &KeyHistory, call: &Call) -> String {
     format!("client {} (line {}) {}", call.client, call.line, describe(history, call))
 }
 
@@ -38,26 +38,30 @@ fn unwritten(history: &KeyHistory) -> Option<String> {
     if history.is_counter {
         return None;
     }
-    let (finder, content) = finders(history).find(|(_, content)| {
-        *content != history.initial && leavers(history, *content).count() == 0
+    let (finder, content) = calls_requiring_content(history).find(|(_, content)| {
+        *content != history.initial && calls_setting(history, *content).count() == 0
     })?;
     Some(format!(
         "{}, but no operation that may have had an effect wrote {}: the write was refused, the value \
          is damaged, or it belongs to another key (use --initial any for keys that existed before \
          the history)",
-        who(history, finder),
+        describe_with_client(history, finder),
         name(history, content)
     ))
 }
 
 fn too_early(history: &KeyHistory) -> Option<String> {
-    let (finder, content) = finders(history).find(|(finder, content)| {
+    let (finder, content) = calls_requiring_content(history).find(|(finder, content)| {
         *content != history.initial
-            && leavers(history, *content).count() > 0
-            && leavers(history, *content).all(|leaver| finder.precedes(leaver))
+            && calls_setting(history, *content).count() > 0
+            && calls_setting(history, *content).all(|leaver| finder.precedes(leaver))
     })?;
-    let leaver = leavers(history, content).next()?;
-    Some(format!("{} before {} had begun", who(history, finder), who(history, leaver)))
+    let leaver = calls_setting(history, content).next()?;
+    Some(format!(
+        "{} before {} had begun",
+        describe_with_client(history, finder),
+        describe_with_client(history, leaver)
+    ))
 }
 
 fn replaced_twice(contradiction: &Contradiction) -> Option<String> {
@@ -68,8 +72,8 @@ fn replaced_twice(contradiction: &Contradiction) -> Option<String> {
         let calls = history.calls.iter().filter(replaces);
         calls.filter(move |call| call.transition.needs() == Some(content)).collect::<Vec<&Call>>()
     };
-    let (content, calls) = finders(history).find_map(|(_, content)| {
-        let left = leavers(history, content).count();
+    let (content, calls) = calls_requiring_content(history).find_map(|(_, content)| {
+        let left = calls_setting(history, content).count();
         let was_there = content == history.initial || *is_cut && left == 0;
         let times = left + usize::from(was_there);
         let calls = replaced(content);
@@ -79,32 +83,33 @@ fn replaced_twice(contradiction: &Contradiction) -> Option<String> {
     Some(format!(
         "{} was written once, but replaced twice: {} and {}; one of the two updates is lost",
         name(history, content),
-        who(history, one),
-        who(history, other)
+        describe_with_client(history, one),
+        describe_with_client(history, other)
     ))
 }
 
 /// True if `overwriter` certainly replaced `content` for the last time.
-fn is_over(history: &KeyHistory, content: Content, overwriter: &Call) -> bool {
+fn is_last_overwrite(history: &KeyHistory, content: Content, overwriter: &Call) -> bool {
     overwriter.is_certain()
         && overwriter.transition.leaves().is_some_and(|left| left != content)
-        && leavers(history, content).all(|leaver| leaver.precedes(overwriter))
+        && calls_setting(history, content).all(|leaver| leaver.precedes(overwriter))
 }
 
 /// An old value was read after a newer one had been read.
 fn gone_back(history: &KeyHistory) -> Option<String> {
-    for (late, old) in finders(history) {
-        for (early, new) in finders(history) {
+    for (late, old) in calls_requiring_content(history) {
+        for (early, new) in calls_requiring_content(history) {
             if new == old || !early.precedes(late) {
                 continue;
             }
-            let is_newer = leavers(history, new).all(|leaver| is_over(history, old, leaver));
-            if is_newer && leavers(history, new).count() == 1 {
+            let is_newer =
+                calls_setting(history, new).all(|leaver| is_last_overwrite(history, old, leaver));
+            if is_newer && calls_setting(history, new).count() == 1 {
                 return Some(format!(
                     "{} after {}, which is newer: the read is stale, or the write of {} took effect \
                      twice",
-                    who(history, late),
-                    who(history, early),
+                    describe_with_client(history, late),
+                    describe_with_client(history, early),
                     name(history, old)
                 ));
             }
@@ -115,20 +120,22 @@ fn gone_back(history: &KeyHistory) -> Option<String> {
 
 /// An old value was read after a newer one had been acknowledged.
 fn overwritten(history: &KeyHistory) -> Option<String> {
-    for (late, old) in finders(history) {
-        let over =
-            history.calls.iter().find(|call| is_over(history, old, call) && call.precedes(late));
+    for (late, old) in calls_requiring_content(history) {
+        let over = history
+            .calls
+            .iter()
+            .find(|call| is_last_overwrite(history, old, call) && call.precedes(late));
         let Some(over) = over else { continue };
         let left = over.transition.leaves()?;
-        let seen = finders(history).any(|(_, content)| content == left);
+        let seen = calls_requiring_content(history).any(|(_, content)| content == left);
         let verdict = match seen {
             true => "the read is stale",
             false => "the read is stale, or that update is lost",
         };
         return Some(format!(
             "{} although {} and was acknowledged before: {verdict}",
-            who(history, late),
-            who(history, over)
+            describe_with_client(history, late),
+            describe_with_client(history, over)
         ));
     }
     None
@@ -145,8 +152,8 @@ fn miscounted(history: &KeyHistory) -> Option<String> {
     if let Some(pair) = sums.windows(2).find(|pair| pair[0].0 == pair[1].0) {
         return Some(format!(
             "{} and {} cannot both be: one of them is lost",
-            who(history, pair[0].1),
-            who(history, pair[1].1)
+            describe_with_client(history, pair[0].1),
+            describe_with_client(history, pair[1].1)
         ));
     }
     history.is_counter.then(|| {

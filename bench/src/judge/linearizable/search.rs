@@ -61,7 +61,7 @@ pub fn search(history: &KeyHistory, limits: Limits) -> SearchResult {
 }
 
 /// Bytes per remembered state, including free slots of the hash table.
-const TRIAL_BYTES: usize = 40;
+const STATE_BYTES: usize = 40;
 
 /// The end of the list.
 const END: u32 = u32::MAX;
@@ -293,7 +293,7 @@ impl<'a> Search<'a> {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.tried.len() * TRIAL_BYTES + self.forks_bytes
+        self.tried.len() * STATE_BYTES + self.forks_bytes
     }
 }
 

@@ -59,8 +59,8 @@ pub fn shrink(history: &KeyHistory) -> Contradiction {
             _ => piece = piece.div_ceil(2),
         }
     }
-    excerpt.bring_back_origins(&beginning);
-    excerpt.bring_back_returns(history);
+    excerpt.restore_writes(&beginning);
+    excerpt.restore_returns(history);
     let left_out = history.calls.len() - excerpt.history.calls.len();
     Contradiction { history: excerpt.history, is_cut: excerpt.cut_at.is_some(), last, left_out }
 }
@@ -97,7 +97,7 @@ impl Excerpt {
 
     /// Restores the writes of contents that no call of the excerpt sets, if it remains a
     /// contradiction.
-    fn bring_back_origins(&mut self, whole: &KeyHistory) {
+    fn restore_writes(&mut self, whole: &KeyHistory) {
         let needed: BTreeSet<Content> =
             self.history.calls.iter().filter_map(|call| call.transition.needs()).collect();
         for content in needed {
@@ -118,7 +118,7 @@ impl Excerpt {
 
     /// Restores the returns of operations that were in flight at the end of the excerpt. This adds
     /// constraints only, and makes the diagram accurate.
-    fn bring_back_returns(&mut self, whole: &KeyHistory) {
+    fn restore_returns(&mut self, whole: &KeyHistory) {
         for call in &mut self.history.calls {
             let recorded = whole.calls.iter().find(|recorded| recorded.line == call.line);
             let was_in_flight = self.cut_at.is_some_and(|cut_at| call.call < cut_at);

@@ -120,7 +120,7 @@ async fn drive(
     let following = work.steps.as_ref().map(follow);
     let mut background = JoinSet::new();
     if work.slowdown > 0.0 {
-        background.spawn_local(stand_still(shared.begin, work.slowdown));
+        background.spawn_local(inject_slowdown(shared.begin, work.slowdown));
     }
     if let Some(due) = &work.due {
         background.spawn_local(collect_due(Rc::clone(&local), Arc::clone(due)));
@@ -203,7 +203,7 @@ async fn roll_seconds(local: Rc<ThreadState>, seconds: Arc<Seconds>) {
 }
 
 /// Blocks the thread for a share of each second, simultaneously with all other threads of clients.
-async fn stand_still(begin: Instant, share: f64) {
+async fn inject_slowdown(begin: Instant, share: f64) {
     for number in 0.. {
         sleep_until((begin + Duration::from_secs(number)).into()).await;
         thread::sleep(Duration::from_secs_f64(share));

@@ -284,19 +284,19 @@ impl Generator {
 
     fn key(&mut self, number: u64) -> Bytes {
         self.key_format.write_grouped(number, self.batch, &mut self.key);
-        self.room(self.key.len());
+        self.reserve_arena(self.key.len());
         self.arena.extend_from_slice(&self.key);
         self.arena.split().freeze()
     }
 
     fn value(&mut self) -> Bytes {
-        self.room(self.values.bytes());
+        self.reserve_arena(self.values.bytes());
         self.values.write(&mut self.arena);
         self.arena.split().freeze()
     }
 
     /// Reserves arena space for one key or value, so that it is written without reallocation.
-    fn room(&mut self, bytes: usize) {
+    fn reserve_arena(&mut self, bytes: usize) {
         if self.arena.capacity() < bytes {
             self.arena = BytesMut::with_capacity(bytes.max(ARENA_BYTES));
         }

@@ -16,7 +16,7 @@ use crate::load::target::OperationKind;
 
 /// Properties that do not affect the load here. Properties with a dot in their name, which
 /// configure drivers and measurements, are ignored too.
-const WITHOUT_MEANING: [&str; 23] = [
+const IGNORED: [&str; 23] = [
     "columnfamily",
     "core_workload_insertion_retry_interval",
     "core_workload_insertion_retry_limit",
@@ -153,7 +153,7 @@ fn refuse_others(properties: &mut BTreeMap<String, String>) -> anyhow::Result<()
     let is_known = |name: &str| {
         name.contains('.')
             || USED.contains(&name)
-            || WITHOUT_MEANING.contains(&name)
+            || IGNORED.contains(&name)
             || FLAGS.iter().any(|(flag, _)| *flag == name)
             || SHARES.iter().any(|(_, share, _)| *share == name)
     };

@@ -18,7 +18,7 @@ impl Document {
     pub fn measurements(&self) -> Vec<Measurement<'_>> {
         let mut measurements: Vec<Measurement<'_>> = Vec::new();
         for result in &self.results {
-            match measurements.iter_mut().find(|known| known.is_also(result)) {
+            match measurements.iter_mut().find(|known| known.has_same_setup(result)) {
                 Some(known) => known.rounds.push(result),
                 None => measurements.push(Measurement { rounds: vec![result] }),
             }
@@ -50,7 +50,7 @@ impl<'a> Measurement<'a> {
         median(&self.values(figure))
     }
 
-    fn is_also(&self, result: &RunResult) -> bool {
+    fn has_same_setup(&self, result: &RunResult) -> bool {
         let first = self.first();
         first.name == result.name
             && first.settings == result.settings

@@ -50,66 +50,66 @@ pub fn is_call(call: &Call) -> bool {
 ///
 /// # Errors
 ///
-/// Those of the trial.
-pub fn run(call: &Call, trial: &mut Overlay) -> Result<i64, OverlayError> {
-    if !trial.has_collections() {
+/// Those of the overlay.
+pub fn run(call: &Call, overlay: &mut Overlay) -> Result<i64, OverlayError> {
+    if !overlay.has_collections() {
         return Err(OverlayError::Unread("the shard has not risen".to_owned()));
     }
     if let Some(arguments) = call.body.strip_prefix(PUSH.as_bytes()) {
-        let pushed = pushed(trial, call.keys[0].clone(), arguments);
-        return save(pushed.map(|(count, list)| (count, list.save())), trial);
+        let pushed = pushed(overlay, call.keys[0].clone(), arguments);
+        return save(pushed.map(|(count, list)| (count, list.save())), overlay);
     }
     let (mut key, mut other) = (call.keys[0].clone(), call.keys[1].clone());
-    match (trial.value(&key)?, trial.value(&other)?) {
+    match (overlay.value(&key)?, overlay.value(&other)?) {
         (Some(_), Some(_)) => return Ok(BROKEN),
         (None, Some(_)) => std::mem::swap(&mut key, &mut other),
         _ => {}
     }
     if call.body[0] != ListStep::Not as u8 {
         let (from, to) = (key.clone(), other.clone());
-        trial.execute(Step::Write(match call.body[0] == ListStep::ByCopying as u8 {
+        overlay.execute(Step::Write(match call.body[0] == ListStep::ByCopying as u8 {
             true => Write::Copy { from, to, replace: false },
             false => Write::Rename { from, to, only_if_absent: false },
         }))?;
-        let had_list = trial.value(&key)?.is_some();
-        if had_list && trial.value(&other)?.is_none() {
+        let had_list = overlay.value(&key)?.is_some();
+        if had_list && overlay.value(&other)?.is_none() {
             return Ok(BROKEN);
         }
-        trial.execute(Step::Write(Write::Delete { keys: vec![key] }))?;
+        overlay.execute(Step::Write(Write::Delete { keys: vec![key] }))?;
         key = other;
     }
-    save(append(trial, key).map(|(count, list)| (count, list.save())), trial)
+    save(append(overlay, key).map(|(count, list)| (count, list.save())), overlay)
 }
 
 /// Stores a list that has got an item, and returns its count.
 fn save(
     changed: Result<(u64, Option<CollectionWrite>), Option<OverlayError>>,
-    trial: &mut Overlay,
+    overlay: &mut Overlay,
 ) -> Result<i64, OverlayError> {
     match changed {
         Ok((count, saved)) => {
-            trial.save(saved.expect("an item was added"), true).map(|()| count as i64)
+            overlay.save(saved.expect("an item was added"), true).map(|()| count as i64)
         }
         Err(None) => Ok(BROKEN),
         Err(Some(error)) => Err(error),
     }
 }
 
-fn open(trial: &Overlay, key: Bytes) -> Result<Collection<Pages<'_>>, Option<OverlayError>> {
-    match trial.value(&key)? {
-        Some((kind, head)) => Collection::open(Pages(trial), key, kind, &head),
-        None => Ok(Collection::new(Pages(trial), key, Kind::List)),
+fn open(overlay: &Overlay, key: Bytes) -> Result<Collection<Pages<'_>>, Option<OverlayError>> {
+    match overlay.value(&key)? {
+        Some((kind, head)) => Collection::open(Pages(overlay), key, kind, &head),
+        None => Ok(Collection::new(Pages(overlay), key, Kind::List)),
     }
 }
 
 fn pushed<'a>(
-    trial: &'a Overlay,
+    overlay: &'a Overlay,
     key: Bytes,
     arguments: &[u8],
 ) -> Result<(u64, Collection<Pages<'a>>), Option<OverlayError>> {
     let mut numbers = arguments.split(|byte| *byte == b' ').map(number);
     let (count, bytes) = numbers.next().zip(numbers.next()).expect("clients write it so");
-    let mut list = open(trial, key)?;
+    let mut list = open(overlay, key)?;
     for _ in 0..count {
         list.insert_at(ITEMS, u64::MAX, &vec![b'.'; bytes as usize])?;
     }
@@ -117,10 +117,10 @@ fn pushed<'a>(
 }
 
 fn append(
-    trial: &Overlay,
+    overlay: &Overlay,
     key: Bytes,
 ) -> Result<(u64, Collection<Pages<'_>>), Option<OverlayError>> {
-    let mut list = open(trial, key)?;
+    let mut list = open(overlay, key)?;
     let count = list.meta().first_chunk().copied().map_or(0, u64::from_le_bytes);
     let items: Vec<_> = list.items(ITEMS, 0..u64::MAX, false).collect::<Result<_, _>>()?;
     let expected = (count.saturating_sub(ITEMS_MAX) + 1..=count).map(item);

@@ -1,6 +1,6 @@
 //! Every living head has its pages: page 0 with its key, and all that its trees refer to.
 //!
-//! The bytes are read as `docs/redis/collections.md` describes them, without the product's code.
+//! The bytes are read as `docs/internals/collections.md` describes them, without the product's code.
 
 use std::collections::BTreeMap;
 

@@ -95,10 +95,10 @@ impl RunCalls for AddProgram {
         *BEGIN
     }
 
-    fn run(&self, call: &Call, trial: &mut Overlay, _: Option<Instant>) -> CallEnd {
+    fn run(&self, call: &Call, overlay: &mut Overlay, _: Option<Instant>) -> CallEnd {
         let reply = match lists::is_call(call) {
-            true => lists::run(call, trial).map(|count| count.to_string()),
-            false => add(call, trial),
+            true => lists::run(call, overlay).map(|count| count.to_string()),
+            false => add(call, overlay),
         };
         match reply {
             Ok(reply) => CallEnd::Done(reply.into()),
@@ -159,19 +159,19 @@ impl RunCalls for Interpreter {
         AddProgram.now()
     }
 
-    fn run(&self, call: &Call, trial: &mut Overlay, until: Option<Instant>) -> CallEnd {
-        AddProgram.run(call, trial, until)
+    fn run(&self, call: &Call, overlay: &mut Overlay, until: Option<Instant>) -> CallEnd {
+        AddProgram.run(call, overlay, until)
     }
 }
 
-fn add(call: &Call, trial: &mut Overlay) -> Result<String, OverlayError> {
+fn add(call: &Call, overlay: &mut Overlay) -> Result<String, OverlayError> {
     let mut sums = Vec::new();
     for addition in String::from_utf8_lossy(&call.body).split(' ') {
         let (key, delta) = addition.split_once('=').expect("clients write it so");
         let (key, delta) = (key.to_owned().into(), number(delta.as_bytes()));
         let step =
             if delta == 0 { Step::Get { key } } else { Step::Write(Write::Add { key, delta }) };
-        let sum = match trial.execute(step)? {
+        let sum = match overlay.execute(step)? {
             StepOutcome::Written(WriteOutcome::Number(sum)) => sum,
             StepOutcome::Value(entry) => entry.map_or(0, |entry| number(&entry.value)),
             other => unreachable!("{other:?} is no sum"),

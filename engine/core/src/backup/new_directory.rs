@@ -2,7 +2,7 @@
 
 use super::BackupError;
 use super::restore::RestoreOptions;
-use super::store_order::{CHUNK_BYTES, PlacedPages};
+use super::store_order::{CHUNK_BYTES, PageReorderer};
 use crate::backup_file::create::sync_folder;
 use crate::backup_file::format::BackupHeader;
 use crate::backup_file::layers::LayerShard;
@@ -45,7 +45,7 @@ pub(super) struct NewDirectory {
     chunk: Vec<u8>,
     /// Bytes of rows since the last report of progress.
     added_bytes: usize,
-    pages: PlacedPages,
+    pages: PageReorderer,
     /// Range, version counter and metadata of the backup's shards that overlap the shard being
     /// filled.
     sources: Vec<(KeyRange, u64, ShardMeta)>,
@@ -70,23 +70,25 @@ impl NewDirectory {
             begin.shards.iter().skip(1).map(|range| range.start.clone()).collect()
         });
         node_options.split_keys = Some(split_keys);
-        let mut directory = Directory::open_incomplete(path, node).map_err(unstored)?;
+        let mut directory = Directory::open_incomplete(path, node).map_err(storage_error)?;
         let record =
-            bootstrap_together(&[&node_options], &mut [&mut directory]).map_err(unstored)?;
+            bootstrap_together(&[&node_options], &mut [&mut directory]).map_err(storage_error)?;
         let (journal, _) =
             Journal::open(Arc::new(RealFs), path.join(JOURNAL), JournalOptions::default())
-                .map_err(unstored)?;
+                .map_err(storage_error)?;
         let (store, _) =
             Store::open(&path.join(STORE), StoreOptions::default(), StoreMetrics::new())
-                .map_err(unstored)?;
+                .map_err(storage_error)?;
         let mut format = FORMAT_OLDEST;
         if begin.users.is_some() {
             // In this format a missing user list counts as data loss. It also locks out older
             // releases, which would admit every client.
             format = FORMAT_WITH_USERS;
-            directory.set_marks(Marks { marked: format, ..Marks::default() }).map_err(unstored)?;
+            directory
+                .set_marks(Marks { marked: format, ..Marks::default() })
+                .map_err(storage_error)?;
         }
-        let checkpointer = Checkpointer::start(store, Vec::new()).map_err(unstored)?;
+        let checkpointer = Checkpointer::start(store, Vec::new()).map_err(storage_error)?;
         Ok(NewDirectory {
             directory,
             journal,
@@ -96,7 +98,7 @@ impl NewDirectory {
             check: RowsCheck::default(),
             chunk: Vec::new(),
             added_bytes: 0,
-            pages: PlacedPages::new(path),
+            pages: PageReorderer::new(path),
             sources: Vec::new(),
             sessions_ms: begin.created_ms,
             births: Vec::new(),
@@ -149,10 +151,10 @@ impl NewDirectory {
     /// Writes the initial records of all shards to the journal, and marks the directory as
     /// complete.
     pub(super) fn finish(mut self) -> Result<(), BackupError> {
-        self.checkpointer.shutdown().map_err(unstored)?;
-        self.journal.write(&self.births).map_err(unstored)?;
-        self.journal.sync().map_err(unstored)?;
-        self.directory.set_bootstrapped().map_err(unstored)?;
+        self.checkpointer.shutdown().map_err(storage_error)?;
+        self.journal.write(&self.births).map_err(storage_error)?;
+        self.journal.sync().map_err(storage_error)?;
+        self.directory.set_bootstrapped().map_err(storage_error)?;
         let mark = self.directory.path().join(RESTORING_FILE);
         std::fs::remove_file(&mark)?;
         Ok(sync_folder(&mark)?)
@@ -186,7 +188,7 @@ impl NewDirectory {
             // Mark the directory with the new format before any data in that format is written.
             self.format = meta.format;
             let marks = Marks { marked: self.format, ..Marks::default() };
-            self.directory.set_marks(marks).map_err(unstored)?;
+            self.directory.set_marks(marks).map_err(storage_error)?;
         }
         let check = std::mem::take(&mut self.check);
         let (rows, digest) = (check.rows(), check.digest());
@@ -240,9 +242,9 @@ fn wait<T: Send + 'static>(step: impl FnOnce(ImportDone<T>)) -> Result<T, Backup
     step(Box::new(move |result| drop(sender.send(result))));
     let result = receiver.recv();
     let closed = |_| StoreError::Closed { why: "its thread has ended".to_owned() };
-    result.map_err(closed).and_then(|result| result).map_err(unstored)
+    result.map_err(closed).and_then(|result| result).map_err(storage_error)
 }
 
-fn unstored(error: impl std::fmt::Display) -> BackupError {
+fn storage_error(error: impl std::fmt::Display) -> BackupError {
     BackupError::Unstored(error.to_string())
 }

@@ -178,7 +178,7 @@ fn fill(
     let users = layers.begin().users.clone();
     let mut target = NewDirectory::create(path, layers.begin(), options)?;
     // Record that the directory has a user list: from now on a missing list counts as data loss.
-    lists::found_users(path)?;
+    lists::create_user_list(path)?;
     if let Some(users) = users {
         let damaged = |error: DecodeError| BackupError::Damaged(format!("the users: {}", error.0));
         let list = UserList::decode(&mut Reader::new(users)).map_err(damaged)?;

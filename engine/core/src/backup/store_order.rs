@@ -25,7 +25,7 @@ pub(super) const SPOOLS: [&str; 2] = ["restoring.pages", "restoring.keys"];
 type StoredRow = (Bytes, Bytes);
 
 /// Renumbers collections, and spools the rows that the store cannot import yet.
-pub(super) struct PlacedPages {
+pub(super) struct PageReorderer {
     /// The number given to the most recent collection.
     collection: u128,
     /// Lower bound of the stored keys of collection pages.
@@ -33,11 +33,11 @@ pub(super) struct PlacedPages {
     spools: [Spool; 2],
 }
 
-impl PlacedPages {
-    pub(super) fn new(directory: &Path) -> PlacedPages {
+impl PageReorderer {
+    pub(super) fn new(directory: &Path) -> PageReorderer {
         let spool = |name| Spool { path: directory.join(name), file: None, chunk: Vec::new() };
         let collection = u128::from(rand::random::<u64>()) << 64;
-        PlacedPages {
+        PageReorderer {
             collection,
             first_page: PageId::default().stored(),
             spools: SPOOLS.map(spool),

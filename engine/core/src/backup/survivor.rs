@@ -194,7 +194,7 @@ impl Survivor {
             version: shard.version.saturating_add(VERSIONS_SKIPPED),
             ..shard
         };
-        Ok(LaterVersions { shards: shards.map(later).collect(), source })
+        Ok(RaisedVersionsSource { shards: shards.map(later).collect(), source })
     }
 }
 
@@ -207,12 +207,12 @@ impl Drop for Survivor {
 
 /// A backup source with raised version counters, so that writes after a restore reuse no row
 /// version.
-struct LaterVersions<S> {
+struct RaisedVersionsSource<S> {
     source: S,
     shards: Vec<SourceShard>,
 }
 
-impl<S: Source> Source for LaterVersions<S> {
+impl<S: Source> Source for RaisedVersionsSource<S> {
     fn cluster_name(&self) -> &str {
         self.source.cluster_name()
     }

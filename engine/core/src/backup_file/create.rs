@@ -80,7 +80,7 @@ pub fn create(
             write_file(source, place.created, options, older, &file, on_progress)
         }),
         None => {
-            let older = left_over(&interrupted, source);
+            let older = open_interrupted(&interrupted, source);
             write_file(source, place.created, options, older, &file, on_progress)
         }
     };
@@ -214,21 +214,21 @@ fn base(
     let (changes, full) = chain.files.split_at(chain.files.len() - 1);
     let bytes = |files: &[BackupFile]| files.iter().map(|file| file.file_bytes).sum::<u64>();
     let is_short = changes.len() < CHANGES_MAX && bytes(changes) <= bytes(full);
-    Ok((is_short && is_of(&layers, source)).then_some(chain))
+    Ok((is_short && is_same_cluster_and_shards(&layers, source)).then_some(chain))
 }
 
 /// True if the backup is one of the same cluster, with the same shards.
-fn is_of(layers: &Layers, source: &dyn Source) -> bool {
+fn is_same_cluster_and_shards(layers: &Layers, source: &dyn Source) -> bool {
     let begin = layers.begin();
     let ranges = source.shards().iter().map(|shard| &shard.range);
     begin.cluster_id == source.cluster_id() && begin.shards.iter().eq(ranges)
 }
 
 /// Opens the partial file of an interrupted attempt, if it is of the same cluster and shards.
-fn left_over(interrupted: &Path, source: &dyn Source) -> Option<BaseBackup> {
+fn open_interrupted(interrupted: &Path, source: &dyn Source) -> Option<BaseBackup> {
     let input = open(interrupted).ok()?;
     let layers = Layers::open_unfinished(Input::file(interrupted, input)).ok()?;
-    is_of(&layers, source).then_some(BaseBackup { layers, is_base: false })
+    is_same_cluster_and_shards(&layers, source).then_some(BaseBackup { layers, is_base: false })
 }
 
 /// Creates the file `partial`, and locks it against other processes. A file left there by the last

@@ -123,7 +123,7 @@ impl Layers {
             return Ok(None);
         }
         let result = self.begin_shard();
-        self.or_cut(result)
+        self.end_if_truncated(result)
     }
 
     /// The next row of the current shard, as key and stored form. Returns `None` after the last
@@ -133,11 +133,11 @@ impl Layers {
             return Ok(None);
         }
         let result = self.merge_row();
-        self.or_cut(result)
+        self.end_if_truncated(result)
     }
 
     /// Treats a read error in an unfinished backup as its end.
-    fn or_cut<T>(
+    fn end_if_truncated<T>(
         &mut self,
         result: Result<Option<T>, BackupError>,
     ) -> Result<Option<T>, BackupError> {

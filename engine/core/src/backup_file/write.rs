@@ -110,7 +110,7 @@ pub(crate) fn write(
             let since = older.since();
             let mut received = read(since)?;
             let mut is_complete = since == 0;
-            if !is_complete && !older.has_others(&received.rows, &received.chunk)? {
+            if !is_complete && !older.omitted_rows_match(&received.rows, &received.chunk)? {
                 received = read(0)?;
                 is_complete = true;
             }
@@ -322,7 +322,7 @@ impl<'a> OlderRows<'a> {
 
     /// True if the rows that `chunk` omits as unchanged match the older backup's rows, by count and
     /// digest.
-    fn has_others(
+    fn omitted_rows_match(
         &mut self,
         newer: &[(Bytes, Bytes)],
         chunk: &PinnedChunk,

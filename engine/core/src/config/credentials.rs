@@ -21,7 +21,7 @@ pub fn certificates(folder: &Path, cluster: &str, permits_plain: bool) -> Result
     let (folder, place) = (folder.to_owned(), folder.to_owned());
     let read = move || {
         // Refuse a world-readable renewed key now, since the next start would refuse it.
-        if exposure(&folder.join(KEY)) == Exposure::Curable {
+        if exposure(&folder.join(KEY)) == Exposure::Fixable {
             return Err(CertsError { file: KEY, problem: readable_by_all(&folder.join(KEY)) });
         }
         Ok(Contents {
@@ -153,10 +153,10 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 enum Exposure {
     Private,
     /// World-readable, and this process could change the file's mode.
-    Curable,
+    Fixable,
     /// World-readable, and this process cannot change that. Mounted secrets often have such modes,
     /// on file systems that only the container sees.
-    Incurable,
+    Unfixable,
 }
 
 /// Refuses a world-readable secret file if this process could change its mode, and otherwise warns
@@ -165,8 +165,8 @@ fn check_privacy(secret: &Path) -> Result<(), String> {
     let file = secret.display();
     match exposure(secret) {
         Exposure::Private => {}
-        Exposure::Curable => return Err(format!("{file} {}", readable_by_all(secret))),
-        Exposure::Incurable => {
+        Exposure::Fixable => return Err(format!("{file} {}", readable_by_all(secret))),
+        Exposure::Unfixable => {
             tracing::warn!(%file, "every user of this machine can read this secret");
         }
     }
@@ -186,8 +186,8 @@ fn exposure(secret: &Path) -> Exposure {
     let is_writable = rustix::fs::statvfs(secret)
         .is_ok_and(|mount| !mount.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY));
     match is_writable && found.uid() == rustix::process::geteuid().as_raw() {
-        true => Exposure::Curable,
-        false => Exposure::Incurable,
+        true => Exposure::Fixable,
+        false => Exposure::Unfixable,
     }
 }
 

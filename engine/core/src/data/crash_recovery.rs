@@ -130,7 +130,7 @@ pub(crate) fn recover(
     // Report all losses and have them accepted before anything is changed permanently.
     let damage = losses.describe();
     losses.settle()?;
-    abandon_others(&store, damaged.keys().chain(states.keys()), &found);
+    remove_orphaned_rows(&store, damaged.keys().chain(states.keys()), &found);
     let replicas = open_replicas(options, found, &losses, &store, &mut journal)?;
     if let Some(remaining) = &options.alone {
         *remaining.lock() = Remaining { damage, ..remaining_in(&replicas, &journal) };
@@ -190,7 +190,7 @@ fn mark_old_copies(
 /// Removes the stored rows of groups that have no replica here. These belong to removed replicas,
 /// or to a damaged record that may name a shard which never existed, for which no leader would send
 /// a snapshot.
-fn abandon_others<'g>(
+fn remove_orphaned_rows<'g>(
     store: &Store,
     stored: impl Iterator<Item = &'g GroupId>,
     present: &[StoredReplica],
@@ -221,12 +221,12 @@ fn correct(
         // A stale copy may not remember that this node founded the meta group.
         inventory.distrust(options.node_id);
     }
-    keep_losses(directory, &listed, inventory)
+    persist_meta_replica_loss(directory, &listed, inventory)
 }
 
 /// Persists that the journal has lost the meta group's replica. At the next start the journal may
 /// look intact again, and would not show the loss.
-fn keep_losses(
+fn persist_meta_replica_loss(
     directory: &Directory,
     listed: &Inventory,
     inventory: &Inventory,
@@ -256,7 +256,7 @@ fn failed(error: RecoveryError) -> Error {
 /// Options of all replicas of the node.
 pub(crate) fn start_options(options: &NodeOptions) -> StartOptions {
     let entry_bytes_max = ENTRY_BYTES_MAX.max(options.value_bytes_max + ENTRY_OVERHEAD_BYTES);
-    let old_entry_bytes_max = value_bytes_led(options) + ENTRY_OVERHEAD_BYTES;
+    let old_entry_bytes_max = leader_value_bytes_max(options) + ENTRY_OVERHEAD_BYTES;
     StartOptions {
         node: options.node_id,
         election_timeout: options.election_timeout,
@@ -286,7 +286,7 @@ pub(crate) fn start_options(options: &NodeOptions) -> StartOptions {
 /// The longest value that this node accepts as a leader: what its journal segments can hold, or its
 /// own `value_bytes_max` if that is more. Other nodes may allow their clients longer values, for
 /// example while the setting is being changed.
-fn value_bytes_led(options: &NodeOptions) -> u64 {
+fn leader_value_bytes_max(options: &NodeOptions) -> u64 {
     let held = options.segment_bytes.saturating_sub(segment_bytes_min(0));
     options.value_bytes_max.max(held.min(VALUE_BYTES_LIMIT))
 }

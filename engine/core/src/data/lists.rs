@@ -92,7 +92,7 @@ pub(crate) fn save_users(directory: &Path, list: &UserList) -> io::Result<()> {
 }
 
 /// Creates an empty user list unless one exists. From then on a missing list counts as data loss.
-pub(crate) fn found_users(directory: &Path) -> io::Result<()> {
+pub(crate) fn create_user_list(directory: &Path) -> io::Result<()> {
     let _writing = WRITING_USERS.lock();
     if directory.join(USERS).try_exists()? {
         return Ok(());

@@ -22,7 +22,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Limits the attempts to take a backup point. The admin port closes connections after half a
 /// minute without data, and the reason for a failure must arrive before that.
-const MOMENT_TIMEOUT: Duration = Duration::from_secs(20);
+const BACKUP_POINT_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Engine {
     /// Begins a backup of all keys as of one moment, which lies between this call and its return. Writes wait
@@ -81,7 +81,7 @@ impl Engine {
 
     /// Takes a backup point: pins the rows of all shards as of one moment.
     pub(crate) async fn take_cut(&self) -> Result<BackupPointSource, BackupError> {
-        self.take_cut_of(None, MOMENT_TIMEOUT).await
+        self.take_cut_of(None, BACKUP_POINT_TIMEOUT).await
     }
 
     /// As [`Engine::take_cut`], without the shards that have no majority.
@@ -93,7 +93,7 @@ impl Engine {
             let text = "no shard has a majority: start more nodes, or read the data directory of one (--data-dir)";
             return Err(BackupError::Refused(text.to_owned()));
         }
-        self.take_cut_of(Some(&answering), MOMENT_TIMEOUT).await
+        self.take_cut_of(Some(&answering), BACKUP_POINT_TIMEOUT).await
     }
 
     /// As [`Engine::take_cut`], without the shards that are not among the `remaining` ones.

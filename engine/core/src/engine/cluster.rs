@@ -16,10 +16,10 @@ use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
 /// Timeout for collecting the states of all shards.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum number of concurrent shard state requests.
-const ASKED_MAX: usize = 1024;
+const SHARD_QUERIES_MAX: usize = 1024;
 
 /// Longest wait for a split or a merge: a large shard under load takes minutes.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(600);
@@ -205,12 +205,12 @@ impl Engine {
     /// [`Error::Shutdown`] if the engine has ended.
     pub async fn shards(&self) -> Result<Vec<ClusterShard>, Error> {
         self.learn_shards()?;
-        let (router, deadline) = (self.router(), Instant::now() + LOOK_TIMEOUT);
+        let (router, deadline) = (self.router(), Instant::now() + QUERY_TIMEOUT);
         let asked = futures_util::stream::iter(router.known_shards()).map(|known| async move {
             let state = router.shard_state(known.descriptor.group, deadline).await;
             (known, state.ok())
         });
-        let answers: Vec<_> = asked.buffer_unordered(ASKED_MAX).collect().await;
+        let answers: Vec<_> = asked.buffer_unordered(SHARD_QUERIES_MAX).collect().await;
         let leaders = match self.shared.nodes.client() {
             Some(client) => client.client.leaders(),
             None => self.node("shard")?.leaders(),
@@ -366,7 +366,7 @@ impl PlacementPlan {
         deadline: Instant,
     ) -> Result<PlacementPlan, Error> {
         let changes = &placement_state.changes;
-        changes.await_rise(deadline).await?;
+        changes.await_first_upgrade(deadline).await?;
         let is_paused = placement_state.is_paused(deadline).await?;
         let (list, situation) = (changes.known(), placement_state.situation());
         let facts = changes.facts(&list);

@@ -69,7 +69,7 @@ impl Engine {
     ) -> Result<Option<Entry>, Error> {
         let (router, read) = (self.router(), Operation::Get { key });
         let may_block = self.may_block && options.timeout.is_none();
-        share_thread().await;
+        yield_periodically().await;
         // A zero timeout always fails with a timeout, even if the row could be read directly.
         let has_time = options.timeout.is_none_or(|timeout| !timeout.is_zero());
         let direct = has_time.then(|| router.read_directly(&read, options.consistency, may_block));
@@ -95,7 +95,7 @@ impl Engine {
     pub async fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         let (router, key) = (self.router(), self.copy_key(key.as_ref())?);
         let get = Operation::Get { key: key.clone() };
-        share_thread().await;
+        yield_periodically().await;
         if let Some(Answer::Value(entry)) =
             router.read_directly(&get, Consistency::Linearizable, self.may_block)
         {
@@ -353,7 +353,7 @@ impl Engine {
 /// Yields to the executor every `READS_PER_TURN` calls. A direct read never waits, so a loop of
 /// them would starve the other tasks and timers of its thread. Tokio's cooperative budget is not
 /// used, because other executors lack it.
-async fn share_thread() {
+async fn yield_periodically() {
     thread_local!(static READS: Cell<u32> = const { Cell::new(0) });
     READS.set((READS.get() + 1) % READS_PER_TURN);
     let mut yields = READS.get() == 0;

@@ -119,7 +119,7 @@ impl Link<'_> {
 
     /// Restarts the chain after its generation `number` proved wrong. Only the first update that
     /// notices has an effect; the new generation starts from `stored`, if that is known.
-    pub(super) fn mend(&self, number: u64, stored: Option<Option<Entry>>) {
+    pub(super) fn restart(&self, number: u64, stored: Option<Option<Entry>>) {
         let mut chain = self.chain.lock();
         if chain.number == number {
             chain.number += 1;

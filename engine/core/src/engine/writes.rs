@@ -455,7 +455,7 @@ impl Engine {
                 Ok(new) => new,
                 Err(error) if is_fresh => return Err(error),
                 Err(_) => {
-                    link.mend(basis.chain, None);
+                    link.restart(basis.chain, None);
                     mismatches += 1;
                     continue;
                 }
@@ -469,7 +469,7 @@ impl Engine {
             };
             match Cas::of(&key, sent.await?)? {
                 Cas::Swapped { .. } => return Ok(new),
-                Cas::Mismatch { current } => link.mend(basis.chain, Some(current)),
+                Cas::Mismatch { current } => link.restart(basis.chain, Some(current)),
             }
             mismatches += 1;
         }

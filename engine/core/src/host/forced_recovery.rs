@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// Timeout for assessing the surviving replicas.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for the whole recovery. The admin port closes connections after half a minute without
 /// data, and the reason for a failure must arrive before that.
@@ -51,7 +51,7 @@ impl ForcedRecovery<'_> {
                  {node} instead. Name this one as lost, too; `flotilla backup create --data-dir` reads what it has"
             )));
         }
-        let deadline = Instant::now() + LOOK_TIMEOUT;
+        let deadline = Instant::now() + QUERY_TIMEOUT;
         let remains = self.0.router().look_at_remains(lost, false, deadline).await;
         Ok(remains.map_err(refused)?.plan)
     }

@@ -94,9 +94,7 @@ pub(super) async fn assemble(
             return Err(error);
         }
     };
-    let (fatal_sender, fatal) = watch::channel(None);
-    let halted = fatal_sender.clone();
-    lanes.on_halt(move |reason| drop(halted.send_replace(Some(reason.to_owned()))));
+    let (fatal_sender, fatal) = fatal_errors(&lanes);
 
     let OpenStorage { journal, store, replicas, inventory } = opened;
     let room = StoreRoom::new();
@@ -112,15 +110,9 @@ pub(super) async fn assemble(
     let aside = DiscardedRowsFolder::new(directory.path(), &bootstrap);
     router.set_aside_with(Arc::new(aside));
     let outbox = Arc::new(slot.clone());
-    let (snapshot_handle, snapshots) = start_snapshots(
-        &options,
-        &directory,
-        &store,
-        &checkpointer,
-        &outbox,
-        &lanes,
-        metrics.snapshots,
-    )?;
+    let counters = metrics.snapshots;
+    let (snapshot_handle, snapshots) =
+        start_snapshots(&options, &directory, &store, &checkpointer, &outbox, &lanes, counters)?;
     let opener = port_opener(&options, &directory, &bootstrap, &router, &slot, &lanes, &registry);
     let (changes, others) = (opener.changes.clone(), opener.changes.others.clone());
     let connected = connect(&options, &opener)?;
@@ -185,6 +177,14 @@ pub(super) async fn assemble(
         })),
         ends_with_process: AtomicBool::new(false),
     })
+}
+
+/// The channel for the error that ends the node. A lane that halts sends its reason.
+fn fatal_errors(lanes: &Lanes) -> (watch::Sender<Option<String>>, watch::Receiver<Option<String>>) {
+    let (sender, receiver) = watch::channel(None);
+    let halted = sender.clone();
+    lanes.on_halt(move |reason| drop(halted.send_replace(Some(reason.to_owned()))));
+    (sender, receiver)
 }
 
 fn new_router(

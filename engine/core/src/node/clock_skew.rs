@@ -28,7 +28,7 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Longest wait for the clocks of most nodes after the start: a shard may be available while most
 /// nodes are down.
-const MOST_AWAITED: Duration = Duration::from_secs(1);
+const MAJORITY_CLOCKS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason shown when a node does not lead because of clock skew.
 const CLOCK_OFF: &str = "its clock is far from those of the other nodes";
@@ -66,7 +66,9 @@ impl ClockWatch {
                 let offsets: Vec<i64> = transport.clock_offsets().into_values().collect();
                 let is_first = pause == FIRST_INTERVAL;
                 let nodes = others.get().len() + 1;
-                if offsets.len() >= nodes / 2 || (is_first && begun.elapsed() >= MOST_AWAITED) {
+                if offsets.len() >= nodes / 2
+                    || (is_first && begun.elapsed() >= MAJORITY_CLOCKS_TIMEOUT)
+                {
                     let [earlier, later] = middle(&offsets);
                     let is_certain = later.abs_diff(earlier) <= MEDIAN_ERROR_MS;
                     // Do not replace a reliable median with an uncertain one.

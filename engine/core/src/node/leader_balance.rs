@@ -91,7 +91,7 @@ impl LeaderBalance {
                 };
                 let is_connected = |node| transport.is_connected(node);
                 let mut shards = lanes.leaderships();
-                leave_alone(&mut shards, &others.led_by_plan(is_connected));
+                exempt_planned(&mut shards, &others.led_by_plan(is_connected));
                 let step = balancer.next(begun.elapsed(), is_connected, &shards);
                 transferred.inc_by(u64::from(step.has_transferred));
                 if let Some((group, to)) = step.transfer {
@@ -109,7 +109,7 @@ impl LeaderBalance {
 
 /// Treats the `planned` shards as led by their preferred nodes, so that the balancer leaves them to
 /// the placement planner.
-fn leave_alone(shards: &mut [Leadership], planned: &BTreeSet<GroupId>) {
+fn exempt_planned(shards: &mut [Leadership], planned: &BTreeSet<GroupId>) {
     for shard in shards.iter_mut().filter(|shard| planned.contains(&shard.group)) {
         shard.leader = Some(shard.preferred);
     }

@@ -287,7 +287,7 @@ impl Driver {
             return Ok(());
         }
         let founded = match marks.marked >= FORMAT_WITH_USERS && before.marked < FORMAT_WITH_USERS {
-            true => lists::found_users(self.directory.path())
+            true => lists::create_user_list(self.directory.path())
                 .map_err(|error| Error::Storage(format!("the list of users: {error}"))),
             false => Ok(()),
         };

@@ -21,7 +21,7 @@ pub struct AccessControl {
     /// The number of clients that have not logged in.
     anonymous: IntGauge,
     /// True while the node starts: the user list dates from before the restart and may be stale.
-    is_former: bool,
+    is_list_stale: bool,
 }
 
 /// Counts a client that has not logged in, until it is dropped.
@@ -49,13 +49,13 @@ impl AccessControl {
     pub fn new(users: Arc<Users>, password: Option<Password>) -> AccessControl {
         let anonymous = IntGauge::new("anonymous", "not registered").expect("a valid name");
         let (read, denials) = (ArcSwapOption::empty(), Denials::default());
-        AccessControl { users, password, read, denials, anonymous, is_former: false }
+        AccessControl { users, password, read, denials, anonymous, is_list_stale: false }
     }
 
     /// Marks the user list as possibly stale, for a node that is starting. A login that the list
     /// rejects gets `Login::TooEarly`, since a newer list may accept it.
     pub fn while_starting(self) -> AccessControl {
-        AccessControl { is_former: true, ..self }
+        AccessControl { is_list_stale: true, ..self }
     }
 
     /// Sets the gauge that counts clients that have not logged in.
@@ -117,7 +117,7 @@ impl AccessControl {
         }
         match users {
             None => Login::TooEarly,
-            Some(_) if self.is_former && name.is_some() => Login::TooEarly,
+            Some(_) if self.is_list_stale && name.is_some() => Login::TooEarly,
             Some(users) if users.need_login() => Login::Refused,
             Some(users) => Login::As(users.default().clone()),
         }
@@ -133,6 +133,6 @@ impl AccessControl {
         if let Some(user) = users.get(name).filter(is_right) {
             return Login::As(user.clone());
         }
-        if self.is_former { Login::TooEarly } else { Login::Refused }
+        if self.is_list_stale { Login::TooEarly } else { Login::Refused }
     }
 }

@@ -51,7 +51,7 @@ impl Notifier {
         is_write: bool,
         scope: Scope<'_>,
         arguments: &Arguments,
-        trial: &Overlay,
+        overlay: &Overlay,
     ) -> Result<(), OverlayError> {
         self.absent.clear();
         self.is_write = is_write;
@@ -59,7 +59,7 @@ impl Notifier {
             let places = AclRequest::new(command, 0, arguments).key_places();
             // The command refuses invalid keys itself.
             for key in places.filter_map(|at| scope.key(arguments.share(at)).ok()) {
-                if trial.value(&key)?.is_none() {
+                if overlay.value(&key)?.is_none() {
                     self.absent.push(key);
                 }
             }
@@ -118,29 +118,29 @@ pub fn may_notify(write: &Write, classes: Classes) -> bool {
 ///
 /// As [`Overlay::execute`].
 pub fn execute_with_events(
-    trial: &mut Overlay,
+    overlay: &mut Overlay,
     step: Step,
     events: &mut Vec<Event>,
 ) -> Result<StepOutcome, OverlayError> {
-    let Step::Write(write) = step.clone() else { return trial.execute(step) };
+    let Step::Write(write) = step.clone() else { return overlay.execute(step) };
     if let Write::Delete { keys } = &write {
         // The outcome does not say which of the keys existed.
         let mut seen = BTreeSet::new();
         for key in keys {
-            if seen.insert(key) && trial.value(key)?.is_some() {
+            if seen.insert(key) && overlay.value(key)?.is_some() {
                 events.push(Event { class: b'g', name: "del", key: key.clone() });
             }
         }
     }
-    let outcome = trial.execute(step)?;
+    let outcome = overlay.execute(step)?;
     if let StepOutcome::Written(outcome) = &outcome {
-        add_events(trial, write, outcome, events)?;
+        add_events(overlay, write, outcome, events)?;
     }
     Ok(outcome)
 }
 
 fn add_events(
-    trial: &Overlay,
+    overlay: &Overlay,
     write: Write,
     outcome: &WriteOutcome,
     events: &mut Vec<Event>,
@@ -154,7 +154,7 @@ fn add_events(
                 add(b'g', "expire", key.clone());
                 // A key whose expiry time has passed is not stored, so no timer would report its
                 // expiry.
-                if matches!(expiry, Expiry::At(_)) && trial.value(&key)?.is_none() {
+                if matches!(expiry, Expiry::At(_)) && overlay.value(&key)?.is_none() {
                     add(b'x', "expired", key);
                 }
             }
@@ -170,7 +170,7 @@ fn add_events(
         (Write::Expire { key, expiry, .. }, WriteOutcome::Expired { changed: true, .. }) => {
             let event = match expiry {
                 Expiry::Never => "persist",
-                _ if trial.value(&key)?.is_some() => "expire",
+                _ if overlay.value(&key)?.is_some() => "expire",
                 _ => "del",
             };
             add(b'g', event, key);

@@ -23,7 +23,7 @@ pub struct Execution<'a> {
     pub options: &'a RespOptions,
     pub subscriptions: &'a Subscriptions,
     /// The rows of the shard, with the writes of the call so far.
-    pub trial: &'a mut Overlay,
+    pub overlay: &'a mut Overlay,
     /// Set for scripts that must not write.
     pub is_read_only: bool,
     /// The user whose ACL rules apply; `None`: the caller may do everything.
@@ -53,14 +53,14 @@ impl<'a> Execution<'a> {
         dispatch: Dispatch,
         options: &'a RespOptions,
         subscriptions: &'a Subscriptions,
-        trial: &'a mut Overlay,
+        overlay: &'a mut Overlay,
         until: Instant,
     ) -> Execution<'a> {
         Execution {
             dispatch,
             options,
             subscriptions,
-            trial,
+            overlay,
             is_read_only: false,
             user: None,
             database: Database::default(),
@@ -134,18 +134,18 @@ impl<'a> Execution<'a> {
     /// As [`Overlay::execute`].
     pub fn execute_step(&mut self, step: Step) -> Result<StepOutcome, OverlayError> {
         self.may_have_effect |= matches!(step, Step::Write(_));
-        self.trial.execute(step)
+        self.overlay.execute(step)
     }
 
     /// Makes the call's reply be written to the Raft log even if it writes nothing. See
     /// [`Overlay::insist_on_log`].
     pub fn insist_on_log(&self) {
-        self.trial.insist_on_log();
+        self.overlay.insist_on_log();
     }
 
     /// Undoes all that the call has done so far.
     pub fn forget(&mut self) {
-        self.trial.forget();
+        self.overlay.forget();
         self.effects.events.clear();
         self.messages.clear();
     }

@@ -74,7 +74,7 @@ impl From<OverlayError> for RunError {
 
 /// The call's overlay, shared by a command and the collections that it has opened.
 pub struct RowAccess<'a> {
-    pub(super) trial: RefCell<&'a mut Overlay>,
+    pub(super) overlay: RefCell<&'a mut Overlay>,
     until: Instant,
     steps: Cell<u32>,
     read_bytes: Cell<usize>,
@@ -82,9 +82,9 @@ pub struct RowAccess<'a> {
 
 impl<'a> RowAccess<'a> {
     /// Creates the row access for one command, with the deadline `until`.
-    pub fn new(trial: &'a mut Overlay, until: Instant) -> RowAccess<'a> {
+    pub fn new(overlay: &'a mut Overlay, until: Instant) -> RowAccess<'a> {
         RowAccess {
-            trial: RefCell::new(trial),
+            overlay: RefCell::new(overlay),
             until,
             steps: Cell::new(0),
             read_bytes: Cell::new(0),
@@ -107,7 +107,7 @@ impl Source for &RowAccess<'_> {
 
     fn page(&self, name: &Bytes) -> Result<Option<Bytes>, RunError> {
         self.step()?;
-        let page = self.trial.borrow().page(name)?;
+        let page = self.overlay.borrow().page(name)?;
         // Pages that are read again, as by many lookups, take no more memory.
         if page.as_ref().is_some_and(Bytes::is_unique) {
             self.read_bytes.set(self.read_bytes.get() + page.as_ref().map_or(0, Bytes::len));
@@ -119,7 +119,7 @@ impl Source for &RowAccess<'_> {
     }
 
     fn draw(&self, key: &[u8]) -> u128 {
-        self.trial.borrow().draw(key)
+        self.overlay.borrow().draw(key)
     }
 
     fn broken(&self, _: &[u8]) -> RunError {

@@ -58,7 +58,7 @@ impl<'a> Run<'a> {
     /// The value of `key`, whatever its type.
     pub fn find(&self, key: &Bytes) -> Result<StoredValue<'a>, RunError> {
         self.access.step()?;
-        let value = self.access.trial.borrow().value(key)?;
+        let value = self.access.overlay.borrow().value(key)?;
         Ok(match value {
             None => StoredValue::Absent,
             Some((Kind::String, value)) => StoredValue::String(value),
@@ -89,16 +89,16 @@ impl<'a> Run<'a> {
     /// Writes the changes of a collection. If it has become empty, its key is deleted.
     pub fn save(&mut self, collection: Collection<'a>) -> RunResult {
         let Some(saved) = collection.save() else { return Ok(()) };
-        let mut trial = self.access.trial.borrow_mut();
+        let mut overlay = self.access.overlay.borrow_mut();
         if saved.head.is_none() {
-            if trial.value(&saved.key)?.is_none() {
+            if overlay.value(&saved.key)?.is_none() {
                 return Ok(());
             }
             self.effects.events.push(Event { class: b'g', name: "del", key: saved.key.clone() });
-        } else if !trial.has_collections() {
+        } else if !overlay.has_collections() {
             return Err(Limit::FormatWithoutCollections.into());
         }
-        Ok(trial.save(saved, self.stores)?)
+        Ok(overlay.save(saved, self.stores)?)
     }
 
     /// The string at `key`.
@@ -121,13 +121,13 @@ impl<'a> Run<'a> {
 
     /// Removes `key`. True if it existed.
     pub fn delete(&mut self, key: &Bytes) -> Result<bool, RunError> {
-        let existed = self.access.trial.borrow().value(key)?.is_some();
+        let existed = self.access.overlay.borrow().value(key)?.is_some();
         self.write(Write::Delete { keys: vec![key.clone()] })?;
         Ok(existed)
     }
 
     fn write(&mut self, write: Write) -> RunResult {
-        self.access.trial.borrow_mut().execute(Step::Write(write))?;
+        self.access.overlay.borrow_mut().execute(Step::Write(write))?;
         Ok(())
     }
 
@@ -148,7 +148,7 @@ impl<'a> Run<'a> {
 
     /// The shard's clock, in milliseconds since the Unix epoch.
     pub fn now_ms(&self) -> u64 {
-        self.access.trial.borrow().now_ms()
+        self.access.overlay.borrow().now_ms()
     }
 
     /// Fails if the deadline has passed. Reads the clock each time, for loops whose single
@@ -160,7 +160,7 @@ impl<'a> Run<'a> {
     /// A new seed for random choices within the command's first key. The seed is the same if the
     /// command is rerun to get a missing row.
     pub fn seed(&self) -> u64 {
-        self.access.trial.borrow().seed(self.arguments.get(1))
+        self.access.overlay.borrow().seed(self.arguments.get(1))
     }
 
     /// Records a keyspace event for `key`. It is published once the command has taken effect.

@@ -112,7 +112,7 @@ impl ConnectionState {
     /// close, because its user was deleted or has lost the permission for its subscriptions or key
     /// tracking. It then gets no further messages.
     pub fn take_users(&mut self, access: &AccessControl) -> bool {
-        let goes_on = self.knows_users(access) || self.take_user(access) && self.may_listen();
+        let goes_on = self.knows_users(access) || self.refresh_user(access) && self.may_listen();
         if !goes_on {
             self.subscriber = None;
             self.set_tracker(None);
@@ -122,7 +122,7 @@ impl ConnectionState {
 
     /// Refreshes the connection's user from the current list. Returns false if the user is gone or
     /// the login is no longer valid.
-    fn take_user(&mut self, access: &AccessControl) -> bool {
+    fn refresh_user(&mut self, access: &AccessControl) -> bool {
         let serial = access.serial();
         // Read before the list, so that the list can only be newer. In that case the users are
         // compared again next time.

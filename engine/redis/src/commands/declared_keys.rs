@@ -8,7 +8,7 @@ use super::table;
 use crate::acl::KeyPositions;
 
 /// Names by which a script can reach commands or keys in other ways.
-const WAYS_AROUND: [&str; 5] = ["_G", "load", "loadstring", "server", "setfenv"];
+const INDIRECT_ACCESS_NAMES: [&str; 5] = ["_G", "load", "loadstring", "server", "setfenv"];
 
 /// Functions of the Lua table `redis` that touch no keys.
 const WITHOUT_KEYS: [&str; 6] =
@@ -26,7 +26,7 @@ pub fn uses_only_declared_keys(source: &[u8]) -> bool {
         let is_fine = match word {
             "redis" => take_use(&mut rest).is_some(),
             "KEYS" => false,
-            word => !WAYS_AROUND.contains(&word),
+            word => !INDIRECT_ACCESS_NAMES.contains(&word),
         };
         if !is_fine {
             return false;

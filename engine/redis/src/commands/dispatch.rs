@@ -34,7 +34,7 @@ pub fn dispatch(
         find(scope, arguments, execution.is_read_only, execution.is_in_script)?;
     execution.may_have_effect |= has_effect;
     execution.effects.blocking = None;
-    execution.notifier.begin(command.shape(), has_effect, scope, arguments, execution.trial)?;
+    execution.notifier.begin(command.shape(), has_effect, scope, arguments, execution.overlay)?;
     let action = match (command.in_scripts, command.planner) {
         (InScripts::Own(plan), _) => plan(scope, arguments)?,
         (InScripts::Planned, Planner::Data(plan)) => CallAction::Plan(plan(scope, arguments)?),
@@ -42,7 +42,7 @@ pub fn dispatch(
             if matches!(in_scripts, InScripts::Planned) || !execution.is_in_script =>
         {
             let (access, effects) =
-                (&RowAccess::new(execution.trial, execution.until), &mut execution.effects);
+                (&RowAccess::new(execution.overlay, execution.until), &mut execution.effects);
             let (stores, is_in_script) = (command.has_flag("denyoom"), execution.is_in_script);
             return execute(&mut Run {
                 arguments,
@@ -78,9 +78,9 @@ fn perform(
             for step in steps {
                 outcomes.push(match execution.notifier.classes.is_on() {
                     true => {
-                        execute_with_events(execution.trial, step, &mut execution.effects.events)?
+                        execute_with_events(execution.overlay, step, &mut execution.effects.events)?
                     }
-                    false => execution.trial.execute(step)?,
+                    false => execution.overlay.execute(step)?,
                 });
             }
             command.reply(outcomes, execution.options.reply_bytes_max, replies)?;
@@ -104,7 +104,7 @@ fn perform(
             }
         }
         CallAction::Time => {
-            let now_micros = execution.trial.now_micros();
+            let now_micros = execution.overlay.now_micros();
             replies.array(2);
             replies.bulk((now_micros / 1_000_000).to_string().as_bytes());
             replies.bulk((now_micros % 1_000_000).to_string().as_bytes());
@@ -127,11 +127,11 @@ fn reply_keys(
     let prefix = pattern.as_ref().map(Glob::literal_prefix).unwrap_or_default();
     let mut failed = None;
     let mut has_kind = |key: &Bytes, name: &Bytes| {
-        let found = execution.trial.value(key).map_err(|error| failed = Some(error));
+        let found = execution.overlay.value(key).map_err(|error| failed = Some(error));
         found.is_ok_and(|found| found.is_some_and(|(kind, _)| name == kind.name()))
     };
     for range in database.keys_with(&prefix) {
-        execution.trial.keys(&range, |key| {
+        execution.overlay.keys(&range, |key| {
             is_over |= limits::check().is_err();
             let is_wanted = kind.as_ref().is_none_or(|name| has_kind(key, name));
             let key = database.shown(key.clone());

@@ -99,11 +99,11 @@ const UNREAD_TIMEOUT_SCARCE: Duration = Duration::from_secs(5);
 const READ_BYTES_MAX: usize = 64 * 1024;
 
 /// After this many received bytes of a request, the buffer is sized by the announced length.
-const BELIEVED_BYTES: usize = 1 << 20;
+const TRUST_LENGTH_AFTER_BYTES: usize = 1 << 20;
 
 /// After writes have been blocked for this long, try writing directly: the client may just be a
 /// slow reader. See [`Socket::write_now`].
-const POLLED_FOR: Duration = Duration::from_millis(500);
+const WRITE_DIRECTLY_AFTER: Duration = Duration::from_millis(500);
 
 /// Maximum number of requests that a connection has in flight while requests wait in the node's
 /// admission queue.
@@ -157,7 +157,7 @@ pub struct Connection<B: Backend, S> {
     batch: Vec<Operation>,
     /// True if a later request is waiting, perhaps for an operation in `batch`. The batch is then
     /// merged with the waiting requests before it starts.
-    has_repeated: bool,
+    has_waiting_successor: bool,
     output: Output,
     /// True if the stream may still buffer reply bytes itself and needs a flush.
     is_unflushed: bool,
@@ -236,7 +236,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             barrier: Barrier::Nothing,
             blocking_request: Vec::new(),
             batch: Vec::new(),
-            has_repeated: false,
+            has_waiting_successor: false,
             output: Output::default(),
             is_unflushed: false,
             scratch: BytesMut::new(),
@@ -544,7 +544,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             let stream = Pin::new(&mut self.stream);
             let result = match stream.poll_write(context, self.output.unsent()) {
                 Poll::Ready(result) => result,
-                Poll::Pending if self.accounting.note_blocked() < POLLED_FOR => break,
+                Poll::Pending if self.accounting.note_blocked() < WRITE_DIRECTLY_AFTER => break,
                 Poll::Pending => self.stream.write_now(self.output.unsent()),
             };
             let bytes = match result {
@@ -680,7 +680,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 /// length, except after a megabyte: then copying the received bytes would cost more than the
 /// capacity.
 fn wanted_bytes(missing: usize, arrived: usize, read_bytes: usize) -> usize {
-    if arrived >= BELIEVED_BYTES {
+    if arrived >= TRUST_LENGTH_AFTER_BYTES {
         return missing.max(read_bytes);
     }
     missing.clamp(read_bytes, arrived.max(READ_BYTES_MAX))
@@ -887,7 +887,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             self.enqueue(request, deadline);
         } else if self.pipeline.lets_wait(&request.plan, &request.access) {
             let timeout = self.context.server.options.request_timeout;
-            self.let_wait(request, deadline.map_or_else(Instant::now, |it| it - timeout));
+            self.enqueue_waiting(request, deadline.map_or_else(Instant::now, |it| it - timeout));
         } else {
             self.stalled = Some(request);
         }
@@ -947,7 +947,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     }
 
     /// Appends a request that starts when earlier ones on its key have ended.
-    fn let_wait(&mut self, request: PlannedRequest, began: Instant) {
+    fn enqueue_waiting(&mut self, request: PlannedRequest, began: Instant) {
         let PlannedRequest { plan, access, format, request_bytes, summary } = request;
         let work = match plan {
             Plan::Single { operation, reply } => {
@@ -956,7 +956,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             Plan::Call(command) => Work::WaitingCommand { command, is_alone: false },
             _ => unreachable!("the pipeline lets only single operations and commands wait"),
         };
-        self.has_repeated |= !self.batch.is_empty();
+        self.has_waiting_successor |= !self.batch.is_empty();
         self.pipeline.push(work, access, None, format, request_bytes, Some((summary, began)));
         self.account_expected_replies();
     }
@@ -972,7 +972,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         if self.batch.is_empty() {
             return;
         }
-        if std::mem::take(&mut self.has_repeated) {
+        if std::mem::take(&mut self.has_waiting_successor) {
             self.pipeline.requeue(std::mem::take(&mut self.batch));
             return self.start_waiting();
         }
@@ -1346,7 +1346,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         }
         let before = self.unsent();
         if let Some(invalid) = self.state.client.redirected.take() {
-            self.write_invalid(&known_to(&self.state.user, invalid));
+            self.write_invalid(&flush_if_hidden(&self.state.user, invalid));
         }
         if let Some(tracker) = &mut self.state.tracker {
             let mut invalid = tracker.take_due(self.pipeline.replied(), context.waker());
@@ -1354,7 +1354,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             if invalid.is_broadcast {
                 invalid.keys.retain(|key| self.state.user.may_know(key));
             }
-            let invalid = known_to(&self.state.user, invalid);
+            let invalid = flush_if_hidden(&self.state.user, invalid);
             match tracker.redirect {
                 _ if invalid.is_empty() => {}
                 Some(id) => self.redirect(id, &invalid),
@@ -1403,7 +1403,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
 /// Replaces the invalidations by a full flush if they name a key that is hidden from the user. The
 /// client may have cached it before losing access.
-fn known_to(user: &User, mut invalid: Invalidations) -> Invalidations {
+fn flush_if_hidden(user: &User, mut invalid: Invalidations) -> Invalidations {
     if invalid.keys.iter().any(|key| !user.may_know(key)) {
         invalid.add_all();
     }
@@ -1536,7 +1536,7 @@ mod tests {
         let (mut arrived, mut taken) = (0, 0);
         while arrived < bytes {
             let wanted = wanted_bytes(bytes - arrived, arrived, READ_BYTES_MAX);
-            assert!(wanted <= arrived.max(READ_BYTES_MAX) || arrived >= BELIEVED_BYTES);
+            assert!(wanted <= arrived.max(READ_BYTES_MAX) || arrived >= TRUST_LENGTH_AFTER_BYTES);
             // Each new buffer receives a copy of the earlier bytes.
             arrived += wanted;
             taken += arrived;
@@ -1549,7 +1549,7 @@ mod tests {
         for mib in [1, 2, 8, 32] {
             let bytes = mib << 20;
             let moved = room_taken(bytes) - bytes;
-            assert!(moved <= 2 * BELIEVED_BYTES, "{mib} MiB: {moved} bytes were moved");
+            assert!(moved <= 2 * TRUST_LENGTH_AFTER_BYTES, "{mib} MiB: {moved} bytes were moved");
         }
     }
 

@@ -25,13 +25,13 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
 /// Ratio of pause to work, over all connections with refused requests.
-const RESTS_PER_WORK: u32 = 3;
+const PAUSE_TO_WORK_RATIO: u32 = 3;
 
 /// Minimum pause: shorter ones are not worth a timer.
-const REST_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// Maximum pause, so that a client that reduces its load is served again soon.
-const REST_MAX: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// State shared by all connections of a server.
 #[derive(Debug)]
@@ -50,8 +50,8 @@ impl RefusedConnections {
     /// The pause after `worked`, assuming that all pausing connections do the same work in turn.
     fn rest(&self, worked: Duration) -> Duration {
         let sharing = 1 + self.resting.load(Relaxed) / self.threads;
-        let rests = RESTS_PER_WORK.saturating_mul(u32::try_from(sharing).unwrap_or(u32::MAX));
-        worked.saturating_mul(rests).clamp(REST_MIN, REST_MAX)
+        let rests = PAUSE_TO_WORK_RATIO.saturating_mul(u32::try_from(sharing).unwrap_or(u32::MAX));
+        worked.saturating_mul(rests).clamp(PAUSE_MIN, PAUSE_MAX)
     }
 }
 
@@ -162,9 +162,9 @@ mod tests {
             assert!(throttle.end_turn(Duration::from_millis(1)));
         }
         assert_eq!(refused.rest(Duration::from_millis(1)), Duration::from_millis(3 * 51));
-        assert_eq!(refused.rest(Duration::from_secs(1)), REST_MAX);
+        assert_eq!(refused.rest(Duration::from_secs(1)), PAUSE_MAX);
         drop(throttles);
         assert_eq!(refused.rest(Duration::from_millis(1)), Duration::from_millis(3));
-        assert_eq!(refused.rest(Duration::ZERO), REST_MIN);
+        assert_eq!(refused.rest(Duration::ZERO), PAUSE_MIN);
     }
 }

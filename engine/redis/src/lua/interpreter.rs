@@ -71,8 +71,8 @@ impl Interpreter {
         protocol: Protocol,
         out: &mut BytesMut,
     ) -> Result<(), Abort> {
-        let (shebang, code) = match divided(script) {
-            Ok(divided) => divided,
+        let (shebang, code) = match split_shebang(script) {
+            Ok(split_shebang) => split_shebang,
             Err(text) => {
                 Replies::new(out, protocol).error(text.as_bytes());
                 return Ok(());
@@ -171,7 +171,7 @@ impl Interpreter {
 
 /// Splits a script into its shebang line and its code. Fails if the shebang is invalid, or allows
 /// writes in a read-only command.
-fn divided(script: &Script) -> Result<(Shebang, &[u8]), String> {
+fn split_shebang(script: &Script) -> Result<(Shebang, &[u8]), String> {
     let (shebang, code) = shebang::divide(&script.source)?;
     if script.is_read_only && shebang.exists && !shebang.has_no_writes {
         let text = "ERR Can not execute a script with write flag using *_ro command.";

@@ -543,7 +543,7 @@ impl<B: Backend> Acceptor<B> {
 
     /// Starts to serve a client that is within the connection limit.
     fn admit(&self, stream: TcpStream, address: SocketAddr) {
-        match catch_unwind(AssertUnwindSafe(|| self.greet(stream, address))) {
+        match catch_unwind(AssertUnwindSafe(|| self.set_up_connection(stream, address))) {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::debug!(%address, %error, "cannot serve a new Redis connection");
@@ -553,7 +553,7 @@ impl<B: Backend> Acceptor<B> {
         }
     }
 
-    fn greet(&self, stream: TcpStream, address: SocketAddr) -> io::Result<()> {
+    fn set_up_connection(&self, stream: TcpStream, address: SocketAddr) -> io::Result<()> {
         let server = &self.context.server;
         server.metrics.connections_accepted.inc();
         stream.set_nonblocking(true)?;

@@ -20,15 +20,16 @@ pub(super) const HANDSHAKES_MAX: usize = 32;
 pub(super) const HANDSHAKE_GRACE: Duration = Duration::from_millis(250);
 
 /// How long a client may take for its first byte, and to read its refusal.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Tells a client of a TLS port that the connection limit is reached. If it speaks TLS, the
 /// handshake comes first, since it could not read plain text.
 pub(super) async fn refuse_surplus(stream: TcpStream, tls: &Tls) -> io::Result<()> {
-    let stream = match timeout(PATIENCE, tls.is_called(&stream)).await.unwrap_or(Ok(false))? {
-        true => tls.shake_hands(stream, Callers::Clients).await?,
-        false => Stream::Plain(stream),
-    };
+    let stream =
+        match timeout(REFUSAL_TIMEOUT, tls.is_called(&stream)).await.unwrap_or(Ok(false))? {
+            true => tls.shake_hands(stream, Callers::Clients).await?,
+            false => Stream::Plain(stream),
+        };
     refuse(stream, TOO_MANY).await;
     Ok(())
 }
@@ -42,5 +43,5 @@ pub(super) async fn refuse(mut stream: Stream, reply: &[u8]) {
         // Closing a socket with unread bytes would make the kernel drop the reply.
         tokio::io::copy(&mut stream.take(1 << 16), &mut tokio::io::sink()).await
     };
-    let _ = timeout(PATIENCE, sending).await;
+    let _ = timeout(REFUSAL_TIMEOUT, sending).await;
 }

@@ -37,10 +37,10 @@ fn a_pipeline_that_ends_before_its_write_is_logged() {
             parts: vec![CallPart::Pipeline(requests)],
         };
         let call = Call { keys: vec![key.clone()], guards: Vec::new(), body: request.encode() };
-        let mut trial = Overlay::over_locked(Arc::new(locked), 1 << 20);
-        let end = CallRunner::new(RespOptions::default()).run(&call, &mut trial, None);
-        assert_eq!([matches!(end, CallEnd::Done(_)), trial.meets_unlogged()], [is_logged; 2]);
-        trial.keep();
-        assert_eq!(trial.into_rows().0, []);
+        let mut overlay = Overlay::over_locked(Arc::new(locked), 1 << 20);
+        let end = CallRunner::new(RespOptions::default()).run(&call, &mut overlay, None);
+        assert_eq!([matches!(end, CallEnd::Done(_)), overlay.meets_unlogged()], [is_logged; 2]);
+        overlay.keep();
+        assert_eq!(overlay.into_rows().0, []);
     }
 }

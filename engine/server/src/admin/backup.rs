@@ -230,7 +230,7 @@ impl Backups {
         };
         let open = OpenBackup { source: Arc::new(source), used: Instant::now() };
         self.open.lock().insert(backup.clone(), open);
-        tokio::spawn(let_go(Arc::downgrade(self), backup));
+        tokio::spawn(release_when_idle(Arc::downgrade(self), backup));
         Ok(view)
     }
 
@@ -249,7 +249,7 @@ impl Backups {
 }
 
 /// Releases a backup once it has been idle for `IDLE_MAX`.
-async fn let_go(backups: Weak<Backups>, backup: String) {
+async fn release_when_idle(backups: Weak<Backups>, backup: String) {
     loop {
         tokio::time::sleep(IDLE_MAX / 4).await;
         let Some(backups) = backups.upgrade() else { return };

@@ -36,7 +36,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// Maximum number of RPCs from other nodes that are handled concurrently. Further ones get an empty
 /// response.
-const QUESTIONS_MAX: usize = 256;
+const CONCURRENT_RPCS_MAX: usize = 256;
 
 /// The responses of all nodes to one request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,7 +94,7 @@ impl Topic {
 
 /// Sends and handles the RPCs between the admin servers of the nodes.
 #[derive(Clone)]
-pub(super) struct Asker {
+pub(super) struct AdminRpc {
     /// Weak, since the node's router holds this.
     node: Weak<dyn AdminNode>,
     runtime: Handle,
@@ -102,14 +102,14 @@ pub(super) struct Asker {
     questions: Arc<Semaphore>,
 }
 
-impl Asker {
+impl AdminRpc {
     /// Creates a handler that runs on the current tokio runtime.
-    pub(super) fn new(node: &Arc<dyn AdminNode>) -> Asker {
-        Asker {
+    pub(super) fn new(node: &Arc<dyn AdminNode>) -> AdminRpc {
+        AdminRpc {
             node: Arc::downgrade(node),
             runtime: Handle::current(),
             activity: Arc::default(),
-            questions: Arc::new(Semaphore::new(QUESTIONS_MAX)),
+            questions: Arc::new(Semaphore::new(CONCURRENT_RPCS_MAX)),
         }
     }
 
@@ -170,7 +170,7 @@ impl Asker {
     }
 }
 
-impl RpcHandler for Asker {
+impl RpcHandler for AdminRpc {
     fn handle(&self, request: Bytes, responder: Responder<'_>) {
         let respond = responder.defer();
         let topic = Topic::ALL.into_iter().find(|(_, name)| name.as_bytes() == request);
@@ -186,7 +186,7 @@ impl RpcHandler for Asker {
     }
 }
 
-impl std::fmt::Debug for Asker {
+impl std::fmt::Debug for AdminRpc {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Asker").finish_non_exhaustive()
     }
@@ -207,13 +207,13 @@ impl IntoResponse for NotOpen {
 }
 
 /// The answers as raw JSON, so that fields of later releases are passed through.
-type Unread = Result<Json<Gathered<Box<RawValue>>>, NotOpen>;
+type RawAnswers = Result<Json<Gathered<Box<RawValue>>>, NotOpen>;
 
-pub(super) async fn status(Extension(asker): Extension<Asker>) -> Unread {
+pub(super) async fn status(Extension(asker): Extension<AdminRpc>) -> RawAnswers {
     asker.gather(Topic::Status).await.map(Json)
 }
 
-pub(super) async fn upgrade(Extension(asker): Extension<Asker>) -> Unread {
+pub(super) async fn upgrade(Extension(asker): Extension<AdminRpc>) -> RawAnswers {
     asker.gather(Topic::Upgrade).await.map(Json)
 }
 

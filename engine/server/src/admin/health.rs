@@ -83,7 +83,7 @@ impl StartupPhase {
     fn reason(self) -> &'static str {
         match self {
             StartupPhase::Data => "the node is opening its data",
-            StartupPhase::Nodes => super::view::UNBORN,
+            StartupPhase::Nodes => super::view::NOT_BOOTSTRAPPED,
             StartupPhase::Admission => "the node is joining its cluster",
             StartupPhase::Share => {
                 "the node has joined, and does not have its share of the replicas yet"

@@ -74,7 +74,7 @@ use tokio::task::JoinHandle;
 use self::access::cross_site::Hosts;
 use self::access::listener::LimitedListener;
 use self::backup::Backups;
-use self::cluster::Asker;
+use self::cluster::AdminRpc;
 use self::health::{Check, NodeReport};
 use self::view::Readiness;
 use flotilla_router::transport::access::Protection;
@@ -88,7 +88,7 @@ pub struct AdminServer {
     address: SocketAddr,
     stop: Option<oneshot::Sender<()>>,
     task: JoinHandle<()>,
-    asker: Asker,
+    asker: AdminRpc,
 }
 
 impl AdminServer {
@@ -162,7 +162,7 @@ impl AdminServer {
             listeners.first().expect("a server has at least one listener").local_addr()?;
         let hosts = Hosts::new(hosts, !address.ip().is_loopback());
         let listener = LimitedListener::new(listeners, protection.tls.clone())?;
-        let asker = Asker::new(&node);
+        let asker = AdminRpc::new(&node);
         let routes = routes(node.clone()).layer(Extension(asker.clone()));
         let routes = access::guard::protect(routes, protection, hosts, node);
         let (stop, stopped) = oneshot::channel();

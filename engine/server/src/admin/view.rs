@@ -249,7 +249,7 @@ impl ShardView {
 pub(super) const LOST_CONTENT: &str = "this replica lost journal content and must be replaced";
 
 /// The reason that `/readyz` gives for a node without shards.
-pub(super) const UNBORN: &str =
+pub(super) const NOT_BOOTSTRAPPED: &str =
     "the cluster is not bootstrapped yet: every listed node must be up once";
 
 /// The body of `/readyz`.
@@ -294,7 +294,7 @@ impl Readiness {
             })
             .collect();
         let ready = failure.is_none() && waiting.is_empty() && !view.shards.is_empty();
-        let reason = view.shards.is_empty().then(|| UNBORN.to_owned());
+        let reason = view.shards.is_empty().then(|| NOT_BOOTSTRAPPED.to_owned());
         Readiness { ready, failure, reason, waiting }
     }
 }

@@ -52,7 +52,7 @@ pub(super) fn divide(
 }
 
 /// The parts of `range` that are outside `kept`.
-pub(super) fn beside(range: &KeyRange, kept: &KeyRange) -> Vec<KeyRange> {
+pub(super) fn ranges_outside(range: &KeyRange, kept: &KeyRange) -> Vec<KeyRange> {
     let others = KeyRange::gaps_between([kept].into_iter().filter(|it| !it.is_empty()));
     others.iter().filter_map(|other| other.clip(range)).collect()
 }
@@ -107,8 +107,8 @@ pub(super) mod tests {
     #[test]
     fn what_is_not_kept_may_lie_on_both_sides() {
         let all = range("a", "z");
-        assert_eq!(beside(&all, &range("f", "m")), [range("a", "f"), range("m", "z")]);
-        assert_eq!(beside(&all, &KeyRange::empty()), [range("a", "z")]);
-        assert_eq!(beside(&all, &range("", "")), []);
+        assert_eq!(ranges_outside(&all, &range("f", "m")), [range("a", "f"), range("m", "z")]);
+        assert_eq!(ranges_outside(&all, &KeyRange::empty()), [range("a", "z")]);
+        assert_eq!(ranges_outside(&all, &range("", "")), []);
     }
 }

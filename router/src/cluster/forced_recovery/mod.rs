@@ -333,7 +333,8 @@ impl Router {
                 let now_ms = environment.wall_ms();
                 let births = remains.plan.births(now_ms, &groups);
                 if births.is_empty() {
-                    let orders = remains.plan.orders_anew(environment.random(), now_ms, &groups);
+                    let orders =
+                        remains.plan.orders_to_restart_empty(environment.random(), now_ms, &groups);
                     return self.order(&remains, orders, deadline).await;
                 }
                 let request = |token, notes| RecoveryRequest::Begin { token, notes };

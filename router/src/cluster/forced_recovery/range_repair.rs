@@ -11,7 +11,7 @@
 //! * A shard gains keys only after all other shards have lost them.
 //! * Rows are set aside before a step deletes them.
 
-use super::key_ownership::{HeldKeys, beside, divide};
+use super::key_ownership::{HeldKeys, divide, ranges_outside};
 use super::wire::RecoveryRequest;
 use super::{Fate, ForcedRecoveryError, Plan, RecoveryAssessment, SetAsideRows, ShardPlan};
 use crate::backup::restore::RestoreError;
@@ -204,7 +204,7 @@ impl RangeRepair<'_> {
         step: &HandoverStep,
     ) -> Result<(), ForcedRecoveryError> {
         let HandoverStep::Assign { range, .. } = step else { return Ok(()) };
-        let (group, keys) = (descriptor(state).group, beside(&stored(state).range, range));
+        let (group, keys) = (descriptor(state).group, ranges_outside(&stored(state).range, range));
         let copies = plan.shards[&group].copies.iter();
         let newest = copies.max_by_key(|copy| (copy.descriptor.epoch.version, copy.leads));
         match newest {
@@ -412,7 +412,7 @@ mod tests {
                     }
                     _ => (epoch.version + 1, range.clone(), HandoverRole::Idle),
                 };
-                for gained in beside(&next, &range) {
+                for gained in ranges_outside(&next, &range) {
                     assert!(before.iter().all(|it| descriptor(it).range.clip(&gained).is_none()));
                 }
                 let at = before.iter().position(|it| it == state).unwrap();

@@ -60,7 +60,7 @@ struct HandoverDriver {
     /// The number of rows in the next piece.
     rows: u32,
     /// When the source shard first deferred the next piece.
-    put_off_since: Option<Instant>,
+    deferred_since: Option<Instant>,
     /// The first page of a large collection that the destination shard may still lack.
     next_page: Option<PageId>,
 }
@@ -109,7 +109,7 @@ async fn resume(core: &Arc<RouterCore>, shard: &Descriptor) -> Result<(), RouteE
                 taker,
                 begun,
                 rows: ROWS[0],
-                put_off_since: None,
+                deferred_since: None,
                 next_page: None,
             };
             driver.run().await
@@ -261,11 +261,11 @@ impl HandoverDriver {
         if requests::step(&core, &self.giver, step, requests::step_deadline(&core)).await?
             == HandoverOutcome::Done
         {
-            self.put_off_since = None;
+            self.deferred_since = None;
             return Ok(Continue(piece));
         }
-        let since = *self.put_off_since.get_or_insert(now);
-        let is_stuck = self.put_off_since.take_if(|_| now >= since + LOCKED_MAX).is_some();
+        let since = *self.deferred_since.get_or_insert(now);
+        let is_stuck = self.deferred_since.take_if(|_| now >= since + LOCKED_MAX).is_some();
         Ok(Break(if is_stuck { LOCKED_PAUSE } else { WAITING_PAUSE }))
     }
 

@@ -47,7 +47,7 @@ pub const TRANSACTION_BYTES_MAX: usize = 32 << 20;
 const READ_BYTES_MAX: usize = 48 << 20;
 
 /// Initial and maximum timeout for a transaction to acquire its locks.
-const PATIENCE: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(2)];
+const LOCK_TIMEOUTS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(2)];
 
 /// A transaction's locks last for this multiple of its lock timeout. After that, leaders assume
 /// that its coordinator is gone.
@@ -55,7 +55,7 @@ const LIFETIME_FACTOR: u32 = 4;
 
 /// A write's remaining time divided by this is reserved for its transaction. The write waits for
 /// its latch only until then.
-const SERVED_WITHIN_PART: u32 = 5;
+const SERVICE_TIME_DIVISOR: u32 = 5;
 
 /// Coordinates the transactions of one write: locks its keys, and commits. Dropping it releases the
 /// locks.
@@ -134,7 +134,7 @@ impl Coordinator {
         let anchor = footprint.anchor();
         footprint.keys.insert(anchor.clone());
         let usual = Duration::from_micros(core.transactions.lock_micros.load(Relaxed));
-        let patience = (usual * 4).clamp(PATIENCE[0], PATIENCE[1]);
+        let patience = (usual * 4).clamp(LOCK_TIMEOUTS[0], LOCK_TIMEOUTS[1]);
         let (conflicts, current, latch) = (0, None, None);
         Coordinator {
             core,
@@ -165,7 +165,7 @@ impl Coordinator {
             let footprint = self.footprint.clone();
             let error = match self.lock_all(&footprint, self.conflicts > 0).await {
                 Ok(()) => return Ok(()),
-                Err(setback) => self.note_setback(setback)?,
+                Err(setback) => self.abort_after_lock_failure(setback)?,
             };
             if self.conflicts == 1 && matches!(error, RouteError::Busy { .. }) {
                 continue;
@@ -201,7 +201,7 @@ impl Coordinator {
         let this = interrupted.0.take().expect("it was just set");
         match locked {
             Ok(()) => Ok(true),
-            Err(setback) => this.note_setback(setback).map(|_| false),
+            Err(setback) => this.abort_after_lock_failure(setback).map(|_| false),
         }
     }
 
@@ -319,7 +319,7 @@ impl Coordinator {
             WriteOutcome::Transaction(TransactionOutcome::Aborted) => {
                 self.core.metrics.transaction_ended(TransactionEnd::Slow);
                 let took = self.core.environment.now() - current.begun;
-                self.patience = (self.patience * 2).max(took / 2).min(PATIENCE[1]);
+                self.patience = (self.patience * 2).max(took / 2).min(LOCK_TIMEOUTS[1]);
                 self.abort();
                 return Ok(None);
             }
@@ -362,7 +362,7 @@ impl Coordinator {
 
     /// Aborts the transaction after a lock failure. `Ok` has the error to report if there is no
     /// time to retry, and `Err` a final error.
-    fn note_setback(&mut self, setback: LockFailure) -> Result<RouteError, RouteError> {
+    fn abort_after_lock_failure(&mut self, setback: LockFailure) -> Result<RouteError, RouteError> {
         self.abort();
         match setback {
             LockFailure::Conflict => {
@@ -372,7 +372,7 @@ impl Coordinator {
             }
             LockFailure::Passing(error) => {
                 self.core.metrics.transaction_ended(TransactionEnd::Slow);
-                self.patience = (self.patience * 2).min(PATIENCE[1]);
+                self.patience = (self.patience * 2).min(LOCK_TIMEOUTS[1]);
                 Ok(without_effect(error))
             }
             LockFailure::Final(error) => Err(error),
@@ -423,7 +423,7 @@ impl Coordinator {
         if self.latch.is_none() {
             let keys: BTreeSet<&Bytes> = self.footprint.single_keys().collect();
             let keys = keys.into_iter().cloned().collect();
-            let until = self.deadline - left / SERVED_WITHIN_PART;
+            let until = self.deadline - left / SERVICE_TIME_DIVISOR;
             let latch = self.core.transactions.latches.acquire(keys, until).await;
             self.latch = Some(latch.ok_or_else(|| self.core.busy())?);
         }

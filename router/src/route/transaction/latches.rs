@@ -8,7 +8,7 @@
 //!
 //! * A transaction joins the queues of all its keys atomically. So all queues have the same order,
 //!   and the oldest transaction can always proceed.
-//! * A latch is held for at most [`TURN_MAX`], because a transaction's closure may never return.
+//! * A latch is held for at most [`LATCH_HOLD_MAX`], because a transaction's closure may never return.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 /// Maximum time for which a transaction holds its latch. Then the next transaction proceeds, and
 /// waits for the locks if they are still held.
-const TURN_MAX: Duration = Duration::from_secs(1);
+const LATCH_HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// The per-key latch queues of a router.
 #[derive(Default)]
@@ -67,7 +67,7 @@ impl Latches {
     /// Removes the waiters that have timed out, and the latches that have expired.
     pub(crate) fn sweep(&self, now: Instant) {
         let mut queues = self.queues.lock();
-        let is_over = |place: &mut Waiter| *place.until.get_or_insert(now + TURN_MAX) <= now;
+        let is_over = |place: &mut Waiter| *place.until.get_or_insert(now + LATCH_HOLD_MAX) <= now;
         let places = queues.places.iter_mut();
         let over: Vec<u64> =
             places.filter_map(|(number, it)| is_over(it).then_some(*number)).collect();
@@ -152,7 +152,7 @@ mod tests {
         assert!(last.now_or_never().unwrap().is_some(), "the one before it has given up");
         drop(first);
         assert!((&mut both).now_or_never().is_none());
-        latches.sweep(now + Duration::from_secs(1) + TURN_MAX);
+        latches.sweep(now + Duration::from_secs(1) + LATCH_HOLD_MAX);
         assert!(both.now_or_never().unwrap().is_some());
         let queues = latches.queues.lock();
         assert!(queues.by_key.is_empty() && queues.places.is_empty());

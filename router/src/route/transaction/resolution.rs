@@ -65,7 +65,7 @@ pub(super) fn release(
             if results.iter().all(is_done) {
                 break;
             }
-            if attempt == ATTEMPTS_MAX || !results.iter().any(has_other_borders) {
+            if attempt == ATTEMPTS_MAX || !results.iter().any(has_stale_range) {
                 return;
             }
             started = start_releases(&core, &transaction, &shards, decided.as_ref());
@@ -165,7 +165,7 @@ fn is_done(result: &Result<Answer, RouteError>) -> bool {
 
 /// True if the step failed because its range no longer matches a shard. The map has learned the new
 /// boundaries by now.
-fn has_other_borders(result: &Result<Answer, RouteError>) -> bool {
+fn has_stale_range(result: &Result<Answer, RouteError>) -> bool {
     let conflict = Answer::Written(WriteOutcome::Transaction(TransactionOutcome::Conflict));
     matches!(result, Err(RouteError::CrossShard)) || *result == Ok(conflict)
 }

@@ -42,7 +42,7 @@ pub(crate) struct WriteId {
 }
 
 /// The result of running a write over locked rows, before the commit.
-struct TrialRun {
+struct OverlayRun {
     outcome: WriteOutcome,
     rows: Vec<NewRow>,
     unlocked: UnlockedReads,
@@ -109,7 +109,7 @@ async fn write_locked(
     check_size(write.payload_bytes() as usize, TRANSACTION_BYTES_MAX)?;
     loop {
         coordinator.lock().await?;
-        let Some(TrialRun { outcome, rows, is_cut_off, stores, .. }) =
+        let Some(OverlayRun { outcome, rows, is_cut_off, stores, .. }) =
             run_locked(core, coordinator, write).await?
         else {
             continue;
@@ -143,7 +143,7 @@ async fn run_locked(
     core: &RouterCore,
     coordinator: &mut Coordinator,
     write: &Write,
-) -> Result<Option<TrialRun>, RouteError> {
+) -> Result<Option<OverlayRun>, RouteError> {
     while let Some(rows) = coordinator.rows().cloned() {
         let guards_hold = coordinator.guards_hold();
         let ran = match write {
@@ -169,7 +169,7 @@ async fn run_call(
     call: &Call,
     guards_hold: bool,
     rows: Arc<LockedRows>,
-) -> Result<TrialRun, RouteError> {
+) -> Result<OverlayRun, RouteError> {
     let no_result = || RouteError::Storage("this node cannot run the script".to_owned());
     let interpreter =
         Arc::clone(&*core.transactions.interpreter.load_full().ok_or_else(no_result)?);
@@ -182,18 +182,18 @@ async fn run_call(
     }
     let (sender, ran) = oneshot::channel();
     interpreter.clone().spawn(Box::new(move || {
-        let mut trial = Overlay::over_locked(rows, TRANSACTION_BYTES_MAX);
-        let end = interpreter.run(&call, &mut trial, None);
+        let mut overlay = Overlay::over_locked(rows, TRANSACTION_BYTES_MAX);
+        let end = interpreter.run(&call, &mut overlay, None);
         if let CallEnd::Done(_) = end {
-            trial.keep();
+            overlay.keep();
         }
-        let _ = sender.send((end, trial.stores(), trial.into_rows()));
+        let _ = sender.send((end, overlay.stores(), overlay.into_rows()));
     }));
     let (end, stores, (rows, unlocked)) = ran.await.map_err(|_| no_result())?;
     let stores = stores && rows.iter().any(|row| row.value.is_some());
     let is_cut_off = matches!(end, CallEnd::Failed(_));
     match end {
-        CallEnd::Done(reply) | CallEnd::Read(reply) | CallEnd::Failed(reply) => Ok(TrialRun {
+        CallEnd::Done(reply) | CallEnd::Read(reply) | CallEnd::Failed(reply) => Ok(OverlayRun {
             outcome: WriteOutcome::Called { reply },
             rows,
             unlocked,
@@ -201,7 +201,7 @@ async fn run_call(
             stores,
         }),
         // The call needs a collection page that is not locked yet, and is run again with that page.
-        CallEnd::Unread(_) if unlocked != UnlockedReads::default() => Ok(TrialRun {
+        CallEnd::Unread(_) if unlocked != UnlockedReads::default() => Ok(OverlayRun {
             outcome: WriteOutcome::Called { reply: Bytes::new() },
             rows,
             unlocked,
@@ -215,8 +215,8 @@ async fn run_call(
     }
 }
 
-fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> TrialRun {
-    let ran = |outcome, (rows, unlocked)| TrialRun {
+fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> OverlayRun {
+    let ran = |outcome, (rows, unlocked)| OverlayRun {
         outcome,
         rows,
         unlocked,
@@ -228,22 +228,22 @@ fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> TrialRu
         return ran(outcome, Default::default());
     }
     // No size limit here: the commit checks the actual size.
-    let mut trial = Overlay::over_locked(rows, usize::MAX);
+    let mut overlay = Overlay::over_locked(rows, usize::MAX);
     let goes_on_after_failures = matches!(write, Write::Atomic { .. });
-    let write = without_ranges(write.clone(), &trial);
-    let Ok(StepOutcome::Written(outcome)) = trial.execute(Step::Write(write)) else {
+    let write = without_ranges(write.clone(), &overlay);
+    let Ok(StepOutcome::Written(outcome)) = overlay.execute(Step::Write(write)) else {
         unreachable!("locked rows are all there, and can be read")
     };
-    if let Some(failure) = limit_of_steps(&outcome).filter(|_| goes_on_after_failures) {
-        return ran(WriteOutcome::Failed(failure), trial.into_rows());
+    if let Some(failure) = batch_aborting_failure(&outcome).filter(|_| goes_on_after_failures) {
+        return ran(WriteOutcome::Failed(failure), overlay.into_rows());
     }
-    trial.keep();
-    ran(outcome, trial.into_rows())
+    overlay.keep();
+    ran(outcome, overlay.into_rows())
 }
 
 /// Finds a step that failed for a reason unrelated to its own request, such as a collection that
 /// cannot be moved to another shard. Later steps rely on that step, so no step may take effect.
-fn limit_of_steps(outcome: &WriteOutcome) -> Option<CommandFailure> {
+fn batch_aborting_failure(outcome: &WriteOutcome) -> Option<CommandFailure> {
     let WriteOutcome::Atomic { outcomes: Some(outcomes), .. } = outcome else { return None };
     outcomes.iter().find_map(|outcome| match outcome {
         StepOutcome::Written(WriteOutcome::Failed(
@@ -254,7 +254,7 @@ fn limit_of_steps(outcome: &WriteOutcome) -> Option<CommandFailure> {
 }
 
 /// Rewrites `write` so that its range deletions become deletions of the individual keys.
-fn without_ranges(mut write: Write, trial: &Overlay) -> Write {
+fn without_ranges(mut write: Write, overlay: &Overlay) -> Write {
     let Write::Steps { steps, .. } = &mut write else { return write };
     for at in 0..steps.len() {
         let Write::DeleteRange { range } = &steps[at] else { continue };
@@ -264,7 +264,7 @@ fn without_ranges(mut write: Write, trial: &Overlay) -> Write {
             true
         };
         steps[..at].iter().for_each(|earlier| earlier.for_each_key(|key| _ = delete(key)));
-        trial.keys(range, &mut delete).expect("locked keys are all there");
+        overlay.keys(range, &mut delete).expect("locked keys are all there");
         steps[at] = Write::Batch { changes, if_all_absent: false };
     }
     write

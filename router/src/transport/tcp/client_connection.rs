@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// How often a client's connection checks the layout for changes. In between, refusals redirect the
 /// client's requests to a new leader.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const LAYOUT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long after its start a node waits for all peers before it admits clients. Peers that have
 /// not responded by then count as unreachable.
@@ -152,6 +152,6 @@ async fn inform(client: &ClientEntry, is_certified: bool) -> CloseReason {
             }
             sent = layout;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(LAYOUT_POLL_INTERVAL).await;
     }
 }

@@ -145,7 +145,7 @@ impl TransportCore {
         }
         let since = *removed_since.get_or_insert_with(Instant::now);
         // After a start, the others may not have answered yet.
-        let have_answered = since.elapsed() >= 2 * self.sign_of_life();
+        let have_answered = since.elapsed() >= 2 * self.liveness_window();
         drop(removed_since);
         if 2 * refusing > peers.listed.len() || have_answered {
             self.inbound.has_left(reason);

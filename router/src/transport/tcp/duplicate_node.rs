@@ -21,7 +21,7 @@
 //!
 //! What is absent: protection for a node that is partitioned from the others and reaches only the copy. It admits the copy.
 //!
-//! [`OwnStartHistory`]: crate::transport::Lineage
+//! [`OwnStartHistory`]: crate::transport::OwnStartHistory
 
 use super::core::{StartStanding, TransportCore};
 use super::peers::Peer;
@@ -155,7 +155,7 @@ impl TransportCore {
     ) -> Result<Vec<Option<Start>>, HandshakeError> {
         let (node, start) = (inquiry.who.node, inquiry.who.start);
         let rival = |address| HandshakeError::Rival { node, address };
-        let time = self.sign_of_life();
+        let time = self.liveness_window();
         let heard = async {
             match peer.live_starts.is_other_alive(start, time).await {
                 true => Err(rival(peer.address())),
@@ -198,7 +198,7 @@ impl TransportCore {
         since: Instant,
     ) -> Option<Finding> {
         // The other node observes its connections for this long before it responds.
-        let time = self.sign_of_life();
+        let time = self.liveness_window();
         let mut asking = std::pin::pin!(ask(&self.options.tls, address, inquiry));
         loop {
             let before = other.live_starts.beats();
@@ -229,7 +229,7 @@ impl TransportCore {
     }
 
     /// The time within which every live connection receives something.
-    pub(super) fn sign_of_life(&self) -> Duration {
+    pub(super) fn liveness_window(&self) -> Duration {
         let keep_alive = self.timing().keep_alive;
         keep_alive + keep_alive / 4
     }
@@ -270,7 +270,7 @@ impl TransportCore {
         let has_other_candidate =
             peer.live_starts.candidate.lock().is_some_and(|it| it != who.start);
         if has_other_candidate
-            || peer.live_starts.is_other_alive(who.start, self.sign_of_life()).await
+            || peer.live_starts.is_other_alive(who.start, self.liveness_window()).await
         {
             return Finding::Rival { address: peer.address() };
         }
@@ -293,12 +293,12 @@ impl TransportCore {
     /// Handles a refusal because another process with this node's id is alive. If no peer has ever
     /// welcomed this process, it is the copy and must exit. Otherwise it continues with the peers
     /// that accept it.
-    pub(super) fn was_outranked(&self, reason: &str) {
+    pub(super) fn on_refused_as_duplicate(&self, reason: &str) {
         let mut outranked = self.outranked.lock();
         match *outranked {
             StartStanding::Never => {}
             StartStanding::NotYet => *outranked = StartStanding::Since(Instant::now()),
-            StartStanding::Since(at) if at.elapsed() >= 2 * self.sign_of_life() => {
+            StartStanding::Since(at) if at.elapsed() >= 2 * self.liveness_window() => {
                 *outranked = StartStanding::Never;
                 drop(outranked);
                 self.inbound.is_outranked(reason);

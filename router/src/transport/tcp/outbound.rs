@@ -99,7 +99,7 @@ pub(crate) async fn run(shared: Arc<TransportCore>, peer: Arc<Peer>, class: Clas
                         RefusalReason::OldCopy => shared.inbound.is_old_copy(&refusal.text),
                         RefusalReason::UnknownNode => shared.was_removed(&peer, &refusal.text),
                         RefusalReason::GivenUp => shared.was_given_up(&peer, &refusal.text),
-                        RefusalReason::Rival => shared.was_outranked(&refusal.text),
+                        RefusalReason::Rival => shared.on_refused_as_duplicate(&refusal.text),
                         _ => {}
                     }
                 }
@@ -152,7 +152,7 @@ async fn dial(
     };
     let dialed = timeout(shared.timing().handshake_timeout, async {
         let mut stream = shared.options.tls.dial(address).await?;
-        keep_little_unsent(stream.tcp())?;
+        limit_unsent_bytes(stream.tcp())?;
         let (answered, reads) = introduce(shared, &mut stream, &hello).await?;
         if !stream.is_for(answered.node) {
             return Err(HandshakeError::WrongCertificate { node: answered.node });
@@ -180,7 +180,7 @@ async fn introduce(
 }
 
 /// Limits unsent data in the kernel, since nothing can overtake it there.
-fn keep_little_unsent(stream: &TcpStream) -> io::Result<()> {
+fn limit_unsent_bytes(stream: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES)?;
     Ok(())

@@ -103,7 +103,7 @@ impl OwnCertificate {
         provider: &Arc<CryptoProvider>,
         cluster: &str,
     ) -> OwnCertificate {
-        let end = first_end(certificates, provider);
+        let end = first_expiry(certificates, provider);
         let (chain, cluster) = (certificates.chain.clone(), cluster.to_owned());
         OwnCertificate { chain, verifier, cluster, end }
     }
@@ -215,7 +215,7 @@ fn reason(error: &Error, usage: &str) -> String {
 /// Finds the part of the chain that expires first, following the issuers up from the node's
 /// certificate. Other authorities in the file do not count, since an old one may remain there after
 /// a CA rotation.
-fn first_end(certificates: &Certificates, provider: &Arc<CryptoProvider>) -> End {
+fn first_expiry(certificates: &Certificates, provider: &Arc<CryptoProvider>) -> End {
     let Certificates { chain, authority_certificates: authorities, expires, .. } = certificates;
     let subject = |it: &CertificateDer<'_>| issuer_and_subject(it).map(|names| names.1.to_vec());
     // Two authorities may have one name and different keys.

@@ -56,7 +56,7 @@ impl TlsState {
         let refused = match self.renewed(holder) {
             Ok(None) => None,
             Ok(Some(configs)) => {
-                self.take_up(configs);
+                self.install_configs(configs);
                 None
             }
             Err((contents, error)) => {
@@ -79,7 +79,7 @@ impl TlsState {
         refused
     }
 
-    fn take_up(&self, configs: Configs) {
+    fn install_configs(&self, configs: Configs) {
         tracing::info!("took up new certificates");
         configs.log_objections();
         // Only warn: host names may also be dropped on purpose.

@@ -36,7 +36,7 @@ use std::time::{Duration, Instant};
 const LARGE_BYTES_MIN: u64 = 4 << 10;
 
 /// Backpressure on clients starts when waiting requests hold the memory budget divided by this.
-const PACKED_PART: u64 = 8;
+const BACKPRESSURE_DIVISOR: u64 = 8;
 
 /// A request whose turn has come loses its permit if it is not polled for this long.
 const FETCHED_WITHIN: Duration = Duration::from_millis(250);
@@ -73,7 +73,7 @@ pub(super) struct Queue {
     next_id: u64,
     lines: BTreeMap<LineKey, Line>,
     /// Non-empty lines, ordered by the virtual start time of their first request. Excludes skipped
-    /// lines (`is_passed`).
+    /// lines (`is_skipped`).
     order: BTreeSet<(u64, LineKey)>,
     /// The current virtual time: the start time of the request that was admitted last.
     served: u64,
@@ -95,7 +95,7 @@ struct Line {
     bytes: u64,
     /// The line is skipped because its shard holds its full share of the budget. The shard then has
     /// requests in flight, whose completion clears this flag.
-    is_passed: bool,
+    is_skipped: bool,
 }
 
 #[derive(Debug)]
@@ -140,8 +140,8 @@ impl Queue {
         if at == 0 {
             self.order.remove(&(line.begin, key));
             line.begin += place.bytes;
-            line.is_passed &= !line.places.is_empty();
-            if !line.places.is_empty() && !line.is_passed {
+            line.is_skipped &= !line.places.is_empty();
+            if !line.places.is_empty() && !line.is_skipped {
                 self.order.insert((line.begin, key));
             }
         }
@@ -169,7 +169,7 @@ impl Queue {
             match budget.shared.reserve(key.0, bytes) {
                 Ok(()) => {}
                 Err(Rule::Group) => {
-                    self.set_passed(key, true);
+                    self.set_skipped(key, true);
                     continue;
                 }
                 Err(Rule::Bytes | Rule::Time) => break,
@@ -185,13 +185,13 @@ impl Queue {
     }
 
     /// Sets whether a line is skipped because its shard holds its full share.
-    fn set_passed(&mut self, key: LineKey, is_passed: bool) {
+    fn set_skipped(&mut self, key: LineKey, is_skipped: bool) {
         let Some(line) = self.lines.get_mut(&key) else { return };
-        if line.places.is_empty() || line.is_passed == is_passed {
+        if line.places.is_empty() || line.is_skipped == is_skipped {
             return;
         }
-        line.is_passed = is_passed;
-        match is_passed {
+        line.is_skipped = is_skipped;
+        match is_skipped {
             true => self.order.remove(&(line.begin, key)),
             false => self.order.insert((line.begin, key)),
         };
@@ -221,7 +221,7 @@ impl Queue {
     }
 
     /// Takes back the permits that were not fetched.
-    fn take_back(&mut self, now: Instant) -> Vec<Permit> {
+    fn reclaim_unfetched(&mut self, now: Instant) -> Vec<Permit> {
         let mut lost = Vec::new();
         for (id, state) in &mut self.states {
             if let RequestState::Admitted(_, since) = state
@@ -298,7 +298,7 @@ impl Budget {
 
     /// True if waiting requests hold at least an eighth of the memory budget.
     pub fn is_packed(&self) -> bool {
-        self.shared.waiting_bytes.load(Relaxed) >= self.shared.bytes_max / PACKED_PART
+        self.shared.waiting_bytes.load(Relaxed) >= self.shared.bytes_max / BACKPRESSURE_DIVISOR
     }
 
     /// Number of requests that wait for room.
@@ -317,8 +317,8 @@ impl Budget {
             let mut woken = queue.expire(now);
             let late = before - queue.states.len();
             self.shared.count_refusals(Rule::Time, late as u64);
-            let unfetched = queue.take_back(now);
-            queue.keys().into_iter().for_each(|key| queue.set_passed(key, false));
+            let unfetched = queue.reclaim_unfetched(now);
+            queue.keys().into_iter().for_each(|key| queue.set_skipped(key, false));
             woken.extend(queue.serve(self));
             (unfetched, woken)
         });
@@ -340,9 +340,9 @@ impl Budget {
     }
 
     /// Grants the bytes that group `number` has returned to waiting requests.
-    pub(super) fn pass_on(&self, number: u32) {
+    pub(super) fn grant_returned_bytes(&self, number: u32) {
         self.change(|queue| {
-            [false, true].into_iter().for_each(|large| queue.set_passed((number, large), false));
+            [false, true].into_iter().for_each(|large| queue.set_skipped((number, large), false));
             ((), queue.serve(self))
         });
     }

@@ -12,7 +12,7 @@ use crate::lanes::lane::actor::EventBatch;
 use crate::replica::effects::{Event, Now};
 
 /// Number of idle replicas that are notified at once when the node's eligibility changes.
-const TOLD_AT_ONCE: usize = 256;
+const NOTIFIED_AT_ONCE: usize = 256;
 
 /// Number of idle replicas that are notified at each later tick. Followers are not urgent, and
 /// their leaders stay awake.
@@ -33,7 +33,7 @@ impl Lane {
         }
         idle.sort_unstable();
         *self.eligibility_queue.borrow_mut() = idle;
-        self.tell_next(TOLD_AT_ONCE, &now);
+        self.tell_next(NOTIFIED_AT_ONCE, &now);
         self.tick_by(now.time);
     }
 

@@ -33,7 +33,7 @@ pub(crate) struct GroupSlot {
     /// See [`Replica::election`].
     election: Cell<Option<(Time, Time)>>,
     /// Set while the replica waits for the election rate limit. It gets no Raft ticks meanwhile.
-    waits_as: Cell<Option<Urgency>>,
+    campaign_wait: Cell<Option<Urgency>>,
     is_preferred: bool,
     /// The node's eligibility to lead, as last sent to the replica.
     pub(super) may_lead: Cell<bool>,
@@ -67,7 +67,7 @@ impl GroupSlot {
             postponed: RefCell::new(PostponedEvents::new(replica.group())),
             next_tick: Cell::new(replica.next_tick()),
             election: Cell::new(None),
-            waits_as: Cell::new(None),
+            campaign_wait: Cell::new(None),
             may_lead: Cell::new(true),
             is_reluctant: Cell::new(false),
             is_preferred: replica.is_preferred(),
@@ -97,8 +97,8 @@ impl GroupSlot {
         self.next_tick.set(replica.next_tick());
         self.election.set(replica.election());
         self.is_sending.set(replica.is_sending());
-        if self.waits_as.get().is_some() && self.waits_as.get() != self.urgency(now) {
-            self.waits_as.set(None);
+        if self.campaign_wait.get().is_some() && self.campaign_wait.get() != self.urgency(now) {
+            self.campaign_wait.set(None);
         }
     }
 
@@ -122,16 +122,16 @@ impl GroupSlot {
     /// Starts waiting for the election rate limit, if a campaign is due and the replica is not
     /// waiting yet.
     pub(super) fn begin_wait(&self, now: Time) -> Option<Urgency> {
-        if self.waits_as.get().is_some() {
+        if self.campaign_wait.get().is_some() {
             return None;
         }
-        self.waits_as.set(self.urgency(now));
-        self.waits_as.get()
+        self.campaign_wait.set(self.urgency(now));
+        self.campaign_wait.get()
     }
 
     /// Ends the wait for the election rate limit. True if the replica was waiting.
     pub(super) fn end_wait(&self) -> bool {
-        self.waits_as.take().is_some()
+        self.campaign_wait.take().is_some()
     }
 
     /// Copies the state from the replica, after its turn.
@@ -173,7 +173,7 @@ impl GroupSlot {
 
     /// True if the replica needs a tick.
     pub(super) fn is_due(&self, now: &Now) -> bool {
-        self.next_tick.get() <= now.time && self.waits_as.get().is_none()
+        self.next_tick.get() <= now.time && self.campaign_wait.get().is_none()
             || self.waiting_until.get().is_some_and(|until| until <= now.instant)
     }
 
@@ -193,7 +193,7 @@ impl GroupSlot {
             now.time + options.checkpoint_age_max.saturating_sub(age)
         });
         let own = self.next_tick.get().min(self.campaign_at.get());
-        let own = if self.waits_as.get().is_some() { Time::NEVER } else { own };
+        let own = if self.campaign_wait.get().is_some() { Time::NEVER } else { own };
         waiting.into_iter().chain(late).chain(old).fold(own, Time::min)
     }
 
@@ -214,7 +214,7 @@ impl GroupSlot {
 
     /// True if the replica has a memtable to freeze or a log over the limits. Other replicas are
     /// skipped by rounds of freezes and by log trimming.
-    pub(super) fn holds_any(&self, conditions: &Conditions) -> bool {
+    pub(super) fn needs_freeze_or_trim(&self, conditions: &Conditions) -> bool {
         self.wants_to_freeze.get() || self.must_trim(conditions)
     }
 
@@ -240,7 +240,7 @@ impl GroupSlot {
 
     /// True if the replica should campaign at once.
     pub(super) fn should_campaign(&self, now: Time) -> bool {
-        if now < self.campaign_at.get() || self.waits_as.get().is_some() {
+        if now < self.campaign_at.get() || self.campaign_wait.get().is_some() {
             return false;
         }
         if now > self.campaign_early_until || self.status.leader_node().is_some() {

@@ -70,7 +70,7 @@ impl FreezePlan {
 
 /// The size threshold that selects the largest `sizes`, which together make up one part in
 /// [`FREEZE_PARTS`] of the total. At least 1.
-pub(super) fn least_of_largest(mut sizes: Vec<u64>) -> u64 {
+pub(super) fn freeze_threshold_bytes(mut sizes: Vec<u64>) -> u64 {
     sizes.sort_unstable_by(|a, b| b.cmp(a));
     let mut wanted = sizes.iter().sum::<u64>() / FREEZE_PARTS;
     let last = sizes.into_iter().find(|bytes| {
@@ -120,7 +120,8 @@ impl Lane {
         groups.extend(visit.woken.iter().chain(&visit.reap));
         let (slots, now) = (self.slots.borrow(), visit.now.time);
         if visit.concerns_all() {
-            let holding = slots.iter().filter(|(_, slot)| slot.holds_any(&visit.now.conditions));
+            let holding =
+                slots.iter().filter(|(_, slot)| slot.needs_freeze_or_trim(&visit.now.conditions));
             groups.extend(holding.map(|(group, _)| *group));
         }
         let mut elections = self.elections.borrow_mut();
@@ -146,7 +147,7 @@ impl Lane {
         let is_new = self.frozen_round.replace(round) != round;
         let slots = self.slots.borrow();
         let sizes = || slots.values().map(|it| it.freezable_bytes()).filter(|it| *it > 0).collect();
-        let bytes_min = is_new.then(|| least_of_largest(sizes()));
+        let bytes_min = is_new.then(|| freeze_threshold_bytes(sizes()));
         FreezePlan { round, bytes_min, age_max: self.shared.options.checkpoint_age_max }
     }
 
@@ -301,10 +302,10 @@ mod tests {
 
     #[test]
     fn the_largest_memtables_are_frozen_first() {
-        assert_eq!(least_of_largest(vec![]), 1);
-        assert_eq!(least_of_largest(vec![0, 0]), 1, "those without changes never are");
-        assert_eq!(least_of_largest(vec![5]), 5);
-        assert_eq!(least_of_largest(vec![10, 80, 10]), 80);
-        assert_eq!(least_of_largest((1..=100).collect()), 94, "94 to 100 are 679 of 5,050");
+        assert_eq!(freeze_threshold_bytes(vec![]), 1);
+        assert_eq!(freeze_threshold_bytes(vec![0, 0]), 1, "those without changes never are");
+        assert_eq!(freeze_threshold_bytes(vec![5]), 5);
+        assert_eq!(freeze_threshold_bytes(vec![10, 80, 10]), 80);
+        assert_eq!(freeze_threshold_bytes((1..=100).collect()), 94, "94 to 100 are 679 of 5,050");
     }
 }

@@ -3,7 +3,6 @@
 //! | file or folder | subject |
 //! | --- | --- |
 //! | `log_clock` | the shard's clock, which timestamps log entries |
-//! | `read_clock` | the times by which a read judges expiry |
 //!
 //! Invariants:
 //!
@@ -19,9 +18,8 @@
 //! (`lanes`).
 
 pub(super) mod log_clock;
-pub(super) mod read_clock;
 
-pub use read_clock::{ReadClock, shift_ms};
+use super::read_clock::ReadClock;
 
 use super::Replica;
 use crate::command::{Change, Command, Origin, Write};
@@ -38,7 +36,7 @@ use std::time::Duration;
 
 /// A leader that does not know the shard's clock waits at most this long for the wall clocks to be
 /// compared, which normally happens as soon as nodes are connected.
-const COMPARED_MAX: Duration = Duration::from_secs(2);
+const CLOCK_COMPARISON_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How often a leader that lacks the shard's clock checks whether the wall clocks have been
 /// compared.
@@ -63,7 +61,7 @@ pub(super) struct ExpiryState {
     /// Since when this leader has been waiting for the clock.
     waiting_since: Option<Time>,
     /// When the offset from the wall clocks was last checked.
-    looked_at: Time,
+    offset_checked_at: Time,
     /// The offset that this leader has proposed last.
     ahead_ms: Option<i64>,
     /// A search is in progress.
@@ -111,7 +109,7 @@ impl Replica {
             return false;
         }
         let waiting_since = *self.expiry.waiting_since.get_or_insert(now.time);
-        let has_waited = now.time.since(waiting_since) >= COMPARED_MAX;
+        let has_waited = now.time.since(waiting_since) >= CLOCK_COMPARISON_WAIT_MAX;
         let Some(middle_ms) = now.middle_ms().or(has_waited.then_some([now.wall_ms; 2])) else {
             return false;
         };
@@ -193,7 +191,7 @@ impl Replica {
         if !self.tracks_offset() || !self.leads_settled() {
             return false;
         }
-        self.expiry.looked_at = now.time;
+        self.expiry.offset_checked_at = now.time;
         let clock_ms = self.stamp_ms(now);
         let logged_ms = self.expiry.ahead_ms.unwrap_or(self.machine.ahead_ms());
         self.ahead_ms(now, clock_ms).abs_diff(logged_ms) > AHEAD_CHANGE_MS
@@ -245,7 +243,7 @@ impl Replica {
             Some(waiting_since) if !self.expiry.knows_time() => waiting_since + COMPARED_INTERVAL,
             // A quiescent leader checks the offset with its heartbeats instead.
             _ if self.tracks_offset() && !self.raft.is_asleep() => {
-                self.expiry.looked_at + AHEAD_INTERVAL
+                self.expiry.offset_checked_at + AHEAD_INTERVAL
             }
             _ => Time::NEVER,
         };

@@ -37,7 +37,7 @@ use super::Replica;
 use crate::command::{Change, Command, MembersChange, Origin, RestoreStep, Write};
 use crate::descriptor::{NodeId, ReplicaDescriptor};
 use crate::forced_recovery::{
-    Condition, ForcedReconfiguration, PinnedCopy, Survivor, skipping_key,
+    Condition, ForcedReconfiguration, PinnedCopy, Survivor, version_skip_key,
 };
 use crate::format::{FORMAT_10, FORMAT_OLDEST, Format};
 use crate::machine::ShardMeta;
@@ -338,7 +338,7 @@ impl Replica {
             return self.leave_joint(now);
         }
         for removed in before.all() {
-            if self.can_spare(removed.replica) {
+            if self.is_safely_removed(removed.replica) {
                 self.send_note(removed.node, removed.replica, ReplicaNews::Gone, effects);
             }
         }
@@ -370,7 +370,7 @@ impl Replica {
 
     /// True if it is certain that the group has removed `replica` and will not need its data: this
     /// replica is a voter, has its rows, and knows of no unrepaired damage.
-    fn can_spare(&self, replica: ReplicaId) -> bool {
+    fn is_safely_removed(&self, replica: ReplicaId) -> bool {
         let Some((_, members)) = self.machine.members() else { return false };
         members.has_removed(replica)
             && self.has_applied_members()
@@ -388,14 +388,14 @@ impl Replica {
         message: &Message,
         effects: &mut Effects,
     ) {
-        if matches!(message, Message::RequestVote { .. }) && self.can_spare(from) {
+        if matches!(message, Message::RequestVote { .. }) && self.is_safely_removed(from) {
             self.send_note(node, from, ReplicaNews::Gone, effects);
         }
     }
 
     /// Handles a message from `node` for the replica `to` on this node. If `to` is a later replica,
     /// the group has removed this one, which asks for confirmation so that it can be deleted first.
-    pub(super) fn make_room_for(&self, node: NodeId, to: ReplicaId, effects: &mut Effects) {
+    pub(super) fn check_superseded_by(&self, node: NodeId, to: ReplicaId, effects: &mut Effects) {
         if to > self.id {
             self.send_note(node, self.id, ReplicaNews::Question, effects);
         }
@@ -406,7 +406,7 @@ impl Replica {
         let ReplicaNote { replica, news, .. } = note;
         match news {
             ReplicaNews::Gone if replica == self.id => self.end_as_removed(effects),
-            ReplicaNews::Question if self.can_spare(replica) => {
+            ReplicaNews::Question if self.is_safely_removed(replica) => {
                 self.send_note(node, replica, ReplicaNews::Gone, effects);
             }
             ReplicaNews::Unborn | ReplicaNews::Lost
@@ -610,7 +610,7 @@ impl Replica {
             restore = restore.saturating_add(1);
         };
         let range = &self.descriptor().range;
-        if let Some(key) = skipping_key(range).filter(|_| !planted(Mutation::ReuseVersions)) {
+        if let Some(key) = version_skip_key(range).filter(|_| !planted(Mutation::ReuseVersions)) {
             let row = Row { version, flags: 0, expires_at_ms: None, value: Bytes::new() };
             let only = KeyRange::new(key.clone(), Some(KeyRange::successor(&key)));
             add(only, vec![RestoreStep::Rows(vec![(key, row)]), RestoreStep::Cancel]);

@@ -42,7 +42,7 @@ pub use crate::compat::in_reads::*;
 use super::Replica;
 use crate::command::Write;
 use crate::replica::effects::{Effects, Now, Observed, answer, refuse};
-use crate::replica::expiry::read_clock::ReadClock;
+use crate::replica::read_clock::ReadClock;
 use crate::request::{Consistency, Marks, Operation, Refusal, Reply};
 use crate::status::direct_reads::ReadGrant;
 use flotilla_mutation::{Mutation, planted};

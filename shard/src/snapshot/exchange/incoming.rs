@@ -113,7 +113,7 @@ impl IncomingTransfers {
         if offer.resumed {
             return self.reply_unknown(key, out);
         }
-        if let Err(reason) = self.make_way(now, from, &offer, out) {
+        if let Err(reason) = self.admit_offer(now, from, &offer, out) {
             self.count_failure(reason.name());
             let (transfer, retry_after) = (offer.transfer, self.retry_after);
             let message = SnapshotMessage::Decline { transfer, reason, retry_after };
@@ -132,7 +132,7 @@ impl IncomingTransfers {
     }
 
     /// True if the offer can be accepted; ends a transfer that it supersedes.
-    fn make_way(
+    fn admit_offer(
         &mut self,
         now: Duration,
         from: NodeId,

@@ -186,7 +186,7 @@ impl Receiver {
             }
             SnapshotMessage::Offer(_) => self.progress(),
             SnapshotMessage::Chunk { number, rows, crc, .. } => self.chunk(now, number, rows, crc),
-            SnapshotMessage::End { summary, .. } => self.summed_up(now, summary),
+            SnapshotMessage::End { summary, .. } => self.receive_summary(now, summary),
             SnapshotMessage::Abort { reason, .. } => match self.phase {
                 Phase::Ready(_) | Phase::Installing(_) => Vec::new(),
                 _ => vec![ReceiverAction::End(ReceiveOutcome::Aborted(reason))],
@@ -235,7 +235,7 @@ impl Receiver {
         vec![ReceiverAction::Write { number, rows }]
     }
 
-    fn summed_up(&mut self, now: Duration, summary: Summary) -> Vec<ReceiverAction> {
+    fn receive_summary(&mut self, now: Duration, summary: Summary) -> Vec<ReceiverAction> {
         if self.phase != Phase::Receiving || summary.chunks > self.next {
             return Vec::new();
         }

@@ -17,7 +17,7 @@ use super::segments::Pace;
 use crate::GroupId;
 
 /// Multiplier of the rewrite budget per batch while the files exceed their target size.
-const OVERSIZED_HASTE: u64 = 8;
+const OVERSIZED_REWRITE_FACTOR: u64 = 8;
 
 /// Number of failed reads in a segment after which its unreadable records count as lost. Attempts
 /// are at least a second apart.
@@ -149,7 +149,7 @@ impl Journal {
             return Ok(false);
         };
         // While the files exceed their target, freeing must outpace writing.
-        let haste = if self.is_oversized() { OVERSIZED_HASTE } else { 1 };
+        let haste = if self.is_oversized() { OVERSIZED_REWRITE_FACTOR } else { 1 };
         let mut budget = self.options.rewrite_bytes_max.saturating_mul(haste);
         while let Some(group) = rewrite.groups.last().copied() {
             let done = self.rewrite_group(group, &mut rewrite, &mut budget)?;

@@ -229,7 +229,7 @@ impl Worker {
         let mut has_more_to_maintain = true;
         loop {
             self.tend_reserve()?;
-            has_more_to_maintain |= self.look_whether_quiet()?;
+            has_more_to_maintain |= self.measure_pace()?;
             match self.next(has_more_to_maintain) {
                 NextStep::Round(first) => {
                     let is_last = self.gather(first);
@@ -388,7 +388,7 @@ impl Worker {
 
     /// Measures the write rate once per `QUIET_INTERVAL` and passes it to the journal. Returns true
     /// if this call has found the journal quiet or idle.
-    fn look_whether_quiet(&mut self) -> Result<bool, JournalError> {
+    fn measure_pace(&mut self) -> Result<bool, JournalError> {
         let (since, before) = self.measured;
         if since.elapsed() < QUIET_INTERVAL {
             return Ok(false);

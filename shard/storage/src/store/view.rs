@@ -414,7 +414,8 @@ impl View {
     ) -> Result<Option<(PageId, Row)>, StoreError> {
         let is_wanted = std::cell::RefCell::new(is_wanted);
         let walk = |view: &View| {
-            let ((pinned, redb), range) = (view.sources()?, pages::behind_those_below(collection));
+            let ((pinned, redb), range) =
+                (view.sources()?, pages::range_from_collection(collection));
             let since = view.shard.pages_since.load(std::sync::atomic::Ordering::SeqCst);
             let mut cursor = Cursor::new(pinned, redb.as_ref(), range, false, false, 1);
             let mut passed = Vec::new();

@@ -20,18 +20,18 @@ impl RunCalls for IfEven {
         work();
     }
 
-    fn run(&self, _: &Call, trial: &mut Overlay, deadline: Option<Instant>) -> CallEnd {
+    fn run(&self, _: &Call, overlay: &mut Overlay, deadline: Option<Instant>) -> CallEnd {
         if deadline.is_some() && self.is_slow {
             return CallEnd::TooLong;
         }
-        let n = match trial.execute(Step::Get { key: "n".into() }) {
+        let n = match overlay.execute(Step::Get { key: "n".into() }) {
             Ok(StepOutcome::Value(entry)) => entry.map_or(0, |entry| number(&entry.value)),
             other => return CallEnd::Unread(format!("{other:?}")),
         };
         if n % 2 == 1 {
             return CallEnd::Done("no".into());
         }
-        match trial.execute(Step::Write(Write::Add { key: "m".into(), delta: 1 })) {
+        match overlay.execute(Step::Write(Write::Add { key: "m".into(), delta: 1 })) {
             Ok(_) => CallEnd::Done("yes".into()),
             Err(error) => CallEnd::Unread(format!("{error:?}")),
         }

@@ -22,9 +22,9 @@ impl Nemesis<'_> {
     pub(super) async fn join(&mut self) -> anyhow::Result<u64> {
         let place = self.spare.pop_front().context("there is no place for another node")?;
         let id = self.cluster.start_joining(self.args, place)?;
-        let deadline = self.awake + ORDER_TIMEOUT;
+        let deadline = self.monitored_time + ORDER_TIMEOUT;
         while !self.cluster.is_admitted(id).await? {
-            if self.awake >= deadline {
+            if self.monitored_time >= deadline {
                 bail!("node {id} is not admitted: {}", self.cluster.log_end(id));
             }
             self.pause().await?;
@@ -36,12 +36,12 @@ impl Nemesis<'_> {
 
     /// Sends an operator command about `node` to another node, and retries until it is accepted.
     pub(super) async fn order(&mut self, node: u64, order: NodeOrderView) -> anyhow::Result<()> {
-        let deadline = self.awake + ORDER_TIMEOUT;
+        let deadline = self.monitored_time + ORDER_TIMEOUT;
         loop {
-            let asked = self.asked(node)?;
-            match self.cluster.order_members(asked, order).await {
+            let other_running_node = self.other_running_node(node)?;
+            match self.cluster.order_members(other_running_node, order).await {
                 Ok(_) => return Ok(()),
-                Err(error) if self.awake >= deadline => {
+                Err(error) if self.monitored_time >= deadline => {
                     return Err(error.context(format!("{order:?}")));
                 }
                 Err(_) => self.pause().await?,
@@ -50,7 +50,7 @@ impl Nemesis<'_> {
     }
 
     /// Drains `node` completely, removes it and ends its process.
-    pub(super) async fn dismiss(&mut self, node: u64) -> anyhow::Result<()> {
+    pub(super) async fn drain_and_remove(&mut self, node: u64) -> anyhow::Result<()> {
         self.order(node, NodeOrderView::Drain { node }).await?;
         self.wait_empty(node).await?;
         let nodes = self.cluster.nodes().into_iter().filter(|other| *other != node);
@@ -74,10 +74,10 @@ impl Nemesis<'_> {
 
     /// Waits until no replica of `node` is left to move.
     async fn wait_empty(&mut self, node: u64) -> anyhow::Result<()> {
-        let deadline = self.awake + MOVE_TIMEOUT;
+        let deadline = self.monitored_time + MOVE_TIMEOUT;
         loop {
-            let asked = self.asked(node)?;
-            let seen = match self.cluster.members(asked).await {
+            let other_running_node = self.other_running_node(node)?;
+            let seen = match self.cluster.members(other_running_node).await {
                 Ok(members) => {
                     let listed = members.nodes.into_iter().find(|listed| listed.node_id == node);
                     let listed = listed.with_context(|| format!("node {node} is not listed"))?;
@@ -88,7 +88,7 @@ impl Nemesis<'_> {
                 }
                 Err(error) => format!("{error:#}"),
             };
-            if self.awake >= deadline {
+            if self.monitored_time >= deadline {
                 bail!("the replicas of node {node} have not moved after {MOVE_TIMEOUT:?}: {seen}");
             }
             self.pause().await?;
@@ -96,7 +96,7 @@ impl Nemesis<'_> {
     }
 
     /// A running node other than `node`.
-    fn asked(&self, node: u64) -> anyhow::Result<u64> {
+    fn other_running_node(&self, node: u64) -> anyhow::Result<u64> {
         let mut others = self.cluster.running().into_iter().filter(|other| *other != node);
         others.next().context("no other node runs")
     }

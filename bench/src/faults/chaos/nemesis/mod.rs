@@ -93,10 +93,10 @@ pub struct Nemesis<'a> {
     /// The nodes that clients use.
     servers: &'a Servers,
     active: BTreeMap<usize, ActiveFault>,
-    /// For each node, until when it may exit because of disk errors, measured on the `awake` clock.
+    /// For each node, until when it may exit because of disk errors, measured on the `monitored_time` clock.
     excused: BTreeMap<u64, Duration>,
     /// Total monitored time, without periods in which this program was suspended.
-    awake: Duration,
+    monitored_time: Duration,
     watched_at: Instant,
     blank: BTreeSet<u64>,
     done: NemesisReport,
@@ -108,7 +108,7 @@ impl<'a> Nemesis<'a> {
         let Testbed { cluster, network, tools, spare, args, servers } = testbed;
         let (active, excused) = (BTreeMap::new(), BTreeMap::new());
         let (blank, done) = (BTreeSet::new(), NemesisReport::default());
-        let (awake, watched_at) = (Duration::ZERO, Instant::now());
+        let (monitored_time, watched_at) = (Duration::ZERO, Instant::now());
         Nemesis {
             cluster,
             network,
@@ -118,7 +118,7 @@ impl<'a> Nemesis<'a> {
             servers,
             active,
             excused,
-            awake,
+            monitored_time,
             watched_at,
             blank,
             done,
@@ -182,13 +182,14 @@ impl<'a> Nemesis<'a> {
     /// Checks every node once.
     async fn watch(&mut self) -> anyhow::Result<()> {
         let now = Instant::now();
-        self.awake += now.duration_since(self.watched_at).min(WATCH_COUNTED_MAX);
+        self.monitored_time += now.duration_since(self.watched_at).min(WATCH_COUNTED_MAX);
         self.watched_at = now;
         for node in self.cluster.nodes() {
             if self.blank.contains(&node) {
                 self.watch_blank(node).await?;
             } else if let Some(status) = self.cluster.take_exit(node)? {
-                let excused = self.excused.get(&node).is_some_and(|until| self.awake < *until);
+                let excused =
+                    self.excused.get(&node).is_some_and(|until| self.monitored_time < *until);
                 if excused && status.code() == Some(1) {
                     self.done.disk_exits += 1;
                 } else {
@@ -306,7 +307,7 @@ impl<'a> Nemesis<'a> {
                 self.servers.set(&self.cluster.resp_addresses());
             }
             Kind::SyncError => {
-                self.excused.insert(node, self.awake + planned.length + END_TIMEOUT);
+                self.excused.insert(node, self.monitored_time + planned.length + END_TIMEOUT);
                 let process = process.context("the node does not run")?;
                 return Ok(Some(Tracer::attach(process, "fdatasync:error=EIO").await?));
             }
@@ -338,15 +339,15 @@ impl<'a> Nemesis<'a> {
                         self.cluster.resume(*node)?;
                     }
                     Kind::Wipe => self.restore_directory(*node).await?,
-                    Kind::Exchange => self.dismiss(*node).await?,
+                    Kind::Exchange => self.drain_and_remove(*node).await?,
                     Kind::Undrain => {
                         let new = active.joined.context("a node joined at the start")?;
                         self.order(*node, NodeOrderView::Undrain { node: *node }).await?;
-                        self.dismiss(new).await?;
+                        self.drain_and_remove(new).await?;
                     }
                     Kind::Replace => self.replace(*node).await?,
                     Kind::SyncError => {
-                        self.excused.insert(*node, self.awake + END_TIMEOUT);
+                        self.excused.insert(*node, self.monitored_time + END_TIMEOUT);
                         self.start_again(*node)?;
                     }
                     Kind::FullDisk => {
@@ -372,8 +373,8 @@ impl<'a> Nemesis<'a> {
     /// Waits until a node with an empty directory has refused to start, and starts it with its own
     /// directory.
     async fn restore_directory(&mut self, node: u64) -> anyhow::Result<()> {
-        let deadline = self.awake + REFUSAL_TIMEOUT;
-        while self.cluster.process(node).is_some() && self.awake < deadline {
+        let deadline = self.monitored_time + REFUSAL_TIMEOUT;
+        while self.cluster.process(node).is_some() && self.monitored_time < deadline {
             self.watch().await?;
             tokio::time::sleep(WATCH).await;
         }

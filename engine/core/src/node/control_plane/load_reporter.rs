@@ -17,10 +17,10 @@ use std::time::Instant;
 
 /// How often the counters are read per load period. Once is not enough: each shard's period begins
 /// when its leader or range changes.
-const LOOKS_PER_PERIOD: u32 = 5;
+const SAMPLES_PER_PERIOD: u32 = 5;
 
 /// All shard statistics are resent after this many measurements.
-const REPEATED_LOOKS: u32 = 6 * LOOKS_PER_PERIOD;
+const SAMPLES_PER_RESEND: u32 = 6 * SAMPLES_PER_PERIOD;
 
 /// Maximum number of shards in one message.
 const SHARDS_MAX: usize = 1024;
@@ -124,14 +124,14 @@ impl LoadReporter {
     fn look(&mut self, now: Instant, own: NodeStats) -> Option<Vec<ShardStats>> {
         let PlacementState { changes, lanes, policy } = &self.placement_state;
         let cluster = changes.router.cluster();
-        (self.look_at, self.looks) = (now + policy.period / LOOKS_PER_PERIOD, self.looks + 1);
+        (self.look_at, self.looks) = (now + policy.period / SAMPLES_PER_PERIOD, self.looks + 1);
         let mut changed =
             self.meter.measure(now, &lanes.readings(), |it| cluster.survey().shard(it));
-        if self.looks.is_multiple_of(REPEATED_LOOKS) {
+        if self.looks.is_multiple_of(SAMPLES_PER_RESEND) {
             cluster.survey().retain(|group| cluster.epoch_of(group).is_some());
             changed = self.meter.all();
         }
-        let is_due = own != self.own || self.looks.is_multiple_of(LOOKS_PER_PERIOD);
+        let is_due = own != self.own || self.looks.is_multiple_of(SAMPLES_PER_PERIOD);
         cluster.survey().receive(changes.me, own.clone(), &changed);
         self.own = own;
         (is_due || !changed.is_empty()).then_some(changed)
@@ -139,7 +139,7 @@ impl LoadReporter {
 
     fn describe(&mut self, away: Vec<NodeId>, is_planning: bool) -> NodeStats {
         let lanes = &self.placement_state.lanes;
-        let has_run_a_period = self.looks >= LOOKS_PER_PERIOD;
+        let has_run_a_period = self.looks >= SAMPLES_PER_PERIOD;
         let is_willing = lanes.forbidden().is_empty() && lanes.reluctant().is_empty();
         NodeStats {
             zone: self.traits.zone.clone(),
@@ -148,7 +148,7 @@ impl LoadReporter {
             takes_leaderships: self.traits.balances_leaders && has_run_a_period && is_willing,
             is_saturated: self
                 .saturation
-                .look(self.placement_state.policy.idle_percent, LOOKS_PER_PERIOD as usize),
+                .look(self.placement_state.policy.idle_percent, SAMPLES_PER_PERIOD as usize),
             is_planning,
             away,
         }

@@ -83,16 +83,16 @@ const AWAY_MIN: LongWait = LongWait::from_secs(15);
 
 /// How often a replica that seems to have been removed from its group asks the voters to confirm
 /// that.
-const QUESTION_INTERVAL: Duration = Duration::from_secs(5);
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a node that was removed stays connected, so that it can complete its clients' requests.
 const LEAVING_TIME: Duration = Duration::from_secs(2);
 
 /// Timeout for one request to the meta group.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for reading the meta group at startup, while other nodes wait for this one.
-const FIRST_LOOK_TIMEOUT: Duration = Duration::from_millis(500);
+const FIRST_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The node's transport, once it has one.
 pub(super) type PeerPort = Arc<OnceLock<Arc<TcpTransport>>>;
@@ -297,7 +297,7 @@ impl ControlLoop {
                 self.lead();
             }
             self.orders.turn(&mut self.load_reporter.meter);
-            if self.questioned_at.elapsed() >= QUESTION_INTERVAL {
+            if self.questioned_at.elapsed() >= REMOVAL_CHECK_INTERVAL {
                 self.questioned_at = Instant::now();
                 self.announced = None;
                 self.question();
@@ -371,11 +371,11 @@ impl ControlLoop {
         let reads =
             |node: &NodeId| transport.reads(*node).filter(|_| transport.is_connected(*node));
         let others: Vec<_> = others.iter().map(reads).collect();
-        if self.users.must_look(&others) {
+        if self.users.must_read_meta(&others) {
             let router = self.parts.changes.router.clone();
             let settle =
-                async move { router.settle_users(Instant::now() + FIRST_LOOK_TIMEOUT).await };
-            self.users.looked(wait(settle).ok());
+                async move { router.settle_users(Instant::now() + FIRST_QUERY_TIMEOUT).await };
+            self.users.note_meta_read(wait(settle).ok());
         }
         self.users.turn(&others);
     }
@@ -435,19 +435,19 @@ impl ControlLoop {
     fn lead(&mut self) {
         let recent = self.connected_at.iter().filter(|(_, at)| at.elapsed() < AWAY_MIN.get());
         let reachable = recent.map(|(node, _)| *node).chain([self.parts.changes.me]);
-        match self.planner.lead(reachable.collect(), Instant::now() + LOOK_TIMEOUT) {
-            Ok(()) => self.look_at_users(),
+        match self.planner.lead(reachable.collect(), Instant::now() + QUERY_TIMEOUT) {
+            Ok(()) => self.refresh_users(),
             Err(error) => tracing::debug!(%error, "no plan for the shards now"),
         }
     }
 
     /// Reads the user list from the meta group, in case all nodes have lost their local copies.
-    fn look_at_users(&self) {
+    fn refresh_users(&self) {
         if self.parts.changes.risen.load(Relaxed) < FORMAT_WITH_USERS {
             return;
         }
         let router = self.parts.changes.router.clone();
-        let settle = async move { router.settle_users(Instant::now() + LOOK_TIMEOUT).await };
+        let settle = async move { router.settle_users(Instant::now() + QUERY_TIMEOUT).await };
         if let Err(error) = wait(settle) {
             tracing::debug!(%error, "the list of users cannot be read now");
         }
@@ -488,7 +488,7 @@ impl ControlLoop {
             return;
         }
         self.announced = Some(address.clone());
-        let deadline = Instant::now() + LOOK_TIMEOUT;
+        let deadline = Instant::now() + QUERY_TIMEOUT;
         let announced = changes.change(deadline, |list, _| list.announce(changes.me, &address));
         if let Err(error) = wait(announced) {
             tracing::debug!(%error, "the node's new address is not listed yet");

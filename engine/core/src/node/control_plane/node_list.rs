@@ -147,7 +147,7 @@ impl NodeChanges {
     }
 
     /// Waits until a newly created cluster is upgraded to a data format that can store a node list.
-    pub(crate) async fn await_rise(&self, deadline: Instant) -> Result<(), Error> {
+    pub(crate) async fn await_first_upgrade(&self, deadline: Instant) -> Result<(), Error> {
         self.await_start(deadline, NodeChanges::can_change).await
     }
 

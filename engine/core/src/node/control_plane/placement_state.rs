@@ -82,7 +82,7 @@ impl PlacementState {
     /// [`Error::Cluster`] if the meta group cannot be reached, or the cluster's data format is not
     /// upgraded yet.
     pub(crate) async fn set_paused(&self, paused: bool, deadline: Instant) -> Result<(), Error> {
-        self.changes.await_rise(deadline).await?;
+        self.changes.await_first_upgrade(deadline).await?;
         if !self.is_possible() {
             return Err(Error::Cluster(
                 flotilla_shard::until_upgraded!("placement cannot be paused or resumed").to_owned(),

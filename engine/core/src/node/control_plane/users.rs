@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long to wait for another node to report its user list.
-const ASKING_MAX: Duration = Duration::from_millis(500);
+const PEER_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long to keep trying the meta group before falling back to the stored user list.
-const LOOKING_MAX: Duration = Duration::from_secs(10);
+const META_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause between two attempts to read the user list from the meta group.
-const LOOK_PAUSE: Duration = Duration::from_millis(400);
+const META_READ_PAUSE: Duration = Duration::from_millis(400);
 
 /// The facts at a node's start that decide how it gets its user list.
 pub(super) struct UsersAtStart {
@@ -76,13 +76,13 @@ impl StoredUsers {
 
     /// True if it is time to read the user list from the meta group. `others` is as in
     /// [`StoredUsers::turn`].
-    pub(super) fn must_look(&mut self, others: &[Option<Format>]) -> bool {
+    pub(super) fn must_read_meta(&mut self, others: &[Option<Format>]) -> bool {
         let had_none = self.had_none && self.is_founder;
         let must = self.users.serial() == 0
             && !others.is_empty()
             && !had_none
-            && self.started.elapsed() >= ASKING_MAX
-            && self.looked_at.elapsed() >= LOOK_PAUSE;
+            && self.started.elapsed() >= PEER_REPORT_TIMEOUT
+            && self.looked_at.elapsed() >= META_READ_PAUSE;
         if must {
             self.looked_at = Instant::now();
         }
@@ -91,13 +91,13 @@ impl StoredUsers {
 
     /// Handles the result of reading the meta group: whether it has a user list, or `None` if it
     /// did not answer.
-    pub(super) fn looked(&mut self, has_list: Option<bool>) {
+    pub(super) fn note_meta_read(&mut self, has_list: Option<bool>) {
         match has_list {
             Some(true) => {}
             // The meta group gets a list as soon as the cluster can have users, so there are none.
             Some(false) if self.had_none => self.users.receive(UserList::default()),
             Some(false) => self.users.begin(),
-            None if self.started.elapsed() < LOOKING_MAX => {}
+            None if self.started.elapsed() < META_READ_TIMEOUT => {}
             None if self.had_none => self.users.receive(UserList::default()),
             None => self.users.begin(),
         }
@@ -114,7 +114,7 @@ impl StoredUsers {
             {
                 self.users.receive(UserList::default());
             } else if others.is_empty()
-                || self.had_none && self.is_founder && self.started.elapsed() >= ASKING_MAX
+                || self.had_none && self.is_founder && self.started.elapsed() >= PEER_REPORT_TIMEOUT
             {
                 self.users.begin();
             }
@@ -161,7 +161,7 @@ mod tests {
                 std::fs::write(&file, content).unwrap();
             }
             let (users, mut kept) = start(&directory, &START);
-            kept.started -= ASKING_MAX;
+            kept.started -= PEER_REPORT_TIMEOUT;
             kept.turn(&[]);
             kept.turn(&[None, Some(FORMAT_WITH_USERS)]);
             assert_eq!(version(&users), None);
@@ -181,16 +181,16 @@ mod tests {
         for (answers, expected) in [(Some(false), Some(2)), (None, None)] {
             let (users, mut kept) = start(&directory, &START);
             kept.turn(&others);
-            assert!(!kept.must_look(&others));
-            kept.started -= ASKING_MAX;
-            kept.looked_at -= LOOK_PAUSE;
+            assert!(!kept.must_read_meta(&others));
+            kept.started -= PEER_REPORT_TIMEOUT;
+            kept.looked_at -= META_READ_PAUSE;
             kept.turn(&others);
-            assert!(kept.must_look(&others), "the meta group may have a newer one");
+            assert!(kept.must_read_meta(&others), "the meta group may have a newer one");
             assert_eq!(version(&users), None);
-            kept.looked(answers);
+            kept.note_meta_read(answers);
             assert_eq!(version(&users), expected);
-            kept.started -= LOOKING_MAX;
-            kept.looked(None);
+            kept.started -= META_READ_TIMEOUT;
+            kept.note_meta_read(None);
             assert_eq!(version(&users), Some(2), "what cannot be asked is not waited for");
         }
 
@@ -207,10 +207,10 @@ mod tests {
         assert_eq!(version(&users), Some(0));
         let joined = UsersAtStart { marked: 6, asks_others: true, is_founder: false };
         let (users, mut kept) = start(&directory, &joined);
-        kept.started -= ASKING_MAX;
+        kept.started -= PEER_REPORT_TIMEOUT;
         kept.turn(&[Some(FORMAT_WITH_USERS)]);
         assert_eq!(version(&users), None, "the others may have users");
-        kept.looked(Some(false));
+        kept.note_meta_read(Some(false));
         assert_eq!(version(&users), Some(0));
         let (users, mut kept) = start(&directory, &joined);
         kept.turn(&[Some(FORMAT_WITH_USERS - 1)]);

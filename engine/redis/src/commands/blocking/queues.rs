@@ -86,14 +86,14 @@ impl<B: Backend> WaitQueues<B> {
     /// [`RouteError`] if a shard does not answer.
     pub async fn arrive(&mut self, deadline: Instant) -> Result<bool, RouteError> {
         let mut at = 0;
-        self.ask_arriving(0..self.shards.len(), deadline);
+        self.send_arrivals(0..self.shards.len(), deadline);
         while let Some(shard) = self.shards.get_mut(at) {
             let State::Asked(asked) = &mut shard.state else { unreachable!("all were asked") };
             match asked.await {
                 Ok(Answer::Standing(standing)) => shard.note(standing),
                 Err(RouteError::CrossShard) if shard.keys.len() > 1 => {
                     let count = self.divide(at);
-                    self.ask_arriving(at..at + count, deadline);
+                    self.send_arrivals(at..at + count, deadline);
                     continue;
                 }
                 Ok(_) => return Err(RouteError::Timeout { maybe_committed: false }),
@@ -104,7 +104,7 @@ impl<B: Backend> WaitQueues<B> {
         Ok(self.shards.iter().any(|shard| shard.ticket != 0))
     }
 
-    fn ask_arriving(&mut self, shards: std::ops::Range<usize>, deadline: Instant) {
+    fn send_arrivals(&mut self, shards: std::ops::Range<usize>, deadline: Instant) {
         for at in shards {
             self.shards[at].state = State::Asked(self.ask(at, WaitStep::Arrive, deadline));
         }

@@ -1,7 +1,7 @@
 //! The commands of hashes, sets, sorted sets, lists and streams, which [the leader executes](crate::call).
 //!
 //! Each type lays its elements out in the trees of a [collection](flotilla_shard::collection). These layouts are stored
-//! formats: `docs/redis/collections.md` has them.
+//! formats: `docs/internals/collections.md` has them.
 
 mod arguments;
 pub mod bits;

@@ -109,7 +109,7 @@ fn client(request: &mut Request<'_>) -> Result<Plan, CommandError> {
         ClientSubcommand::Tracking => return tracking::tracking(request),
         ClientSubcommand::TrackingInfo => tracking::describe(request),
         ClientSubcommand::Unblock => {
-            let (id, interrupt) = whom_to_unblock(arguments)?;
+            let (id, interrupt) = parse_unblock(arguments)?;
             let has_waited = request.server.clients.unblock(id, interrupt);
             request.replies().integer(has_waited.into());
         }
@@ -189,7 +189,7 @@ fn mode<const N: usize>(asked: &[u8], modes: [&str; N]) -> Result<usize, Command
 }
 
 /// Parses `CLIENT UNBLOCK`: the id of the client, and whether it gets a timeout or an error.
-fn whom_to_unblock(arguments: &Arguments) -> Result<(u64, Interrupt), CommandError> {
+fn parse_unblock(arguments: &Arguments) -> Result<(u64, Interrupt), CommandError> {
     if arguments.len() > 4 {
         return Err(CommandError::fixed(
             "ERR unknown subcommand or wrong number of arguments for 'UNBLOCK'. Try CLIENT HELP.",

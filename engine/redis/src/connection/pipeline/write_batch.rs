@@ -130,7 +130,7 @@ enum State<P> {
     /// All requests of the batch fail with this error.
     Failed(RouteError),
     /// The batch was refused as a whole and had no effect: each request has to be sent alone.
-    TooMuch,
+    RetryAlone,
 }
 
 impl<P> Clone for WriteBatchResult<P> {
@@ -165,7 +165,7 @@ impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> WriteBatchResult<P>
                 Some(answer.ok_or(RouteError::Timeout { maybe_committed: true }))
             }
             State::Failed(error) => Some(Err(error.clone())),
-            State::TooMuch => None,
+            State::RetryAlone => None,
         })
     }
 }
@@ -184,11 +184,11 @@ impl<P> State<P> {
             // was done.
             Ok(Answer::Written(WriteOutcome::Failed(
                 CommandFailure::TooLarge | CommandFailure::RowDamaged,
-            ))) => State::TooMuch,
+            ))) => State::RetryAlone,
             Ok(_) => State::Failed(RouteError::Timeout { maybe_committed: true }),
             // Retry each request alone: one that is smaller or frees space may be accepted.
             Err(RouteError::TooLarge { .. } | RouteError::DiskFull | RouteError::Restoring) => {
-                State::TooMuch
+                State::RetryAlone
             }
             Err(error) => State::Failed(error),
         }

@@ -45,15 +45,15 @@ fn run(parts: Vec<CallPart>, rows: &[NewRow]) -> (Bytes, Vec<NewRow>) {
     let (protocol, events) = (Protocol::Resp2, Classes::default());
     let body = CallRequest { protocol, transaction: None, rights: None, events, parts }.encode();
     let call = Call { keys: Vec::new(), guards: Vec::new(), body };
-    let mut trial = Overlay::over_locked(Arc::new(locked), 1 << 20);
+    let mut overlay = Overlay::over_locked(Arc::new(locked), 1 << 20);
     match CallRunner::new(RespOptions::default()).run(
         &call,
-        &mut trial,
+        &mut overlay,
         Some(Instant::now() + DEADLINE),
     ) {
         CallEnd::Done(answer) | CallEnd::Read(answer) => {
-            trial.keep();
-            (answer, trial.into_rows().0)
+            overlay.keep();
+            (answer, overlay.into_rows().0)
         }
         other => panic!("the call ended as {other:?}"),
     }

@@ -29,11 +29,11 @@ use flotilla_router::transport::lobby::{Displaced, Lobby, Seat};
 use flotilla_router::transport::sockets::Port;
 use flotilla_router::transport::tls::{Callers, Stream, Tls};
 
-/// Maximum number of unauthenticated connections, including health probes. `STRANGER_GRACE` is the
+/// Maximum number of unauthenticated connections, including health probes. `UNAUTHENTICATED_GRACE` is the
 /// least time that each keeps its place while others wait. At this rate a probe behind a thousand
 /// connections in the kernel's accept queue gets in within half a second.
-const STRANGERS_MAX: usize = 128;
-const STRANGER_GRACE: Duration = Duration::from_millis(50);
+const UNAUTHENTICATED_MAX: usize = 128;
+const UNAUTHENTICATED_GRACE: Duration = Duration::from_millis(50);
 /// Maximum number of authenticated connections that are safe from displacement. A scraper and a few
 /// people need far fewer.
 const OPERATORS_MAX: usize = 64;
@@ -68,7 +68,7 @@ impl LimitedListener {
     ) -> io::Result<LimitedListener> {
         let ports = listeners.into_iter().map(|listener| Port::open(listener, "operators"));
         let ports = ports.collect::<io::Result<_>>()?;
-        let strangers = Lobby::new(STRANGERS_MAX, STRANGER_GRACE);
+        let strangers = Lobby::new(UNAUTHENTICATED_MAX, UNAUTHENTICATED_GRACE);
         Ok(LimitedListener {
             ports,
             tls,

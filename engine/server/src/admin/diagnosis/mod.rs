@@ -31,7 +31,7 @@ use bytes::Bytes;
 
 use self::overview::Diagnosis;
 use super::access::guard::SeesKeys;
-use super::cluster::{Asker, NotOpen, Topic};
+use super::cluster::{AdminRpc, NotOpen, Topic};
 use super::single_flight::SharedResult;
 
 /// The kinds of events.
@@ -50,7 +50,7 @@ type Overviews = Arc<SharedResult<[Bytes; 2]>>;
 /// Serves `/overview`. Combining thousands of shards is slow, so concurrent callers share one
 /// result.
 async fn overview(
-    Extension(asker): Extension<Asker>,
+    Extension(asker): Extension<AdminRpc>,
     Extension(overviews): Extension<Overviews>,
     Extension(SeesKeys(sees)): Extension<SeesKeys>,
 ) -> Result<impl IntoResponse, NotOpen> {
@@ -70,12 +70,12 @@ async fn overview(
 }
 
 async fn slow(
-    Extension(asker): Extension<Asker>,
+    Extension(asker): Extension<AdminRpc>,
     Extension(sees): Extension<SeesKeys>,
 ) -> Result<Json<SlowView>, NotOpen> {
     Ok(Json(SlowView::of(asker.gather(Topic::Slow).await?, sees)))
 }
 
-async fn events(Extension(asker): Extension<Asker>) -> Result<Json<EventsView>, NotOpen> {
+async fn events(Extension(asker): Extension<AdminRpc>) -> Result<Json<EventsView>, NotOpen> {
     Ok(Json(EventsView::of(asker.gather(Topic::Events).await?)))
 }

@@ -14,7 +14,7 @@ pub use fate::{Fate, fate};
 
 use self::fate::is_whole;
 use super::error::ForcedRecoveryError;
-use super::key_ownership::{HeldKeys, beside, divide};
+use super::key_ownership::{HeldKeys, divide, ranges_outside};
 use super::wire::NodeInventory;
 use crate::metadata::node_list::META_GROUP;
 use crate::route::map::RangeMap;
@@ -313,7 +313,7 @@ impl ShardPlan {
     /// not ended.
     fn assign(&mut self, group: GroupId, range: KeyRange, known: &RangeMap) {
         if let Some(HeldKeys { stored, .. }) = self.holding() {
-            self.set_aside = beside(&stored.range, &range);
+            self.set_aside = ranges_outside(&stored.range, &range);
             let has_left = |part: &KeyRange| {
                 known.lookup(&part.start).is_none_or(|piece| piece.descriptor.group != group)
             };

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Base of the row versions of a shard that restarts empty. [`VERSIONS_PER_MS`] is added for each
 /// millisecond since the Unix epoch, so the versions exceed all that the shard ever assigned, even
 /// if it has restarted empty before.
-pub(super) const VERSIONS_ANEW: u64 = SKIPPED << 16;
+pub(super) const EMPTY_RESTART_VERSION_BASE: u64 = SKIPPED << 16;
 const VERSIONS_PER_MS: u64 = 1 << 10;
 
 impl Plan {
@@ -74,7 +74,7 @@ impl Plan {
     }
 
     /// The orders that restart `groups` empty, for the groups whose new replica already exists.
-    pub(in crate::cluster::forced_recovery) fn orders_anew(
+    pub(in crate::cluster::forced_recovery) fn orders_to_restart_empty(
         &self,
         random: u64,
         now_ms: u64,
@@ -84,7 +84,7 @@ impl Plan {
         for (group, shard, node, there) in self.beginning(groups) {
             let Some(newborn) = there.filter(|there| there.is_newborn()) else { continue };
             let order = shard.order(newborn, random, self.risen);
-            let version = order.version.max(VERSIONS_ANEW + now_ms * VERSIONS_PER_MS);
+            let version = order.version.max(EMPTY_RESTART_VERSION_BASE + now_ms * VERSIONS_PER_MS);
             let order = ForcedReconfiguration { version, learners: Vec::new(), ..order };
             orders.entry(node).or_default().push((group, order));
         }

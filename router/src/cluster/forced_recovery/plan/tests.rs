@@ -1,6 +1,6 @@
 //! Plans for replicas with various logs, members and key ranges.
 
-use super::orders::VERSIONS_ANEW;
+use super::orders::EMPTY_RESTART_VERSION_BASE;
 use super::*;
 use crate::cluster::forced_recovery::key_ownership::tests::{range, shard};
 use crate::metadata::node_list::{ListedNode, MemberState, NodeList};
@@ -166,10 +166,10 @@ fn a_shard_begins_empty_on_the_same_node_whatever_is_there() {
     let newborn = Survivor { replica: birth.replica, ..on(2, Condition::Whole) };
     let plan = plan(&[3, 4, 5], vec![on(1, Condition::Whole), newborn]);
     assert!(plan.births(80, &groups).is_empty() && plan.orders(5, |_| true).is_empty());
-    let orders = plan.orders_anew(5, 80, &groups);
+    let orders = plan.orders_to_restart_empty(5, 80, &groups);
     let (_, order) = &orders[&NodeId(2)][0];
     assert!(orders.len() == 1 && order.next_replica > birth.replica);
-    assert!(order.version > VERSIONS_ANEW);
+    assert!(order.version > EMPTY_RESTART_VERSION_BASE);
 }
 
 #[test]

@@ -51,9 +51,9 @@ pub(in crate::journal) enum Pace {
     Idle,
 }
 
-/// When the journal is opened, a sealed segment is truncated if at most 1/`BEGUN_SHARE` of it is
+/// When the journal is opened, a sealed segment is truncated if at most 1/`HARDLY_USED_SHARE` of it is
 /// written.
-const BEGUN_SHARE: u64 = 16;
+const HARDLY_USED_SHARE: u64 = 16;
 
 /// All files of a journal.
 pub(in crate::journal) struct Segments {
@@ -315,7 +315,7 @@ impl Segments {
     pub(in crate::journal) fn cut_sealed(&mut self, ends: &BTreeMap<u64, u64>) {
         for segment in &mut self.sealed {
             let Some(end) = ends.get(&segment.number) else { continue };
-            if end * BEGUN_SHARE <= segment.bytes && segment.file.set_len(*end).is_ok() {
+            if end * HARDLY_USED_SHARE <= segment.bytes && segment.file.set_len(*end).is_ok() {
                 segment.bytes = *end;
             }
         }

@@ -219,7 +219,7 @@ impl Worker {
 
     /// When to check next whether low disk space calls for merging levels; `None` unless the thread
     /// is idle and some shard has levels.
-    fn looks_at(&self) -> Option<Instant> {
+    fn next_space_check(&self) -> Option<Instant> {
         let has_levels = self.store.metrics().levels.above_max.get() > 0;
         let waits = has_levels && self.outage.is_none() && self.is_idle();
         waits.then(|| Instant::now() + ROOM_INTERVAL)
@@ -229,12 +229,13 @@ impl Worker {
     /// disconnected.
     fn receive(&mut self, receiver: &Receiver<WorkerMessage>) -> bool {
         let deadline = self.deadline();
-        let looks_at = self.looks_at().filter(|at| deadline.is_none_or(|deadline| *at < deadline));
-        let first = if let Some(deadline) = looks_at.or(deadline) {
+        let next_space_check =
+            self.next_space_check().filter(|at| deadline.is_none_or(|deadline| *at < deadline));
+        let first = if let Some(deadline) = next_space_check.or(deadline) {
             match receiver.recv_deadline(deadline) {
                 Ok(message) => Some(message),
-                Err(RecvTimeoutError::Timeout) if looks_at.is_some() => {
-                    self.merges_levels = self.step_room.calls_for_a_look(&self.store);
+                Err(RecvTimeoutError::Timeout) if next_space_check.is_some() => {
+                    self.merges_levels = self.step_room.should_check_merges(&self.store);
                     None
                 }
                 Err(RecvTimeoutError::Timeout) => {
@@ -343,7 +344,7 @@ impl Worker {
             return;
         }
         // If a checkpoint has found the disk full, merge levels first: any merge frees space.
-        self.merges_levels |= is_full && self.step_room.calls_for_a_look(&self.store);
+        self.merges_levels |= is_full && self.step_room.should_check_merges(&self.store);
         if is_full && !self.stop && !(0..URGENT_MERGES).all(|_| self.merge_levels(false)) {
             return;
         }

@@ -219,7 +219,7 @@ impl MergePlan {
         // twice.
         let joining = self.join.as_ref().map(|join| join.group)?;
         let (_, state) = levelled.iter().find(|(_, state)| state.group == joining)?;
-        self.go_on_joining(state).map(|merge| (merge, false))
+        self.continue_join(state).map(|merge| (merge, false))
     }
 
     /// The merge pressure of a shard; `None` if none of its levels can be merged.
@@ -241,7 +241,7 @@ impl MergePlan {
 
     /// The next step of merging the newest levels with each other, at most `joined_max` of them.
     fn join(&mut self, state: &ShardState, joined_max: usize) -> Option<LevelMerge> {
-        if let Some(merge) = self.go_on_joining(state) {
+        if let Some(merge) = self.continue_join(state) {
             return Some(merge);
         }
         let levels = state.levels();
@@ -251,11 +251,11 @@ impl MergePlan {
         let oldest = last_joined(&above);
         let newer = above[..oldest].iter().filter_map(last).collect();
         self.join = Some(Join { group: state.group, newer, target: last(&above[oldest])? });
-        self.go_on_joining(state)
+        self.continue_join(state)
     }
 
     /// The next step of this shard's merge above the base, if one is in progress.
-    fn go_on_joining(&mut self, state: &ShardState) -> Option<LevelMerge> {
+    fn continue_join(&mut self, state: &ShardState) -> Option<LevelMerge> {
         let join = self.join.as_ref().filter(|join| join.group == state.group)?;
         let levels = state.levels();
         let place = |table: &TableId| {

@@ -87,7 +87,7 @@ impl StepRoom {
 
     /// True if the merge plan should be checked although no checkpoint has changed the levels:
     /// other files fill and free the disk too.
-    pub(crate) fn calls_for_a_look(&self, store: &Store) -> bool {
+    pub(crate) fn should_check_merges(&self, store: &Store) -> bool {
         match self.starved_at {
             Some(before) => store.free_bytes().is_some_and(|free| free > before),
             None => store.scarce_bytes().is_some(),

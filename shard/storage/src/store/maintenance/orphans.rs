@@ -79,7 +79,7 @@ impl OrphanSweep {
         if self.opening != opening {
             self.begin_again(table, opening);
         }
-        let result = self.go_on(redb, table);
+        let result = self.run_slice(redb, table);
         if let Err(error) = &result {
             // Errors caused elsewhere, or by a full disk, do not count against the table.
             let is_failure = !error.is_consequence() && !error.is_disk_full();
@@ -105,7 +105,7 @@ impl OrphanSweep {
     }
 
     /// Runs the next slice of verifying or removing `table`, or abandons the table.
-    fn go_on(&mut self, redb: &RedbFile, table: TableId) -> Result<(), StoreError> {
+    fn run_slice(&mut self, redb: &RedbFile, table: TableId) -> Result<(), StoreError> {
         if self.gives_up {
             redb.commit(|transaction, current| {
                 catalog::abandon_table(transaction, table)?;

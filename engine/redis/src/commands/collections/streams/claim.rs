@@ -16,7 +16,7 @@ const DEFAULT_COUNT: i64 = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
 
 /// `XAUTOCLAIM` scans up to this many pending entries for each one that it may claim.
-const LOOKS_PER_ENTRY: i64 = 10;
+const SCANNED_PER_CLAIM: i64 = 10;
 
 /// The options of a claim request, and the entries that it has claimed so far.
 #[derive(Default)]
@@ -175,7 +175,7 @@ pub fn xautoclaim(run: &mut Run<'_>) -> RunResult {
     let (mut stream, group) = open_group(run)?;
     let mut ahead = stream.pending_between(&group, None, start, Id::MAX)?.ranks;
     let mut dropped = Vec::new();
-    for _ in 0..count * LOOKS_PER_ENTRY {
+    for _ in 0..count * SCANNED_PER_CLAIM {
         if ahead.is_empty() || (claim.claimed.len() + dropped.len()) as i64 == count {
             break;
         }

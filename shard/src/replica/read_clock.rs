@@ -18,7 +18,7 @@ pub struct ReadClock {
     /// row that expires between the two times still exists: it may have been renewed.
     pub clock_ms: Option<u64>,
     /// 1 if a fraction of the next millisecond has also elapsed, else 0: see
-    /// [`LogClock`](super::LogClock).
+    /// `LogClock`.
     pub begun_ms: u64,
     /// The log alone decides expiry for this read, whatever the clock shows.
     pub is_final: bool,

@@ -19,7 +19,7 @@
 
 pub(super) mod log_clock;
 
-use super::read_clock::ReadClock;
+use super::read_clock::{ReadClock, shift_ms};
 
 use super::Replica;
 use crate::command::{Change, Command, Origin, Write};

@@ -1,39 +1,39 @@
 //! Reads choices from the beginning of a fuzzer's input, so that mutations of it stay meaningful.
 
-/// The unread part of an input.
+/// A cursor over the unread part of a fuzz input.
 pub struct Choices<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Choices<'a> {
-    /// All of `input`.
+    /// Starts reading at the beginning of `input`.
     pub fn new(input: &'a [u8]) -> Choices<'a> {
         Choices { rest: input }
     }
 
-    /// True at the end of the input; then every number is 0.
+    /// True at the end of the input. From then on, every number that is read is 0.
     pub fn is_over(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// One byte.
+    /// Reads one byte.
     pub fn byte(&mut self) -> u8 {
         let Some((byte, rest)) = self.rest.split_first() else { return 0 };
         self.rest = rest;
         *byte
     }
 
-    /// Two bytes, little endian.
+    /// Reads two bytes, little endian.
     pub fn short(&mut self) -> u16 {
         u16::from_le_bytes([self.byte(), self.byte()])
     }
 
-    /// Eight bytes, little endian.
+    /// Reads eight bytes, little endian.
     pub fn long(&mut self) -> u64 {
         u64::from_le_bytes(std::array::from_fn(|_| self.byte()))
     }
 
-    /// Up to `len` bytes.
+    /// Reads up to `len` bytes.
     pub fn bytes(&mut self, len: usize) -> &'a [u8] {
         let (taken, rest) = self.rest.split_at(len.min(self.rest.len()));
         self.rest = rest;
@@ -46,7 +46,7 @@ impl<'a> Choices<'a> {
     }
 }
 
-/// Cuts a stream into pieces of these lengths, repeatedly; none is 0.
+/// Splits `stream` into pieces, cycling through `lengths`. A length of 0 counts as 1.
 pub fn pieces<'a>(mut stream: &'a [u8], lengths: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
     let mut at = 0;
     std::iter::from_fn(move || {

@@ -1,12 +1,15 @@
-//! Opening a journal with any content: a real one with damage, or arbitrary bytes.
+//! Fuzzes journal recovery with a damaged real journal, or with arbitrary bytes.
 //!
-//! Properties if bytes were damaged, lost or replaced by older ones, with or without valid
-//! checksums: every group that may take part is in its state after one round, the same round for
-//! all groups, and not earlier than the last one that an undamaged batch proves to be synced; a
-//! suspect group has only entries that were written; without harmful corruption nothing is missing.
+//! Properties if bytes were damaged, lost or replaced by older ones, and no checksum was forged:
 //!
-//! For any bytes, also forged ones: opening ends, in bounded memory, and gives the same result the
-//! next time, and later writes are durable, except in the logs of suspect groups.
+//! * All groups that are not suspect recover the state after the same round of writes. That round
+//!   is no earlier than the last one that an undamaged batch proves to be synced.
+//! * A suspect group has only entries that were really written.
+//! * Unless recovery reports harmful corruption, nothing is missing.
+//!
+//! For any bytes, opening the journal terminates in bounded memory. Unless checksums were forged,
+//! reopening gives the same result, and later writes are durable, except in the logs of suspect
+//! groups.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,9 +31,9 @@ use support::{
 mod support;
 
 const MUTATIONS_MAX: usize = 24;
-/// Of a header.
+/// Length of a batch header or footer.
 const HEADER_BYTES: usize = 128;
-/// Where the fields of a header are that a forger may set, and how long they are.
+/// Offset and length of each header field that `forge` may change.
 const FIELDS: [(usize, usize); 14] = [
     (14, 2),
     (16, 8),
@@ -47,20 +50,20 @@ const FIELDS: [(usize, usize); 14] = [
     (104, 4),
     (112, 4),
 ];
-/// Numbers at which arithmetic turns.
+/// Boundary values for forged fields, likely to cause overflows.
 const NUMBERS: [u64; 12] =
     [0, 1, 2, 3, 5, 100, 4096, 1 << 32, 1 << 61, 1 << 62, u64::MAX - 1, u64::MAX];
 
 /// Content of segments by number.
 type Files = BTreeMap<u64, Vec<u8>>;
 
-/// A journal with every kind of record, over several segments and two boots.
+/// An undamaged journal with every kind of record, over several segments and two process runs.
 struct Pristine {
-    /// At the end.
+    /// The segment files after the last round of writes.
     files: Files,
-    /// At times before.
+    /// Copies of the segment files after some earlier rounds.
     earlier: Vec<Files>,
-    /// What all groups should be, after each round.
+    /// The expected state of all groups after each round of writes.
     states: Vec<Model>,
     /// Segment, offset, length of each batch, and how many rounds were synced when it was written.
     batches: Vec<(u64, usize, usize, usize)>,
@@ -83,7 +86,7 @@ fn files_of(fs: &SimFs) -> Files {
     numbers.collect()
 }
 
-/// The same entry has the same bytes whenever it is written.
+/// The payload of an entry. It depends only on group, index and term, so it can be verified.
 fn payload(group: u64, index: u64, term: u64) -> Bytes {
     let name = format!("{group}/{index}/{term} ");
     let len = match index % 7 {
@@ -150,7 +153,7 @@ impl Pristine {
             0 => (1..=5).map(birth).collect(),
             3 => vec![write(4, 0, Change::Death)],
             6 => vec![write(5, 0, Change::Suspect)],
-            // Both are created again: one that died before, and one that dies now.
+            // Create two groups again: 4 was removed earlier, and 2 is removed in this round.
             10 => vec![birth(4), write(2, 0, Change::Death), birth(2)],
             _ => Vec::new(),
         };
@@ -207,7 +210,8 @@ impl Pristine {
     }
 }
 
-/// First byte 0: the rest is a file; else the rest are mutations of a real journal.
+/// Runs one input. The first byte selects what the rest is: a segment file, alone or in a real
+/// journal, or mutations of a real journal.
 pub fn run(input: &[u8]) {
     let mut choices = Choices::new(input);
     let pristine = pristine();
@@ -372,7 +376,7 @@ fn check(pristine: &Pristine, files: &Files, recovery: &Recovery, found: &Model)
     let is_harmed = recovery.corrupt.iter().any(|corruption| corruption.harmful);
     let may_be = |model: &Model| {
         let all_there = is_harmed || model.keys().eq(found.keys());
-        // A group whose death is recorded may only be left as suspect.
+        // A group that differs from the model, such as one that was removed, must be suspect.
         let is_right = |(id, group): (&GroupId, &support::ModelGroup)| {
             (is_harmed && group.suspect) || model.get(id) == Some(group)
         };
@@ -383,10 +387,10 @@ fn check(pristine: &Pristine, files: &Files, recovery: &Recovery, found: &Model)
     assert!(is_some, "no state after {proven} rounds or more is this: {found:?} {recovery:?}");
 }
 
-/// The journal continues, and new writes are durable.
+/// Checks that the recovered journal accepts new writes and that they survive a crash.
 fn go_on(fs: &SimFs, mut journal: Journal, mut model: Model, is_forged: bool) {
     for (id, group) in &mut model {
-        // Forged indexes may leave no room for more.
+        // A forged index may be too close to the limit to append after it.
         if group.last() >= 1 << 60 {
             continue;
         }

@@ -7,7 +7,7 @@ pub mod choices;
 pub mod journal_recovery;
 pub mod memory;
 pub mod peer_frames;
-/// Where the store's files, which are compiled in, look for it.
+/// The store's source files that are compiled into this crate import `KeyRange` from here.
 mod range {
     pub use flotilla_storage::KeyRange;
 }

@@ -1,7 +1,7 @@
-//! Input from other nodes: frames cut at any place, with valid checksums.
+//! Fuzzes the decoder of peer frames, with valid checksums and the stream split at any byte.
 //!
-//! Properties: the messages do not depend on where the stream is cut; an accepted message is
-//! accepted again after encoding, and then stays the same, byte for byte; claimed lengths and
+//! Properties: the decoded messages do not depend on where the stream is split; an accepted message
+//! survives a round trip, and its encoding is then stable, byte for byte; claimed lengths and
 //! counts reserve no memory beyond the bytes received; errors are typed.
 
 use std::collections::VecDeque;
@@ -18,7 +18,8 @@ use crate::choices::{Choices, pieces};
 use crate::memory::bounded;
 
 const FRAME_BYTES_MAX: usize = 16 << 10;
-/// The most bytes for a message that arrived in pieces and now has a frame's header.
+/// Frame limit for re-encoding: a message that arrived in fragments may need extra bytes for a
+/// frame header.
 const ANEW_BYTES_MAX: usize = FRAME_BYTES_MAX + 64;
 /// No request waits longer than a year; longer timeouts are shortened when they are forwarded.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -48,7 +49,7 @@ pub fn run(input: &[u8]) {
     }
 }
 
-/// Frames with the given contents.
+/// Builds a stream of frames with valid lengths and checksums around contents from the input.
 fn framed(mut choices: Choices<'_>) -> Vec<u8> {
     let mut stream = Vec::new();
     while !choices.is_over() {
@@ -118,7 +119,7 @@ fn check(message: &PeerMessage) {
     assert_eq!(anew, Found { messages: vec![expected], refused: None }, "written anew");
     assert_eq!(encode(&anew.messages[0]), bytes, "one form");
 
-    // In pieces it gives the same message, and only with the last piece.
+    // Sent in fragments, the message decodes the same, and only once the last fragment arrives.
     let body = &bytes[12..];
     let mut stream = BytesMut::new();
     let (head, tail) = body.split_at(body.len() / 2);

@@ -1,8 +1,8 @@
-//! Input from Redis clients, cut at any place.
+//! Fuzzes the decoder of Redis requests, with the stream split at any byte.
 //!
-//! Properties: the requests do not depend on where the stream is cut; an accepted request is
-//! accepted again after encoding; an unfinished request holds no more memory than the limits allow,
-//! and announced lengths reserve none; every refusal is typed.
+//! Properties: the decoded requests do not depend on where the stream is split; an accepted request
+//! survives a round trip; an unfinished request holds no more memory than the limits allow, and
+//! announced lengths reserve none; errors are typed.
 
 use bytes::{BufMut, BytesMut};
 
@@ -10,7 +10,7 @@ use crate::choices::{Choices, pieces};
 use crate::memory::bounded;
 use codec::{Arguments, Decoded, Decoder, DecoderLimits, TooLarge};
 
-// The codec is private to the engine, and uses nothing else of it.
+// The codec is private to its crate and depends on nothing else there, so its source is included.
 #[allow(dead_code, unused_imports, clippy::all)]
 #[path = "../../engine/redis/src/codec/mod.rs"]
 mod codec;
@@ -63,7 +63,7 @@ fn decode(stream: &[u8], limits: DecoderLimits, lengths: &[u8]) -> Found {
     'stream: for piece in pieces(stream, lengths) {
         buffer.extend_from_slice(piece);
         loop {
-            // Spans, and words of a line, which are copied.
+            // Allow for the spans of the arguments, and for the copied words of an inline command.
             let bytes_max = 32 * buffer.len() + 1024;
             let decoded = bounded(bytes_max, || decoder.decode(&mut buffer, &mut arguments));
             match decoded {
@@ -83,12 +83,12 @@ fn decode(stream: &[u8], limits: DecoderLimits, lengths: &[u8]) -> Found {
         let held_max = limits.request_bytes_max + LINE_BYTES_MAX + 64;
         assert!(buffer.len() <= held_max, "{} bytes are held", buffer.len());
     }
-    // How much remains after the end of a stream depends on how much had arrived.
+    // After a protocol error, the unread bytes depend on how the stream was split, so ignore them.
     found.left = if found.refused.is_none() { buffer.len() } else { 0 };
     found
 }
 
-/// The arguments of a request, by every accessor.
+/// Copies the arguments of a request, and checks that all accessors agree on them.
 fn taken(arguments: &Arguments) -> Vec<Vec<u8>> {
     let words: Vec<Vec<u8>> = arguments.iter_from(0).map(<[u8]>::to_vec).collect();
     assert_eq!(words.len(), arguments.len());

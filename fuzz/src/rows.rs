@@ -1,4 +1,5 @@
-//! The store's code for rows in transfer, which is private there and uses nothing else of it.
+//! The store's encodings of rows and snapshot chunks. They are private there and self-contained, so
+//! their source is included.
 
 #[allow(dead_code)]
 #[path = "../../shard/storage/src/store/transfer/chunk.rs"]

@@ -1,4 +1,4 @@
-//! Valid inputs to begin with, made by the product's own code.
+//! The seed corpus: initial fuzz inputs, built with the product's own encoders.
 //!
 //! They are stored in `seeds/`, below the target's name; the tests compare them, and write them if
 //! `UPDATE=1` is set.
@@ -25,7 +25,7 @@ use flotilla_shard::{
 /// Target, name of the seed, bytes.
 pub type Seed = (&'static str, String, Vec<u8>);
 
-/// All of them.
+/// The seeds of all targets.
 pub fn all() -> Vec<Seed> {
     let mut seeds = Vec::new();
     resp_requests(&mut seeds);

@@ -1,4 +1,4 @@
-//! Configuration: a file's text, environment variables and flags.
+//! Fuzzes the loading of settings from a file, environment variables and flags.
 //!
 //! Properties: accepted settings have no contradictions, and printed as a file they are read as the
 //! same settings; a refusal names the place of the problem.

@@ -1,8 +1,9 @@
-//! Input of a snapshot: messages, chunks of rows, and whole transfers into a store.
+//! Fuzzes the receiving side of snapshots: messages, chunks of rows, and whole transfers into a
+//! store.
 //!
-//! Properties: an accepted message or chunk has one encoding; a transfer replaces all rows or none,
-//! and only by rows in order, in the shard's range, with valid checksums, and with the number and
-//! digest that the sender gives.
+//! Properties: an accepted message or chunk has exactly one encoding; a transfer replaces all rows
+//! or none. It succeeds only if the rows are sorted, lie in the shard's range, have valid
+//! checksums, and match the sender's row count and digest.
 
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{Reader, SnapshotMessage, Writer};
@@ -36,7 +37,7 @@ fn message(bytes: &[u8]) {
     assert!(message.payload_bytes() <= bytes.len());
     let mut anew = BytesMut::new();
     message.encode(&mut Writer::new(&mut anew));
-    // Only one field may become smaller: a time, which is limited to an hour.
+    // Only the duration in `Decline` may change in a round trip: it is capped at an hour.
     if !matches!(message, SnapshotMessage::Decline { .. }) {
         assert_eq!(anew, bytes, "one form: {message:?}");
     }

@@ -1,4 +1,5 @@
-//! Whole transfers into a store: the input is valid or not, and a model has the expected result.
+//! Fuzzes whole snapshot transfers into a store, valid or not, and compares the result with a
+//! model.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +42,7 @@ pub(crate) fn run(mut choices: Choices<'_>) {
         Box::new(|| Ok(Box::new(InMemoryBackend::new()) as Box<dyn redb::StorageBackend>));
     let (store, _) =
         Store::open_with_backend(backend, options, StoreMetrics::new()).expect("an empty store");
-    // Without a thread: an input would spend most of its time waiting for it.
+    // Run the checkpointer inline: with a thread, most of the time would be spent waiting for it.
     let (handle, mut work) = Checkpointer::without_thread(store.clone(), vec![Arc::new(Nobody)]);
     let range = match choices.byte() % 3 {
         0 => KeyRange::whole(),

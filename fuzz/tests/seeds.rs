@@ -1,5 +1,5 @@
-//! The stored seeds equal those that the code makes, and no target fails with them. Runs without a
-//! fuzzer. `UPDATE=1` writes them.
+//! Checks, without a fuzzer, that the stored seeds equal the generated ones and that no target
+//! fails on them. `UPDATE=1` rewrites them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ fn seeds_are_those_of_the_code() {
     }
 }
 
-/// Everything below `seeds/`, also inputs that a fuzzer has found.
+/// Replays every file below `seeds/`, including inputs that a fuzzer has found.
 #[test]
 fn no_target_finds_fault_with_what_is_kept() {
     let mut bytes = 0;

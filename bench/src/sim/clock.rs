@@ -1,10 +1,10 @@
 //! Virtual time, and the clocks of the nodes.
 //!
-//! True time is the world's: nanoseconds since its beginning. Each node has a steady clock that
-//! runs slightly faster or slower, within the bound that leases allow, and a wall clock that may be
-//! set to any time.
+//! True time is the simulation's global time, in nanoseconds since its start. Each node has a
+//! steady clock that runs slightly faster or slower, within the bound that leases allow, and a wall
+//! clock that may be set to any time.
 //!
-//! What is absent: waiting. The world advances the time.
+//! What is absent: waiting. The simulation's event loop advances the time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use super::random::Random;
 
-/// Nanoseconds since the beginning of the world.
+/// Nanoseconds since the start of the simulation.
 pub type Nanos = u64;
 
-/// Wall-clock time at the beginning of the world: a day in 2023.
+/// Wall-clock time at the start of the simulation: a day in 2023.
 const EPOCH_MS: i64 = 1_700_000_000_000;
 
 /// A millisecond.
@@ -26,20 +26,21 @@ pub fn nanos(duration: Duration) -> Nanos {
     u64::try_from(duration.as_nanos()).expect("no world lasts 500 years")
 }
 
-/// The clocks of one node. Nodes read local time; events of the world have true time.
+/// The clocks of one node. Nodes read local time; the simulation's events are scheduled in true
+/// time.
 #[derive(Debug)]
 pub struct NodeClock {
     /// True and local time at the last change of speed.
     true_anchor: Nanos,
     local_anchor: Nanos,
-    /// Difference of its speed from that of true time, in millionths.
+    /// The difference between the steady clock's speed and that of true time, in parts per million.
     drift_ppm: i64,
     /// Error of the wall clock.
     wall_offset_ms: i64,
 }
 
 impl NodeClock {
-    /// A clock that started at a random time before the world did.
+    /// A clock that started at a random time before the simulation did.
     pub fn new(random: &mut Random) -> NodeClock {
         let local_anchor = random.between(1, 1 << 40);
         NodeClock { true_anchor: 0, local_anchor, drift_ppm: 0, wall_offset_ms: 0 }
@@ -52,7 +53,7 @@ impl NodeClock {
         self.local_anchor + u64::try_from(local).expect("clocks run forwards")
     }
 
-    /// The duration `local` of this clock in true time.
+    /// Converts the duration `local` on this clock to true time.
     pub fn stretch(&self, local: Nanos) -> Nanos {
         let stretched = i128::from(local) * 1_000_000 / (1_000_000 + i128::from(self.drift_ppm));
         u64::try_from(stretched).expect("clocks run forwards")
@@ -85,7 +86,7 @@ pub struct ClockReading {
 
 #[derive(Debug)]
 struct ReadingState {
-    /// Stands for local time 0. Its value never matters.
+    /// The `Instant` that stands for local time 0. Its value never matters.
     origin: Instant,
     local: AtomicU64,
     wall_ms: AtomicU64,
@@ -98,7 +99,7 @@ impl ClockReading {
         ClockReading { shared: Arc::new(shared) }
     }
 
-    /// Sets it.
+    /// Sets the reading to what `clock` shows at true time `now`.
     pub fn set(&self, clock: &NodeClock, now: Nanos) {
         self.shared.local.store(clock.local(now), Relaxed);
         self.shared.wall_ms.store(clock.wall_ms(now), Relaxed);

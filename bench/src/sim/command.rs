@@ -17,35 +17,36 @@ use super::trace::Trace;
 use super::world::phases::live;
 use super::world::report::{Report, Sum};
 
-/// Duration of the faults in lives with a planted bug.
+/// How long faults are injected in runs with a planted bug.
 const MUTATED_LIFE: Duration = Duration::from_secs(20);
 
 /// Arguments of `sim`.
 #[derive(Clone, Debug, Args)]
 pub struct SimArgs {
-    /// Run the simulated life of this seed and print its whole report.
+    /// Simulate this seed, and print the whole report.
     #[arg(long, value_name = "S", conflicts_with_all = ["seeds", "hours"])]
     pub seed: Option<u64>,
-    /// Run the lives of these seeds, the last one excluded, and print their sums.
+    /// Simulate the seeds from A up to but excluding B, and print the totals.
     #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
     pub seeds: Option<Range<u64>>,
     /// Run new seeds for this many hours of real time.
     #[arg(long, value_name = "H", conflicts_with = "seeds")]
     pub hours: Option<f64>,
-    /// Inject faults for this many seconds of virtual time, instead of as long as the seed says.
+    /// Inject faults for this many seconds of virtual time, instead of the duration that the seed
+    /// chooses.
     #[arg(long, value_name = "SECONDS")]
     pub life: Option<u64>,
-    /// Shards split and merge in every life, as often as possible.
+    /// Split and merge shards in every run, as often as possible.
     #[arg(long, conflicts_with = "mutations")]
     pub handovers: bool,
-    /// Every life is a combined one: it uses all features at once.
+    /// Use all features at once in every run.
     #[arg(long, conflicts_with_all = ["mutations", "handovers"])]
     pub combined: bool,
-    /// Plant one bug after the other in the product, and run lives until a rule catches it. Needs a
-    /// build with the feature `mutations`.
+    /// Plant one bug after another in the product, and simulate seeds until a rule catches it.
+    /// Needs a build with the feature `mutations`.
     #[arg(long, conflicts_with_all = ["seed", "seeds", "hours"])]
     pub mutations: bool,
-    /// The most lives for each mutation.
+    /// Maximum number of seeds to simulate for each mutation.
     #[arg(long, value_name = "N", default_value_t = 100, requires = "mutations")]
     pub seeds_max: u64,
     /// Only mutations whose names contain this.
@@ -54,10 +55,11 @@ pub struct SimArgs {
     /// Only every Nth mutation, beginning with number I modulo N. N consecutive values of I cover all.
     #[arg(long, value_name = "I/N", value_parser = parse_part, requires = "mutations")]
     pub part: Option<(usize, usize)>,
-    /// Run no lives for a mutation that its scene catches. Faster, but does not show whether lives would catch it.
+    /// Simulate no seeds for a mutation that its scripted scene catches. Faster, but does not show
+    /// whether random runs would catch it.
     #[arg(long, requires = "mutations")]
     pub scenes_first: bool,
-    /// Write every event into this file, in words.
+    /// Write every event into this file, as text.
     #[arg(long, value_name = "FILE", requires = "seed")]
     pub trace: Option<PathBuf>,
 }

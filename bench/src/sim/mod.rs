@@ -1,13 +1,14 @@
 //! Deterministic simulation of whole clusters from a seed.
 //!
-//! The product's replicas, journals, stores, snapshots and routers run on one thread, in virtual time, with simulated
-//! clocks, networks and disks, and crash in every way that a process can. This module replaces only their threads and
-//! sockets. One run of a seed is called a *life*.
+//! The product's replicas, journals, stores, snapshots and routers run on one thread, in virtual
+//! time, with simulated clocks, networks and disks, and crash in every way that a process can. This
+//! module replaces only their threads and sockets. Identifiers and reports call one run of a seed a
+//! *life*.
 //!
 //! | folder | contents |
 //! | --- | --- |
-//! | `options` | the parameters of a life, all derived from the seed |
-//! | `world` | the event loop, the network, faults, the phases of a life and its report |
+//! | `options` | the parameters of a run, all derived from the seed |
+//! | `world` | the event loop, the network, faults, the phases of a run and its report |
 //! | `world/operator` | backups, restores, splits, merges, and recovery from quorum loss |
 //! | `node` | one node: the product's parts, with queues and scheduled steps in place of threads |
 //! | `clients` | the operations that clients send, and how they interpret responses |

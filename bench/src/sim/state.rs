@@ -1,4 +1,4 @@
-//! State that all parts of a world share: time, event queue, randomness, judges, counters.
+//! State that all parts of a simulation share: time, event queue, randomness, judges, counters.
 //!
 //! Events are ordered by time, and events of the same time by when they were scheduled, so that the
 //! order does not depend on the layout of a heap or a map.
@@ -27,7 +27,7 @@ pub fn name(at: usize) -> NodeId {
     NodeId(at as u64 + 1)
 }
 
-/// The phase of a life.
+/// The phase of a simulated run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// Faults happen.
@@ -38,7 +38,7 @@ pub enum Phase {
     Quiet,
     /// Every key is read once more.
     Reading,
-    /// Most nodes are lost for good, and the others go on.
+    /// Most nodes are permanently lost, and the others are recovered by force.
     QuorumLoss,
     /// The end.
     Done,
@@ -91,7 +91,7 @@ pub enum SimEvent {
     Timer(usize, u64, oneshot::Sender<()>),
     /// A client's next step.
     Client(usize),
-    /// A chance for faults.
+    /// Faults are drawn.
     Chance,
     /// A fault ends.
     FaultEnd(FaultEnd),
@@ -99,15 +99,15 @@ pub enum SimEvent {
     Change,
     /// A shard splits, or two merge.
     HandOver,
-    /// The clients that only combined lives have go on.
+    /// The next step of the clients that only combined runs have.
     CombinedClients,
-    /// A node goes away until the faults end.
+    /// A node goes down until the faults end.
     Absence,
-    /// An operator replaces the earlier release of a node.
+    /// An operator upgrades a node that runs an earlier release.
     Rollout,
-    /// The watcher goes on.
+    /// The next step of the client that watches the counters.
     Watch,
-    /// The planner looks whether replicas are where they should be.
+    /// The planner checks whether replicas are where they should be.
     Plan,
     /// A node that is down starts again.
     Reopen(usize),
@@ -124,7 +124,7 @@ pub enum SimEvent {
 struct Scheduled {
     at: Nanos,
     sequence: u64,
-    /// It was delayed by a fault.
+    /// True if a fault delayed the event.
     is_put_off: bool,
     event: SimEvent,
 }
@@ -150,9 +150,9 @@ impl Ord for Scheduled {
     }
 }
 
-/// State that all parts of a world share.
+/// State that all parts of a simulation share.
 pub struct SimState {
-    /// The options of this life.
+    /// The options of this run.
     pub options: Options,
     /// True time.
     pub now: Nanos,
@@ -160,7 +160,7 @@ pub struct SimState {
     pub random: Random,
     /// The judges.
     pub judges: Judges,
-    /// What replicas were like after each entry, until the judges have it.
+    /// The states of replicas after each entry that are not yet reported to the judges.
     pub inspections: Inspections,
     /// The trace.
     pub trace: Trace,

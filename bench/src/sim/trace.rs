@@ -14,10 +14,10 @@ pub fn hash(mut hash: u64, bytes: &[u8]) -> u64 {
     hash
 }
 
-/// Where [`hash`] begins.
+/// The initial value for [`hash`].
 pub const HASH_START: u64 = 0xcbf2_9ce4_8422_2325;
 
-/// The trace of one life.
+/// The trace of one simulated run.
 pub struct Trace {
     hash: u64,
     events: u64,

@@ -33,7 +33,7 @@ pub const fn planted(_: Mutation) -> bool {
 mod tests {
     use super::*;
 
-    /// Resolved at compile time.
+    /// Proves that `planted` is evaluated at compile time.
     const NEVER: bool = planted(Mutation::SuspectVotes);
 
     #[test]

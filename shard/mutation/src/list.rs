@@ -10,10 +10,10 @@ macro_rules! mutations {
         }
 
         impl Mutation {
-            /// All of them, in the order of the list below.
+            /// All mutations, in order of declaration.
             pub const ALL: [Mutation; [$($name),*].len()] = [$(Mutation::$variant),*];
 
-            /// What it does, as tables show it.
+            /// A short description of the bug, for tables of results.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Mutation::$variant => $name,)*
@@ -24,7 +24,7 @@ macro_rules! mutations {
 }
 
 mutations! {
-    /// A granted vote leaves before the disk holds it.
+    /// A granted vote is sent before it is durable.
     AnswerVoteBeforeDurable "answer a vote before it is durable",
     /// Becoming a follower in the same term clears the vote of this term.
     ResetVoteOnEqualTerm "reset the vote on an equal term",
@@ -34,7 +34,7 @@ mutations! {
     SkipEmptyEntry "skip the empty entry of a new term",
     /// A follower truncates its log after the entries of an append, even without a conflict.
     TruncateWithoutConflict "truncate without conflict",
-    /// A follower rejects an append from before its base.
+    /// A follower rejects an append whose `prev` lies in the compacted part of its log.
     CompactedPrevIsConflict "treat prev in the compacted part as a conflict",
     /// A completed write counts for entries that were overwritten meanwhile.
     CountStalePersistence "count a stale persistence acknowledgement",
@@ -46,21 +46,22 @@ mutations! {
     LeaseBeyondDrift "serve a lease read beyond clock drift",
     /// A lane keeps its generation although one of its followers follows another leader.
     KeepGenerationOnLeave "keep a lane generation when a follower leaves",
-    /// A lane does not wake the groups that rely on another lane when that one is silent.
+    /// When another lane falls silent, a lane does not wake the groups that rely on its heartbeats.
     SleepThroughSilence "a sleeping group that nobody wakes",
-    /// A follower acts before it has processed the promise that its lane made for it.
+    /// A follower ignores the lease promise that its lane made on its behalf.
     IgnoreLanePromise "act before applying the promise of the lane",
-    /// A shard that goes on after the loss of most voters gives versions that these may have given.
+    /// After a forced recovery, a shard reuses row versions that the lost voters may have assigned.
     ReuseVersions "reuse the versions of lost voters",
-    /// The longest log goes on after the loss of most voters, although another replica knows more to be committed.
+    /// A forced recovery picks the longest log, even if it lacks an entry that another replica
+    /// knows to be committed.
     TrustLongestLog "take the longest log of those that are left",
-    /// A snapshot leaves without the table of sessions.
+    /// A snapshot is sent without the session table.
     SnapshotWithoutSessions "drop the session table in a snapshot",
-    /// A snapshot leaves without the shard's format.
+    /// A snapshot is sent without the shard's format.
     SnapshotWithoutFormat "forget the format in a snapshot",
     /// A release applies commands by the rules of its newest format, not by the shard's.
     RuleBeforeRaise "apply a new rule before the raise",
-    /// Shards are raised before every member has marked its directory.
+    /// Shards are upgraded to a new format before every node has marked its data directory with it.
     RaiseBeforeMarks "raise before all have marked their directories",
     /// A snapshot is installed in two commits.
     InstallInTwoHalves "install a snapshot in two halves",
@@ -76,7 +77,7 @@ mutations! {
     ApplyBeyondCommit "apply beyond commit",
     /// A checkpoint writes rows without their applied index.
     CheckpointWithoutAppliedIndex "checkpoint rows without the applied index",
-    /// Joined levels lose their deletions although older rows lie below.
+    /// Merging LSM levels drops their tombstones although older rows lie below.
     MergeForgetsDeletions "drop the deletions of joined levels",
     /// The oldest segment is freed although it contains live records.
     FreeLiveSegment "garbage-collect a segment still needed",
@@ -84,7 +85,7 @@ mutations! {
     ParseRecycledBytes "parse old bytes of a recycled segment",
     /// A rewritten record counts as newer than its original.
     CopySupersedesNewer "rewrite a stale record forward over a newer one",
-    /// A message that depends on the next write is sent after the previous one.
+    /// A message that depends on the next write is sent as soon as the previous write is durable.
     ReleaseOnOlderTicket "release a message on an older persistence ticket",
     /// A frozen memtable is dropped before readers can see its rows in the file.
     DropFrozenBeforePublish "drop a frozen memtable before the new read transaction is published",
@@ -96,7 +97,7 @@ mutations! {
     SuspectVotes "let a suspect replica vote",
     /// A leader reads by its lease before it has committed anything in its term.
     LeaseBeforeCommit "serve a lease read before an entry of the term is committed",
-    /// A restarted voter does not renew its promise to the leader.
+    /// A restarted voter does not renew its lease promise to the leader.
     ForgetPromiseOnRestart "forget the promise to a leader on a restart",
     /// A follower acknowledges entries before they are durable.
     AcknowledgeUnsynced "acknowledge an append before it is durable",
@@ -112,108 +113,124 @@ mutations! {
     StampByWallClock "stamp commands by a wall clock",
     /// A candidate that times out drops votes that arrive late.
     ForgetLateVotes "forget votes that arrive late",
-    /// A leader hands over voluntarily although slow disks would have to write the votes.
+    /// A leader transfers leadership voluntarily although the election would need votes from slow
+    /// disks.
     TransferToSlowVoters "hand over when most disks are slow",
     /// A leader whose entries do not arrive continues to lead as long as heartbeats are answered.
     LeadWithoutDelivery "lead while no entry arrives",
     /// A read is served once it is confirmed, before its index is applied.
     ReadBeforeApplied "serve a read before its index is applied",
-    /// While two sets of voters must agree, the new one decides alone.
+    /// During joint consensus, a majority of the new voters decides alone.
     OneMajority "ask one majority where two must agree",
     /// Learners count towards a quorum.
     CountLearners "count learners as voters",
     /// A removed voter never campaigns, although the change may not be committed.
     RetireBeforeCommit "retire a voter before the change is committed",
-    /// A replica that should not lead never campaigns, even if no other one can win.
+    /// A replica that should not lead never campaigns as a last resort, even if no other one can
+    /// win.
     NoLastResort "never let a replica lead as a last resort",
     /// A replica keeps using a configuration whose entry was truncated.
     KeepTruncatedConfiguration "keep the members of a truncated entry",
-    /// A node lets a replica begin anew under the id of one that has ended there.
+    /// A node creates a replica again under the id of one that it has removed.
     ReviveReplica "let an ended replica begin again",
-    /// A replica that was removed from its group does not end.
+    /// A replica that was removed from its group keeps running.
     IgnoreRemoval "let a removed replica go on voting",
-    /// A replica begins before its disk lists it.
+    /// A new replica starts before the node's inventory on disk lists it.
     BirthBeforeInventory "start a replica before the inventory is saved",
-    /// A replica begins while data of its predecessor are being deleted.
+    /// A new replica starts while the data of its predecessor is still being deleted.
     BirthBeforeBurial "start a replica before its predecessor has ended",
-    /// A leader proposes writes between the two steps of a backup's moment.
+    /// A leader proposes writes between the two steps that establish a backup point.
     WriteInCut "write while a backup holds writes back",
-    /// Reads see the part of a backup that is restored already.
+    /// Reads see a partly restored backup.
     ReadHalfRestored "read while a backup is being restored",
-    /// What a program has read may have changed when its writes take effect.
+    /// A call's writes take effect although the rows that it read have changed since.
     ForgetCallGuards "let a program write over changes that it has not seen",
-    /// After a restart a replica goes by the members of its checkpoint.
+    /// After a restart a replica uses the members of its checkpoint, ignoring later changes in its
+    /// log.
     ForgetLoggedMembers "restart with the members of the checkpoint",
     /// A prepared acknowledgement is sent although the replica has done something else since.
     KeepPreparedAnswer "send a prepared acknowledgement that may be outdated",
-    /// The writes of a log entry have the name of the first: the others look like repetitions.
+    /// All writes of a log entry get the request id of the first, so the others are dropped as
+    /// duplicates.
     ShareOrigin "take all writes of an entry for one",
     /// A watched key that is absent counts as unchanged, even if it was written meanwhile.
     TrustAbsence "take an absent key for one that was never written",
-    /// A peer in another start is admitted although the known one is alive.
+    /// A second process with a peer's node id is admitted although the known process is alive.
     AdmitRivals "admit another start of a living node",
     /// A replica that was started from an old copy needs no more votes than others.
     ElectOldCopies "let a majority of old copies elect a leader",
-    /// A lock that arrives again after its transaction has ended locks again.
+    /// A duplicate lock request locks the keys again after its transaction has ended.
     LockAfterEnd "lock keys for a transaction that has ended",
-    /// A router that does not know whether it has committed unlocks the other shards.
+    /// A coordinator that does not know whether the anchor has committed unlocks the other shards.
     UnlockBeforeAnchor "unlock without the answer of the anchor",
-    /// The anchor does not keep the rows of the other shards.
+    /// At commit, the anchor does not store the rows that the other participants must still
+    /// receive.
     ForgetOwedRows "let the anchor forget what it owes",
-    /// Reads and scans return the rows below a lock.
+    /// Reads and scans ignore transaction locks.
     ReadPastLock "read a key that a transaction has locked",
-    /// Programs read the rows below a lock.
+    /// Calls ignore transaction locks when they read.
     CallPastLock "let a program read a key that a transaction has locked",
-    /// A backup keeps the rows of a shard that has locks.
+    /// A backup pins the rows of a shard that still has transaction locks.
     PinBesideLock "back up a shard with locks",
-    /// A read of several shards counts although a transaction has written its keys meanwhile.
+    /// An optimistic multi-shard read succeeds although a transaction has written its keys
+    /// meanwhile.
     IgnoreMarks "read several shards without a second look",
-    /// A shard gives keys that a transaction has locked.
+    /// A shard hands over keys that a transaction has locked.
     GiveLockedKeys "hand locked keys over",
-    /// A piece that arrives again overwrites what was written since.
+    /// A duplicate piece of a handover overwrites what was written since.
     TakePieceAgain "take a piece a second time",
-    /// A taker stores pages of a collection that it serves already.
+    /// The destination of a handover stores pages of a collection that it already serves.
     TakePagesLate "take pages behind their head",
-    /// Collections keep their numbers when they move, also back into a shard that sweeps their old pages.
+    /// A handover does not renumber collections, even if they move back into a shard that is
+    /// sweeping their old pages.
     TakeWithOldNumbers "take collections with their old numbers",
-    /// A taker sweeps pages whose heads are still on their way.
+    /// The destination of a handover sweeps collection pages whose head rows have not arrived yet.
     SweepInHandover "sweep pages during a handover",
-    /// A taker that has withdrawn from a merge begins it again, although the giver has its keys back.
+    /// A destination shard that has withdrawn from a merge begins it again, although the source has
+    /// its keys back.
     ExpectAfterWithdrawal "expect keys again after a withdrawal",
-    /// Renaming a collection leaves its old key in the page that the sweep goes by.
+    /// Renaming a collection leaves the old key in its owner page, which the sweep of orphaned
+    /// pages relies on.
     RenameWithoutOwner "rename a collection but not its pages' owner",
-    /// A repeated release also stores rows that were released elsewhere, and have moved here since.
+    /// A repeated release of a transaction also stores rows that were released in another shard and
+    /// handed over since.
     ReleaseMovedRows "release rows that have moved here",
-    /// A shard aborts a transaction whose anchor it has given away.
+    /// A shard aborts a transaction whose anchor key it has handed over.
     DecideWithoutAnchor "resolve a transaction without its anchor",
-    /// Any lock in the anchor's shard is taken for that of the anchor key.
+    /// Any lock of a transaction in the anchor's shard counts as the lock of the anchor key.
     CommitWithoutAnchor "commit without the lock of the anchor",
-    /// An aborted transaction locks its anchor key in the shard to which that has moved.
+    /// An aborted transaction locks its anchor key again in the shard to which the key has moved.
     LockAnchorAgain "lock an anchor again after it has moved",
-    /// A shard keeps the locks of keys that a recovery takes from it.
+    /// A shard keeps the locks of keys that a forced recovery removes from its range.
     KeepLocksOutside "keep locks outside of a mended range",
-    /// The replica of an ended group is deleted although no other shard serves its keys.
+    /// The replica of a removed group is deleted although no other shard serves its keys.
     EndReplicasAtOnce "end a replica whose keys no shard serves",
-    /// A recovery does not look at the copies of groups that have ended.
+    /// A forced recovery ignores the remaining replicas of removed groups.
     ForgetEndedCopies "recover without the copies of ended groups",
-    /// A full disk refuses the changes of the lists of nodes and groups, which a recovery needs.
+    /// Changes to the lists of nodes and groups are refused on a full disk, although a forced
+    /// recovery needs them.
     RefuseListsOnFullDisk "refuse the cluster's lists on a full disk",
-    /// The taker does not learn of the writes that the giver has answered.
+    /// A handover omits the sessions, so the destination cannot deduplicate writes that the source
+    /// has answered.
     TakeWithoutSessions "hand keys over without their sessions",
-    /// The taker's versions continue above the rows that it gets, not above those that were deleted.
+    /// After a handover, the destination's versions continue above those of the received rows, but
+    /// not above those of deleted rows.
     TakeWithoutVersions "hand keys over without their counter of versions",
     /// A read is served after its keys have left the shard.
     ReadGivenKeys "read keys that were handed over",
-    /// A new replica applies the whole log to today's range.
+    /// A new replica replays the whole log against the shard's current range instead of its initial
+    /// one.
     BearWithPresentRange "begin a replica with today's range",
-    /// Other threads go on reading a leader's rows after it has locked keys, given them away, or transferred the leadership.
+    /// Direct reads from other threads continue after the leader has locked keys, handed them over,
+    /// or transferred leadership.
     KeepGrant "never revoke a grant to read",
-    /// The taker learns that its new keys are watched, but not what has happened to them.
+    /// A handover tells the destination that its new keys are watched, but omits their history of
+    /// changes.
     TakeWithoutChanges "hand keys over without their changes",
 }
 
 impl Mutation {
-    /// Its number, from 1.
+    /// The number of this mutation, from 1.
     #[cfg(feature = "mutations")]
     pub(crate) fn number(self) -> u32 {
         self as u32 + 1

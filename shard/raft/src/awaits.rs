@@ -1,10 +1,11 @@
-//! What a replica needs to learn next: a host of many replicas need not wake one for every event.
+//! Reports which events a replica needs immediately, so that a host of many replicas need not wake
+//! one for every event.
 //!
-//! Most events of a busy group only complete a count: of three replicas' acknowledgements, the second
-//! commits an entry, and the others change nothing that could not wait. An event that is passed on
-//! later is nothing new to Raft, which tolerates any delay of disks and networks.
+//! Most events of a busy group are acknowledgements. With three replicas, the second one commits an
+//! entry; the first and third can wait. Postponing an event is safe, because Raft tolerates any
+//! delay of disks and networks.
 //!
-//! What is absent: the waiting events, which the host keeps.
+//! What is absent: the queue of postponed events, which the host keeps.
 
 use crate::{
     message::{AppendOutcome, Message},
@@ -19,23 +20,23 @@ use crate::{
 pub enum Awaits {
     /// Every event.
     Everything,
-    /// Completed writes, and accepted appends of this term, only once there are this many of them.
-    /// All other events at once.
+    /// Completed writes and accepted appends of this term may be postponed until there are `count`
+    /// of them. All other events are needed at once.
     Acknowledgements {
         /// The term that this replica leads.
         term: Term,
-        /// `None`: they may all wait.
+        /// The number of acknowledgements that can commit an entry. `None`: they may all wait.
         count: Option<usize>,
     },
-    /// Every event except the completion of this write. All that the replica does then is to accept
+    /// Every event except the completion of this write, on which the replica would only acknowledge
     /// an append. The host may send that reply itself, and report
     /// [`Event::Answered`](crate::Event::Answered) later, before any other event.
     Write {
-        /// The write.
+        /// The write that the reply waits for.
         ticket: Ticket,
-        /// The leader.
+        /// The leader, which receives the reply.
         to: ReplicaId,
-        /// Its term.
+        /// The leader's term.
         term: Term,
         /// The index up to which the logs agree.
         matched: Index,

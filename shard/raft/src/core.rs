@@ -7,7 +7,8 @@
 //! * `vote` changes only from none to a candidate, or to none when `term` grows.
 //! * Nothing at or below `commit` is ever truncated.
 //!
-//! What is absent: leaders, followers and elections. The role modules decide; this one records.
+//! What is absent: leaders, followers and elections. The role modules make the decisions; this
+//! module records them.
 
 use std::time::Duration;
 
@@ -34,7 +35,8 @@ use crate::{
 /// after a disk has hung for minutes, a group without a leader must not wait for minutes.
 const WRITE_TIMEOUTS_MAX: u32 = 4;
 
-/// After this many election timeouts without a leader, replicas campaign that should not lead.
+/// After this many election timeouts without a leader, replicas that should not lead campaign as a
+/// last resort.
 const LAST_RESORT_TIMEOUTS: u32 = 8;
 
 pub(crate) struct Core {
@@ -55,7 +57,7 @@ pub(crate) struct Core {
     pub(crate) reluctant: bool,
     /// The node's durable writes are slow. Set by the caller.
     pub(crate) slow_disk: bool,
-    /// Terms that this replica gave up because its entries did not arrive.
+    /// Terms in which this replica stepped down because its entries did not reach its followers.
     pub(crate) undelivered_terms: UndeliveredTerms,
     /// An event occurred since the last `ready`.
     pub(crate) has_ready: bool,
@@ -64,23 +66,25 @@ pub(crate) struct Core {
     pub(crate) violations: u64,
     term: Term,
     vote: Option<ReplicaId>,
-    /// Members up to this index were lost together with the rows; 0: none.
+    /// Index of the configuration that was lost together with the rows; 0: none.
     pub(crate) lost_members: Index,
-    /// When this replica last knew a leader; at first, when it started.
+    /// When this replica last knew a leader. Initially its start time.
     pub(crate) led_at: Time,
-    /// For a replica that was started from an old copy, until it has caught up with a leader: when another voter last
-    /// rejected it; at first, when it started.
+    /// When another voter last rejected this replica's campaign; initially its start time. Set only
+    /// for a replica that was started from an old copy of its data, until it has caught up with a
+    /// leader.
     pub(crate) unopposed_since: Option<Time>,
-    /// When the vote of this term was given or, if later, became durable: it is sent only then.
+    /// When the vote of this term was cast or, if later, became durable. A vote is sent only once
+    /// it is durable.
     pub(crate) voted_at: Option<Time>,
     commit: Index,
     applied: Index,
-    /// No entries are returned for applying or fetched for it.
+    /// While set, no entries are fetched or returned for applying.
     pub(crate) apply_paused: bool,
     reads_issued: ReadId,
     /// Heartbeat rounds that this replica answered, with their times.
     pub(crate) answered_rounds: AnsweredRounds,
-    /// Until then this replica votes for no candidate, itself included.
+    /// End of the lease promise: until then this replica votes for no candidate, itself included.
     pub(crate) promised_until: Time,
     /// Most bytes of the log's tail kept in memory.
     pub(crate) cache_bytes_max: usize,
@@ -96,14 +100,16 @@ impl Core {
         options.suspect &= !planted(Mutation::SuspectVotes);
         assert!(options.id.0 != 0, "replica ids start at 1");
         let HardState { term, vote, commit, installing, configured } = restored.hard_state;
-        // For lost rows `applied` has no meaning; everything up to the base was applied once.
+        // If the rows are lost, `applied` has no meaning. Everything up to the log's base was
+        // applied once.
         let lost = restored.needs_snapshot;
         let applied = if lost { restored.base.index } else { restored.applied };
-        // A suspect's log cannot be trusted between applied and commit.
+        // A suspect replica cannot trust its log between the applied index and the commit index.
         let commit = if options.suspect { applied } else { commit.max(applied) };
         let mut persistence = Persistence::new(restored.last_index);
         if installing.is_some() && !options.suspect {
-            // The installation is over, whether the rows were replaced or not.
+            // Clear the install intent: the restart ended the installation, whether the rows were
+            // replaced or not.
             persistence.hard_state_changed();
         }
         let has_forgotten = has_forgotten(&options, term);
@@ -123,7 +129,8 @@ impl Core {
             violations: 0,
             term,
             vote,
-            // Later ones are in the log, and may leave it again.
+            // A configuration above the base is not lost: it is in the log, and may still be
+            // truncated.
             lost_members: if lost { configured.min(restored.base.index) } else { Index(0) },
             led_at: now,
             unopposed_since: has_forgotten.then_some(now),
@@ -198,7 +205,7 @@ impl Core {
         self.term = term;
         self.vote = None;
         self.voted_at = None;
-        // A suspect makes no promises, so it has nothing to persist.
+        // A suspect replica neither votes nor acknowledges, so it has nothing to persist.
         if !self.options.suspect {
             self.persistence.hard_state_changed();
         }
@@ -209,8 +216,8 @@ impl Core {
         self.vote = None;
     }
 
-    /// Gives this term's vote to `candidate`. `wished`: the leader of the previous term requested
-    /// this election.
+    /// Casts this term's vote for `candidate`. `wished`: the election is a leadership transfer,
+    /// which overrides the lease promise.
     pub(crate) fn cast_vote(&mut self, now: Time, candidate: ReplicaId, wished: bool) {
         assert!(!self.options.suspect, "a suspect votes");
         if self.vote != Some(candidate) {
@@ -222,9 +229,9 @@ impl Core {
         }
     }
 
-    /// True if this replica has voted in this term for another candidate than `other`, which may be
-    /// about to win. Pre-vote requests are then ignored: slow disks write votes one after the
-    /// other, and each completed write would otherwise elect one candidate and help to depose it.
+    /// True if this replica has just voted in this term for a candidate that is not `other` and may
+    /// be about to win. Pre-vote requests are then ignored. Otherwise, with slow disks, each vote
+    /// that becomes durable would elect one candidate and at once help to depose it.
     pub(crate) fn expects_other_leader(&self, now: Time, other: ReplicaId) -> bool {
         let timeout = self.options.election_timeout;
         self.vote.is_some_and(|candidate| candidate != other)
@@ -271,7 +278,7 @@ impl Core {
         }
     }
 
-    /// The state machine was replaced by one that ends at `index`.
+    /// Resumes applying after `index`, where the newly installed state machine ends.
     pub(crate) fn restart_apply(&mut self, index: Index) {
         assert!(self.log.base().index <= index && index <= self.commit, "rows without their log");
         self.applied = index;
@@ -282,25 +289,25 @@ impl Core {
         self.may_stand() && self.is_fit()
     }
 
-    /// True if nothing speaks against this replica as a leader, except that it may not vote. The only
-    /// voter may lead in any case.
+    /// True if this replica is fit to lead, whether it is a voter or not: `is_able` holds, its rows
+    /// are intact, and the caller lets it lead. A sole voter does not need the caller's permission.
     pub(crate) fn is_fit(&self) -> bool {
         self.is_able() && !self.rows.lost && (self.may_lead || self.is_quorum_alone())
     }
 
-    /// True if this replica could lead at all: it has forgotten nothing, and its log is not about to be
-    /// replaced.
+    /// True if this replica could lead at all: it is not suspect, is not installing a snapshot, and
+    /// has not reached the last term.
     pub(crate) fn is_able(&self) -> bool {
         !self.options.suspect && self.rows.installing().is_none() && self.term < Term::MAX
     }
 
-    /// True if this replica may request votes although it should not lead: the group has had no leader
-    /// for so long that perhaps no other one can win, or has the rows. It hands over as soon as another
-    /// replica can lead.
+    /// True if this replica may campaign although it should not lead. The group has had no leader
+    /// for so long that perhaps no other replica can win, or has the rows. Such a leader transfers
+    /// leadership as soon as another replica can lead.
     ///
-    /// That includes learners, and replicas that were removed: the voters may have lost their rows. A
-    /// replica without rows brings another one's log up to date, if it knows who votes. An empty log is
-    /// never needed.
+    /// Learners and removed replicas qualify, because the voters may have lost their rows. A
+    /// replica without rows qualifies if it has peers and still knows the configuration: it can
+    /// bring another replica's log up to date. A replica with an empty log never qualifies.
     pub(crate) fn is_last_resort(&self, now: Time) -> bool {
         let has_peers = self.configuration().members().iter().any(|id| *id != self.id());
         let knows_members = self.members.current_index() >= self.lost_members;
@@ -317,7 +324,7 @@ impl Core {
         self.is_quorum_alone() && self.may_campaign()
     }
 
-    /// True if this replica is able and willing to take over from a leader that hands over.
+    /// True if this replica is able and willing to be the target of a leadership transfer.
     pub(crate) fn would_take_over(&self, now: Time) -> bool {
         self.may_campaign() && !self.reluctant && self.is_disk_prompt(now)
     }
@@ -366,7 +373,8 @@ impl Core {
         granted && !pre
     }
 
-    /// Returns everything that is not durable and not in flight.
+    /// Starts a write of the hard state and entries that are neither durable nor in flight. `None`
+    /// if there are none.
     pub(crate) fn take_persist(&mut self, now: Time) -> Option<Persist> {
         let changed = self.persistence.is_hard_state_changed();
         let (from, last) = (self.persistence.unsaved(), self.log.last().index);
@@ -431,8 +439,8 @@ impl Core {
         self.reads_issued
     }
 
-    /// True if a write has been in flight for longer than `longest`. Such a replica can promise
-    /// nothing, so it does not campaign, and leads only while no other replica would.
+    /// True if a write has been in flight for longer than `longest`. Such a replica cannot persist
+    /// a vote, so it does not campaign, and leads only while no other replica would take over.
     pub(crate) fn is_disk_stalled(&self, now: Time, longest: Duration) -> bool {
         self.persistence.oldest_write().is_some_and(|since| now.since(since) > longest)
     }
@@ -464,14 +472,15 @@ pub(crate) struct VoteRequest {
     pub(crate) last: Position,
 }
 
-/// True if a replica with these options, which remembers `term`, may have forgotten later ones: see
-/// [`old_copy`](crate::role::old_copy).
+/// True if the stored `term` comes from an old copy of the data, so that the replica may have
+/// forgotten later terms: see [`old_copy`](crate::role::old_copy).
 fn has_forgotten(options: &Options, term: Term) -> bool {
     options.campaign_from > term.next() && !planted(Mutation::ElectOldCopies)
 }
 
-/// The term and vote with which a replica begins that remembers these. Whether an old copy votes does not matter: its
-/// replica may have become a voter since. A suspect keeps its term, since it takes part in nothing.
+/// Returns the term and vote to start with, given the stored ones. An old copy skips to the term
+/// before `campaign_from`, even if its data shows it as a learner: it may have become a voter
+/// since. A suspect replica keeps its term, since it takes part in nothing.
 fn begin(
     options: &Options,
     (term, vote): (Term, Option<ReplicaId>),
@@ -484,7 +493,7 @@ fn begin(
     (Term(options.campaign_from.0 - 1), None)
 }
 
-/// Reduces a log that contradicts itself to the position of the state machine.
+/// Replaces an inconsistent log by an empty one that begins where the state machine ends.
 fn salvage(restored: Recovered) -> Recovered {
     let rows = if restored.needs_snapshot { Index(0) } else { restored.applied };
     let index = rows.max(restored.base.index).min(Index::MAX);

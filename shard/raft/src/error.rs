@@ -61,7 +61,7 @@ pub enum ConfigurationError {
     /// [`Configuration::COUNT_MAX`](crate::Configuration::COUNT_MAX).
     #[error("{count} members of one kind are too many")]
     TooMany {
-        /// Their number.
+        /// The number of voters or learners.
         count: usize,
     },
     /// A replica id is 0.
@@ -70,13 +70,13 @@ pub enum ConfigurationError {
     /// An id is listed twice.
     #[error("replica {id} is listed twice")]
     Repeated {
-        /// The id.
+        /// The repeated id.
         id: ReplicaId,
     },
     /// The step from the current configuration to this one is not allowed, or not yet.
     #[error("{problem}")]
     Step {
-        /// The rule.
+        /// The rule that the change violates.
         problem: &'static str,
     },
 }

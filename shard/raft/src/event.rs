@@ -23,7 +23,7 @@ pub enum Event {
     /// The writes up to and including this ticket are durable. The journal completes writes in
     /// order.
     Persisted(Ticket),
-    /// The same for a write whose message the caller has sent: see
+    /// Like `Persisted`, for a write whose reply the caller has already sent itself: see
     /// [`Awaits::Write`](crate::Awaits::Write).
     Answered(Ticket),
     /// Result of a [`Fetch`](crate::Fetch): entries from the journal, in order, starting with the
@@ -46,12 +46,12 @@ pub enum Event {
     /// Campaign now instead of waiting for the election timeout. Ignored by a replica that may not
     /// lead.
     Campaign,
-    /// Transfer leadership to this follower, or to the best prepared one. During the transfer, at
-    /// most an election timeout, proposals are refused; if no other replica has taken over by then,
-    /// this one continues to lead. Ignored unless this replica leads and there is an eligible
-    /// follower.
+    /// Transfer leadership to `to`, or else to the eligible follower with the longest log.
+    /// Proposals are refused during the transfer, for at most an election timeout; if no other
+    /// replica has taken over by then, this one continues to lead. Ignored unless this replica
+    /// leads and there is an eligible follower.
     Transfer {
-        /// The next leader.
+        /// The next leader; `None` lets this leader choose.
         to: Option<ReplicaId>,
     },
     /// Transfer leadership to this follower if it can take over at once: like `Transfer`, but only
@@ -60,9 +60,10 @@ pub enum Event {
         /// The next leader.
         to: ReplicaId,
     },
-    /// Whether this replica may lead. If not, it does not campaign, not even on request, unless the
-    /// group has had no leader for long; a leader transfers leadership, and steps down after an election
-    /// timeout if no other replica has taken over. It continues to vote and to acknowledge.
+    /// Sets whether this replica may lead. If not, it campaigns only as a last resort, after a long
+    /// time without a leader, and never on request. A leader transfers leadership, and steps down
+    /// after an election timeout if no other replica has taken over. The replica still votes and
+    /// acknowledges.
     MayLead(bool),
     /// Whether other replicas are preferred as leaders. A reluctant leader transfers leadership to
     /// a follower that is not reluctant, and continues to lead while there is none. A reluctant

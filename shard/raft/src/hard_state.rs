@@ -26,10 +26,10 @@ pub struct HardState {
 }
 
 impl HardState {
-    /// Length of the encoding without an intent and a configuration.
+    /// Length of the encoding without an install intent and a configuration index.
     pub const ENCODED_BYTES: usize = 24;
 
-    /// Length of the encoding with both.
+    /// Length of the encoding with an install intent and a configuration index.
     pub const ENCODED_BYTES_MAX: usize = Self::ENCODED_BYTES + 8 + 16;
 
     /// Encodes term, vote (0 for none) and commit, each as a little-endian `u64`; then, if the

@@ -25,19 +25,22 @@
 //! durable stays durable (a replica that may have lost data is opened as *suspect* and takes no
 //! part). Beyond the paper:
 //!
-//! * Messages that promise something wait inside the core until the write that contains the promise
-//!   is durable. All other messages are sent in parallel with writes. A leader's own disk counts as
+//! * Votes and acknowledgements wait inside the core until the write that they depend on is
+//!   durable. All other messages are sent in parallel with writes. A leader's own disk counts as
 //!   one voter.
 //! * Each write has a ticket. A log position can be written twice with different content; only the
 //!   current content counts as durable (see `log::persistence`).
-//! * A read is confirmed by a round of heartbeats that started after the read. Read ids and rounds
-//!   are unique. A read that cannot be confirmed is refused, never dropped.
-//! * A leader whose voters have promised to vote for no other candidate reads without such a round,
-//!   as long as the speeds of all clocks are within a stated bound (see `quorum::lease`).
-//! * Logs are compacted regardless of followers: one that needs more gets a snapshot. A snapshot is
-//!   installed only after the intent to do so is durable, so that a crash at any point is harmless.
-//! * A replica whose rows are lost keeps its promises: it votes and acknowledges until it has
-//!   installed a snapshot, and never leads meanwhile.
+//! * A read is confirmed by a round of heartbeats that started after the read (ReadIndex). Read ids
+//!   and rounds are unique. A read that cannot be confirmed is refused, never dropped.
+//! * A leader with a lease, a quorum's promise to vote for no other candidate, reads without such a
+//!   round. This is safe while clock drift stays within a stated bound (see `quorum::lease`).
+//! * Logs are compacted regardless of followers: one that needs compacted entries gets a snapshot.
+//!   A snapshot is installed only after the intent to do so is durable, so that a crash at any
+//!   point is harmless.
+//! * A replica whose rows (its state machine) are lost still votes and acknowledges, but applies
+//!   nothing until it has installed a snapshot. It campaigns only as a last resort, after eight
+//!   election timeouts without a leader. If elected, it replicates its log and tries to transfer
+//!   leadership; it steps down after an election timeout in any case.
 //! * Voters change by joint consensus. Everything that depends on a quorum needs both majorities
 //!   meanwhile (see `quorum::configuration`).
 //! * [`Limits`] bound everything that can grow.

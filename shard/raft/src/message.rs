@@ -28,8 +28,8 @@ pub enum Message {
         term: Term,
         /// Pre-vote: asks whether the vote would be granted, and changes no term or vote.
         pre: bool,
-        /// The leader requested this election, so voters must not reject it because they follow
-        /// that leader.
+        /// The election is a leadership transfer, so voters must not reject it because they still
+        /// follow the leader.
         transfer: bool,
         /// The candidate's last entry.
         last: Position,
@@ -71,7 +71,7 @@ pub enum Message {
         /// The leader's commit index. May exceed the follower's log; the follower adopts it only as
         /// far as the logs are proven to agree.
         commit: Index,
-        /// The round that the response must name.
+        /// The heartbeat's round number, which the response must echo.
         round: Round,
         /// The highest round of this term that this follower has answered, as far as the leader has
         /// received the responses; 0: none. The follower knows when it sent that response, which
@@ -96,8 +96,8 @@ pub enum Message {
         /// The follower would accept leadership: it may lead, is not reluctant, and its disk is
         /// fast enough.
         may_lead: bool,
-        /// For how long, from the receipt of the heartbeat and on its own clock, the follower votes
-        /// for no other candidate. Zero: no promise.
+        /// The lease promise: for how long the follower votes for no other candidate, from the
+        /// receipt of the heartbeat and on its own clock. Zero: no promise.
         promise: Duration,
     },
     /// Leadership transfer: campaign at once. `u8` 7, term.

@@ -31,33 +31,35 @@ pub struct Options {
     /// This replica may have lost content of its journal. It records who leads, but neither votes
     /// nor acknowledges nor campaigns.
     pub suspect: bool,
-    /// For a replica that may have forgotten terms, because its data is an old copy: it campaigns in this term at the
-    /// earliest, since with another leader in a term that had one, no replica would notice that entries differ. And it
-    /// wins only if all voters agree, or the others are silent for long. 0: it has forgotten nothing.
+    /// The earliest term in which this replica campaigns, if its data is an old copy that may lack
+    /// later terms. A second leader in a forgotten term could write conflicting entries that no
+    /// replica would detect. Until it has caught up, the replica wins only if all voters agree, or
+    /// if the others stay silent for long. 0: it has forgotten nothing.
     pub campaign_from: Term,
     /// Use pre-votes: find out whether an election could succeed before raising the term.
     pub pre_vote: bool,
     /// A leader that has received nothing from a quorum for an election timeout steps down, and a
     /// follower that has received a message from its leader within one ignores candidates.
     pub check_quorum: bool,
-    /// A leader whose oldest write has been in flight for longer transfers leadership while there
-    /// is an eligible follower with a working disk, and steps down if the transfer fails.
+    /// A leader whose oldest write has been in flight for longer than this transfers leadership
+    /// while there is an eligible follower with a working disk, and steps down if the transfer
+    /// fails.
     pub disk_stall_max: Duration,
-    /// If false, this replica votes and acknowledges, but never campaigns. Changed by
-    /// [`Event::MayLead`](crate::Event::MayLead).
+    /// If false, this replica votes and acknowledges, but campaigns only as a last resort, or if it
+    /// is the only voter. Changed by [`Event::MayLead`](crate::Event::MayLead).
     pub may_lead: bool,
-    /// Replicas promise their leader not to vote for others for an election timeout, so that it may
-    /// read without a round of heartbeats. `None`: no promises.
+    /// Enables leases: replicas promise their leader not to vote for others for an election
+    /// timeout, so that it may read without a round of heartbeats. `None`: no promises.
     pub leases: Option<Leases>,
     /// Bounds on memory and message sizes.
     pub limits: Limits,
 }
 
-/// Assumptions of leases. A promise lasts an election timeout on the clock of the replica that made
-/// it.
+/// Settings of leader leases. A voter's promise lasts an election timeout on its own clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leases {
-    /// Whether this replica, as leader, reads by its lease. It makes promises either way.
+    /// Whether this replica, as leader, serves reads by its lease. As a follower it makes lease
+    /// promises either way.
     pub reads: bool,
     /// Bound on how much faster or slower than true time a clock may run, in millionths: 10,000 is
     /// one per cent. With a bound of a million there are no leases. The time of day does not
@@ -92,8 +94,9 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// For entries of up to 32 MiB, which are rare, and a few replicas: a follower's window of 4 MiB covers a round
-    /// trip of 10 ms at 400 MB/s; the cache covers a restart of a peer at moderate load.
+    /// Limits for a few replicas and for rare entries of up to 32 MiB. A follower's window of 4 MiB
+    /// covers a round trip of 10 ms at 400 MB/s; the cache covers a restart of a peer at moderate
+    /// load.
     fn default() -> Self {
         Self {
             entry_bytes_max: 33 << 20,
@@ -124,12 +127,13 @@ pub struct Recovered {
     pub last_index: Index,
     /// Applied index of the state machine. Has no meaning if `needs_snapshot`.
     pub applied: Index,
-    /// The state machine is lost or unreadable, but the log is not: this replica votes and
-    /// acknowledges, but never campaigns, and applies nothing until a snapshot is installed.
+    /// The state machine is lost or unreadable, but the log is intact. The replica votes and
+    /// acknowledges, but until a snapshot is installed it applies nothing and campaigns only as a
+    /// last resort.
     pub needs_snapshot: bool,
-    /// Configurations with the indexes of their entries, ascending: the one that the state machine
-    /// has, if it is not the first, and all in log entries after `applied`, or in the whole log if
-    /// `needs_snapshot`. They may not be committed.
+    /// Configurations with the indexes of their entries, ascending: the state machine's, unless it
+    /// is the group's first, then all in log entries after `applied`, or in the whole log if
+    /// `needs_snapshot`. They may be uncommitted.
     pub configurations: Vec<(Index, Configuration)>,
 }
 

@@ -89,8 +89,8 @@ impl Raft {
             self.tick(now);
             return;
         }
-        // Most responses and completed writes only complete a count. Skipping the turn that they
-        // would cause saves most of the work of a leader of many idle groups.
+        // Most responses and completed writes are acknowledgements with no other effect. Skipping
+        // the turn that they would cause saves most of the work of leading many idle groups.
         let may_idle =
             !self.core().has_ready && matches!(event, Event::Receive { .. } | Event::Persisted(_));
         self.core_mut().has_ready = true;
@@ -141,10 +141,11 @@ impl Raft {
                 self.core_mut().installed(position, configuration);
                 if let State::Follower(node) = &mut self.state {
                     if node.core.may_stand() != could_stand {
-                        // It may have become a voter, and its leader may be gone.
+                        // The snapshot may have made this replica a voter, and its leader may be
+                        // gone.
                         node.role.deadline = node.core.draw_deadline(now);
                     }
-                    // The snapshot was committed before this term, so its leader has these entries
+                    // The snapshot contains only committed entries, so the current leader has them
                     // too.
                     node.role.received = node.role.received.max(position.index);
                 }
@@ -287,7 +288,8 @@ impl Raft {
         }
     }
 
-    /// Latest time of the next [`Event::Tick`], unless another event comes first.
+    /// The time by which the caller must pass in the next [`Event::Tick`]. Any other event may
+    /// change it.
     pub fn next_tick(&self) -> Time {
         let role = match &self.state {
             State::Leader(node) => node.next_tick(),

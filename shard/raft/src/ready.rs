@@ -28,7 +28,7 @@ pub struct Ready {
     pub fetch: Option<Fetch>,
     /// Set if role, term or known leader changed since the last turn.
     pub role_changed: Option<RoleChange>,
-    /// Followers that need a snapshot. Each is named once, until
+    /// Followers that need a snapshot. Each is listed once, and not again until
     /// [`Event::SnapshotSent`](crate::Event::SnapshotSent) or
     /// [`Event::SnapshotFailed`](crate::Event::SnapshotFailed) reports the outcome, or this replica
     /// becomes leader again.
@@ -37,8 +37,8 @@ pub struct Ready {
     /// report [`Event::SnapshotInstalled`](crate::Event::SnapshotInstalled) or
     /// [`Event::SnapshotRefused`](crate::Event::SnapshotRefused).
     pub install: Option<Position>,
-    /// Joint consensus can end: propose a command with this configuration. Repeated while that has
-    /// not happened.
+    /// Joint consensus can end: propose a command with this configuration. Repeated until it is
+    /// proposed.
     pub leaves_joint: Option<Configuration>,
     /// More entries can be applied than fit here: call `ready` again.
     pub more: bool,
@@ -60,14 +60,14 @@ impl Ready {
     }
 }
 
-/// A write. Hard state and entries become durable together or not at all.
+/// A write to the journal. Hard state and entries become durable atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Persist {
     /// Identifies this write.
     pub ticket: Ticket,
-    /// Before writing hard state and entries, move the beginning of the log after this position,
-    /// because a snapshot replaced everything before. If the journal's log contains this entry,
-    /// later entries stay, else none do. Must not become durable after the rest.
+    /// Before writing hard state and entries, make the log begin after this position, because a
+    /// snapshot has replaced everything up to it. If the journal's log contains this entry, later
+    /// entries stay, else none do. The reset must be durable no later than the rest of this write.
     pub reset: Option<Position>,
     /// The hard state, if it changed.
     pub hard_state: Option<HardState>,

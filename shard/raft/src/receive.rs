@@ -1,9 +1,9 @@
 //! Receives messages in any role: validates them, compares terms, and dispatches them to the role.
 //!
 //! A message of a higher term turns the receiver into a follower; one of a lower term is answered
-//! with the current term. Two messages name a term that has not begun and are exempt: a pre-vote
-//! request and the response that grants it. A replica that has a live leader ignores candidates;
-//! with leases that is a promise that outlasts the leader and the term.
+//! with the current term. A pre-vote request and the response that grants it are exempt, since
+//! their term has not begun. A replica that has a live leader ignores candidates. With leases it
+//! does so until its promise expires, even if the leader or the term changes.
 
 use std::time::Duration;
 
@@ -34,7 +34,8 @@ impl Raft {
         if matches!(message, Message::Vote { granted: false, .. })
             && core.configuration().is_voter(from)
         {
-            // Whatever its term: a voter that has missed terms may know more all the same.
+            // A rejection counts whatever its term: a voter that has missed terms may still have a
+            // newer log.
             core.opposed(now);
         }
         let term = message.term();
@@ -87,8 +88,8 @@ impl Raft {
         let term = core.term();
         let reply = match *message {
             Message::RequestVote { pre, .. } => Message::Vote { term, pre, granted: false },
-            // Not the round of the heartbeat: by the time this response arrives, the old leader may
-            // lead the current term and would take it for a response to a round of this term.
+            // Do not echo the heartbeat's round: by the time this response arrives, the old leader
+            // may lead the current term and would match it with a round of this term.
             Message::Heartbeat { .. } => Message::HeartbeatReply {
                 term,
                 round: Round(0),
@@ -98,7 +99,7 @@ impl Raft {
                 may_lead: true,
                 promise: Duration::ZERO,
             },
-            // Nor the position: the log may have been truncated since.
+            // Do not echo the append's position: the sender's log may have been truncated since.
             Message::Append { .. } => Message::AppendReply {
                 term,
                 outcome: AppendOutcome::Rejected {
@@ -165,8 +166,8 @@ impl Raft {
         }
     }
 
-    /// The leader hands over to this replica. Only the leader of the current term can: messages of
-    /// earlier terms were answered before.
+    /// Handles `TimeoutNow`, the leader's request to take over. Only the leader of the current term
+    /// may send it; messages of earlier terms do not get here.
     fn timeout_now(&mut self, now: Time, from: ReplicaId) {
         match &self.state {
             State::Follower(node) if node.role.leader.is_none_or(|leader| leader == from) => {
@@ -177,7 +178,8 @@ impl Raft {
         }
     }
 
-    /// This replica has just given its vote: it waits a full timeout for the winner.
+    /// Restarts the election timeout after this replica has granted its vote, to wait for the
+    /// winner.
     fn voted(&mut self, now: Time) {
         if !matches!(self.state, State::Follower(_)) {
             self.follow(now, self.core().term(), None);
@@ -188,8 +190,8 @@ impl Raft {
         }
     }
 
-    /// Follows the leader of this term if this replica was a candidate. `None` if this replica
-    /// leads the term itself, which no correct peer can contradict.
+    /// Returns this replica as a follower, turning a candidate into a follower of `leader`. `None`
+    /// if this replica leads the term itself, which counts as a protocol violation.
     fn follower_of(&mut self, now: Time, leader: ReplicaId) -> Option<&mut Node<Follower>> {
         match &self.state {
             State::Leader(_) => self.core_mut().violations += 1,
@@ -202,7 +204,7 @@ impl Raft {
         }
     }
 
-    /// A suspect replica only records which replica leads.
+    /// Handles a message on a suspect replica, which only records who leads.
     fn observe_leader(&mut self, now: Time, from: ReplicaId, message: &Message) {
         let term = message.term();
         let leads = matches!(message, Message::Append { .. } | Message::Heartbeat { .. });

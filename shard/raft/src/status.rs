@@ -19,7 +19,7 @@ pub struct Status {
     pub role: Role,
     /// Current term.
     pub term: Term,
-    /// The candidate that it voted for in this term, if any.
+    /// The candidate that this replica voted for in this term, if any.
     pub vote: Option<ReplicaId>,
     /// The leader of this term, if known.
     pub leader: Option<ReplicaId>,
@@ -35,11 +35,11 @@ pub struct Status {
     pub base: Position,
     /// The replica may have lost content of its journal and takes no part.
     pub suspect: bool,
-    /// It may campaign and lead. Set by the caller.
+    /// This replica may campaign and lead. Set by the caller.
     pub may_lead: bool,
     /// Other replicas are preferred as leaders. Set by the caller.
     pub reluctant: bool,
-    /// Its state machine is lost: it votes and acknowledges, and waits for a snapshot.
+    /// The state machine is lost: this replica votes and acknowledges, and waits for a snapshot.
     pub needs_snapshot: bool,
     /// The snapshot that is replacing the state machine.
     pub installing: Option<Position>,
@@ -65,7 +65,7 @@ pub struct FollowerStatus {
     pub matched: Index,
     /// Next index: the next entry to send.
     pub next: Index,
-    /// How the leader replicates to it.
+    /// How the leader replicates to this follower.
     pub state: FollowerState,
     /// The follower reported that its state machine is lost. Replication continues.
     pub needs_snapshot: bool,
@@ -161,8 +161,9 @@ impl Raft {
         followers.iter().find(|known| known.id == follower).map(Progress::matched)
     }
 
-    /// True if `replica` has its rows, as far as this leader knows, and answers it. Replicas that have
-    /// not answered it yet do not count.
+    /// True if this replica leads and `replica` is either itself with usable rows, or a follower
+    /// that has responded recently and needs no snapshot. False for a follower that has not
+    /// answered a heartbeat yet.
     pub fn is_whole(&self, replica: ReplicaId, now: Time) -> bool {
         let State::Leader(node) = &self.state else { return false };
         if replica == node.core.id() {
@@ -252,11 +253,11 @@ impl Raft {
         }
     }
 
-    /// Until then at the least, this replica took part in everything that its group did: it heard from a leader, or led
-    /// with a quorum. At first the time of its start.
+    /// A lower bound of the last time at which this replica was in touch with its group: it heard
+    /// from a leader, or led with a quorum. Initially an election timeout before its start.
     pub fn took_part_until(&self) -> Time {
         let core = self.core();
-        // A leader steps down an election timeout after it has lost its quorum.
+        // Subtract an election timeout: a leader steps down that long after it has lost its quorum.
         Time(core.led_at.0.saturating_sub(core.options.election_timeout.as_nanos() as u64))
     }
 

@@ -94,7 +94,7 @@ impl Index {
 pub struct Position {
     /// Index of the entry.
     pub index: Index,
-    /// Term of the leader that appended it.
+    /// Term of the leader that appended the entry.
     pub term: Term,
 }
 
@@ -116,7 +116,7 @@ impl Position {
 pub struct Entry {
     /// Index in the log, from 1.
     pub index: Index,
-    /// Term of the leader that appended it.
+    /// Term of the leader that appended the entry.
     pub term: Term,
     /// The command, opaque to the core. Empty for the entry with which a leader opens its term.
     pub payload: Bytes,

@@ -23,7 +23,7 @@ fn turn(raft: &mut Raft, now: Time) {
     }
 }
 
-/// Replica 1 of three, leading term 1 with its first entry committed.
+/// Creates replica 1 of three as the leader of term 1, with its first entry committed.
 fn leader(now: Time) -> Raft {
     let options = Options {
         id: ReplicaId(1),

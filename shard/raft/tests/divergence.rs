@@ -82,7 +82,7 @@ impl Replica {
     }
 }
 
-/// `counts[i]` entries of term `terms[i]`.
+/// Builds a log from runs of `(term, number of entries)`.
 fn log(runs: &[(u64, u64)]) -> Vec<Entry> {
     let mut entries = Vec::new();
     for (term, count) in runs {

@@ -1,5 +1,5 @@
-//! Configurations as payloads of tests: `voters:1,2,4/1,2,3+5` has the voters, while joint the outgoing
-//! voters, and the learners.
+//! Encodes configurations as payloads for tests. `voters:1,2,4/1,2,3+5` lists the voters, the
+//! outgoing voters of a joint configuration, and the learners.
 
 use flotilla_consensus::{Configuration, ReplicaId};
 
@@ -7,7 +7,7 @@ const PREFIX: &str = "voters:";
 
 /// The configuration that a payload contains.
 pub fn configuration_in(payload: &[u8]) -> Option<Configuration> {
-    // The simulation asks this about every entry of a log at every commit.
+    // Fast path: the simulation calls this for every entry of a log at every commit.
     let [b'v', ..] = payload else { return None };
     let text = std::str::from_utf8(payload).ok()?.strip_prefix(PREFIX)?;
     let (voters, learners) = text.split_once('+').unwrap_or((text, ""));

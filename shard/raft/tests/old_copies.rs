@@ -1,4 +1,5 @@
-//! Elections of a replica that was started from an old copy of its data, among voters that may know more.
+//! Elections of a replica that was started from an old copy of its data, among voters whose logs
+//! may be newer.
 
 use flotilla_consensus::{
     Configuration, Entry, Event, HardState, Index, Limits, Message, Options, Position, Raft,
@@ -9,7 +10,8 @@ use std::time::Duration;
 /// The first term in which the old copy may campaign.
 const CAMPAIGN_FROM: Term = Term(1000);
 
-/// Replica 1 of three, started from an old copy, and what the voters 2 and 3 answer to its pre-votes. `None`: nothing.
+/// Replica 1 of three, started from an old copy, with the answers of voters 2 and 3 to its
+/// pre-votes. `None`: no answer.
 struct OldCopy {
     raft: Raft,
     answers: [Option<bool>; 2],
@@ -23,7 +25,7 @@ fn old_copy(id: u64, last: u64, seed: u64) -> Raft {
     old_copy_with(id, last, seed, Vec::new())
 }
 
-/// As [`old_copy`]; its log has changes of the first members, which are 1, 2 and 3.
+/// Like [`old_copy`], with `configurations` in its log. The initial voters are 1, 2 and 3.
 fn old_copy_with(
     id: u64,
     last: u64,
@@ -97,7 +99,7 @@ impl OldCopy {
     }
 }
 
-/// So there has never been another leader in its term.
+/// An old copy must campaign in a term that has never had another leader.
 #[test]
 fn it_campaigns_beyond_the_terms_that_it_may_have_forgotten() {
     let mut old = OldCopy::start([Some(true), Some(true)]);
@@ -105,7 +107,8 @@ fn it_campaigns_beyond_the_terms_that_it_may_have_forgotten() {
     assert_eq!(old.raft.term(), CAMPAIGN_FROM);
 }
 
-/// It counts on what the replica has acknowledged, and forgotten, in its term. The next one asks each replica anew.
+/// A leader of an earlier term counts acknowledgements that the old copy has forgotten. The next
+/// leader probes each replica again.
 #[test]
 fn a_leader_of_an_earlier_term_steps_down() {
     let mut old = OldCopy::start([None, None]);
@@ -119,8 +122,8 @@ fn a_leader_of_an_earlier_term_steps_down() {
     assert_eq!(old.raft.leader(), None);
 }
 
-/// The vote that it gave there is forgotten. It may have been a voter even if its data do not say so: they may be older
-/// than the change.
+/// An old copy may have voted in a term that it has forgotten. That holds even if its data shows it
+/// as a learner, since the data may predate its promotion.
 #[test]
 fn it_votes_in_no_term_that_it_may_have_forgotten() {
     let ids = |ids: &[u64]| ids.iter().copied().map(ReplicaId).collect::<Vec<_>>();
@@ -154,14 +157,14 @@ fn one_rejection_outweighs_a_majority() {
         old.step(Event::Campaign);
         assert_eq!(old.campaigns_within(60_000), None);
         assert_eq!(old.raft.term().next(), CAMPAIGN_FROM);
-        // From now on the voter that knows more is silent. It may be just restarting.
+        // The voter with the newer log falls silent. It may only be restarting.
         old.answers = answers.map(|answer| answer.filter(|granted| *granted));
         assert_eq!(old.campaigns_within(6000), None);
         assert!(old.campaigns_within(1000).is_some());
     }
 }
 
-/// The copy may remember later terms, which had no leader, than the voter that has the newest log.
+/// The old copy may have a higher term, from failed elections, than the voter with the newest log.
 #[test]
 fn a_rejection_by_a_voter_that_has_missed_terms_counts() {
     let mut old = OldCopy::start([Some(true), Some(false)]);
@@ -169,7 +172,8 @@ fn a_rejection_by_a_voter_that_has_missed_terms_counts() {
     assert_eq!(old.campaigns_within(60_000), None);
 }
 
-/// The leader counts what the replica acknowledged before it was replaced by the copy.
+/// The leader still counts what the replica acknowledged before its data was replaced by the old
+/// copy.
 #[test]
 fn it_does_not_take_over_before_it_has_caught_up() {
     let term = CAMPAIGN_FROM;
@@ -201,7 +205,7 @@ fn a_silent_voter_delays_an_election_but_does_not_prevent_it() {
     assert_eq!(alone.campaigns_within(60_000), None, "without a majority");
 }
 
-/// Whatever it has forgotten, it has everything that was committed.
+/// An old copy that has caught up has every committed entry, whatever else it has forgotten.
 #[test]
 fn after_it_has_caught_up_with_a_leader_a_majority_is_enough() {
     for is_complete in [true, false] {
@@ -216,7 +220,8 @@ fn after_it_has_caught_up_with_a_leader_a_majority_is_enough() {
     }
 }
 
-/// The voters 1 and 2 reach each other, and 3 is lost. Returns who leads, and after how many milliseconds.
+/// Runs voters 1 and 2 while voter 3 is lost. Returns the elected leader and the elapsed
+/// milliseconds.
 fn elected(mut two: [Raft; 2]) -> Option<(u64, u64)> {
     let mut mail: Vec<(u64, u64, Message)> = Vec::new();
     for ms in 1..60_000 {

@@ -1,4 +1,4 @@
-//! Followers that are covered by heartbeats of their caller.
+//! Quiescence: groups whose followers are covered by the caller's shared heartbeats.
 
 use std::time::Duration;
 

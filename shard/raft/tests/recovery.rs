@@ -111,7 +111,8 @@ fn an_interrupted_install_is_completed() {
         // An intent justifies only rows that end where it says.
         (Some(Position::new(20, 3)), Position::new(15, 3)),
         (Some(Position::new(20, 3)), Position::new(20, 2)),
-        // Before the beginning of the log, which contains acknowledged entries that the rows lack.
+        // The rows end below the log's base, and the log has acknowledged entries that must not be
+        // dropped.
         (Some(Position::new(3, 1)), Position::new(3, 1)),
         // Without an intent, a log that lacks what the rows contain has lost content, which must be
         // detected.
@@ -141,7 +142,7 @@ fn restored_state() -> HardState {
     restored().hard_state
 }
 
-/// A suspect accepts no snapshot: it has forgotten what it acknowledged.
+/// A suspect replica accepts no snapshot: it may have forgotten what it acknowledged.
 #[test]
 fn a_suspect_accepts_no_snapshot() {
     let suspect = Options { suspect: true, ..options() };
@@ -169,17 +170,17 @@ fn a_follower_knows_the_commit_index_and_its_age() {
     // A heartbeat without a round carries the same information.
     raft.step(Time(21), asking(4, 33, 0, 2));
     assert_eq!(raft.leader_commit(), Some((Time(6), Index(33))));
-    // The same heartbeat again, and an overtaken one.
+    // A duplicate heartbeat that arrives after a newer one changes nothing.
     raft.step(Time(90), asking(4, 32, 3, 1));
     assert_eq!(raft.leader_commit(), Some((Time(6), Index(33))));
     raft.step(Time(95), asking(4, 34, 4, 3));
     assert_eq!(raft.leader_commit(), Some((Time(20), Index(34))), "first answered at 20, not 90");
-    // Names a response that this replica does not know, as if from before a restart.
+    // The heartbeat names a round that this replica has no record of, as after a restart.
     raft.step(Time(96), asking(4, 35, 5, 77));
     assert_eq!(raft.leader_commit(), Some((Time(20), Index(34))));
     raft.step(Time(97), receive(Message::Vote { term: Term(5), pre: false, granted: false }));
     assert_eq!((raft.role(), raft.leader_commit()), (Role::Follower, None));
-    // Rounds of the next leader have the same numbers.
+    // The next leader reuses the same round numbers.
     raft.step(Time(98), asking(5, 40, 9, 3));
     assert_eq!(raft.leader_commit(), None, "round 3 of another term");
     raft.step(Time(99), asking(5, 40, 10, 9));
@@ -202,7 +203,8 @@ fn the_cache_can_be_limited() {
     assert_eq!(raft.cached_bytes(), 2 * 132, "uncommitted entries stay");
 }
 
-/// Members that are in the log can be read from there at the next start, unless another leader replaces their entry.
+/// A configuration that is still in the log is not lost with the rows: the next start reads it from
+/// there, unless another leader has overwritten its entry.
 #[test]
 fn members_that_leave_the_log_are_not_remembered_as_lost() {
     let voters = Configuration::of_voters([1, 2, 3].map(ReplicaId).to_vec()).unwrap();

@@ -1,6 +1,7 @@
-//! Accounts in all shards, between which clients move money while others read them.
+//! The bank workload: accounts in all shards, between which clients transfer money while other
+//! clients read them.
 //!
-//! What is absent: the rules for what they see ([`crate::judge::ledger`]).
+//! What is absent: the rules for what the clients see ([`crate::judge::ledger`]).
 
 use bytes::Bytes;
 use flotilla_shard::{
@@ -10,10 +11,10 @@ use flotilla_shard::{
 use crate::judge::ledger;
 use crate::sim::random::Random;
 
-/// Few, so that transactions meet.
+/// The number of accounts. It is small, so that transactions conflict.
 pub const ACCOUNTS: usize = 8;
 
-/// The accounts of a life.
+/// The bank accounts of a simulated run.
 #[derive(Debug)]
 pub struct Bank {
     keys: Vec<Bytes>,
@@ -22,20 +23,20 @@ pub struct Bank {
 /// What an operation does with accounts.
 #[derive(Clone, Debug)]
 pub struct BankOperation {
-    /// Their numbers, in the order of the operation.
+    /// The numbers of the accounts, in the order in which the operation uses them.
     pub accounts: Vec<usize>,
-    /// It changes them.
+    /// True if the operation changes the accounts.
     pub is_transfer: bool,
 }
 
 impl Bank {
-    /// Accounts in so many shards.
+    /// Creates the accounts, spread over `groups` shards.
     pub fn new(groups: u64) -> Bank {
         let key = |number| format!("{:02}/a{number}", number as u64 % groups).into();
         Bank { keys: (0..ACCOUNTS).map(key).collect() }
     }
 
-    /// The keys, by the numbers of their accounts.
+    /// The keys of the accounts, indexed by account number.
     pub fn keys(&self) -> &[Bytes] {
         &self.keys
     }
@@ -46,7 +47,7 @@ impl Bank {
         (Operation::GetMany { keys: self.keys.clone() }, business)
     }
 
-    /// Chooses an operation.
+    /// Chooses a random transfer or read.
     pub fn choose(&self, random: &mut Random) -> (Operation, BankOperation) {
         let mut accounts: Vec<usize> =
             (0..random.between(1, 3)).map(|_| random.below(ACCOUNTS as u64) as usize).collect();
@@ -55,7 +56,7 @@ impl Bank {
         let turn = random.below(accounts.len() as u64);
         accounts.rotate_left(turn as usize);
         let keys: Vec<Bytes> = accounts.iter().map(|account| self.keys[*account].clone()).collect();
-        // The first one pays the others.
+        // The first account pays the others.
         let amount = random.between(1, 99) as i64;
         let amount = |at: usize| if at == 0 { amount * (1 - keys.len() as i64) } else { amount };
         let changes = (0..keys.len()).map(|at| ledger::change(amount(at)));
@@ -76,7 +77,8 @@ impl Bank {
         (operation, BankOperation { accounts, is_transfer })
     }
 
-    /// A transfer between three accounts by a program, which mostly locks the third one only after it has run once.
+    /// Chooses a transfer between three accounts by a call. The call mostly locks the third account
+    /// only after it has run once.
     pub fn choose_program(&self, random: &mut Random) -> (Operation, BankOperation) {
         // Accounts with consecutive numbers begin in different shards.
         let first = random.below(ACCOUNTS as u64 - 2) as usize;
@@ -123,8 +125,9 @@ impl Bank {
     }
 }
 
-/// A program that adds to `keys`, or reads those that get 0. It declares all but a third one, which its router has to
-/// find if the others lie in several shards.
+/// A call that adds `deltas` to `keys`, and only reads a key whose delta is 0. If the first two
+/// keys lie in different shards, it does not declare a third key, which its router then has to
+/// discover.
 fn program(keys: &[Bytes], deltas: impl Iterator<Item = i64>) -> Operation {
     let step = |(key, delta): (&Bytes, i64)| format!("{}={delta}", key.escape_ascii());
     let body = keys.iter().zip(deltas).map(step).collect::<Vec<_>>().join(" ").into();
@@ -133,7 +136,7 @@ fn program(keys: &[Bytes], deltas: impl Iterator<Item = i64>) -> Operation {
     Operation::Write(Write::Call(Box::new(Program { keys, guards: Vec::new(), body })))
 }
 
-/// The number in a value.
+/// Parses a value as a decimal number.
 pub fn number(value: &[u8]) -> i64 {
     let number = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
     number.unwrap_or_else(|| panic!("{} is no number", value.escape_ascii()))

@@ -1,10 +1,12 @@
-//! A program of the simulated clients over collections: a counter that is a list of its latest values.
+//! The collection workload of the simulated clients: calls that increment a counter, which is
+//! stored as a list of its latest values.
 //!
-//! The list lies at one of two keys, in one shard or two. A call may first rename it to the other key, or copy it there.
-//! Then it reads all items, adds the next number, and drops the oldest. The judges of counters do the rest: a list with a
-//! page that is missing or outdated gives [`BROKEN`], which no counter may have.
+//! The list lies at one of two keys, in one shard or two. A call may first rename or copy it to the
+//! other key. Then it reads all items, appends the next number, and drops the oldest. The counter
+//! judges check the result: a list with a missing or stale page gives [`BROKEN`], a value that no
+//! counter may have.
 //!
-//! Another program only pushes items, for lists that are large or never change.
+//! Another kind of call only pushes items, for lists that are large or never change.
 
 use bytes::Bytes;
 use flotilla_shard::collection::{Collection, CollectionWrite, Source, Tree};
@@ -16,13 +18,13 @@ use super::bank::number;
 /// The reply for a list that is not as it was written.
 const BROKEN: i64 = -1;
 
-/// How the body of a call begins that only pushes.
+/// The prefix of the body of a call that only pushes items.
 const PUSH: &str = "push ";
 
 const ITEMS: Tree = Tree(0);
 const ITEMS_MAX: u64 = 12;
 
-/// What a call does first.
+/// Whether and how a call first moves the list to its other key.
 #[derive(Clone, Copy)]
 pub enum ListStep {
     Not,
@@ -46,7 +48,7 @@ pub fn is_call(call: &Call) -> bool {
     call.body.len() == 1 || call.body.starts_with(PUSH.as_bytes())
 }
 
-/// Runs such a call, and returns the new count.
+/// Runs a call of this module, and returns the list's new count.
 ///
 /// # Errors
 ///
@@ -81,7 +83,7 @@ pub fn run(call: &Call, overlay: &mut Overlay) -> Result<i64, OverlayError> {
     save(append(overlay, key).map(|(count, list)| (count, list.save())), overlay)
 }
 
-/// Stores a list that has got an item, and returns its count.
+/// Stores a list to which an item was added, and returns its count.
 fn save(
     changed: Result<(u64, Option<CollectionWrite>), Option<OverlayError>>,
     overlay: &mut Overlay,
@@ -133,7 +135,7 @@ fn append(
     Ok((count + 1, list))
 }
 
-/// So long that a page has two or three.
+/// The list item for `number`. It is so long that a page holds only two or three.
 fn item(number: u64) -> Bytes {
     format!("{number:0330}").into()
 }

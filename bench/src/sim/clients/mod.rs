@@ -1,8 +1,8 @@
 //! Clients: the operations that they send, and how they interpret responses.
 //!
-//! Some clients let the router name their writes; then an unknown outcome stays unknown. Others
-//! name their writes themselves and repeat a write of unknown outcome under its name, through other
-//! nodes, until the outcome is known: their counters must be exact.
+//! Some clients let the router assign the request ids of their writes; for them an unknown outcome
+//! stays unknown. Other clients assign the ids themselves, and retry a write of unknown outcome
+//! with the same id through other nodes until the outcome is known. Their counters must be exact.
 //!
 //! What is absent: routing (the product's router), and judging.
 
@@ -44,12 +44,12 @@ pub struct WakeQueue {
 }
 
 impl WakeQueue {
-    /// Removes and returns all of them.
+    /// Removes and returns the numbers of all woken clients.
     pub fn take(&self) -> Vec<usize> {
         std::mem::take(&mut *self.clients.lock().expect("no thread panics while holding it"))
     }
 
-    /// Polls a future that is woken as this client. `None` while it waits.
+    /// Polls a future with the waker of `client`. Returns `None` while the future is pending.
     pub fn poll<T>(&self, client: usize, future: Pin<&mut dyn Future<Output = T>>) -> Option<T> {
         match future.poll(&mut Context::from_waker(&self.waker(client))) {
             Poll::Ready(result) => Some(result),
@@ -80,19 +80,20 @@ impl Wake for ClientWaker {
 pub struct Call {
     /// The operation that the shard gets.
     pub operation: Operation,
-    /// Lines of the history, one for each key, still without times and results. Empty: not judged.
+    /// The lines for the history, one for each key, still without times and results. Empty if the
+    /// operation is not judged.
     pub lines: Vec<Line>,
-    /// Its number for the judges.
+    /// The number by which the judges know this request.
     pub request: u64,
-    /// The name of the write, if the client chose it.
+    /// The request id of the write, if the client chose it.
     pub origin: Option<Origin>,
-    /// The counter that it increments.
+    /// The key of the counter that the operation increments.
     pub counter: Option<Bytes>,
-    /// What it does with accounts.
+    /// What the operation does with bank accounts.
     pub business: Option<BankOperation>,
-    /// An earlier attempt may have taken effect.
+    /// True if an earlier attempt may have taken effect.
     pub in_doubt: bool,
-    /// When it was first sent, by the history's clock.
+    /// When the operation was first sent, by the history's clock.
     pub called: u64,
 }
 
@@ -102,24 +103,24 @@ pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Answer, RouteError>
 /// The outcome of a call.
 #[derive(Debug)]
 pub enum Outcome {
-    /// Known: the response.
+    /// The operation completed with this response.
     Done(Answer),
-    /// Certainly without effect.
+    /// The operation certainly had no effect.
     NoEffect,
-    /// Unknown.
+    /// The operation may or may not have taken effect.
     Unknown,
-    /// To be repeated under its name.
+    /// The write is to be retried with the same request id.
     Again,
 }
 
-/// One client.
+/// A simulated client.
 pub struct Client {
-    /// Its number.
+    /// The client's number.
     pub number: usize,
-    /// The node that it uses.
+    /// The node that the client sends its requests to.
     pub at: usize,
-    /// If it names its writes itself: the session, its creation time, and the number of the last
-    /// write.
+    /// If the client assigns request ids itself: its session, the session's creation time, and the
+    /// sequence number of its last write.
     session: Option<(u64, u64, u64)>,
     random: Random,
     waker: Waker,
@@ -130,23 +131,23 @@ pub struct Client {
     pub asked: Option<ResponseFuture>,
 }
 
-/// The keys of a simulated life, with the value of each that was read last.
+/// The keys of a simulated run, with the value of each that was read last.
 #[derive(Debug)]
 pub struct Keys {
     groups: u64,
     keys: u64,
     seen: BTreeMap<Bytes, Bytes>,
-    /// All shards have a format that keeps their clocks across restarts: from now on keys may
-    /// expire.
+    /// True once all shards have a format that keeps their clocks across restarts. From then on
+    /// keys may expire.
     pub keep_time: bool,
-    /// The accounts; used from then on, too.
+    /// The bank accounts, which are used once `keep_time` is set.
     pub bank: Bank,
 }
 
 impl Keys {
-    /// The keys for a life with these options.
+    /// The keys for a simulated run with these options.
     pub fn new(options: &Options) -> Keys {
-        // The last of several groups has the keys of restores only.
+        // With more than two groups, the last one holds only the keys of restores.
         let groups = if options.groups > 2 { options.groups - 1 } else { options.groups };
         let bank = Bank::new(groups);
         Keys { groups, keys: options.keys, seen: BTreeMap::new(), keep_time: false, bank }
@@ -246,7 +247,8 @@ impl Client {
                 counter = Some(key.clone());
                 let mut line = line("incr", &key, self.number);
                 line.v = Some(Value::from(1));
-                // Some by a program, once all shards can log what it has done.
+                // Some increments use a call, once the format of all shards can log a call's
+                // effects.
                 let write = match keys.keep_time && self.random.permille(500) {
                     true => Write::Call(Box::new(Program {
                         keys: vec![key.clone()],
@@ -268,14 +270,15 @@ impl Client {
         Call { origin, counter, ..Call::new(operation, lines, request) }
     }
 
-    /// A few rows of a group.
+    /// A scan of a few rows of a group.
     fn page(&mut self, group: u64) -> Operation {
         let range = KeyRange::prefix(format!("{group:02}/").into_bytes());
         let reverse = self.random.permille(500);
         Operation::Page { range, rows_max: 10, bytes_max: 1 << 20, reverse, keys_only: false }
     }
 
-    /// An increment of a counter that is a list. Every other one moves between two shards.
+    /// An increment of a counter that is stored as a list. Every second such list moves between two
+    /// shards.
     fn append(&mut self, keys: &Keys, number: u64) -> (Program, Line) {
         let places = [keys.key("l", number), keys.key(&format!("m{number}-"), number + number % 2)];
         let line = Line { v: Some(Value::from(1)), ..line("incr", &places[0], self.number) };
@@ -321,8 +324,8 @@ impl Client {
         (Operation::Write(put), vec![line])
     }
 
-    /// The time to live of a new value, if keys of this life expire; the history's line gets the
-    /// part of it that is certain.
+    /// Chooses the time to live of a new value, if keys expire in this run. The history's `line`
+    /// gets the part of it that is guaranteed despite clock errors.
     fn time_to_live(&mut self, options: &Options, line: &mut Line) -> Option<u64> {
         let ttl = self.random.duration(TTL_MIN, options.ttl_max?);
         line.ttl = Some(nanos(ttl).saturating_sub(nanos(options.ttl_error(ttl))));
@@ -337,7 +340,8 @@ impl Client {
         (Operation::Write(renew), vec![line])
     }
 
-    /// Writes two keys in one batch, of two shards once all have risen; the history judges each key by itself.
+    /// Writes two keys in one batch, in two shards once all shards are upgraded. The history judges
+    /// each key by itself.
     fn batch(&mut self, keys: &Keys, number: u64, options: &Options) -> (Operation, Vec<Line>) {
         let other = (number + if keys.keep_time { 1 } else { keys.groups }) % keys.keys;
         let mut numbers = vec![number];
@@ -382,7 +386,7 @@ impl Client {
         (Operation::Write(swap), vec![line])
     }
 
-    /// The name of the next write, if the client names its writes.
+    /// The request id of the next write, if the client assigns ids itself.
     fn name(&mut self, wall_ms: u64) -> Option<Origin> {
         let (session, born_ms, sequence) = self.session.as_mut()?;
         if *born_ms == 0 {
@@ -420,12 +424,12 @@ impl Client {
                 }
                 if call.in_doubt { Outcome::Unknown } else { Outcome::NoEffect }
             }
-            // A key that it has not declared is in another shard by now.
+            // A key that the call has not declared is in another shard by now.
             Ok(Answer::Written(WriteOutcome::Elsewhere { .. })) if call.in_doubt => {
                 Outcome::Unknown
             }
             Ok(Answer::Written(WriteOutcome::Elsewhere { .. })) => Outcome::NoEffect,
-            // The program returns the sum.
+            // The call's reply is the counter's new value.
             Ok(Answer::Written(WriteOutcome::Called { reply })) if call.business.is_none() => {
                 let sum = std::str::from_utf8(&reply).ok().and_then(|text| text.parse().ok());
                 let sum = sum.expect("a program that increments returns a number");
@@ -442,7 +446,8 @@ impl Client {
         }
     }
 
-    /// The client's node went down; requests through it may have taken effect.
+    /// Ends the request in flight because the client's node went down. A write may have taken
+    /// effect. `None` if no request was in flight.
     pub fn cut_off(&mut self) -> Option<Outcome> {
         drop(self.asked.take()?);
         let call = self.call.as_mut().expect("a call was asked");
@@ -460,7 +465,7 @@ impl Call {
         Call { operation, lines, request, origin, counter, business, in_doubt: false, called: 0 }
     }
 
-    /// The counters and accounts whose changes it counts.
+    /// The keys of the counters and accounts that this operation changes.
     pub fn counted(&self, keys: &Keys) -> Vec<Bytes> {
         let transfer = self.business.iter().filter(|business| business.is_transfer);
         let accounts = transfer.flat_map(|it| &it.accounts).map(|it| &keys.bank.keys()[*it]);

@@ -1,14 +1,15 @@
-//! One moment: what a backup shows existed at one time.
+//! Checks that a backup is a point-in-time copy: all that it shows existed at one time.
 //!
-//! An increment took effect at some time between its call and its response. So a backup with a counter's
-//! value is of a time after the call that led to this value, and before the response with the next one. There
-//! must be a time that satisfies all counters.
+//! An increment takes effect at some time between its call and its response. So a backup that shows
+//! a counter's value was taken after the call that produced this value, and before the response
+//! with the next value. There must be a time that satisfies this for all counters.
 
 use std::collections::BTreeMap;
 
 use super::{Rule, Violation};
 
-/// For each counter, by the value that an increment returned: when it was called and answered.
+/// The call and response times of each increment, by counter and by the value that the increment
+/// returned.
 #[derive(Debug, Default)]
 pub(super) struct IncrementTimes {
     counters: BTreeMap<Vec<u8>, BTreeMap<u64, (u64, u64)>>,
@@ -19,7 +20,8 @@ impl IncrementTimes {
         self.counters.entry(key.to_vec()).or_default().insert(value, (called, ended));
     }
 
-    /// A backup that was made between these times shows `shown`, where absent counters have the value 0.
+    /// Checks a backup that was made between `began` and `ended` and has the counter values
+    /// `shown`. Absent counters have the value 0.
     pub(super) fn backed_up(
         &mut self,
         began: u64,

@@ -1,13 +1,13 @@
 //! The committed entries of a group, as first observed.
 //!
-//! Bounded: entries that all replicas have compacted are dropped, and of the others the newest are
-//! kept.
+//! Memory is bounded: entries that all replicas have compacted are dropped, and only the newest of
+//! the rest are kept.
 
 use std::collections::BTreeMap;
 
 use super::Replica;
 
-/// The most committed entries that are kept for a group.
+/// Maximum number of committed entries that are kept for a group.
 const LINKS_MAX: usize = 65_536;
 
 /// A committed entry.
@@ -15,9 +15,10 @@ const LINKS_MAX: usize = 65_536;
 pub(super) struct Link {
     pub(super) term: u64,
     pub(super) hash: u64,
-    /// The term in which it was committed: that of the last entry committed with it.
+    /// The term in which the entry was committed: that of the last entry committed together with
+    /// it.
     pub(super) committed_in: u64,
-    /// The replica that committed it first.
+    /// The replica that committed the entry first.
     pub(super) by: Replica,
 }
 
@@ -29,7 +30,7 @@ pub(super) struct Chain {
 }
 
 impl Chain {
-    /// The last committed index; 0 if nothing is.
+    /// The last committed index; 0 if nothing is committed.
     pub(super) fn end(&self) -> u64 {
         self.end
     }
@@ -41,7 +42,7 @@ impl Chain {
 
     /// The last entry that was committed in a term before `term`, and its index.
     pub(super) fn last_before(&self, term: u64) -> Option<(u64, Link)> {
-        // It is nearly always the last one.
+        // Search backwards, because the entry is nearly always the last one.
         let mut links = self.links.iter().rev();
         links.find(|(_, link)| link.committed_in < term).map(|(index, link)| (*index, *link))
     }

@@ -1,4 +1,5 @@
-//! Every living head has its pages: page 0 with its key, and all that its trees refer to.
+//! Checks that the head of every existing collection has its pages: page 0 with its key, and all
+//! pages that its trees refer to.
 //!
 //! The bytes are read as `docs/internals/collections.md` describes them, without the product's code.
 
@@ -8,17 +9,17 @@ use bytes::Bytes;
 
 use super::{Group, Rule, Violation};
 
-/// The bytes of a head before the highest number of a page: its flags, and the number of the collection.
+/// The bytes of a head before its highest page number: the flags, and the number of the collection.
 const HEAD_PREFIX_BYTES: usize = 17;
 
 /// A collection with pages, as a replica stores it.
 #[derive(Clone, Debug)]
 pub struct Collection {
-    /// The key of its head.
+    /// The key of the collection's head row.
     pub key: Bytes,
-    /// The value of its head.
+    /// The value of the collection's head row.
     pub head: Bytes,
-    /// The pages that are stored under its number.
+    /// The pages that are stored under the collection's number, by page number.
     pub pages: BTreeMap<u64, Bytes>,
 }
 

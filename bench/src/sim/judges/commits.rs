@@ -1,8 +1,9 @@
 //! Rules for leaders, commitment and application.
 //!
 //! **A committed entry is never lost.** This can be checked from outside: when an entry is first
-//! committed, a quorum has it on disk; and at any time no quorum can elect a replica that lacks it. More is not guaranteed, since a minority may lose its disks. A suspect
-//! replica does not vote, so its losses do no harm.
+//! committed, a quorum has it on disk; and at no time can a quorum elect a replica that lacks it.
+//! No more is guaranteed, since a minority may lose its disks. A suspect replica does not vote, so
+//! its losses do no harm.
 
 use super::chain::Link;
 use super::group_record::GroupRecord;
@@ -10,7 +11,7 @@ use super::replica_record::ReplicaRecord;
 use super::{Position, Replica, Rule, Violation};
 
 impl GroupRecord {
-    /// `replica` leads in `term`.
+    /// Records and checks that `replica` leads in `term`.
     pub(super) fn leads(&mut self, replica: Replica, term: u64) -> Result<(), Violation> {
         if let Some(at) = self.book(replica).commits.take()
             && at.term < term
@@ -38,7 +39,7 @@ impl GroupRecord {
         self.must_be_complete(replica, term)
     }
 
-    /// A leader of `term` has everything that was committed in earlier terms.
+    /// Checks that the leader of `term` has every entry that was committed in earlier terms.
     fn must_be_complete(&mut self, replica: Replica, term: u64) -> Result<(), Violation> {
         let Some((index, link)) = self.chain.last_before(term) else { return Ok(()) };
         let book = self.book(replica);
@@ -102,14 +103,14 @@ impl GroupRecord {
         }
     }
 
-    /// A quorum has the committed entries on disk.
+    /// Checks that a quorum has the committed entries on disk.
     fn must_be_durable(&self, replica: Replica, at: Position) -> Result<(), Violation> {
         let is_watched = self.books.values().any(|book| book.is_disk_watched);
         if self.founders.voters.is_empty() || !is_watched {
             return Ok(());
         }
         let holds = |member| {
-            // What a suspect replica had before the damage was counted rightly.
+            // A suspect replica counts with what it held before the damage.
             self.books.get(&member).is_some_and(|book| {
                 book.held >= at.index && (book.suspect || book.has(at.index, at.term))
             })
@@ -120,12 +121,13 @@ impl GroupRecord {
         Err(self.broken(Rule::CommittedIsKept, replica, &text))
     }
 
-    /// Every leader of a later term has the entries committed in this one, also if it was elected
-    /// before.
+    /// Checks that leaders of later terms have the entries committed up to `at`, even if they were
+    /// elected before this commit.
     fn later_leaders_have(&mut self, at: Position) -> Result<(), Violation> {
         let later = self.leaders.range(at.term + 1..).next_back();
         match later.map(|(term, replica)| (*term, *replica)) {
-            // Its log may since have been truncated by a still later leader.
+            // Skip a leader that has seen a still later term, whose leader may have truncated its
+            // log.
             Some((term, replica)) if self.book(replica).term <= term => {
                 self.must_be_complete(replica, term)
             }
@@ -133,8 +135,8 @@ impl GroupRecord {
         }
     }
 
-    /// No replica that lacks a committed entry can be elected: its log would have to be as good as
-    /// those of a quorum, by the members in that log.
+    /// Checks that no replica that lacks a committed entry can be elected. To win, its log would
+    /// have to be as up to date as those of a quorum of the configuration in that log.
     pub(super) fn must_not_be_lost(&self) -> Result<(), Violation> {
         let end = self.chain.end();
         let Some(link) = self.chain.at(end) else { return Ok(()) };
@@ -224,5 +226,5 @@ impl GroupRecord {
     }
 }
 
-/// The most terms of a group that are kept.
+/// Maximum number of terms whose leaders are kept for a group.
 const LEADERS_MAX: usize = 4_096;

@@ -1,6 +1,6 @@
-//! The members of a group, and what is a quorum of them.
+//! The configuration of a group: its members, and which sets of them are a quorum.
 //!
-//! While a group changes its voters, a quorum is a majority of both the new and the outgoing ones.
+//! During joint consensus, a quorum is a majority of both the new and the outgoing voters.
 
 use super::Replica;
 
@@ -9,15 +9,16 @@ use super::Replica;
 pub struct Configuration {
     /// The replicas that vote.
     pub voters: Vec<Replica>,
-    /// Those that voted before, while a majority of them is needed too; else empty.
+    /// The previous voters during joint consensus, when a majority of them is needed too; otherwise
+    /// empty.
     pub outgoing: Vec<Replica>,
     /// Replicas that only receive the log.
     pub learners: Vec<Replica>,
-    /// Above the id of every replica that was ever a member.
+    /// A replica id above that of every replica that was ever a member.
     pub next_replica: u64,
 }
 
-/// Known members, and whether their entry is committed.
+/// An observed configuration, and whether its entry is committed.
 #[derive(Clone, Debug)]
 pub(super) struct KnownMembers {
     pub(super) members: Configuration,
@@ -31,8 +32,8 @@ impl Configuration {
         Configuration { voters: voters.to_vec(), next_replica, ..Configuration::default() }
     }
 
-    /// The first set of voters without a majority for which `agrees` holds: how many agree, and of
-    /// how many. `None`: they are a quorum.
+    /// Finds the first set of voters in which `agrees` holds for no majority, and returns how many
+    /// agree and the set's size. `None` if the agreeing replicas are a quorum.
     pub(super) fn lacks(&self, agrees: impl Fn(Replica) -> bool) -> Option<(usize, usize)> {
         let sets = [&self.voters, &self.outgoing].into_iter().filter(|set| !set.is_empty());
         let mut counts = sets.map(|set| (set.iter().filter(|it| agrees(**it)).count(), set.len()));
@@ -47,7 +48,8 @@ impl Configuration {
         self.voters.contains(&replica) || self.outgoing.contains(&replica)
     }
 
-    /// True if `replica` was a member and will never be one again, provided that this is committed.
+    /// True if `replica` was a member and will never be one again, provided that this configuration
+    /// is committed.
     pub(super) fn has_removed(&self, replica: Replica) -> bool {
         self.outgoing.is_empty()
             && replica.0 < self.next_replica
@@ -55,7 +57,8 @@ impl Configuration {
             && !self.learners.contains(&replica)
     }
 
-    /// A quorum of these members and one of `next` without a common replica, if there are such.
+    /// A quorum of this configuration that is disjoint from some quorum of `next`; `None` if all
+    /// their quorums overlap.
     pub(super) fn apart_from(&self, next: &Configuration) -> Option<Vec<Replica>> {
         let mut all = [&self.voters[..], &self.outgoing, &next.voters, &next.outgoing].concat();
         all.sort_unstable();

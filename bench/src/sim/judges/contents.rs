@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Group, Replica, Rule, Violation};
 
-/// The most applied indexes of a group that are kept.
+/// Maximum number of applied indexes whose checksums are kept for a group.
 const INDEXES_MAX: usize = 4_096;
 
 /// Checksums by group and applied index, with the replica that had them first.

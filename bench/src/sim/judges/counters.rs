@@ -1,4 +1,4 @@
-//! Exactly once: counters that clients increment.
+//! Checks that increments of counters take effect exactly once.
 //!
 //! Each response is the counter's value after the increment, so no two responses for a counter are
 //! equal. A value is at least the number of increments acknowledged before it was read, and at most
@@ -75,7 +75,7 @@ impl Counters {
         self.counters.values_mut().for_each(|counter| counter.watched = None);
     }
 
-    /// The value of the counter when no operation is in flight any more.
+    /// Checks the final value of a counter, read when no operation is in flight any more.
     pub(super) fn ended_at(&mut self, key: &[u8], value: u64) -> Result<(), Violation> {
         let counter = self.counter(key);
         let (least, most) = (counter.answers.len() as u64, counter.possible());

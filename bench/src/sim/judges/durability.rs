@@ -1,18 +1,18 @@
-//! Disks and promises: what a replica promises to others must be on its disk when the message
-//! leaves, and must be there when the disk is opened again.
+//! Durability: whatever a replica promises in a message must be on its disk when the message is
+//! sent, and must still be there after a restart.
 
 use super::group_record::GroupRecord;
 use super::{Position, Replica, Rule, Violation};
 
-/// The most terms and candidates of a group whose votes are kept.
+/// Maximum number of pairs of term and candidate whose votes are kept for a group.
 const VOTES_MAX: usize = 1_024;
 
 /// The state of a replica on disk after a restart.
 #[derive(Clone, Copy, Debug)]
 pub struct ReopenedState<'a> {
-    /// Term and vote.
+    /// The term in the replica's hard state.
     pub term: u64,
-    /// The candidate that got its vote in that term.
+    /// The candidate that got the replica's vote in that term.
     pub vote: Option<u64>,
     /// The log begins after this position.
     pub base: Position,
@@ -20,7 +20,7 @@ pub struct ReopenedState<'a> {
     pub entries: &'a [(u64, u64)],
     /// The replica reports that it may have lost data, and does not take part.
     pub suspect: bool,
-    /// The simulation damaged or removed synced data of this disk.
+    /// True if the simulation damaged or removed synced data on this disk.
     pub damaged: bool,
 }
 
@@ -50,7 +50,7 @@ impl GroupRecord {
         }
     }
 
-    /// A granted vote leaves the node.
+    /// Checks a granted vote as it leaves the node.
     pub(super) fn voted(
         &mut self,
         replica: Replica,
@@ -78,7 +78,7 @@ impl GroupRecord {
         Err(self.broken(Rule::Promises, replica, &text))
     }
 
-    /// An acknowledgement of everything up to `matched` leaves the node.
+    /// Checks an acknowledgement of the log up to `matched` as it leaves the node.
     pub(super) fn acknowledged(
         &mut self,
         replica: Replica,
@@ -112,8 +112,8 @@ impl GroupRecord {
         Ok(())
     }
 
-    /// A rejection of an append after `prev` leaves the node, even if entries were committed after
-    /// it was written.
+    /// Checks a rejection of an append after `prev` as it leaves the node: its `hint` must not lie
+    /// beyond `prev`. This holds even if entries were committed after the rejection was written.
     pub(super) fn refused(
         &mut self,
         replica: Replica,
@@ -130,7 +130,7 @@ impl GroupRecord {
         Err(self.broken(Rule::LogMatching, replica, &text))
     }
 
-    /// The disk of `replica` was opened again.
+    /// Checks what `replica` found on its disk after a restart.
     pub(super) fn reopened(
         &mut self,
         replica: Replica,

@@ -19,16 +19,17 @@ struct FirstObservation {
     by: Replica,
 }
 
-/// The most positions of a group that are kept if no compaction is observed.
+/// Maximum number of log positions that are kept for a group if no compaction is observed.
 const FACTS_MAX: usize = 65_536;
 
 /// The observed state of one group.
 #[derive(Debug)]
 pub(super) struct GroupRecord {
     pub(super) group: Group,
-    /// The first members. No voters: unknown, and rules that need a quorum are not checked.
+    /// The group's initial configuration. If it has no voters it is unknown, and rules that need a
+    /// quorum are not checked.
     pub(super) founders: Configuration,
-    /// Later members, by index and term of their entries.
+    /// Later configurations, by the index and term of their entries.
     pub(super) configurations: BTreeMap<(u64, u64), KnownMembers>,
     /// Granted votes, by term and candidate.
     pub(super) votes: BTreeMap<(u64, Replica), BTreeSet<Replica>>,
@@ -59,7 +60,7 @@ impl GroupRecord {
         self.books.entry(replica).or_default()
     }
 
-    /// `replica` is in `term`, and a step of it follows.
+    /// Records that `replica` is in `term`, and begins a new step.
     pub(super) fn begins_step(&mut self, replica: Replica, term: u64) {
         let book = self.book(replica);
         (book.term, book.commits, book.reconfigured_at) = (term, None, None);
@@ -104,7 +105,8 @@ impl GroupRecord {
         self.remember(replica, at, hash, before)
     }
 
-    /// An entry in the compacted part is harmless if it is the committed one.
+    /// Checks an entry written in the compacted part of a log, which is harmless if it is the
+    /// committed entry.
     fn compacted_entry(&self, replica: Replica, at: Position, hash: u64) -> Result<(), Violation> {
         match self.chain.at(at.index) {
             Some(link) if (link.term, link.hash) != (at.term, hash) => {

@@ -1,5 +1,5 @@
-//! Births and deaths of replicas: an id lives once, and a replica ends only when its group can no
-//! longer need it.
+//! Creation and removal of replicas: a replica id is used only once, and a replica is removed only
+//! when its group can no longer need it.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,8 @@ use super::group_record::GroupRecord;
 use super::{Replica, Rule, Violation};
 
 impl GroupRecord {
-    /// The list on the disk of `replica` contains it.
+    /// Records that the list of replicas on its node's disk contains `replica`, and checks that a
+    /// removed replica is not listed as alive again.
     pub(super) fn listed(&mut self, replica: Replica, is_dead: bool) -> Result<(), Violation> {
         let was_dead = self.lifetimes.listed.insert(replica, is_dead);
         match was_dead {
@@ -19,7 +20,7 @@ impl GroupRecord {
         }
     }
 
-    /// `replica` begins to live on `node` without any data.
+    /// Checks the creation of `replica` on `node`, without any data.
     pub(super) fn born(&mut self, replica: Replica, node: u64) -> Result<(), Violation> {
         let is_listed = self.lifetimes.listed.contains_key(&replica);
         let before = self.lifetimes.born.insert(replica, node);
@@ -46,7 +47,7 @@ impl GroupRecord {
         Ok(())
     }
 
-    /// `replica` on `node` takes its removal for final, and ends.
+    /// Checks that `replica` on `node` may treat its removal as final, and end.
     pub(super) fn dies(&mut self, replica: Replica, node: u64) -> Result<(), Violation> {
         self.book(replica).is_ending = true;
         let home = self.lifetimes.homes.entry(node).or_default();
@@ -68,7 +69,7 @@ impl GroupRecord {
         }
     }
 
-    /// The latest members that are committed for good.
+    /// The latest configuration that is committed and not joint.
     fn final_members(&self) -> Option<&Configuration> {
         let is_final =
             |known: &KnownMembers| known.is_committed && known.members.outgoing.is_empty();
@@ -76,13 +77,13 @@ impl GroupRecord {
         latest.map(|known| &known.members)
     }
 
-    /// True if members without `replica` are committed, for good. Later members never contain an id that
-    /// earlier ones have removed.
+    /// True if a final configuration without `replica` is committed. Later configurations never
+    /// contain an id that earlier ones have removed.
     fn is_removed(&self, replica: Replica) -> bool {
         self.final_members().is_some_and(|members| members.has_removed(replica))
     }
 
-    /// The journal of `node` has recorded the end of its replica.
+    /// The journal of `node` has recorded the removal of its replica.
     pub(super) fn journal_is_free(&mut self, node: u64) {
         self.lifetimes.homes.entry(node).or_default().journal_busy = false;
     }
@@ -92,12 +93,12 @@ impl GroupRecord {
         self.lifetimes.homes.entry(node).or_default().store_busy = false;
     }
 
-    /// At its start `node` finds that no replica lives there any more.
+    /// Checks that `node` may find, at its start, that it has no replica of the group any more.
     pub(super) fn is_vacant(&mut self, node: u64, is_damaged: bool) -> Result<(), Violation> {
         let home = self.lifetimes.homes.entry(node).or_default();
         let latest = std::mem::take(home).latest;
         let Some(replica) = latest else { return Ok(()) };
-        // The process may have died while it wrote that into its list.
+        // The process may have died while it recorded the removal in its list of replicas.
         let is_removed = self.is_removed(replica);
         let book = self.book(replica);
         let has_promised = book.acknowledged > 0 || book.hard_state.1.is_some();
@@ -109,14 +110,15 @@ impl GroupRecord {
         Err(self.broken(Rule::DurableLog, replica, &text))
     }
 
-    /// The disk of `replica` is lost for ever.
+    /// The disk of `replica` is permanently lost.
     pub(super) fn lost(&mut self, replica: Replica) {
         let book = self.book(replica);
         (book.suspect, book.is_ending) = (true, true);
         self.prune();
     }
 
-    /// A replica that has ended promises nothing.
+    /// Checks that `replica` has not been removed, since a removed replica must not vote or
+    /// acknowledge.
     pub(super) fn may_promise(&self, replica: Replica, what: &str) -> Result<(), Violation> {
         let Some(book) = self.books.get(&replica) else { return Ok(()) };
         if !book.is_ending {
@@ -130,20 +132,20 @@ impl GroupRecord {
 /// What is known about the replicas of a group on one node.
 #[derive(Debug, Default)]
 pub(super) struct NodeReplicas {
-    /// Data of the latest replica may still be in the journal.
+    /// True if data of the latest replica may still be in the journal.
     pub(super) journal_busy: bool,
-    /// The same for the store.
+    /// True if data of the latest replica may still be in the store.
     pub(super) store_busy: bool,
-    /// The latest replica that was born there while the node ran.
+    /// The latest replica that was created on the node while it ran.
     pub(super) latest: Option<Replica>,
 }
 
-/// The lives of a group's replicas.
+/// The observed creations and removals of a group's replicas.
 #[derive(Debug, Default)]
 pub(super) struct Lifetimes {
     pub(super) homes: BTreeMap<u64, NodeReplicas>,
-    /// Replicas in the list on their disk, and whether they are dead there.
+    /// The replicas in the list on their node's disk, and whether that list marks them as removed.
     pub(super) listed: BTreeMap<Replica, bool>,
-    /// Replicas that were born while a node ran.
+    /// The replicas that were created on a running node, with that node.
     pub(super) born: BTreeMap<Replica, u64>,
 }

@@ -1,7 +1,7 @@
 //! Liveness: every request ends, and every replica catches up.
 //!
-//! The world decides when: it ends its faults, waits for a stated time, and then calls these
-//! checks.
+//! The simulation calls these checks after it has stopped injecting faults and has waited for a
+//! stated time.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ impl OpenRequests {
 }
 
 impl GroupRecord {
-    /// Every replica in `present` has applied everything that is committed.
+    /// Checks that every replica in `present` has applied all committed entries.
     pub(super) fn must_be_caught_up(&self, present: &[Replica]) -> Result<(), Violation> {
         let end = self.chain.end();
         if self.leaders.is_empty() {

@@ -1,5 +1,6 @@
-//! Locks of transactions: none lies outside its shard's range, where nothing would end it, and a commit takes effect only
-//! under the lock of its anchor key. Without that lock the transaction was aborted, and its other keys may be free.
+//! Checks the locks of transactions. No lock lies outside its shard's range, where nothing would
+//! release it. A commit takes effect only under the lock of its anchor key: without that lock the
+//! transaction was aborted, and its other keys may be unlocked.
 
 use super::{Group, Keys, Rule, Violation};
 

@@ -11,17 +11,19 @@
 //! before the messages that waited for it (`voted`, `acknowledged`). After a restart: `reopened`,
 //! then `restored`.
 //!
-//! Missing observations make the judges weaker, never unjust. Exceptions are `entry`, `committed`,
-//! `applied`, `reopened` and `restored` of a group: report all of them or none.
+//! Missing observations make the judges detect less, but cause no false violations. The exceptions
+//! are `entry`, `committed`, `applied`, `reopened` and `restored` of a group: report all of them or
+//! none.
 //!
 //! * [`violation`] names the rules.
-//! * `group_record`, `replica_record` and `chain` store the state of a group, of a replica, and of the committed
-//!   entries.
+//! * `group_record`, `replica_record` and `chain` store the state of a group, of a replica, and of
+//!   the committed entries.
 //! * `configuration` has the members of a group.
-//! * `quorums` judges who must agree; `lifetimes` judges births and deaths of replicas.
+//! * `quorums` judges who must agree; `lifetimes` judges the creation and removal of replicas.
 //! * `ownership`, `locks` and `collections` judge the state after each entry.
-//! * `commits` judges leaders, commitment and application; `durability` durability; `permanent_keys`,
-//!   `contents`, `counters`, `backups`, `restores` and `liveness` the other rules.
+//! * `commits` judges leaders, commitment and application; `durability` durability;
+//!   `permanent_keys`, `contents`, `counters`, `backups`, `restores` and `liveness` the other
+//!   rules.
 //!
 //! What is absent: linearizability, which [`crate::judge::linearizable`] checks, and the time by
 //! which something must have happened.
@@ -84,11 +86,12 @@ pub struct Judges {
     lasting: PermanentKeys,
     violation: Option<Violation>,
     observations: u64,
-    /// See [`Judges::most_are_lost`].
+    /// True after quorum loss: see [`Judges::most_are_lost`].
     is_worst_day: bool,
-    /// See [`Judges::history_is_lost`].
+    /// True once acknowledged writes may be lost: see [`Judges::history_is_lost`].
     has_lost_history: bool,
-    /// The same, until [`Judges::ranges_are_mended`].
+    /// True from the loss of history until [`Judges::ranges_are_mended`]. Meanwhile the ranges of
+    /// shards may be stale.
     has_stale_ranges: bool,
     ended: BTreeSet<Group>,
 }
@@ -103,7 +106,7 @@ impl Judges {
     ///
     /// # Errors
     ///
-    /// That violation.
+    /// If a rule was violated.
     pub fn verdict(&self) -> Result<(), Violation> {
         self.violation.clone().map_or(Ok(()), Err)
     }
@@ -113,7 +116,7 @@ impl Judges {
         self.observations
     }
 
-    /// The first voters of `group`. Without them rules that need a quorum are not checked.
+    /// Sets the initial voters of `group`. Without them, rules that need a quorum are not checked.
     pub fn members(&mut self, group: Group, members: &[Replica]) {
         self.note(group, |case| {
             case.founders = Configuration::founding(members);
@@ -121,8 +124,8 @@ impl Judges {
         });
     }
 
-    /// `replica` is in `term`, and a step of it follows. Reported before its log changes, so that a
-    /// legitimate truncation can be distinguished.
+    /// `replica` is in `term`, and begins a new step. Reported before its log changes, so that a
+    /// legitimate truncation can be recognized.
     pub fn term(&mut self, group: Group, replica: Replica, term: u64) {
         self.note(group, |case| {
             case.begins_step(replica, term);
@@ -145,7 +148,8 @@ impl Judges {
         self.note(group, |case| case.entry(replica, Position { index, term }, hash));
     }
 
-    /// The entry `index`, which the log of `replica` has just got, contains other members.
+    /// The entry `index`, which was just appended to the log of `replica`, changes the
+    /// configuration to `members`.
     pub fn configured(
         &mut self,
         group: Group,
@@ -156,12 +160,13 @@ impl Judges {
         self.note(group, |case| case.configured(replica, index, members));
     }
 
-    /// The list of replicas on a disk, which is durable, contains `replica`.
+    /// The durable list of replicas on a node's disk contains `replica`. `is_dead` says that the
+    /// list marks it as removed.
     pub fn listed(&mut self, group: Group, replica: Replica, is_dead: bool) {
         self.note(group, |case| case.listed(replica, is_dead));
     }
 
-    /// `replica` begins to live on `node`, without any data.
+    /// `replica` is created on `node`, without any data.
     pub fn born(&mut self, group: Group, replica: Replica, node: u64) {
         self.note(group, |case| case.born(replica, node));
     }
@@ -171,7 +176,7 @@ impl Judges {
         self.note(group, |case| case.dies(replica, node));
     }
 
-    /// The journal of `node` has recorded the end of the group's replica.
+    /// The journal of `node` has recorded the removal of the group's replica.
     pub fn journal_is_free(&mut self, group: Group, node: u64) {
         self.note(group, |case| {
             case.journal_is_free(node);
@@ -187,13 +192,13 @@ impl Judges {
         });
     }
 
-    /// `node` starts and finds that no replica of the group lives there any more. `damaged`: see
+    /// `node` starts and finds that it has no replica of the group any more. `damaged`: see
     /// [`ReopenedState::damaged`].
     pub fn is_vacant(&mut self, group: Group, node: u64, damaged: bool) {
         self.note(group, |case| case.is_vacant(node, damaged));
     }
 
-    /// The disk of `replica` is lost for ever.
+    /// The disk of `replica` is permanently lost.
     pub fn lost(&mut self, group: Group, replica: Replica) {
         self.note(group, |case| {
             case.lost(replica);
@@ -228,7 +233,7 @@ impl Judges {
         });
     }
 
-    /// A granted vote (not a pre-vote) of `replica` leaves for `candidate`.
+    /// `replica` sends a granted vote (not a pre-vote) to `candidate`.
     pub fn voted(&mut self, group: Group, replica: Replica, term: u64, candidate: Replica) {
         self.note(group, |case| case.voted(replica, term, candidate));
     }
@@ -300,7 +305,7 @@ impl Judges {
         self.keep(locks::must_include_anchor(group, index, anchor, locks));
     }
 
-    /// After entry `index` a replica of `group` has this living collection.
+    /// After entry `index` a replica of `group` stores this collection, which is not deleted.
     pub fn collection(&mut self, group: Group, index: u64, collection: &Collection) {
         self.keep(collections::must_be_whole(group, index, collection));
     }
@@ -310,17 +315,19 @@ impl Judges {
         self.lasting.acknowledged(key);
     }
 
-    /// A copy of `group` is left after [`Judges::history_is_lost`].
+    /// A replica of `group` has survived the loss reported by [`Judges::history_is_lost`].
     pub fn copy_survives(&mut self, group: Group, copy: SurvivingCopy) {
         self.lasting.survives(group, copy);
     }
 
-    /// At the end these are all keys of the cluster, with those that a recovery has set aside.
+    /// `keys` are all keys of the cluster at the end of the run, including those that a forced
+    /// recovery has set aside.
     pub fn all_keys_read(&mut self, keys: &BTreeSet<Bytes>) {
         self.keep(self.lasting.must_be_among(keys));
     }
 
-    /// A node has learned that `group` has ended, and deletes its replica. No rule about logs holds for it any more.
+    /// A node has learned that `group` has ended, and deletes its replica. Rules about logs no
+    /// longer apply to the group.
     pub fn group_ends(&mut self, group: Group) {
         let outcome = self.ownership.ends(group);
         self.ended.insert(group);
@@ -346,22 +353,22 @@ impl Judges {
         self.keep(Ok(()));
     }
 
-    /// The increment certainly had no effect.
+    /// An increment of the counter `key` certainly had no effect.
     pub fn increment_refused(&mut self, key: &[u8]) {
         let outcome = self.counters.refused(key);
-        self.keep_of_history(outcome);
+        self.keep_unless_history_is_lost(outcome);
     }
 
-    /// The increment returned the counter's new value.
+    /// An increment of the counter `key` returned the new `value`.
     pub fn increment_answered(&mut self, key: &[u8], value: u64) {
         let outcome = self.counters.answered(key, value);
-        self.keep_of_history(outcome);
+        self.keep_unless_history_is_lost(outcome);
     }
 
     /// The watcher got this value of a counter.
     pub fn counter_watched(&mut self, key: &[u8], value: u64) {
         let outcome = self.counters.watched(key, value);
-        self.keep_of_history(outcome);
+        self.keep_unless_history_is_lost(outcome);
     }
 
     /// The watcher has learned that it has missed changes.
@@ -377,7 +384,7 @@ impl Judges {
     /// A backup that began and ended at these times of the history shows these values of counters.
     pub fn backed_up(&mut self, began: u64, ended: u64, shown: &BTreeMap<Vec<u8>, u64>) {
         let outcome = self.moments.backed_up(began, ended, shown);
-        self.keep_of_history(outcome);
+        self.keep_unless_history_is_lost(outcome);
     }
 
     /// A restore of these rows begins.
@@ -388,22 +395,22 @@ impl Judges {
     /// The restore has ended, and these rows were seen after it.
     pub fn restore_ended(&mut self, seen: &[ShardDigest]) {
         let outcome = self.restores.ended(seen);
-        self.keep_of_history(outcome);
+        self.keep_unless_history_is_lost(outcome);
     }
 
-    /// A reader saw these rows where backups are restored.
+    /// A reader saw these rows in the key range into which backups are restored.
     pub fn looked(&mut self, seen: &[ShardDigest]) {
         let outcome = self.restores.looked(seen);
-        self.keep_of_history(outcome);
+        self.keep_unless_history_is_lost(outcome);
     }
 
-    /// The value of the counter when no operation is in flight any more.
+    /// The final value of the counter `key`, read when no operation is in flight any more.
     pub fn counter_ended_at(&mut self, key: &[u8], value: u64) {
         let outcome = self.counters.ended_at(key, value);
-        self.keep_of_history(outcome);
+        self.keep_unless_history_is_lost(outcome);
     }
 
-    /// A client starts a request, with a number of its own.
+    /// A client starts a request, which has a unique number.
     pub fn request_began(&mut self, request: u64, now_ms: u64) {
         self.endings.began(request, now_ms);
         self.keep(Ok(()));
@@ -427,20 +434,20 @@ impl Judges {
         self.note(group, |case| case.must_be_caught_up(present));
     }
 
-    /// Reports the violation of another judge, such as the linearizability checker.
+    /// Records a violation that another judge found, such as the linearizability checker.
     pub fn found(&mut self, violation: Violation) {
         self.keep(Err(violation));
     }
 
-    /// Groups lose most of their disks, and an operator has them go on. From now on no rule about logs, quorums and
-    /// replicas holds, and only what clients see counts.
+    /// Groups have lost most of their disks, and an operator forces their recovery. From now on
+    /// rules about logs, quorums and replicas do not apply, and only what clients see is judged.
     pub fn most_are_lost(&mut self) {
         self.is_worst_day = true;
         self.contents = Contents::default();
     }
 
-    /// The nodes that are lost had more than the others. From now on clients may see what contradicts their history, and
-    /// a group that has ended may be needed again.
+    /// The lost nodes had entries that the surviving nodes lack. From now on clients may see what
+    /// contradicts their history, and a group that has ended may be needed again.
     pub fn history_is_lost(&mut self) {
         (self.has_lost_history, self.has_stale_ranges) = (true, true);
         self.ownership = Ownership::default();
@@ -448,7 +455,8 @@ impl Judges {
         self.lasting.lose_history();
     }
 
-    /// The recovery from that loss is complete, and has left the groups with these versions and ranges.
+    /// The forced recovery after a loss of history is complete, and has left the groups with these
+    /// versions and ranges.
     pub fn ranges_are_mended(&mut self, owners: BTreeMap<Group, (u64, Keys)>) {
         self.has_stale_ranges = false;
         self.ended.retain(|group| owners.get(group).is_none_or(|(_, keys)| keys.is_empty()));
@@ -456,8 +464,9 @@ impl Judges {
         self.keep(outcome);
     }
 
-    /// Keeps the outcome of a rule about the history of the clients.
-    fn keep_of_history(&mut self, outcome: Result<(), Violation>) {
+    /// Records the outcome of a rule about the clients' history, unless acknowledged writes may be
+    /// lost.
+    fn keep_unless_history_is_lost(&mut self, outcome: Result<(), Violation>) {
         if !self.has_lost_history {
             self.keep(outcome);
         }

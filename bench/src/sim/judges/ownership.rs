@@ -1,11 +1,12 @@
 //! Ownership of keys: at each epoch at most one group owns a key.
 //!
 //! An epoch's version changes with the range. A group has one range for each version, on every
-//! node, and two groups whose ranges overlap never have the same version: the higher one owns the
-//! keys. The latest ranges of two groups never overlap: a key leaves one before it comes to the other.
+//! node, and two groups whose ranges overlap never have the same version: the group with the higher
+//! version owns the keys. The latest ranges of two groups never overlap: a key leaves one group
+//! before it enters the other.
 //!
-//! Stale copies that go on after a loss repeat versions. So nothing is judged until the ranges are mended, and then only
-//! later versions.
+//! Stale replicas that continue after a forced recovery repeat versions. So nothing is judged until
+//! the recovery has repaired the ranges, and then only later versions.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -52,16 +53,18 @@ impl fmt::Display for Keys {
 /// The observed claims of ownership.
 #[derive(Debug, Default)]
 pub(super) struct Ownership {
-    /// By version and group: its keys, and the node that claimed them first.
+    /// By version and group: the group's keys, and the node that claimed them first.
     claims: BTreeMap<u64, BTreeMap<Group, (Keys, u64)>>,
-    /// By group: its highest version, with its keys.
+    /// The highest version of each group, with its keys.
     latest: BTreeMap<Group, (u64, Keys)>,
-    /// By group: its version when the ranges were mended; `None`: they never were.
+    /// The version of each group when a forced recovery repaired the ranges; `None` if that never
+    /// happened.
     mended_at: Option<BTreeMap<Group, u64>>,
 }
 
 impl Ownership {
-    /// Begins anew with these versions and ranges. Other groups are not judged: they are about to end.
+    /// Restarts the check from these versions and ranges after a forced recovery. Other groups are
+    /// not judged, because they are about to end.
     pub(super) fn mended(&mut self, owners: BTreeMap<Group, (u64, Keys)>) -> Result<(), Violation> {
         let versions = owners.iter().map(|(group, (version, _))| (*group, *version));
         *self = Ownership { mended_at: Some(versions.collect()), ..Ownership::default() };
@@ -124,7 +127,7 @@ impl Ownership {
         }
     }
 
-    /// The replicas of `group` are deleted.
+    /// Checks that `group`, whose replicas are being deleted, owns no keys.
     pub(super) fn ends(&self, group: Group) -> Result<(), Violation> {
         match self.latest.get(&group).is_some_and(|(_, keys)| keys.overlaps(keys)) {
             true => {

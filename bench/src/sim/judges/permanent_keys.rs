@@ -1,7 +1,9 @@
-//! Lasting keys are written once and never deleted. Each that was acknowledged is there in the end.
+//! Checks permanent keys, which are written once and never deleted: each acknowledged one must
+//! exist at the end of the run.
 //!
-//! After the loss of nodes that had more than the others, only the keys of surviving copies are owed. Of each group the copy
-//! counts that has applied the most: one that is behind it may have rows that the group has rightly given away since.
+//! If nodes were lost that had more than the survivors, only the keys of surviving replicas must
+//! exist. For each group the replica that has applied the most counts, because a replica that lags
+//! may have rows that the group has since handed over.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,22 +11,23 @@ use bytes::Bytes;
 
 use super::{Group, Rule, Violation};
 
-/// What is known about the lasting keys.
+/// What is known about the permanent keys.
 #[derive(Debug, Default)]
 pub(super) struct PermanentKeys {
     acknowledged: BTreeSet<Bytes>,
-    /// By group; `None` before the loss.
+    /// The most advanced surviving replica of each group; `None` before a loss of history.
     survivors: Option<BTreeMap<Group, SurvivingCopy>>,
 }
 
-/// A copy that is left after the loss.
+/// A replica that has survived the loss of nodes.
 #[derive(Clone, Debug)]
 pub struct SurvivingCopy {
-    /// Its node.
+    /// The replica's node.
     pub node: u64,
-    /// The last entry that it has applied.
+    /// The index of the last entry that the replica has applied.
     pub applied: u64,
-    /// The lasting keys whose rows it has, in its range or not. None if it is unusable.
+    /// The permanent keys whose rows the replica has, in its range or not. Empty if the replica is
+    /// unusable.
     pub keys: Vec<Bytes>,
 }
 

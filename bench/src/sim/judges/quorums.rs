@@ -1,13 +1,13 @@
-//! Who must agree, by the logs of the replicas.
+//! Checks that elections and commits have a quorum, by the configurations in the replicas' logs.
 //!
-//! A replica goes by the latest members in its log, committed or not.
+//! A replica uses the latest configuration in its log, committed or not.
 
 use super::configuration::{Configuration, KnownMembers};
 use super::group_record::GroupRecord;
 use super::{Replica, Rule, Violation};
 
 impl GroupRecord {
-    /// The members that `replica` goes by: the latest in its log, before the entry `below`.
+    /// The latest configuration in the log of `replica` before the entry `below`.
     fn members_before(&self, replica: Replica, below: u64) -> &Configuration {
         let book = self.books.get(&replica);
         let is_in_log = |(index, term): (u64, u64), known: &KnownMembers| {
@@ -21,13 +21,14 @@ impl GroupRecord {
         latest.map_or(&self.founders, |(_, known)| &known.members)
     }
 
-    /// The members that `replica` goes by.
+    /// The latest configuration in the log of `replica`.
     pub(super) fn members_of(&self, replica: Replica) -> &Configuration {
         self.members_before(replica, u64::MAX)
     }
 
-    /// True if `agrees` holds for a quorum by the members of `replica`, now or at the beginning of
-    /// its current step; else the counts of a set that lacks a majority.
+    /// Succeeds if `agrees` holds for a quorum of the configuration of `replica`, now or at the
+    /// beginning of its current step. Otherwise returns how many agree in a set of voters that
+    /// lacks a majority, and the set's size.
     pub(super) fn must_agree_with(
         &self,
         replica: Replica,
@@ -40,7 +41,8 @@ impl GroupRecord {
         if was_enough { Ok(()) } else { Err(lack) }
     }
 
-    /// The entry `index` in the log of `replica` contains these members.
+    /// Records that the entry `index` in the log of `replica` has this configuration, and checks
+    /// that its quorums overlap those of the previous one.
     pub(super) fn configured(
         &mut self,
         replica: Replica,
@@ -64,7 +66,7 @@ impl GroupRecord {
         Err(self.broken(Rule::Quorums, replica, &text))
     }
 
-    /// A leader of `term` has the votes of a quorum.
+    /// Checks that the leader of `term` has the votes of a quorum.
     pub(super) fn must_be_elected(&self, replica: Replica, term: u64) -> Result<(), Violation> {
         if self.votes.is_empty() {
             return Ok(());

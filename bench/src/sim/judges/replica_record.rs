@@ -23,27 +23,27 @@ pub(super) struct ReplicaRecord {
     entries: VecDeque<ObservedEntry>,
     /// Writes in flight: ticket, and the index up to which the log is durable once the write is.
     writes: VecDeque<(u64, u64)>,
-    /// The disk holds the current log up to here, provided that it keeps what it synced.
+    /// The disk holds the current log up to this index, provided that it keeps what it synced.
     pub(super) durable: u64,
     /// As `durable`, but not lowered by damage: the part that other replicas could rely on.
     pub(super) held: u64,
-    /// The index up to which it acknowledged the leader's log, in term `acknowledged_in`.
+    /// The index up to which the replica acknowledged the leader's log, in term `acknowledged_in`.
     pub(super) acknowledged: u64,
     pub(super) acknowledged_in: u64,
-    /// Its term, as last observed.
+    /// The replica's term, as last observed.
     pub(super) term: u64,
-    /// Term and vote on its disk.
+    /// The term and vote on the replica's disk.
     pub(super) hard_state: (u64, Option<u64>),
     pub(super) committed: u64,
-    /// The first position that it committed in the current step.
+    /// The first position that the replica committed in the current step.
     pub(super) commits: Option<Position>,
     pub(super) applied: u64,
     pub(super) suspect: bool,
-    /// It has ended, or its disk is lost.
+    /// True if the replica was removed, or its disk is lost.
     pub(super) is_ending: bool,
-    /// Its rows are lost, or being replaced.
+    /// True if the replica's rows are lost, or being replaced.
     pub(super) lacks_rows: bool,
-    /// The first entry with other members that its log got in the current step.
+    /// The index of the first configuration change that the replica's log got in the current step.
     pub(super) reconfigured_at: Option<u64>,
     /// The replica's writes are observed, so `durable` is meaningful.
     pub(super) is_disk_watched: bool,
@@ -149,7 +149,7 @@ impl ReplicaRecord {
         }
     }
 
-    /// The process restarted, and its disk holds this.
+    /// The process restarted, and found this log on its disk.
     pub(super) fn reopen(&mut self, base: Position, entries: &[(u64, u64)]) {
         self.base = base;
         self.entries = entries.iter().map(|&(term, hash)| ObservedEntry { term, hash }).collect();

@@ -1,4 +1,5 @@
-//! Whole restores: the keys of a backup that is restored are seen all at once, or not at all.
+//! Checks that restores are atomic: the keys of a restored backup are seen all at once, or not at
+//! all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +25,8 @@ impl Restores {
         }
     }
 
-    /// A reader saw these rows at some time.
+    /// Checks rows that a reader saw at any time: each part is empty, or has exactly the rows of
+    /// some restore.
     pub(super) fn looked(&self, seen: &[ShardDigest]) -> Result<(), Violation> {
         for (start, count, hash) in seen {
             let is_whole = self.begun.get(start).is_some_and(|all| all.contains(&(*count, *hash)));
@@ -37,7 +39,7 @@ impl Restores {
         Ok(())
     }
 
-    /// The last restore has ended, and these rows were seen after it.
+    /// Checks that the rows seen after the last restore has ended are those of that restore.
     pub(super) fn ended(&self, seen: &[ShardDigest]) -> Result<(), Violation> {
         for (start, count, hash) in seen {
             let expected = self.last.get(start);

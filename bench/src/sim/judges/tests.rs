@@ -420,7 +420,7 @@ fn members(voters: &[Replica], outgoing: &[Replica]) -> Configuration {
 
 const D: Replica = Replica(4);
 
-/// A has an entry that replaces C by D. `holders` have it, too.
+/// A has an entry that replaces C by D. The replicas in `holders` have that entry too.
 fn replacing(holders: &[Replica]) -> Observer {
     let mut observer = Observer::with_a_leader();
     observer.has(A, &[(3, 1)]);

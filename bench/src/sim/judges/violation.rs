@@ -1,6 +1,6 @@
 //! A violated rule, with a sentence that names replica, position and cause.
 //!
-//! What is absent: the reaction, which the world decides.
+//! What is absent: the reaction to a violation, which the simulation decides.
 
 use std::fmt;
 
@@ -21,14 +21,14 @@ pub enum Rule {
     StateMachineSafety,
     /// Every quorum that could elect a leader contains a replica with all committed entries.
     CommittedIsKept,
-    /// Two quorums have a common replica, and each decision has the consent of one, by the members
-    /// in its log.
+    /// Any two quorums have a common replica, and each decision has the consent of a quorum of the
+    /// configuration in the deciding replica's log.
     Quorums,
-    /// A replica's id begins to live once, on a disk that lists it, and after its predecessor there
-    /// has ended.
+    /// A replica id is created only once, on a disk that lists it, and after the previous replica
+    /// on that node is gone.
     OneLife,
-    /// A replica ends only when members without it are committed for good and one of the voters has the
-    /// rows, and promises nothing from then on.
+    /// A replica ends only when a final configuration without it is committed and one of the voters
+    /// has the rows. From then on it neither votes nor acknowledges.
     Removal,
     /// Term and vote on a disk never go back, and a vote never changes in its term.
     HardState,
@@ -43,9 +43,9 @@ pub enum Rule {
     LocksInRange,
     /// A commit that takes effect has the lock of its anchor key.
     AnchorLock,
-    /// Every living head has its pages.
+    /// The head of every existing collection has all its pages.
     WholeCollections,
-    /// A key that no client deletes stays for as long as a copy has its row.
+    /// A key that no client deletes exists for as long as a replica has its row.
     KeysLast,
     /// Replicas that applied the same entries have the same rows.
     SameContents,
@@ -54,7 +54,7 @@ pub enum Rule {
     ExactlyOnce,
     /// A backup shows what existed at one time.
     OneMoment,
-    /// The keys of a backup that is restored are seen all at once, or not at all.
+    /// The keys of a restored backup are seen all at once, or not at all.
     WholeRestores,
     /// One order of operations explains all responses.
     Linearizability,

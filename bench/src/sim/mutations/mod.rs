@@ -1,13 +1,14 @@
-//! Tests the judges: plants one bug after the other in the product, and runs simulated lives until
-//! a rule catches it.
+//! Tests the judges: plants one bug after another in the product, and simulates seeds until a rule
+//! catches it.
 //!
 //! A bug counts as caught if a judge or one of the product's own assertions reports it, and the
-//! same life passes without the bug. Bugs that lives rarely meet have a `scene`, which drives parts
-//! of the product step by step to the bug; the table shows which of the two caught it.
+//! same run passes without the bug. Bugs that random runs rarely reach have a `scene`, a scripted
+//! test that drives parts of the product step by step to the bug. The table shows which of the two
+//! caught it.
 //!
-//! * `plan` has for each mutation the kind of life that is likely to meet it, and the scene to try
+//! * `plan` has for each mutation the kind of run that is likely to reach it, and the scene to try
 //!   otherwise.
-//! * `outcome` is the result, `scenes` are the scenes.
+//! * `outcome` has the results, and `scenes` the scripted scenes.
 //!
 //! What is absent: the bugs. They are in the product, behind a feature of `flotilla-mutation`.
 
@@ -27,24 +28,24 @@ use crate::sim::world::phases::live;
 use outcome::{Detection, Outcome, Table};
 use plan::{Plan, Scene};
 
-/// Parameters of the table of mutations.
+/// The parameters of the search for planted bugs.
 #[derive(Clone, Debug)]
 pub struct Search {
-    /// The most lives for each mutation.
+    /// Maximum number of simulated runs for each mutation.
     pub seeds_max: u64,
-    /// Duration of the faults in a life.
+    /// How long faults are injected in each run.
     pub life: Duration,
     /// Only mutations whose names contain this.
     pub only: Option<String>,
-    /// Of these, only the part with this index, out of this many parts.
+    /// Selects one part of the matching mutations: its index, and the number of parts.
     pub part: (usize, usize),
-    /// A mutation that its scene catches gets no lives.
+    /// Skip the simulated runs for a mutation that its scene catches.
     pub scenes_first: bool,
 }
 
 impl Search {
     fn mutations(&self) -> Vec<Mutation> {
-        // By its description, or by its name in the code.
+        // Match a mutation by its description, or by its name in the code.
         let is_named = |mutation: &Mutation| {
             let names = [mutation.name().to_owned(), format!("{mutation:?}")];
             self.only.as_ref().is_none_or(|words| names.iter().any(|name| name.contains(words)))
@@ -54,12 +55,12 @@ impl Search {
     }
 }
 
-/// Runs lives for each mutation until it is caught, and prints the table. The exit code is 1 if one
-/// is not.
+/// Simulates runs for each mutation until it is caught, and prints the table. The exit code is 1 if
+/// a mutation is not caught.
 ///
 /// # Errors
 ///
-/// If this build cannot plant bugs, or none is meant.
+/// If this build cannot plant bugs, or no mutation is selected.
 pub fn run(search: &Search) -> anyhow::Result<ExitCode> {
     anyhow::ensure!(
         flotilla_mutation::ENABLED,
@@ -114,7 +115,8 @@ fn look_for(mutation: Mutation, search: &Search) -> Outcome {
     look_in_scene(mutation, scene, life.map_or(0, |_| search.seeds_max), reached)
 }
 
-/// Plays the scene of a mutation that `lives` lives have missed, although they `reached` its place so often.
+/// Plays the scene of a mutation that `lives` simulated runs have missed, although they executed
+/// its code `reached` times.
 fn look_in_scene(mutation: Mutation, scene: Scene, lives: u64, reached: u64) -> Outcome {
     let (found, reached_now) = with(Some(mutation), || play(scene));
     let Some(found) = found else {
@@ -138,7 +140,7 @@ fn play(scene: Scene) -> Option<String> {
     }
 }
 
-/// Runs `work` with a planted bug; also returns how often the bug's place was reached.
+/// Runs `work` with a planted bug; also returns how often the bug's code was reached.
 #[cfg(feature = "mutations")]
 fn with<T>(mutation: Option<Mutation>, work: impl FnOnce() -> T) -> (T, u64) {
     let _planted = flotilla_mutation::plant(mutation);

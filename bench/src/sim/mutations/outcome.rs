@@ -11,25 +11,26 @@ pub struct Detection {
     by: String,
     /// The message, shortened.
     said: String,
-    /// Number of lives until then.
+    /// The number of simulated runs until the mutation was caught.
     lives: u64,
-    /// No life caught it, but a scene did.
+    /// True if a scripted scene caught the mutation, and no simulated run did.
     is_scene: bool,
 }
 
 /// The result for a mutation.
 #[derive(Clone, Debug)]
 pub enum Outcome {
-    /// It was caught.
+    /// The mutation was caught.
     Detection(Detection),
-    /// It was not caught.
+    /// The mutation was not caught.
     Missed {
-        /// Number of lives.
+        /// The number of simulated runs.
         lives: u64,
-        /// How often its place was reached in them.
+        /// How often the runs reached the mutation's code.
         reached: u64,
     },
-    /// The same life or scene fails without the bug too, which proves nothing about the mutation.
+    /// The same run or scene also fails without the bug, so the failure proves nothing about the
+    /// mutation.
     BreaksWithout {
         /// The violation without the bug.
         found: String,
@@ -37,15 +38,15 @@ pub enum Outcome {
 }
 
 /// The longest message in the table, in characters.
-const SAID_MAX: usize = 110;
+const MESSAGE_CHARS_MAX: usize = 110;
 
 impl Detection {
-    /// Caught in a life, after this many lives.
+    /// A mutation caught in a simulated run, after `lives` runs.
     pub fn in_life(found: &str, lives: u64) -> Detection {
         Detection { lives, is_scene: false, ..Detection::of(found) }
     }
 
-    /// Caught in a scene, after this many lives without success.
+    /// A mutation caught in a scene, after `lives` simulated runs missed it.
     pub fn in_scene(found: &str, lives: u64) -> Detection {
         Detection { lives, is_scene: true, ..Detection::of(found) }
     }
@@ -55,7 +56,7 @@ impl Detection {
         let (by, said) = first.split_once(": ").unwrap_or((first, ""));
         let stopped_itself = by == "panic" || said.starts_with("a thread ended");
         let by = if stopped_itself { "the product's own assertion" } else { by };
-        let mut said: String = said.chars().take(SAID_MAX).collect();
+        let mut said: String = said.chars().take(MESSAGE_CHARS_MAX).collect();
         // Cells must not contain the column separator.
         said = said.replace('|', "/");
         Detection { by: by.to_owned(), said, lives: 0, is_scene: false }

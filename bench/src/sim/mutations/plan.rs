@@ -1,7 +1,8 @@
-//! For each mutation the kind of life that is likely to meet it, and the scene to try otherwise.
+//! For each mutation, the kind of simulated run that is likely to reach it, and the scripted scene
+//! to try otherwise.
 //!
-//! A shape changes how often events happen, never which: everything that it makes frequent also
-//! happens in other lives, only later.
+//! A shape of a run changes how often events happen, never which: everything that it makes frequent
+//! also happens in other runs, only later.
 
 use std::time::Duration;
 
@@ -17,18 +18,18 @@ use crate::sim::judges::Violation;
 use crate::sim::options::combined::{Ballast, CombinedOptions};
 use crate::sim::options::{Changes, FaultRates, Options};
 
-/// Makes certain events frequent in a life.
+/// Adjusts the options of a simulated run to make certain events frequent.
 pub type Shape = fn(&mut Options);
 
-/// Drives parts of the product to a place where a bug shows.
+/// A scripted test that drives parts of the product to a state in which a bug shows.
 pub type Scene = fn() -> Result<(), Violation>;
 
 /// How to find a mutation.
 #[derive(Clone, Copy)]
 pub struct Plan {
-    /// The shape of lives that are likely to meet it.
+    /// The shape of simulated runs that are likely to reach the mutation.
     pub life: Option<Shape>,
-    /// The scene to try if no life meets it.
+    /// The scene to try if no simulated run catches the mutation.
     pub scene: Option<Scene>,
 }
 
@@ -44,7 +45,8 @@ fn lives_or(shape: Shape, scene: Scene) -> Plan {
     Plan { life: Some(shape), scene: Some(scene) }
 }
 
-/// The plan for `mutation`. Pre-vote and check-quorum hide the two about generations in lives.
+/// The plan for `mutation`. In simulated runs, pre-vote and check-quorum hide the two mutations
+/// about generations.
 pub fn of(mutation: Mutation) -> Plan {
     match mutation {
         Mutation::AnswerVoteBeforeDurable
@@ -110,7 +112,7 @@ pub fn of(mutation: Mutation) -> Plan {
     }
 }
 
-/// The plans for transactions, backups, and shards that go on after the loss of most voters.
+/// The plans for mutations of transactions, backups, and forced recovery after quorum loss.
 fn of_requests(mutation: Mutation) -> Plan {
     match mutation {
         Mutation::LockAfterEnd => scene(late_lock::a_lock_comes_after_the_abort),
@@ -122,7 +124,7 @@ fn of_requests(mutation: Mutation) -> Plan {
             lives(backups)
         }
         Mutation::TrustLongestLog => scene(quorum_loss::the_newest_log_lacks_what_is_committed),
-        Mutation::ReuseVersions => lives(worst_days),
+        Mutation::ReuseVersions => lives(quorum_losses),
         Mutation::TakeWithoutVersions => scene(after_handover::versions_go_on_above_a_deleted_row),
         Mutation::ReleaseMovedRows => {
             scene(after_handover::a_release_comes_again_after_its_key_has_moved)
@@ -138,10 +140,10 @@ fn of_requests(mutation: Mutation) -> Plan {
             scene(after_handover::an_aborted_transaction_locks_its_anchor_again)
         }
         Mutation::KeepLocksOutside => {
-            lives_or(harsh_days, after_handover::a_recovery_takes_a_locked_key)
+            lives_or(losses_during_faults, after_handover::a_recovery_takes_a_locked_key)
         }
-        Mutation::EndReplicasAtOnce | Mutation::ForgetEndedCopies => lives(harsh_days),
-        Mutation::RefuseListsOnFullDisk => lives(harsh_days_on_full_disks),
+        Mutation::EndReplicasAtOnce | Mutation::ForgetEndedCopies => lives(losses_during_faults),
+        Mutation::RefuseListsOnFullDisk => lives(losses_on_full_disks),
         Mutation::ExpectAfterWithdrawal => {
             scene(after_handover::a_merge_comes_again_after_it_has_stopped)
         }
@@ -191,15 +193,15 @@ fn handovers(options: &mut Options) {
     };
 }
 
-/// Most nodes are lost after a short life.
-fn worst_days(options: &mut Options) {
+/// Most nodes are lost after a short run.
+fn quorum_losses(options: &mut Options) {
     busy(options);
     options.changes.starts_newest = true;
     options.life = Duration::from_secs(5);
     options.has_worst_day = true;
 }
 
-/// A combined life without other faults, at the newest format.
+/// A run that combines all features, at the newest format and without other faults.
 fn combined(options: &mut Options) -> &mut CombinedOptions {
     *options = options.clone().combine(Some(options.life));
     (options.faults, options.changes) = (FaultRates::default(), Changes::default());
@@ -212,14 +214,15 @@ fn combined(options: &mut Options) -> &mut CombinedOptions {
     combined
 }
 
-/// Programs outlast their locks, while their anchors are merged into their other shards.
+/// Calls run longer than their locks last, while their anchor shards are merged into their other
+/// shards.
 fn slow_programs(options: &mut Options) {
     combined(options);
     options.save_merges();
 }
 
 /// Shards split and merge while a node is away, and then others are lost.
-fn harsh_days(options: &mut Options) {
+fn losses_during_faults(options: &mut Options) {
     options.life = Duration::from_secs(10);
     let combined = combined(options);
     (combined.has_harsh_day, combined.slow_programs) = (true, 100);
@@ -229,8 +232,8 @@ fn harsh_days(options: &mut Options) {
     options.checkpoint_age = Duration::from_secs(1);
 }
 
-fn harsh_days_on_full_disks(options: &mut Options) {
-    harsh_days(options);
+fn losses_on_full_disks(options: &mut Options) {
+    losses_during_faults(options);
     let ballast = Some(Ballast { disk_bytes: 1500 << 10, is_list: true });
     options.combined = options.combined.map(|combined| CombinedOptions { ballast, ..combined });
 }
@@ -243,7 +246,7 @@ fn elections(options: &mut Options) {
     (options.lost, options.doubled) = (20, 20);
 }
 
-/// Transactions over three shards that meet all the time.
+/// Transactions over three shards that conflict all the time.
 fn transactions(options: &mut Options) {
     busy(options);
     (options.groups, options.transactions) = (4, 900);
@@ -251,7 +254,7 @@ fn transactions(options: &mut Options) {
     options.changes.starts_newest = true;
 }
 
-/// The same while routers and leaders die or pause, and messages are late.
+/// Conflicting transactions, while routers and leaders crash or pause, and messages are late.
 fn lost_routers(options: &mut Options) {
     elections(options);
     (options.groups, options.transactions) = (4, 900);
@@ -293,7 +296,7 @@ fn moves(options: &mut Options) {
     (options.faults.kill, options.faults.kill_in_effects) = (30, 60);
 }
 
-/// Messages to replicas that have moved away arrive long after their end.
+/// Messages to replicas that have moved away arrive long after their removal.
 fn late_messages(options: &mut Options) {
     moves(options);
     (options.doubled, options.reordered) = (200, 200);

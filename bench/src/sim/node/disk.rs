@@ -1,4 +1,4 @@
-//! The store's file on a simulated disk, and the list of the replicas that have lived there.
+//! The store's file on a simulated disk, and the list of the replicas that the disk has held.
 //!
 //! A [`SpaceMonitor`] reports a small disk as scarce or full by the bytes of rows in its store, at the product's
 //! thresholds. It ignores the overhead of files and fails no writes; the fault `full_disk` does that.
@@ -24,7 +24,7 @@ pub const JOURNAL: &str = "/journal";
 pub const STORE: &str = "/store";
 /// The store's file.
 pub const STORE_FILE: &str = "/store/store.redb";
-/// The new name of a file that cannot be read.
+/// The name to which a store file that cannot be read is renamed.
 const STORE_FILE_ASIDE: &str = "/store/store.redb.damaged";
 
 /// The name of a new file that will replace the store's.
@@ -34,10 +34,10 @@ const STORE_FILE_BESIDE: &str = "/store/store.redb.new";
 const LISTS: &str = "/lists";
 /// The list of replicas.
 const INVENTORY: &str = "/lists/replicas";
-/// The name of a new list that will replace it.
+/// The name of a new list of replicas that will replace the current one.
 const INVENTORY_BESIDE: &str = "/lists/replicas.new";
 
-/// Reads the list of the replicas that have lived on the disk; an empty one if there is none.
+/// Reads the list of the replicas that the disk has held; an empty list if there is no file.
 pub fn load_inventory(fs: &SimFs) -> io::Result<Inventory> {
     let file = match fs.open(Path::new(INVENTORY)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Inventory::default()),
@@ -49,7 +49,7 @@ pub fn load_inventory(fs: &SimFs) -> io::Result<Inventory> {
     Ok(inventory.expect("the list is replaced as a whole"))
 }
 
-/// Replaces that list. After an error it is the old or the new one.
+/// Atomically replaces the list of replicas. After an error the disk has the old or the new list.
 pub fn save_inventory(fs: &SimFs, inventory: &Inventory) -> io::Result<()> {
     let mut bytes = BytesMut::new();
     inventory.encode(&mut Writer::new(&mut bytes));
@@ -70,15 +70,15 @@ pub fn save_inventory(fs: &SimFs, inventory: &Inventory) -> io::Result<()> {
 #[derive(Clone)]
 pub struct SimStoreFile {
     fs: SimFs,
-    /// The file was renamed, and a power loss may still undo that.
+    /// True if the file was renamed, and a power loss may still undo that.
     is_name_in_doubt: Arc<AtomicBool>,
     replacements: Arc<AtomicU64>,
-    /// The last reading of a disk with a limit.
+    /// The last measurement of the disk's space, if its size is limited.
     space: Arc<Mutex<Option<Space>>>,
 }
 
 impl SimStoreFile {
-    /// The store's file on `fs`; all lives of a node share it.
+    /// The store's file on `fs`. All incarnations of a node share it.
     pub fn new(fs: &SimFs) -> SimStoreFile {
         SimStoreFile {
             fs: fs.clone(),
@@ -88,7 +88,7 @@ impl SimStoreFile {
         }
     }
 
-    /// Sets what the store learns about the room on its disk.
+    /// Sets the used and free disk space that the store sees.
     pub fn set_space(&self, space: Space) {
         *self.space.lock().expect("no thread panics while holding it") = Some(space);
     }
@@ -105,8 +105,8 @@ impl SimStoreFile {
     }
 }
 
-/// Renames a file that cannot be read. Does nothing if there is none: an earlier start did it, and ended before it had
-/// written the next one.
+/// Renames a store file that cannot be read. Does nothing if there is no file: an earlier start
+/// renamed it, and ended before it had written the next one.
 pub fn set_store_aside(fs: &SimFs) -> io::Result<()> {
     match fs.rename(Path::new(STORE_FILE), Path::new(STORE_FILE_ASIDE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -208,15 +208,16 @@ pub fn reserve_of(disk_bytes: u64) -> u64 {
     disk_bytes / 5
 }
 
-/// The room on the disk of a running node.
+/// Measures the free space on the disk of a running node.
 pub struct SpaceMonitor {
     store: Store,
     place: SimStoreFile,
-    /// `None`: the disk has no limit.
+    /// The size of the disk; `None` if it has no limit.
     disk_bytes: Option<u64>,
-    /// The node refuses new data.
+    /// True if the disk is so full that the node refuses new data.
     pub is_full: bool,
-    /// It keeps no rows for backups, and takes none from other shards.
+    /// True if space is so scarce that the node keeps no rows for backups, and takes none from
+    /// other shards.
     pub is_scarce: bool,
 }
 
@@ -233,7 +234,7 @@ impl SpaceMonitor {
         self.store.live_bytes()
     }
 
-    /// Takes a reading.
+    /// Measures the free space, and updates `is_full` and `is_scarce`.
     pub fn measure(&mut self) {
         let Some(disk_bytes) = self.disk_bytes else { return };
         let (taken, reserve) = (self.taken_bytes(), reserve_of(disk_bytes));

@@ -1,7 +1,7 @@
-//! The jobs of replicas: reads of the disk, and programs of clients. They take a while, and report with an
-//! event.
+//! The background jobs of replicas: disk reads, and calls of clients. They take a while, and report
+//! with an event.
 //!
-//! What is absent: how long they take (`effects`).
+//! What is absent: how long jobs take (`effects`).
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
@@ -24,13 +24,15 @@ use crate::sim::random::Random;
 /// The most rows that one search for expired rows reads.
 const SCANNED_ROWS_MAX: usize = 64;
 
-/// The shortest and the longest run of a slow program. The first locks of a transaction last for a second.
+/// The shortest and the longest duration of a slow call. The first locks of a transaction last for
+/// a second.
 const SLOW: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1200)];
 
-/// The run after a slow one is mostly that of the same program with further keys. It is slow, too, in so many thousandths.
+/// The probability, in thousandths, that the execution after a slow one is slow too. It is mostly
+/// the same call again, with further keys.
 const SLOW_AGAIN: u64 = 600;
 
-/// A job under way.
+/// A job in progress.
 pub enum Job {
     /// Reads log entries.
     Log(LogRead),
@@ -42,7 +44,7 @@ pub enum Job {
     Expired(ExpiredScan),
     /// Searches for dead pages.
     Pages(PageScan),
-    /// Runs programs of clients.
+    /// Runs calls of clients.
     Calls(Box<CallBatch>),
 }
 
@@ -60,7 +62,7 @@ impl Job {
         log_reads.chain(row_reads).chain(cold_reads).chain(expired).chain(pages).chain(calls)
     }
 
-    /// Ends the job.
+    /// Performs the job, and delivers its result.
     pub fn end(self, reader: &JournalReader, mailbox: &Mailbox) {
         let (group, event) = match self {
             Job::Log(read) => (read.group, read.perform(reader)),
@@ -82,8 +84,8 @@ impl Job {
     }
 }
 
-/// The program of the clients. Its body is a list of `key=summand`, its reply that of the sums. 0 only reads. Or it is one of
-/// [`lists`].
+/// Runs the calls of the simulated clients. A call's body is a list of `key=summand`, and its reply
+/// is the list of sums; a summand of 0 only reads. Other calls are those of [`lists`].
 struct AddProgram;
 
 impl RunCalls for AddProgram {
@@ -113,12 +115,13 @@ impl RunCalls for AddProgram {
     }
 }
 
-/// Runs the programs of a router, some of them slowly: their transactions outlast their locks.
+/// Runs the calls of a router, some of them so slowly that their transactions outlast their locks.
 pub struct Interpreter {
     mailbox: Mailbox,
-    /// In thousandths.
+    /// The share of calls that are slow, in thousandths.
     slow_programs: u64,
-    /// True if the last run to end was a slow one. Each slow program has a clone while it runs.
+    /// True if the last call to end was slow. Each slow call holds a clone of the `Arc` while it
+    /// runs.
     was_slow: Arc<AtomicBool>,
 }
 
@@ -129,7 +132,7 @@ impl Interpreter {
         Interpreter { mailbox, slow_programs, was_slow: Arc::default() }
     }
 
-    /// True while a slow program runs.
+    /// True while a slow call runs.
     pub fn is_busy(&self) -> bool {
         Arc::strong_count(&self.was_slow) > 1
     }
@@ -181,5 +184,6 @@ fn add(call: &Call, overlay: &mut Overlay) -> Result<String, OverlayError> {
     Ok(sums.join(" "))
 }
 
-/// Calls take no time here: limits depend on the machine.
+/// The constant time that calls see. They take no time here, because time limits would depend on
+/// the machine.
 static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);

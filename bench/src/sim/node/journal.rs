@@ -1,9 +1,9 @@
 //! The journal of one simulated node, step by step: the work of the journal's thread, without the
 //! thread.
 //!
-//! One step writes a round, a later one syncs it; whatever happens in between happens while the
-//! round is in the page cache. Maintenance runs between rounds, and after an idle time the last
-//! batch is proven to be synced.
+//! One step writes a round of submissions, and a later step syncs it; whatever happens in between
+//! happens while the round is in the page cache. Maintenance runs between rounds. After an idle
+//! time the journal records that the last batch was synced, which proves it complete.
 //!
 //! What is absent: the journal itself (`flotilla_storage::journal`).
 
@@ -18,15 +18,15 @@ use crate::sim::random::Random;
 
 /// Pause before a round that found no space is retried.
 const FULL_RETRY: Duration = Duration::from_millis(100);
-/// Idle time after which the last batch is proven.
+/// Idle time after which the journal records that the last batch was synced.
 const PROVE_AFTER: Duration = Duration::from_millis(50);
-/// The most submissions in one round.
+/// Maximum number of submissions in one round.
 const ROUND_MAX: usize = 256;
 
 /// The state of the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// It has nothing to write.
+    /// The journal has nothing to write.
     Idle,
     /// A round is being synced.
     Syncing,
@@ -50,20 +50,20 @@ pub enum NextStep {
 /// A write of a round in flight, as the judges need it.
 #[derive(Clone, Copy, Debug)]
 pub struct SubmittedWrite {
-    /// Its group.
+    /// The write's group.
     pub group: GroupId,
-    /// The replica that submitted it.
+    /// The replica that submitted the write.
     pub replica: ReplicaId,
-    /// Its ticket.
+    /// The write's ticket.
     pub ticket: u64,
-    /// The hard state that it contains, if any.
+    /// The hard state in the write, if any.
     pub state: Option<HardState>,
 }
 
 /// A journal and its queue.
 pub struct SimJournal {
     journal: Journal,
-    /// Writes that were submitted together become durable together.
+    /// The queued submissions. The writes of one submission become durable together.
     queue: VecDeque<(ReplicaId, Vec<Write>)>,
     phase: Phase,
     round: Vec<SubmittedWrite>,
@@ -115,7 +115,7 @@ impl SimJournal {
     ///
     /// # Errors
     ///
-    /// An error that stops the journal for good.
+    /// If an error stops the journal permanently.
     pub fn step(
         &mut self,
         random: &mut Random,
@@ -124,7 +124,7 @@ impl SimJournal {
     ) -> Result<NextStep, JournalError> {
         match self.phase {
             Phase::Idle if !self.queue.is_empty() => self.begin(random),
-            Phase::Idle => self.keep_house(suspected),
+            Phase::Idle => self.maintain_while_idle(suspected),
             Phase::Syncing | Phase::Held => match self.journal.sync() {
                 Ok(()) => {
                     durable.append(&mut self.round);
@@ -159,11 +159,14 @@ impl SimJournal {
         Ok(if self.phase == Phase::Held { NextStep::After(FULL_RETRY) } else { NextStep::Synced })
     }
 
-    fn keep_house(&mut self, suspected: &mut Vec<GroupId>) -> Result<NextStep, JournalError> {
+    fn maintain_while_idle(
+        &mut self,
+        suspected: &mut Vec<GroupId>,
+    ) -> Result<NextStep, JournalError> {
         if self.has_more_to_maintain {
             self.has_more_to_maintain = self.journal.maintain()?;
             suspected.extend(self.journal.take_suspected());
-            // Copies that found no space wait like any round.
+            // Records that maintenance copied and that found no space wait like any other round.
             match self.journal.sync() {
                 Err(JournalError::Full { .. }) => {}
                 result => result?,

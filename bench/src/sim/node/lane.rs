@@ -23,7 +23,8 @@ use crate::sim::observers::replica::{self as observe, LogObserver};
 use crate::sim::options::Options;
 use crate::sim::state::{SimState, name};
 
-/// How long a preferred replica campaigns without waiting for its election timeout after a start.
+/// For how long after a start a preferred replica campaigns without waiting for its election
+/// timeout.
 const EAGER: Nanos = 2_000_000_000;
 
 /// Interval at which a preferred replica campaigns after the start.
@@ -83,7 +84,7 @@ impl Incarnation {
         }
     }
 
-    /// The node's conditions.
+    /// The node's current conditions for its replicas: disk space, memory, and limits of the log.
     pub fn conditions(&self, is_full: bool, options: &Options) -> Conditions {
         let memory: u64 = self.replicas.values().map(|hosted| hosted.status.memory_bytes()).sum();
         let log: u64 = self.replicas.values().map(|hosted| hosted.replica.log_bytes()).sum();
@@ -130,7 +131,7 @@ impl Incarnation {
         self.replicas.insert(descriptor.group, hosted);
     }
 
-    /// Starts or ends a replica while the node runs. False: the process died.
+    /// Starts or removes a replica while the node runs. Returns false if the process died.
     fn follow(&mut self, sim: &mut SimState, now: &Now, order: Order) -> bool {
         match order {
             Order::Begin(record, start) => {
@@ -152,13 +153,13 @@ impl Incarnation {
         }
     }
 
-    /// Ends the replica of `group`, and deletes its data.
+    /// Removes the replica of `group`, and deletes its data. Returns false if the process died.
     fn end(&mut self, sim: &mut SimState, group: GroupId) -> bool {
         self.mailbox.withdraw(group);
         let Some(mut hosted) = self.replicas.remove(&group) else { return true };
         let mut effects = Effects::default();
         hosted.replica.close(&mut effects);
-        // Everything that the replica still had to write precedes its death.
+        // Everything that the replica still had to write precedes the record of its removal.
         effects.journal.push(Write { group, ticket: DEATH, change: Change::Death });
         effects.removed.push(group);
         sim.trace.describe(
@@ -168,8 +169,8 @@ impl Incarnation {
         self.perform(sim, hosted.id, effects)
     }
 
-    /// Refuses requests for groups without a replica here. Other nodes' messages to them are for the
-    /// thread that starts and ends replicas.
+    /// Refuses requests for groups without a replica on this node. Messages of other nodes to such
+    /// groups go to the replica lifecycle.
     fn refuse(&mut self, sim: &mut SimState, events: Vec<Event>) -> bool {
         let mut refusals = Effects::default();
         for event in events {

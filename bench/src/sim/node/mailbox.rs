@@ -1,8 +1,8 @@
-//! Queues between the parts of one simulated node and the world: they replace the lanes' inboxes,
-//! the sockets and the timers.
+//! Queues between the parts of one simulated node and the event loop. They replace the lanes'
+//! inboxes, the sockets and the timers.
 //!
-//! Router, checkpoints and snapshot service of a life share them with the node, which empties them
-//! after each of its steps.
+//! The router, checkpoints and snapshot service of an incarnation share the queues with the node,
+//! which empties them after each of its steps.
 //!
 //! What is absent: threads. The locks exist because the product's traits are made for threads.
 
@@ -30,20 +30,21 @@ use tokio::sync::oneshot;
 use crate::sim::clock::ClockReading;
 use crate::sim::random::Random;
 
-/// The ticket of a death in the journal. Replicas never use it: they count from 1.
+/// The journal ticket of the record of a replica's removal. Replicas never use it, because they
+/// count from 1.
 pub const DEATH: u64 = u64::MAX;
 
-/// A notice for the thread.
+/// A notice for the replica lifecycle, which starts and removes replicas.
 pub enum Notice {
     /// A node has addressed a replica that does not run here.
     Addressed(NodeId, GroupId, ReplicaId),
     /// A note about a group without a replica here.
     Noted(ReplicaNote),
-    /// A new group begins with its only replica here.
+    /// A new group is created with its only replica on this node.
     Founded(Descriptor),
     /// The group has removed its replica here.
     Removed(GroupId, ReplicaId),
-    /// The journal has recorded the end of the group's replica.
+    /// The journal has recorded the removal of the group's replica.
     JournalDone(GroupId),
     /// The store has deleted the group's rows.
     StoreDone(GroupId),
@@ -53,14 +54,14 @@ pub enum Notice {
 pub enum Order {
     /// Start this replica, with its first record in the journal.
     Begin(Bytes, Box<ReplicaStart>),
-    /// End the group's replica, and delete its data.
+    /// Remove the group's replica, and delete its data.
     End(GroupId),
 }
 
 /// Events for the replicas of all groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Broadcast {
-    /// This node cannot be reached.
+    /// The given node cannot be reached.
     Unreachable(NodeId),
     /// Whether the node may lead.
     MayLead(bool),
@@ -77,13 +78,13 @@ struct Queues {
     overdue: Vec<OverdueTransaction>,
     handovers: Vec<Descriptor>,
     connected: BTreeSet<NodeId>,
-    /// By node: the newest format that its release reads, according to its last greeting.
+    /// The newest format that each node's release reads, according to its last handshake.
     reads: BTreeMap<NodeId, Format>,
     shards: BTreeMap<GroupId, (Descriptor, Arc<PublishedStatus>)>,
     snapshots: Option<SnapshotHandle>,
-    /// For the thread that starts and ends replicas.
+    /// Notices for the replica lifecycle.
     notices: VecDeque<Notice>,
-    /// From that thread to the lane.
+    /// Orders from the replica lifecycle to the lane.
     orders: Vec<Order>,
     /// The disk is full, or will soon be.
     lacks_space: bool,
@@ -118,32 +119,32 @@ impl Mailbox {
         self.lock().shards.insert(descriptor.group, (descriptor, status));
     }
 
-    /// The group's replica on this node has ended.
+    /// Hides the group's replica from the router, after its removal.
     pub fn withdraw(&self, group: GroupId) {
         self.lock().shards.remove(&group);
     }
 
-    /// Queues a notice for the thread that starts and ends replicas.
+    /// Queues a notice for the replica lifecycle.
     pub fn notify(&self, notice: Notice) {
         self.lock().notices.push_back(notice);
     }
 
-    /// Removes and returns the next of these notices.
+    /// Removes and returns the next notice for the replica lifecycle.
     pub fn take_notice(&self) -> Option<Notice> {
         self.lock().notices.pop_front()
     }
 
-    /// True if there are such notices.
+    /// True if notices for the replica lifecycle are queued.
     pub fn has_notices(&self) -> bool {
         !self.lock().notices.is_empty()
     }
 
-    /// Orders the lane to start or to end a replica.
+    /// Orders the lane to start or to remove a replica.
     pub fn order(&self, order: Order) {
         self.lock().orders.push(order);
     }
 
-    /// Removes and returns these orders.
+    /// Removes and returns the orders for the lane.
     pub fn take_orders(&self) -> Vec<Order> {
         std::mem::take(&mut self.lock().orders)
     }
@@ -208,12 +209,12 @@ impl Mailbox {
         std::mem::take(&mut self.lock().tasks)
     }
 
-    /// Reports transactions to the router.
+    /// Reports overdue transactions to the router.
     pub fn report_overdue(&self, mut overdue: Vec<OverdueTransaction>) {
         self.lock().overdue.append(&mut overdue);
     }
 
-    /// Reports shards to the router, whose handovers should go on.
+    /// Reports shards whose handovers should continue to the router.
     pub fn report_handovers(&self, mut shards: Vec<Descriptor>) {
         self.lock().handovers.append(&mut shards);
     }
@@ -227,7 +228,7 @@ impl Mailbox {
         };
     }
 
-    /// The release of `node` reads formats up to this.
+    /// Records that the release of `node` reads formats up to `reads`.
     pub fn greeted(&self, node: NodeId, reads: Format) {
         self.lock().reads.insert(node, reads);
     }

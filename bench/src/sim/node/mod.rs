@@ -1,7 +1,7 @@
-//! One simulated node: a permanent disk and clock, and an incarnation (`Incarnation`) that ends with each
-//! crash.
+//! One simulated node: a permanent disk and clock, and an `Incarnation`, the process run that ends
+//! with each crash.
 //!
-//! A life is assembled as in a real node: journal, store, recovery of each group, replicas,
+//! An incarnation is assembled as in a real node: journal, store, recovery of each group, replicas,
 //! checkpoints, snapshots, router. All of that is the product's code; only the wiring is made here.
 //!
 //! What is absent: the cluster's bootstrap, which has tests of its own, sockets, and settings.
@@ -56,73 +56,73 @@ use super::observers::replica::LogObserver;
 use super::options::Options;
 use super::state::{SimState, name};
 
-/// Memory budget for requests: more than any life needs.
+/// Memory budget for requests: more than any simulated run needs.
 const BUDGET_BYTES: u64 = 64 << 20;
 
-/// A node.
+/// A simulated node, with the state that survives its crashes.
 pub struct Node {
-    /// Its index among the nodes, from 0.
+    /// The node's index, from 0.
     pub at: usize,
-    /// Its disk.
+    /// The node's disk.
     pub fs: SimFs,
-    /// The store's file on that disk.
+    /// The store's file on the node's disk.
     pub place: disk::SimStoreFile,
-    /// Its clock.
+    /// The node's clock.
     pub clock: NodeClock,
-    /// Its current incarnation; `None` while it is down.
+    /// The current incarnation; `None` while the node is down.
     pub life: Option<Incarnation>,
-    /// Number of its incarnations.
+    /// The number of the node's incarnations so far.
     pub lives: u64,
-    /// The creation of all its groups is durable.
+    /// True once the creation of all the node's initial groups is durable.
     is_born: bool,
-    /// The format marks of its directory.
+    /// The format marks of the node's data directory.
     pub marks: Marks,
-    /// It is paused until then.
+    /// The node is paused until this time.
     pub paused_until: Nanos,
-    /// Syncs are slow until then.
+    /// Syncs are slow until this time.
     pub stalled_until: Nanos,
-    /// Synced data on its disk was damaged.
+    /// True if synced data on the node's disk was damaged.
     pub is_rotten: bool,
-    /// Its disk is nearly full.
+    /// True while the node's disk is nearly full.
     pub is_full: bool,
-    /// A fault of its disk is armed.
+    /// True if a disk fault is armed, and will strike at a later operation.
     pub is_armed: bool,
-    /// Its disk is lost: it never starts again.
+    /// True if the node's disk is lost, so that it never starts again.
     pub is_lost: bool,
-    /// It does not start until the faults have ended.
+    /// True if the node stays down until the faults have ended.
     pub is_away: bool,
 }
 
 /// A replica on this node.
 pub struct HostedReplica {
-    /// Its id.
+    /// The replica's id.
     pub id: ReplicaId,
     /// The product's replica.
     pub replica: Replica,
-    /// Its published status.
+    /// The replica's published status.
     pub status: Arc<PublishedStatus>,
-    /// Its observed state, for the judges.
+    /// The replica's observed log, for the judges.
     pub book: LogObserver,
-    /// When a preferred replica of a group without a leader campaigns next, and the end of that
-    /// period.
+    /// When a preferred replica of a group without a leader campaigns next.
     pub eager_at: Nanos,
-    /// See `eager_at`.
+    /// The end of the period in which a preferred replica campaigns without waiting for its
+    /// election timeout.
     pub eager_until: Nanos,
-    /// The events that it gets later.
+    /// The events that the lane holds back for the replica.
     pub postponed: PostponedEvents,
-    /// A snapshot replaced its rows since its last turn.
+    /// The position of a snapshot that has replaced the replica's rows since its last turn.
     pub installed: Option<Position>,
 }
 
-/// A node while it runs.
+/// One process run of a node, from a start until the next crash.
 pub struct Incarnation {
-    /// Its node's index.
+    /// The node's index.
     pub at: usize,
-    /// Its number.
+    /// The incarnation's number among those of its node.
     pub number: u64,
-    /// The queues between its parts.
+    /// The queues between the node's parts.
     pub mailbox: Mailbox,
-    /// The time that its parts read.
+    /// The time that the node's parts read.
     pub reading: ClockReading,
     /// The router.
     pub router: Router,
@@ -138,21 +138,22 @@ pub struct Incarnation {
     pub checkpoints: CheckpointWork,
     /// Queue for snapshot orders.
     pub snapshot_handle: SnapshotHandle,
-    /// The monitor of its disk.
+    /// The monitor of the disk's free space.
     pub room: SpaceMonitor,
-    /// Runs the programs of its router.
+    /// Runs the calls of the router.
     pub interpreter: Arc<Interpreter>,
     /// The snapshot service.
     pub snapshots: SnapshotWork,
     /// Heartbeats on behalf of all groups.
     pub liveness: Rc<Liveness>,
-    /// Milliseconds from its steady clock to the two middle values of the nodes' wall clocks.
+    /// Milliseconds from this node's steady clock to the two middle values of the nodes' wall
+    /// clocks.
     pub middle_ms: Option<[i64; 2]>,
-    /// By group.
+    /// The replicas on this node, by group.
     pub replicas: BTreeMap<GroupId, HostedReplica>,
-    /// The thread that starts and ends replicas.
+    /// Starts and removes replicas, in place of the product's thread for that.
     pub lifecycle: ReplicaLifecycle,
-    /// Synced data on its disk was damaged before it started.
+    /// True if synced data on the disk was damaged before this incarnation started.
     pub is_rotten: bool,
     /// The process dies after this many effects.
     pub effects_left: Option<u64>,
@@ -160,28 +161,29 @@ pub struct Incarnation {
     pub dies_unsynced: bool,
     /// When the memtables were last frozen, by local time.
     pub frozen_at: Nanos,
-    /// The last report to the replicas: the disk is slow.
+    /// True if the replicas were last told that the disk is slow, so that they are reluctant to
+    /// lead.
     pub is_reluctant: bool,
     /// The newest format that this release reads.
     pub release: Format,
-    /// Its part in the agreement on the next format.
+    /// The node's part in the agreement on the next format.
     pub upgrade: Upgrade,
-    /// Its scheduled steps.
+    /// Which of the node's steps are scheduled.
     pub due: ScheduledSteps,
-    /// Those of its router.
+    /// The router's tasks.
     pub tasks: Tasks,
 }
 
-/// Scheduled steps of a life.
+/// Which steps of an incarnation are already scheduled.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ScheduledSteps {
-    /// The lane's.
+    /// A step of the lane is scheduled.
     pub lane: bool,
-    /// The checkpoints'.
+    /// A step of the checkpoints is scheduled.
     pub checkpoint: bool,
-    /// The snapshot service's.
+    /// A step of the snapshot service is scheduled.
     pub snapshots: bool,
-    /// The checkpoints', because the store cannot be written.
+    /// A retry of the checkpoints is scheduled, because the store cannot be written.
     pub store_retry: bool,
 }
 
@@ -225,7 +227,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Failed disk operations. The node remains down.
+    /// If a disk operation fails. The node remains down.
     pub fn open(
         &mut self,
         sim: &mut SimState,
@@ -273,14 +275,15 @@ impl Node {
         life.upgrade = Upgrade::new(release, UPGRADE_AFTER, self.marks, self.lives, is_new, others);
         life.router.learn(descriptors.to_vec());
         life.router.cluster().note_risen(self.marks.risen);
-        // Clients use transactions only when all shards have risen: a node that does not know it yet will soon.
+        // Clients use transactions only when all shards are upgraded. A node that does not know
+        // that yet will learn it soon.
         life.router.cluster().note_rising(true);
         life.frozen_at = now.time.0;
         self.life = Some(life);
         Ok(())
     }
 
-    /// Restores the replicas that live on the disk, and deletes what is left of others.
+    /// Restores the replicas that exist on the disk, and deletes what is left of removed ones.
     fn restore(
         &mut self,
         sim: &mut SimState,
@@ -330,7 +333,8 @@ impl Node {
         Ok((inventory, starts))
     }
 
-    /// An older release refuses a directory with newer marks.
+    /// Chooses the release that the node starts with, as the newest format that it reads. Skips
+    /// releases that would refuse the directory's format marks.
     fn choose_release(&self, sim: &mut SimState) -> Format {
         let mut earlier = EARLIER_RELEASES.to_vec();
         if let Some(combined) = sim.options.combined {
@@ -338,7 +342,8 @@ impl Node {
             earlier.retain(|_| sim.now < nanos(combined.upgrade_at));
         }
         earlier.retain(|reads| *reads >= self.marks.marked);
-        // One node keeps a combined life at its first format until the operator comes.
+        // In a combined run, one node holds the cluster at its first format until the operator
+        // upgrades it.
         let stays = sim.options.combined.is_some() && self.at == 0;
         match !earlier.is_empty() && (stays || sim.random.permille(400)) {
             true => sim.random.pick(&earlier),
@@ -439,7 +444,8 @@ fn first_marks(options: &Options) -> Marks {
     }
 }
 
-/// The newest formats that earlier releases read. Combined lives also have the release that brought collections.
+/// The newest formats that earlier releases read. Combined runs also use the release that
+/// introduced collections.
 const EARLIER_RELEASES: [Format; 2] = [FORMAT_OLDEST, 10];
 
 /// How long all nodes must have read a newer format before it is used.
@@ -531,7 +537,8 @@ fn assemble(
     let lane = LivenessOptions::new(0, options.heartbeat_interval, options.election_timeout);
     let seed = mailbox.random();
     let liveness = Rc::new(Liveness::new(lane, seed));
-    // As if the node had so many: in most runs a group that is not woken sleeps until the end.
+    // Pretend that the node has this many replicas, so that in most runs a group that is not woken
+    // sleeps until the end.
     liveness.set_replicas([1, 200, 100_000, 100_000][(seed % 4) as usize]);
     let interpreter = Arc::new(Interpreter::new(mailbox.clone(), options));
     let router = router_of(at, options.piece_bytes, &mailbox, interpreter.clone())?;
@@ -560,7 +567,7 @@ fn assemble(
         dies_unsynced: false,
         frozen_at: 0,
         is_reluctant: false,
-        // Until the release of this incarnation is known.
+        // A placeholder until the release of this incarnation is known.
         release: FORMAT_NEWEST,
         upgrade: Upgrade::new(FORMAT_NEWEST, UPGRADE_AFTER, Marks::default(), number, false, []),
         due: ScheduledSteps::default(),
@@ -576,7 +583,7 @@ mod tests {
     use crate::sim::world::descriptors;
 
     /// Starts a node of a cluster of three, whose first start is interrupted after this many disk
-    /// operations. False: the start needed fewer.
+    /// operations. Returns false if the start needed fewer.
     fn starts_again(operations: u64, end: fn(&SimFs)) -> bool {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let options = Options { nodes: 3, replicas: 3, ..Options::plain(operations, None) };

@@ -1,10 +1,10 @@
-//! Replicas that begin and end on a simulated node: the work of the thread for them, without the
-//! thread.
+//! Creation and removal of replicas on a simulated node: the work of the product's thread for that,
+//! without the thread.
 //!
 //! The product decides (`flotilla_shard::Lifecycle`). Here the list of replicas is saved on the
 //! simulated disk, and the lane gets its orders. The process may die after each of these steps.
 //!
-//! What is absent: why replicas come and go (`planner`), and running them (`lane`).
+//! What is absent: why replicas are created and removed (`planner`), and running them (`lane`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,20 +24,20 @@ use super::mailbox::{Mailbox, Notice, Order};
 use crate::sim::judges::{Group, Replica};
 use crate::sim::state::{SimState, name};
 
-/// Pause after a failed write of the list.
+/// Pause after a failed write of the list of replicas.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest time until a notice is handled: the thread may be syncing the list.
+/// The longest time until a notice is handled: the real thread may be syncing the list of replicas.
 pub const STEP_MAX: Duration = Duration::from_millis(10);
 
-/// The state of the thread.
+/// The state of the simulated thread that creates and removes replicas.
 pub struct ReplicaLifecycle {
     at: usize,
     lifecycle: Lifecycle,
     fs: SimFs,
     store: Store,
     start: StartOptions,
-    /// A step that waits until the list is saved.
+    /// A step that waits until the list of replicas is saved.
     waiting: Option<LifecycleStep>,
     /// A step is scheduled.
     pub is_due: bool,
@@ -132,8 +132,8 @@ impl ReplicaLifecycle {
         }
     }
 
-    /// Replicas that newer members of their groups do not list ask whether they were removed: they may
-    /// have missed it.
+    /// Makes each replica that a newer configuration of its group omits ask the voters whether it
+    /// was removed. It may have missed its removal.
     pub fn ask_about_removals(&self, mailbox: &Mailbox, shards: &BTreeMap<GroupId, ShardReport>) {
         for (group, latest) in self.lifecycle.inventory().iter() {
             let Some(report) = shards.get(&group) else { continue };

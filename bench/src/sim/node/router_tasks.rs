@@ -7,22 +7,23 @@ use futures_util::stream::FuturesUnordered;
 use super::mailbox::Mailbox;
 use crate::sim::clients::WakeQueue;
 
-/// The tasks of the node at this index are woken with the sum. Clients have lower numbers, errands higher ones.
+/// The waker id of a node's tasks is this plus the node's index. Clients have lower ids, and the
+/// simulation's other futures higher ones.
 pub const TASKS: usize = usize::MAX / 2;
 
-/// The tasks of one life.
+/// The router's tasks in one incarnation of a node.
 pub struct Tasks {
     running: FuturesUnordered<BoxFuture<'static, ()>>,
     mailbox: Mailbox,
 }
 
 impl Tasks {
-    /// Those that are spawned into `mailbox`.
+    /// An executor for the tasks that are spawned into `mailbox`.
     pub fn new(mailbox: Mailbox) -> Tasks {
         Tasks { running: FuturesUnordered::new(), mailbox }
     }
 
-    /// Starts the new ones. With `is_woken`, the others go on too.
+    /// Polls the newly spawned tasks. With `is_woken`, also polls the tasks that were woken.
     pub fn run(&mut self, woken: &WakeQueue, at: usize, mut is_woken: bool) {
         loop {
             let spawned = self.mailbox.take_tasks();
@@ -37,7 +38,8 @@ impl Tasks {
 }
 
 impl Drop for Tasks {
-    /// A task keeps its router, and that the mailbox. One that is dropped may spawn another.
+    /// Breaks the reference cycle from a task through its router to the mailbox. Dropping a task
+    /// may spawn another.
     fn drop(&mut self) {
         self.running.clear();
         while !self.mailbox.take_tasks().is_empty() {}

@@ -30,7 +30,7 @@ pub struct Inspections(Rc<RefCell<InspectionState>>);
 
 #[derive(Default)]
 struct InspectionState {
-    /// With the group and the index of the entry.
+    /// The unreported observations, each with its group and the index of its entry.
     observations: Vec<(GroupId, u64, Observation)>,
     /// The keys that have ever had a collection.
     collections: BTreeSet<Bytes>,
@@ -38,8 +38,9 @@ struct InspectionState {
     read_through: BTreeMap<GroupId, (u64, u64)>,
     /// By group: the anchors of the transactions that had locks after that entry.
     anchors: BTreeMap<GroupId, Vec<Bytes>>,
-    /// The transactions that had locks when a recovery changed a range before format 20. That step must be applied as it
-    /// was released, so their locks may lie outside until the leader has ended them.
+    /// The transactions that had locks when a forced recovery changed a range before format 20.
+    /// That step must be applied as released versions apply it, so these locks may lie outside the
+    /// range until the leader has ended them.
     stranded: BTreeSet<(GroupId, TransactionId)>,
 }
 
@@ -87,7 +88,7 @@ struct PendingWrite {
     range: KeyRange,
     range_version: u64,
     rows_version: u64,
-    /// The keys that the write names. Without any it may touch all.
+    /// The keys that the write names. If there are none, it may touch any key.
     keys: Vec<Bytes>,
     commit: Option<Commit>,
     may_strand_locks: bool,
@@ -98,7 +99,7 @@ struct Commit {
     anchor: Bytes,
     locks: Vec<Keys>,
     owed: usize,
-    /// A repetition without effect is answered like the commit itself.
+    /// True if a duplicate without effect gets the same reply as the commit itself.
     is_reply_ambiguous: bool,
 }
 
@@ -191,14 +192,15 @@ fn commit_of(machine: &Machine, write: &Write) -> Option<Commit> {
     })
 }
 
-/// 1 if the shard keeps rows of the transaction for others, else 0.
+/// 1 if the shard keeps rows of the transaction for other shards, else 0.
 fn owed_by(machine: &Machine, id: TransactionId) -> usize {
     let transactions = machine.transactions();
     let unfinished = transactions.unfinished().filter(|it| it.id() == id).count();
     unfinished - usize::from(transactions.locks().has(id))
 }
 
-/// The locks of the transactions that are `wanted`. That of a page counts as one of its key.
+/// The locks of the transactions that are `wanted`. The lock of a page counts as a lock of its
+/// collection's key.
 fn locks_of(machine: &Machine, wanted: impl Fn(TransactionId) -> bool) -> Vec<Keys> {
     let mut locks = Vec::new();
     for (id, keys, ranges) in machine.transactions().locks().held() {
@@ -210,7 +212,8 @@ fn locks_of(machine: &Machine, wanted: impl Fn(TransactionId) -> bool) -> Vec<Ke
     locks
 }
 
-/// `None` if `key` has no living head with pages, or the rows cannot be read now.
+/// Reads the collection at `key`. `None` if the key has no head with pages, or the rows cannot be
+/// read now.
 fn read_collection(machine: &Machine, key: &Bytes) -> Option<Collection> {
     let view = machine.shard().view().at(machine.stamp_ms());
     let head = view.get(key).ok()??;

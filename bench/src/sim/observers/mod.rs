@@ -1,7 +1,7 @@
 //! Translates what the product does into observations for the [judges](super::judges), which know none of its types.
 //!
 //! * [`replica`]: the journal writes of a replica, and its published state after each turn.
-//! * [`applied_state`]: its range, locks and collections after each applied entry.
+//! * [`applied_state`]: a replica's range, locks and collections after each applied entry.
 //! * [`messages`]: votes and acknowledgements, at the moment when they leave a node.
 
 pub mod applied_state;

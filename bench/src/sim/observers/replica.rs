@@ -22,17 +22,17 @@ use crate::sim::trace::{HASH_START, hash};
 #[derive(Debug, Default)]
 pub struct LogObserver {
     base: (u64, u64),
-    /// By index: term and hash.
+    /// The term and hash of each entry, by index.
     entries: BTreeMap<u64, (u64, u64)>,
     commit: u64,
     applied: u64,
-    /// The latest members in the log or the rows, with the indexes of their entries.
+    /// The latest configurations in the log or the rows, with the indexes of their entries.
     members: Vec<(u64, Members)>,
     /// The epoch of the published descriptor.
     epoch: Option<Epoch>,
 }
 
-/// How many of the latest members of a log are kept: more than may be truncated at once.
+/// How many of a log's latest configurations are kept: more than may be truncated at once.
 const MEMBERS_KEPT: usize = 4;
 
 /// Converts members to the judges' type.
@@ -58,7 +58,7 @@ fn judged(position: Position) -> judges::Position {
 }
 
 impl LogObserver {
-    /// The state on disk of a replica that is about to start.
+    /// Reports the state on disk of a replica that is about to start, and returns its observer.
     pub fn reopened(
         judges: &mut Judges,
         node: u64,
@@ -124,8 +124,8 @@ impl LogObserver {
         }
     }
 
-    /// A replica took a turn and submits `writes` to its journal. `installed`: a snapshot replaced
-    /// its rows before.
+    /// Reports a turn of a replica, which submits `writes` to its journal. `installed` is the
+    /// position of a snapshot that replaced its rows before the turn.
     pub fn turned(
         &mut self,
         judges: &mut Judges,
@@ -209,14 +209,14 @@ impl LogObserver {
         self.members.drain(..excess);
     }
 
-    /// A snapshot has replaced the rows of `replica`, and with them its members.
+    /// Takes over the members of `replica` after a snapshot has replaced its rows.
     pub fn has_members_of(&mut self, replica: &Replica) {
         let applied = self.applied;
         self.members.retain(|(index, _)| *index > applied);
         self.members.insert(0, (applied, replica.members()));
     }
 
-    /// The latest members in its log, and the ones before.
+    /// The last two configurations in the replica's log.
     pub fn latest_members(&self) -> &[(u64, Members)] {
         &self.members[self.members.len().saturating_sub(2)..]
     }

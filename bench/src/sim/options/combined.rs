@@ -1,8 +1,10 @@
-//! The parameters of combined lives, in which all features are in use at once.
+//! The parameters of combined runs, in which all features are in use at once.
 //!
-//! They have a random sequence of their own, and make meetings frequent that other lives would need thousands of seeds for.
+//! They come from a random sequence of their own, and make interactions frequent that other runs
+//! would need thousands of seeds for.
 //!
-//! What is absent: what happens in them (`disk_filler`, `audit`, `loss_during_faults`, and parts of `handovers` and `upgrades`).
+//! What is absent: what happens in combined runs (`disk_filler`, `audit`, `loss_during_faults`, and
+//! parts of `handovers` and `upgrades`).
 
 use std::fmt;
 use std::time::Duration;
@@ -12,37 +14,39 @@ use flotilla_shard::{FORMAT_19, FORMAT_NEWEST, FORMAT_OLDEST, Format};
 use super::Options;
 use crate::sim::random::Random;
 
-/// The share of combined lives, in thousandths.
+/// The share of combined runs, in thousandths.
 const SHARE: u64 = 300;
 
-/// What a combined life has in addition to others.
+/// The additional options of a combined run.
 #[derive(Clone, Copy, Debug)]
 pub struct CombinedOptions {
     /// The format in which the cluster begins.
     pub first_format: Format,
-    /// From then on an operator replaces earlier releases, one node after the other.
+    /// From this time on, an operator upgrades the nodes with earlier releases, one after another.
     pub upgrade_at: Duration,
-    /// So many of a thousand programs over several shards take about as long as their locks last.
+    /// The share of calls over several shards, in thousandths, that take about as long as their
+    /// locks last.
     pub slow_programs: u64,
-    /// Shards merge only under transactions, so that they are idle when there is a chance of that.
+    /// Shards merge only while a transaction is in progress, so that no earlier handover keeps them
+    /// busy when that chance comes.
     pub saves_merges: bool,
-    /// The disks are small, and a client fills them.
+    /// If set, the disks are small, and a client fills them.
     pub ballast: Option<Ballast>,
-    /// The faults end with the loss of nodes that have more than the others.
+    /// If true, the faults end with the loss of nodes that have entries which the survivors lack.
     pub has_harsh_day: bool,
 }
 
 /// The data that fill the disks.
 #[derive(Clone, Copy, Debug)]
 pub struct Ballast {
-    /// The room for rows on each disk.
+    /// The capacity for rows on each disk.
     pub disk_bytes: u64,
-    /// They are one list; else strings with a common prefix.
+    /// True if the data is one list; false for strings with a common prefix.
     pub is_list: bool,
 }
 
 impl CombinedOptions {
-    /// True if the life of `seed` is a combined one.
+    /// True if `seed` gives a combined run.
     pub fn is_drawn(seed: u64) -> bool {
         Random::new(seed.rotate_left(40)).permille(SHARE)
     }
@@ -71,7 +75,8 @@ impl fmt::Display for CombinedOptions {
 }
 
 impl Options {
-    /// These options for a combined life, with `life` as the duration of the faults if given.
+    /// Turns these options into those of a combined run, with `life` as the duration of the faults
+    /// if given.
     pub fn combine(mut self, life: Option<Duration>) -> Options {
         let (mut random, ms) = (Random::new(self.seed.rotate_left(48)), Duration::from_millis);
         let chosen = Duration::from_secs(random.between(20, 50));
@@ -114,11 +119,12 @@ impl Options {
         self
     }
 
-    /// Has a combined life [save its merges](Combined::saves_merges).
+    /// Sets `CombinedOptions::saves_merges` in a combined run, and adjusts the other options to it.
     pub(crate) fn save_merges(&mut self) {
         let (Some(combined), ms) = (&mut self.combined, Duration::from_millis) else { return };
         (combined.saves_merges, combined.slow_programs) = (true, 500);
-        // The locks of other clients would hold up the merge. A program needs time to run twice.
+        // Use one client, because the locks of others would hold up the merge. A call needs time to
+        // run twice.
         (self.clients, self.transactions, self.groups) = (1, 800, 5);
         (self.patience, self.think_max) = (ms(5000), ms(20));
         (self.fault_interval_max, self.lost) = (ms(8000), self.lost.min(5));

@@ -1,4 +1,4 @@
-//! The parameters of a simulated life. All of them follow from the seed, and are printed.
+//! The parameters of a simulated run. All of them follow from the seed, and are printed.
 //!
 //! What is absent: the schedule of events (`faults`).
 
@@ -10,7 +10,7 @@ use std::time::Duration;
 use self::combined::CombinedOptions;
 use super::random::Random;
 
-/// Probability of each kind of fault, in thousandths, at each chance.
+/// The probability of each kind of fault, in thousandths, each time that faults are drawn.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FaultRates {
     /// A node's process dies.
@@ -56,7 +56,7 @@ pub struct Changes {
     pub interval_max: Duration,
     /// The most nodes that join in addition to the first ones.
     pub joins_max: u64,
-    /// The most disks that are lost for ever. Another node takes the place of each.
+    /// Maximum number of disks that are permanently lost. Another node takes the place of each.
     pub losses_max: u64,
     /// The cluster begins with the newest format. Members cannot change in older ones.
     pub starts_newest: bool,
@@ -74,10 +74,10 @@ impl Changes {
     }
 }
 
-/// The parameters of a life.
+/// The parameters of a simulated run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The seed from which all others follow.
+    /// The seed from which all other options follow.
     pub seed: u64,
     /// Number of nodes.
     pub nodes: u64,
@@ -91,15 +91,15 @@ pub struct Options {
     pub keys: u64,
     /// The longest value, in bytes.
     pub value_bytes_max: u64,
-    /// Duration of the faults.
+    /// For how long faults are injected.
     pub life: Duration,
     /// The longest pause of a client between two operations.
     pub think_max: Duration,
-    /// So many of a thousand operations are on accounts, once all shards have risen.
+    /// The share of operations on bank accounts, in thousandths, once all shards are upgraded.
     pub transactions: u64,
     /// A client's timeout.
     pub patience: Duration,
-    /// The longest time until the next chance for a fault.
+    /// The longest time between two draws of faults.
     pub fault_interval_max: Duration,
     /// Probabilities of the faults.
     pub faults: FaultRates,
@@ -111,7 +111,7 @@ pub struct Options {
     pub disk_stall_max: Duration,
     /// Leaders serve reads by leases.
     pub lease_reads: bool,
-    /// The largest difference between clock speeds, in millionths.
+    /// The largest difference between clock speeds, in parts per million.
     pub drift_max_ppm: u32,
     /// The longest delay before a lane handles an event.
     pub lane_delay_max: Duration,
@@ -123,9 +123,9 @@ pub struct Options {
     pub latency: (Duration, Duration),
     /// Raft messages that are lost, in thousandths.
     pub lost: u64,
-    /// Those that are duplicated.
+    /// Raft messages that are duplicated, in thousandths.
     pub doubled: u64,
-    /// Those that are reordered.
+    /// Raft messages that are reordered, in thousandths.
     pub reordered: u64,
     /// The longest time until a broken connection is noticed.
     pub notice_max: Duration,
@@ -153,11 +153,12 @@ pub struct Options {
     pub backup_interval_max: Duration,
     /// The longest time between two splits or merges; zero: there are none.
     pub handover_interval_max: Duration,
-    /// Bytes of rows that move at a time then.
+    /// Bytes of rows that a split or merge moves at a time.
     pub piece_bytes: u32,
-    /// At the end most nodes are lost for good.
+    /// If true, most nodes are permanently lost at the end of the run.
     pub has_worst_day: bool,
-    /// All features are in use at once.
+    /// The options of a combined run, in which all features are in use at once; `None` for other
+    /// runs.
     pub combined: Option<CombinedOptions>,
 }
 
@@ -168,7 +169,7 @@ impl Options {
         if CombinedOptions::is_drawn(seed) { options.combine(life) } else { options }
     }
 
-    /// As [`Options::of`], but never those of a combined life.
+    /// As [`Options::of`], but never the options of a combined run.
     pub fn plain(seed: u64, life: Option<Duration>) -> Options {
         let mut random = Random::new(seed);
         let ms = Duration::from_millis;
@@ -217,17 +218,19 @@ impl Options {
             changes: Changes::of(&mut random),
             transactions: random.pick(&[0, 200, 400, 700]),
             backup_interval_max: ms(random.pick(&[1000, 10_000, 30_000])),
-            // Sequences of their own, so that the rest of each life stays as it is.
+            // Separate random sequences, so that these options do not change the other options of a
+            // seed.
             handover_interval_max: ms(handing.pick(&[0, 0, 0, 500, 3000, 10_000])),
             piece_bytes: handing.pick(&[1, 200, 100_000]),
             has_worst_day: Random::new(seed.rotate_left(16)).permille(500),
             combined: None,
         }
-        .bearable(&mut random)
+        .limit_permanent_damage(&mut random)
     }
 
-    /// A group bears either damaged or lost disks: most lives with losses have no damage.
-    fn bearable(mut self, random: &mut Random) -> Options {
+    /// Turns bit rot off in most runs that lose disks, because a group tolerates either damaged or
+    /// lost disks, not both.
+    fn limit_permanent_damage(mut self, random: &mut Random) -> Options {
         if self.changes.losses_max > 0 && random.permille(700) {
             self.faults.bit_rot = 0;
         }
@@ -261,7 +264,7 @@ impl Options {
 }
 
 impl FaultRates {
-    /// Some kinds of faults are left out, so that others show their effects alone.
+    /// Draws the rates. Some kinds of faults are left out, so that others show their effects alone.
     fn of(random: &mut Random) -> FaultRates {
         let everything = random.permille(300);
         let mut rate = |high| match everything || random.permille(600) {

@@ -1,7 +1,7 @@
 //! The schedule of faults.
 //!
-//! At each chance every kind of fault may occur, with the probability that the seed's options give;
-//! faults overlap. Only permanent damage is limited: bits flip on one node's disk, so that a
+//! At each draw every kind of fault may occur, with the probability that the seed's options give;
+//! faults overlap. Only permanent damage is limited: bits flip on one node's disk only, so that a
 //! majority of every group keeps what it acknowledged.
 //!
 //! What is absent: the reactions of the nodes.
@@ -16,7 +16,7 @@ use crate::sim::state::{FaultEnd, SimEvent, name};
 const FAULT_MAX: Duration = Duration::from_secs(15);
 
 impl World {
-    /// A chance for every kind of fault.
+    /// Draws every kind of fault with its probability, and schedules the next draw.
     pub(super) fn chance(&mut self) {
         for (kind, rate) in self.sim.options.faults.named() {
             if self.sim.random.permille(rate) {
@@ -43,7 +43,7 @@ impl World {
         let happened = match kind {
             "kill" if is_up => self.die(at, Death::Kill),
             "power_loss" if is_up && random.is_multiple_of(2) => self.die(at, Death::PowerLoss),
-            // Strikes when there is unsynced data to lose.
+            // This power loss strikes when there is unsynced data to lose.
             "power_loss" => match &mut node.life {
                 Some(life) => {
                     life.dies_unsynced = true;

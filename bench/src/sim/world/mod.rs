@@ -1,5 +1,5 @@
-//! A world: nodes, network, clients and faults, and the loop that handles one event after the
-//! other.
+//! The simulated world: nodes, network, clients and faults, and the loop that handles one event
+//! after another.
 //!
 //! The consequences of each event are scheduled: messages, timers, the next steps of journals and
 //! checkpoints. A node whose disk failed, or that has to stop, is down until it is started again.
@@ -79,7 +79,8 @@ pub struct World {
     pub(super) lasting: PermanentKeys,
     pub(super) audit: Audit,
     pub(super) handovers: [Option<HandoverTask>; 2],
-    /// By group the last entry that clients may know of, when most nodes are about to be lost.
+    /// The last entry of each group that clients may know of. Set when most nodes are about to be
+    /// lost.
     pub(super) eve: Option<BTreeMap<GroupId, u64>>,
     pub(super) quorum_loss: Option<QuorumLoss>,
     /// The groups of the bootstrap.
@@ -93,7 +94,7 @@ pub struct World {
     pub(super) broken: Option<String>,
     /// When the faults ended.
     pub(super) healed_at: Nanos,
-    /// Time from then to full recovery.
+    /// The time from the end of the faults to full recovery.
     pub(super) well_after: Duration,
     /// Keys that are still to be read at the end.
     pub(super) unread: Vec<Bytes>,
@@ -191,12 +192,12 @@ impl World {
             }
             for client in woken {
                 match client {
-                    BACKUP => self.go_on_with_backup(),
-                    WATCHER => self.go_on_watching(),
-                    LOOK => self.go_on_looking(),
-                    FILLER => self.go_on_filling(),
-                    LASTING => self.go_on_with_lasting_key(),
-                    AUDITOR => self.go_on_auditing(),
+                    BACKUP => self.poll_backup(),
+                    WATCHER => self.poll_watcher(),
+                    LOOK => self.poll_restore_reader(),
+                    FILLER => self.poll_disk_filler(),
+                    LASTING => self.poll_permanent_key_write(),
+                    AUDITOR => self.poll_audit(),
                     tasks if (TASKS..TASKS + self.nodes.len()).contains(&tasks) => {
                         self.run_tasks(tasks - TASKS, true);
                         self.settle(tasks - TASKS);
@@ -204,9 +205,9 @@ impl World {
                     client => {
                         let at = |numbers: [usize; 2]| numbers.iter().position(|it| *it == client);
                         match (at(RESTORES), at(RECOVERIES), at(HANDOVERS)) {
-                            (Some(at), ..) => self.go_on_with_restore(at),
-                            (_, Some(at), _) => self.go_on_recovering(at),
-                            (.., Some(at)) => self.go_on_handing_over(at),
+                            (Some(at), ..) => self.poll_restore(at),
+                            (_, Some(at), _) => self.poll_recovery(at),
+                            (.., Some(at)) => self.poll_handover(at),
                             (None, None, None) => self.wake(client),
                         }
                     }
@@ -244,7 +245,7 @@ impl World {
         match event {
             SimEvent::Message { from, to, life, message } => {
                 if self.network.arrives(from, to) {
-                    let is_there = self.with_life(to, Some(life), |life, _, _| {
+                    let is_there = self.with_incarnation(to, Some(life), |life, _, _| {
                         life.sink.receive(name(from), vec![*message]);
                         true
                     });
@@ -256,7 +257,7 @@ impl World {
                 }
             }
             SimEvent::Lane(at, life) => {
-                self.with_life(at, Some(life), |life, sim, now| {
+                self.with_incarnation(at, Some(life), |life, sim, now| {
                     life.due.lane = false;
                     life.take_mail(sim, now)
                 });
@@ -265,20 +266,20 @@ impl World {
             SimEvent::Journal(at, life) => self.journal(at, life),
             SimEvent::Checkpoint(at, life) => self.checkpoint(at, life),
             SimEvent::Snapshots(at, life) => {
-                self.with_life(at, Some(life), |life, _, _| {
+                self.with_incarnation(at, Some(life), |life, _, _| {
                     life.due.snapshots = false;
                     life.snapshots.turn();
                     true
                 });
             }
             SimEvent::Job(at, life, job) => {
-                self.with_life(at, Some(life), |life, _, _| {
+                self.with_incarnation(at, Some(life), |life, _, _| {
                     job.end(&life.reader, &life.mailbox);
                     true
                 });
             }
             SimEvent::Sweep(at, life) => {
-                let is_there = self.with_life(at, Some(life), |life, _, _| {
+                let is_there = self.with_incarnation(at, Some(life), |life, _, _| {
                     life.router.sweep();
                     true
                 });
@@ -288,12 +289,12 @@ impl World {
             }
             SimEvent::Upgrade(at, life) => self.upgrade(at, life),
             SimEvent::Timer(at, life, wake) => {
-                self.with_life(at, Some(life), |_, _, _| {
+                self.with_incarnation(at, Some(life), |_, _, _| {
                     let _ = wake.send(());
                     true
                 });
             }
-            SimEvent::Lifecycle(at, life) => self.tend_residents(at, life),
+            SimEvent::Lifecycle(at, life) => self.step_replica_lifecycle(at, life),
             SimEvent::Client(client) => self.go_on(client),
             SimEvent::Chance => self.chance_if_any(),
             SimEvent::Change => self.change(),
@@ -320,7 +321,7 @@ impl World {
 
     /// Runs a step of a node in this incarnation, if it is up, and schedules the consequences.
     /// `work` returns false if the process died. Returns false if the node is down afterwards.
-    pub(super) fn with_life(
+    pub(super) fn with_incarnation(
         &mut self,
         at: usize,
         number: Option<u64>,
@@ -355,7 +356,7 @@ impl World {
             life.compare_clocks(&node.clock, now, &walls_ms);
             life.room.measure();
         }
-        let is_there = self.with_life(at, Some(number), |life, sim, now| {
+        let is_there = self.with_incarnation(at, Some(number), |life, sim, now| {
             let is_reluctant = is_slow || now.conditions.is_disk_full;
             life.mailbox
                 .set_lacks_space(now.conditions.is_disk_full || now.conditions.is_disk_scarce);
@@ -371,12 +372,12 @@ impl World {
     fn journal(&mut self, at: usize, number: u64) {
         let stalled_until = self.nodes[at].stalled_until;
         let mut dies = false;
-        self.with_life(at, Some(number), |life, sim, _| {
+        self.with_incarnation(at, Some(number), |life, sim, _| {
             life.journal.is_due = false;
             let (mut durable, mut suspected) = (Vec::new(), Vec::new());
             let stepped = life.journal.step(&mut sim.random, &mut durable, &mut suspected);
-            // Data synced before the power failed is durable, although the completion was never
-            // reported.
+            // Data that was synced before the power failed is durable, although its completion was
+            // never reported.
             for write in &durable {
                 let (group, replica) = (Group(write.group.0), Replica(write.replica.0));
                 if write.ticket != 0 && write.ticket != DEATH {
@@ -423,7 +424,7 @@ impl World {
     }
 
     fn checkpoint(&mut self, at: usize, number: u64) {
-        self.with_life(at, Some(number), |life, sim, _| {
+        self.with_incarnation(at, Some(number), |life, sim, _| {
             life.due.checkpoint = false;
             sim.count("checkpoint steps");
             let next = life.checkpoints.turn();
@@ -442,9 +443,9 @@ impl World {
         });
     }
 
-    /// The next step of the thread that starts and ends replicas.
-    fn tend_residents(&mut self, at: usize, number: u64) {
-        self.with_life(at, Some(number), |life, sim, _| {
+    /// Runs the next step of a node's replica lifecycle, which starts and removes replicas.
+    fn step_replica_lifecycle(&mut self, at: usize, number: u64) {
+        self.with_incarnation(at, Some(number), |life, sim, _| {
             life.lifecycle.is_due = false;
             if let Some(pause) = life.lifecycle.step(sim, &life.mailbox) {
                 life.lifecycle.is_due = true;
@@ -489,8 +490,8 @@ impl World {
             self.network.send(sim, at, to.0 as usize - 1, message);
         }
         for (pause, wake) in life.mailbox.take_timers() {
-            // Timers fire late, never early: otherwise a request with a nanosecond left would check
-            // a clock that stands still for ever.
+            // Timers fire late, never early. Otherwise a request with a nanosecond left would
+            // forever check a clock that stands still.
             let pause = node.clock.stretch(nanos(pause)) + TIMER_LATE;
             sim.at(sim.now + pause, SimEvent::Timer(at, number, wake));
         }
@@ -524,19 +525,19 @@ impl World {
     }
 }
 
-/// Delay of timers.
+/// How late timers fire.
 const TIMER_LATE: Nanos = 1_000;
 
-/// Interval at which routers end overdue forwards.
+/// Interval at which routers time out overdue forwarded requests.
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 
 impl World {
-    /// A leader on this node is asked to transfer its leadership.
+    /// Asks the replica of a random group on node `at` to transfer its leadership.
     pub(super) fn transfer(&mut self, at: usize, random: u64) -> bool {
         let groups = self.groups();
         let group = groups[random as usize % groups.len()];
         let to = (random >> 8 & 1 == 1).then(|| NodeId(random % self.nodes.len() as u64 + 1));
-        self.with_life(at, None, |life, _, _| {
+        self.with_incarnation(at, None, |life, _, _| {
             life.mailbox.put(group, flotilla_shard::effects::Event::Transfer(to));
             true
         })
@@ -555,7 +556,8 @@ impl World {
             let Some(life) = &node.life else { continue };
             for (group, hosted) in &life.replicas {
                 let status = hosted.status.snapshot(hosted.replica.descriptor());
-                // A replica without rows begins with another format than it gets.
+                // Skip replicas without rows: they begin with another format than their snapshot
+                // will bring.
                 let has_rows = status.applied_index > 0 && !status.needs_snapshot;
                 if status.suspect || status.installing || !has_rows {
                     continue;

@@ -20,19 +20,19 @@ const RECONNECT_MAX: Duration = Duration::from_millis(200);
 /// One direction between two nodes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Direction {
-    /// Number of faults that keep it dead.
+    /// The number of faults that currently cut this direction.
     cuts: u32,
     /// Additional latency.
     slowness: Duration,
 }
 
-/// All links.
+/// The links between all nodes.
 #[derive(Debug)]
 pub struct Network {
     directions: BTreeMap<(usize, usize), Direction>,
     /// Arrival time of the last message of a connection: later messages do not arrive before it.
     last: BTreeMap<(usize, usize, Class), Nanos>,
-    /// By pair, the lower node first: the incarnations of the connected nodes.
+    /// The incarnations of each pair of connected nodes, with the lower node first.
     connected: BTreeMap<(usize, usize), (u64, u64)>,
 }
 
@@ -50,7 +50,7 @@ impl Network {
         network
     }
 
-    /// Adds a node: the next index.
+    /// Adds the node with the index `at`, which must be the next one.
     pub fn add(&mut self, at: usize) {
         for other in 0..at {
             self.directions.insert((at, other), Direction::default());
@@ -62,12 +62,12 @@ impl Network {
         self.directions.get_mut(&(from, to)).expect("two nodes of this network")
     }
 
-    /// Adds a fault that keeps the direction dead.
+    /// Adds a fault that cuts the direction from `from` to `to`.
     pub fn cut(&mut self, from: usize, to: usize) {
         self.direction(from, to).cuts += 1;
     }
 
-    /// Ends such a fault.
+    /// Ends one of the faults that cut the direction from `from` to `to`.
     pub fn heal(&mut self, from: usize, to: usize) {
         let cuts = &mut self.direction(from, to).cuts;
         *cuts = cuts.saturating_sub(1);
@@ -93,7 +93,8 @@ impl Network {
         self.connected.get(&pair(a, b)).copied()
     }
 
-    /// Records a connection.
+    /// Records the connection between these incarnations of two nodes, or its end if `lives` is
+    /// `None`.
     pub fn set_connection(&mut self, a: usize, b: usize, lives: Option<(u64, u64)>) {
         match lives {
             Some(lives) => self.connected.insert(pair(a, b), lives),
@@ -112,7 +113,7 @@ impl Network {
         sim.after(delay, SimEvent::Connection(a, b));
     }
 
-    /// Sends a message on its way.
+    /// Sends a message: schedules its arrival, or loses it.
     pub fn send(&mut self, sim: &mut SimState, from: usize, to: usize, message: PeerMessage) {
         sim.count("messages sent");
         let Direction { cuts, slowness } = *self.direction(from, to);

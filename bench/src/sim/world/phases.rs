@@ -1,4 +1,5 @@
-//! The phases of a life: faults; then none, and everything must recover; then every key is read.
+//! The phases of a simulated run: first faults are injected; then they stop, and everything must
+//! recover; then every key is read.
 //!
 //! Recovery includes a checkpoint on every node, since a node that cannot write its store looks healthy until its
 //! journal is full.
@@ -25,12 +26,12 @@ use crate::sim::state::{Phase, SimEvent};
 use crate::sim::trace::Trace;
 
 /// How long clients continue after the faults.
-const AFTERGLOW: Duration = Duration::from_secs(3);
+const LOAD_AFTER_FAULTS: Duration = Duration::from_secs(3);
 
 /// Interval of the checks for recovery.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs the life with these options, and judges it.
+/// Simulates one run with these options, and judges it.
 pub fn live(options: Options, trace: Trace) -> Report {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let handle = runtime.as_ref().expect("a runtime that runs nothing").handle().clone();
@@ -90,20 +91,20 @@ impl World {
         let phase = self.phase;
         let is_audited = phase == Phase::Reading && self.is_audited();
         match phase {
-            Phase::Faults if self.begin_harsh_day() => {}
+            Phase::Faults if self.begin_loss_during_faults() => {}
             Phase::Faults => {
                 self.sim.trace.describe(self.sim.now, format_args!("HEALED"));
                 self.phase = Phase::Healed;
                 self.healed_at = self.sim.now;
                 self.heal_all();
-                self.sim.after(AFTERGLOW, SimEvent::Review);
+                self.sim.after(LOAD_AFTER_FAULTS, SimEvent::Review);
                 return;
             }
             Phase::Healed => {
                 self.phase = Phase::Quiet;
                 self.freeze_all();
             }
-            Phase::Quiet => match self.unwell() {
+            Phase::Quiet => match self.unrecovered() {
                 None => {
                     self.well_after = Duration::from_nanos(self.sim.now - self.healed_at);
                     self.end_quiet();
@@ -111,20 +112,20 @@ impl World {
                 Some(what) => self.await_recovery(&what),
             },
             Phase::Reading if self.eve.is_some() => {
-                if !self.begin_worst_day() {
+                if !self.begin_quorum_loss() {
                     self.phase = Phase::Done;
                 }
             }
-            Phase::Reading if self.is_all_read() && is_audited && !self.has_errands() => {
+            Phase::Reading if self.is_all_read() && is_audited && !self.has_operator_tasks() => {
                 self.sim.judges.must_have_ended();
-                if !self.begin_eve() {
+                if !self.prepare_quorum_loss() {
                     self.phase = Phase::Done;
                 }
             }
             Phase::QuorumLoss => {
-                self.endure_worst_day();
+                self.drive_forced_recovery();
                 if self.phase == Phase::Healed {
-                    self.sim.after(AFTERGLOW, SimEvent::Review);
+                    self.sim.after(LOAD_AFTER_FAULTS, SimEvent::Review);
                     return;
                 }
             }
@@ -141,13 +142,15 @@ impl World {
         self.sim.after(REVIEW_INTERVAL, SimEvent::Review);
     }
 
-    /// `what` has not recovered yet. That is a violation once the time for it is over.
+    /// Handles a check that found `what` not recovered yet. That is a violation once the time for
+    /// recovery is over.
     fn await_recovery(&mut self, what: &str) {
         self.sim.trace.describe(self.sim.now, format_args!("not well: {what}"));
         self.end_interrupted_restore();
         let most = nanos(self.sim.options.liveness_max());
         if self.sim.now - self.healed_at > most {
-            // Requests that never end are only the consequence of a full disk.
+            // If a disk is full, report that instead: requests that never end are only its
+            // consequence.
             if self.lack_of_room().is_none() {
                 self.sim.judges.must_have_ended();
             }
@@ -156,8 +159,8 @@ impl World {
         }
     }
 
-    /// What has not recovered yet, in words; `None` if everything has.
-    pub(super) fn unwell(&self) -> Option<String> {
+    /// Describes what has not recovered yet; `None` if everything has.
+    pub(super) fn unrecovered(&self) -> Option<String> {
         if let Some(lack) = self.lack_of_room() {
             return Some(lack);
         }
@@ -176,14 +179,14 @@ impl World {
         if let Some(node) = self.nodes.iter().find(|node| node.life.is_none() && !node.is_lost) {
             return Some(format!("node {} is not up", node.at + 1));
         }
-        let unwell = self.groups().into_iter().find_map(|group| self.group_unwell(group));
+        let unrecovered = self.groups().into_iter().find_map(|group| self.group_unrecovered(group));
         let is_restoring = self.sim.options.combined.is_some()
             && (self.has_closed_range() || self.restores.restores.iter().any(Option::is_some));
         let restoring = is_restoring.then(|| "a restore has not ended".to_owned());
-        unwell.or_else(|| self.unfinished_handover()).or(restoring)
+        unrecovered.or_else(|| self.unfinished_handover()).or(restoring)
     }
 
-    fn group_unwell(&self, group: GroupId) -> Option<String> {
+    fn group_unrecovered(&self, group: GroupId) -> Option<String> {
         if let Some(misplaced) = self.misplaced(group) {
             return Some(misplaced);
         }
@@ -201,7 +204,7 @@ impl World {
         let leaders = statuses.iter().filter(|status| status.role == Role::Leader);
         let leader = leaders.max_by_key(|status| status.term)?;
         let is_behind = |status: &&ShardStatus| match status.suspect {
-            // It is replaced, if members can change.
+            // A suspect replica must be replaced, if members can change.
             true => self.may_reconfigure(),
             false => status.applied_index < leader.last_index || status.needs_snapshot,
         };
@@ -228,7 +231,7 @@ impl World {
             counters.into_iter().chain(values).chain([self.keys.bank.keys()[0].clone()]).collect();
     }
 
-    /// Lets idle clients read the remaining keys. True if there are none.
+    /// Lets idle clients read the remaining keys. Returns true once all keys are read.
     fn is_all_read(&mut self) -> bool {
         for number in 0..self.clients.len() {
             if self.clients[number].call.is_none()
@@ -266,7 +269,7 @@ impl World {
     /// Every node freezes its memtables for a checkpoint.
     pub(super) fn freeze_all(&mut self) {
         for at in 0..self.nodes.len() {
-            self.with_life(at, None, |life, _, _| {
+            self.with_incarnation(at, None, |life, _, _| {
                 let groups: Vec<GroupId> = life.replicas.keys().copied().collect();
                 groups.into_iter().for_each(|group| life.mailbox.put(group, Event::Freeze));
                 true

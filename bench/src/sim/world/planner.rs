@@ -1,14 +1,14 @@
-//! Where replicas should be, and the nodes that come and go.
+//! The simulation's planner: where replicas should be, and the nodes that join and are lost.
 //!
-//! Now and then a group gets other places, a node joins with an empty disk, or a disk is lost for
-//! ever and a new node takes its place. The product's leaders change the members; a plan is repeated
-//! until they are there, since a new leader does not know it. Nodes report the shards
-//! that they lead to all others.
+//! Now and then a group gets a new placement, a node joins with an empty disk, or a disk is
+//! permanently lost and a new node takes its place. The product's leaders change the members. A
+//! plan is sent repeatedly until it is reached, since a new leader does not know it. Nodes report
+//! the shards that they lead to all other nodes.
 //!
-//! A disk is lost only if every group can bear that: a majority of the members that may prevail, and
-//! of the places that may still reach a leader, must stay intact.
+//! A disk is lost only if every group can tolerate that: a majority must stay intact in each
+//! configuration that may prevail, and in each placement that may still reach a leader.
 //!
-//! What is absent: the choice of good places, which is the product's planner's.
+//! What is absent: the choice of good placements, which is up to the product's planner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,7 +27,7 @@ use crate::sim::options::Options;
 use crate::sim::random::Random;
 use crate::sim::state::{Phase, SimEvent, name};
 
-/// Plans and reports that do not reach a node during the faults, in thousandths.
+/// The share of plans and reports that do not reach a node during the faults, in thousandths.
 const LOST: u64 = 300;
 
 impl World {
@@ -47,7 +47,8 @@ impl World {
         }
         if self.may_reconfigure() {
             match self.planner.random.below(6) {
-                // Only the first nodes take part in the agreement on a format here.
+                // No node joins before the upgrade is complete, because only the initial nodes take
+                // part in the simulated agreement on a format.
                 _ if !self.have_all_risen_to(FORMAT_NEWEST) => self.choose_places(),
                 0 if self.planner.joins_left > 0 => {
                     self.planner.joins_left -= 1;
@@ -75,7 +76,8 @@ impl World {
         name(at)
     }
 
-    /// The disk of a node is lost for ever, if every group can bear it.
+    /// Permanently loses the disk of a random node, if every group can tolerate that, and lets a
+    /// new node take its place.
     fn lose_disk(&mut self) {
         let at = self.planner.random.below(self.nodes.len() as u64) as usize;
         if self.nodes[at].is_lost || !self.can_spare(at) {
@@ -101,7 +103,7 @@ impl World {
         }
     }
 
-    /// The nodes whose disks may be damaged cannot be relied upon.
+    /// False if the disk of node `at` is lost, or may be damaged.
     pub(super) fn is_reliable(&self, at: usize) -> bool {
         !self.nodes[at].is_lost && (self.sim.options.faults.bit_rot == 0 || at != self.rotten)
     }
@@ -135,7 +137,8 @@ impl World {
         let bears = |list: &[ReplicaDescriptor]| {
             list.is_empty() || list.iter().filter(|it| is_intact(it)).count() > list.len() / 2
         };
-        // Replicas that were removed without hearing of it have old members in their logs.
+        // Skip replicas that were removed without learning of it: the old configurations in their
+        // logs cannot prevail.
         let may_prevail = |it: &HostedReplica| {
             let latest = it.book.latest_members();
             latest.last().is_some_and(|(index, _)| index == newest) || {
@@ -152,13 +155,13 @@ impl World {
         all.all(|(_, members)| bears(&members.voters) && bears(&members.outgoing))
     }
 
-    /// The replicas of `group` that run, with their nodes.
+    /// The running replicas of `group`, with their nodes.
     pub(super) fn hosted(&self, group: GroupId) -> Vec<(NodeId, &HostedReplica)> {
         let lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
         lives.filter_map(|life| Some((name(life.at), life.replicas.get(&group)?))).collect()
     }
 
-    /// A random group gets random places.
+    /// Gives a random group a random placement.
     pub(super) fn choose_places(&mut self) {
         let present = (0..self.nodes.len()).filter(|at| !self.nodes[*at].is_lost);
         let mut nodes: Vec<usize> = present.collect();
@@ -183,7 +186,7 @@ impl World {
         self.send_plan(group);
     }
 
-    /// Repeats the plans that are not reached, and the reports about shards.
+    /// Sends the plans that are not reached yet, and the reports about shards, again.
     pub(super) fn plan(&mut self) {
         self.forget_vanished_groups();
         self.follow_groups();
@@ -223,7 +226,7 @@ impl World {
             if is_lost {
                 continue;
             }
-            self.with_life(at, None, |life, _, _| {
+            self.with_incarnation(at, None, |life, _, _| {
                 if life.replicas.contains_key(&group) {
                     life.mailbox.put(group, Event::Place(placement.clone()));
                 }
@@ -232,8 +235,8 @@ impl World {
         }
     }
 
-    /// Every node describes the shards that it leads to all others, if they have changed.
-    /// Replicas that newer members do not list ask whether they were removed.
+    /// Makes every node report the shards that it leads to all other nodes, if they have changed.
+    /// Replicas that a newer configuration omits ask whether they were removed.
     fn report_shards(&mut self) {
         for at in 0..self.nodes.len() {
             let others: Vec<NodeId> = (0..self.nodes.len())
@@ -241,7 +244,7 @@ impl World {
                 .filter(|_| self.phase != Phase::Faults || !self.planner.random.permille(LOST))
                 .map(name)
                 .collect();
-            self.with_life(at, None, |life, _, _| {
+            self.with_incarnation(at, None, |life, _, _| {
                 let led = life.replicas.values().filter(|hosted| hosted.is_leader());
                 let reports: Vec<ShardReport> = led
                     .map(|hosted| hosted.replica.report())
@@ -261,7 +264,8 @@ impl World {
         }
     }
 
-    /// What is left to do until a group's replicas are where they should be; `None`: nothing.
+    /// Describes how a group's replicas still differ from its planned placement; `None` if they do
+    /// not.
     pub(super) fn misplaced(&self, group: GroupId) -> Option<String> {
         let Some((_, report)) = self.led(group) else {
             let hosted = self.hosted(group).into_iter();
@@ -290,12 +294,12 @@ impl World {
 }
 
 impl HostedReplica {
-    /// True if it leads its group.
+    /// True if the replica leads its group.
     pub fn is_leader(&self) -> bool {
         self.status.role() == Role::Leader
     }
 
-    /// True if it has its log and its rows.
+    /// True if the replica has its log and its rows.
     pub fn is_whole(&self) -> bool {
         let status = self.status.snapshot(self.replica.descriptor());
         !status.suspect && !status.needs_snapshot && !status.installing
@@ -308,14 +312,14 @@ pub const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 /// The nodes that should host a group's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placements {
-    /// With a vote.
+    /// The nodes that should host voters.
     pub voters: BTreeSet<NodeId>,
-    /// Without one.
+    /// The nodes that should host learners.
     pub learners: BTreeSet<NodeId>,
 }
 
 impl Placements {
-    /// True if these are the members' nodes.
+    /// True if `members` has exactly this placement, and is not in joint consensus.
     pub fn is_reached_by(&self, members: &Members) -> bool {
         let nodes = |list: &[ReplicaDescriptor]| -> BTreeSet<NodeId> {
             list.iter().map(|member| member.node).collect()
@@ -337,25 +341,27 @@ impl Placements {
 
 /// The plans for all groups.
 pub struct Planner {
-    /// Its source of randomness.
+    /// The planner's source of randomness.
     pub random: Random,
-    /// By group. The last places are the ones that count; a leader may still know the others.
+    /// The placements of each group. The last one counts, but a leader may still know the earlier
+    /// ones.
     pub plans: BTreeMap<GroupId, Vec<Placements>>,
-    /// Nodes that may still join.
+    /// How many more nodes may join.
     pub joins_left: u64,
-    /// Disks that may still be lost.
+    /// How many more disks may be lost.
     pub losses_left: u64,
 }
 
 impl Planner {
-    /// The replicas are where the cluster began.
+    /// A planner whose plans are the cluster's initial placement.
     pub fn new(options: &Options, descriptors: &[Descriptor]) -> Planner {
         let places = |descriptor: &Descriptor| {
             let voters = descriptor.replicas.iter().map(|replica| replica.node).collect();
             (descriptor.group, vec![Placements { voters, learners: BTreeSet::new() }])
         };
         Planner {
-            // A sequence of its own, so that lives without changes stay as they are.
+            // A separate random sequence, so that the planner does not affect runs without
+            // membership changes.
             random: Random::new(options.seed.rotate_left(32)),
             plans: descriptors.iter().map(places).collect(),
             joins_left: options.changes.joins_max,

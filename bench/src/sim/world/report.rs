@@ -1,7 +1,7 @@
-//! The report of a life: its options, counters, and the hash of its trace. It is identical for
-//! every run of a seed.
+//! The report of a simulated run: its options, counters, and the hash of its trace. It is identical
+//! for every run of a seed.
 //!
-//! What is absent: real time, which differs.
+//! What is absent: real time, which differs between runs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::World;
 use crate::sim::options::Options;
 
-/// The report of a life.
+/// The report of a simulated run.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The options of the simulated cluster.
@@ -21,7 +21,7 @@ pub struct Report {
     pub faults: BTreeMap<&'static str, u64>,
     /// Time from the end of the faults to full recovery.
     pub well_after: Duration,
-    /// Virtual time.
+    /// The duration of the run in virtual time.
     pub lasted: Duration,
     /// Hash of the trace.
     pub hash: u64,
@@ -34,7 +34,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// The report of `world`; `None`: the life failed before the world existed.
+    /// The report of `world`, which is `None` if the run failed before the world existed.
     pub(super) fn of(options: Options, world: Option<&World>, violation: Option<String>) -> Report {
         let mut report = Report {
             options,
@@ -61,7 +61,7 @@ impl Report {
 }
 
 impl World {
-    /// Counters of the world and of the open journals.
+    /// The event counters of the simulation that are not zero.
     fn counts(&self) -> BTreeMap<&'static str, u64> {
         let mut counts = self.sim.counts.clone();
         counts.retain(|_, count| *count > 0);
@@ -99,7 +99,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// The sum of several lives.
+/// The totals of several simulated runs.
 #[derive(Clone, Debug, Default)]
 pub struct Sum {
     lives: u64,
@@ -113,7 +113,7 @@ pub struct Sum {
 }
 
 impl Sum {
-    /// Adds a life.
+    /// Adds the report of a run.
     pub fn add(&mut self, report: &Report) {
         self.lives += 1;
         self.virtual_time += report.lasted;
@@ -129,12 +129,12 @@ impl Sum {
         }
     }
 
-    /// Number of lives.
+    /// The number of runs.
     pub fn lives(&self) -> u64 {
         self.lives
     }
 
-    /// Virtual time of all.
+    /// The virtual time of all runs together.
     pub fn virtual_time(&self) -> Duration {
         self.virtual_time
     }

@@ -1,6 +1,6 @@
 //! Requests of simulated clients to the nodes, and their outcomes.
 //!
-//! What is absent: the choice of operations (`client`).
+//! What is absent: the choice of operations (`clients`).
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use crate::sim::clients::{Call, Outcome, ResponseFuture};
 use crate::sim::clock::MILLISECOND;
 use crate::sim::state::{Phase, SimEvent};
 
-/// The longest pause before a client repeats a request under the same name.
-const AGAIN_MAX: Duration = Duration::from_millis(500);
+/// The longest pause before a client retries a write with the same request id.
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 impl World {
-    /// A client starts its next operation, or repeats the current one.
+    /// Lets a client start its next operation, or retry the current one.
     pub(super) fn go_on(&mut self, number: usize) {
         if self.clients[number].asked.is_some() {
             return;
@@ -70,7 +70,7 @@ impl World {
         };
         let first = self.clients[number].at;
         let Some(at) = (0..nodes).map(|more| (first + more) % nodes).find(is_up) else {
-            let delay = self.sim.delay(AGAIN_MAX);
+            let delay = self.sim.delay(RETRY_PAUSE_MAX);
             self.sim.after(delay, SimEvent::Client(number));
             return;
         };
@@ -80,7 +80,7 @@ impl World {
         let call = client.call.as_ref().expect("it is about to be asked");
         let (operation, origin): (Operation, _) = (call.operation.clone(), call.origin);
         let mut asked = None;
-        self.with_life(at, None, |life, sim, now| {
+        self.with_incarnation(at, None, |life, sim, now| {
             let deadline = now.instant + patience;
             asked = Some::<ResponseFuture>(match (origin, operation) {
                 (Some(origin), operation) => {
@@ -89,7 +89,8 @@ impl World {
                 (None, Operation::GetMany { keys }) => {
                     Box::pin(life.router.get_many(keys, deadline).map_ok(Answer::Values))
                 }
-                // Half of the clients are on threads of the node.
+                // Half of the clients first try a direct read, as a program that embeds the node
+                // does.
                 (None, operation) => match number
                     .is_multiple_of(2)
                     .then(|| life.router.read_directly(&operation, Consistency::Linearizable, true))
@@ -110,11 +111,11 @@ impl World {
                 self.clients[number].asked = Some(asked);
                 self.wake(number);
             }
-            _ => self.sim.after(AGAIN_MAX, SimEvent::Client(number)),
+            _ => self.sim.after(RETRY_PAUSE_MAX, SimEvent::Client(number)),
         }
     }
 
-    /// Checks for a response.
+    /// Polls a client's request for its response.
     pub(super) fn wake(&mut self, number: usize) {
         let at = self.clients[number].at;
         if self.clients[number].asked.is_none() {
@@ -135,7 +136,8 @@ impl World {
         }
     }
 
-    /// A node went down, and the requests through it with it.
+    /// Ends the requests in flight through the node `at`, which went down, and moves its clients to
+    /// the next node.
     pub(super) fn cut_off_clients(&mut self, at: usize) {
         for number in 0..self.clients.len() {
             if self.clients[number].at != at {
@@ -152,10 +154,10 @@ impl World {
     fn end(&mut self, number: usize, outcome: &Outcome) {
         if matches!(outcome, Outcome::Again) {
             self.sim.count("writes repeated under their name");
-            // Through another node, if there is one.
+            // Retry through a random node.
             let nodes = self.nodes.len() as u64;
             self.clients[number].at = self.sim.random.below(nodes) as usize;
-            let delay = self.sim.delay(AGAIN_MAX);
+            let delay = self.sim.delay(RETRY_PAUSE_MAX);
             self.sim.after(delay, SimEvent::Client(number));
             return;
         }
@@ -177,7 +179,7 @@ impl World {
         let returned = self.history_clock.stamp(now);
         if let (Some(counter), Outcome::Done(Answer::Written(WriteOutcome::Number(sum)))) =
             (&call.counter, outcome)
-            // Lists are not looked for in backups.
+            // Counters that are lists are not checked in backups.
             && self.keys.all().0.contains(counter)
         {
             let sum = u64::try_from(*sum).unwrap_or(u64::MAX);

@@ -11,7 +11,7 @@ use crate::sim::state::{Phase, SimEvent, name};
 const DOWN_MAX: Duration = Duration::from_secs(8);
 
 impl World {
-    /// Ends a node's process. False: it was down.
+    /// Ends a node's process. Returns false if the node was already down.
     pub(super) fn die(&mut self, at: usize, how: Death) -> bool {
         let node = &mut self.nodes[at];
         let Some(life) = node.life.take() else { return false };
@@ -60,7 +60,7 @@ impl World {
             self.sim.count("starts that failed");
             self.sim.trace.describe(self.sim.now, format_args!("node {}: {error}", name(at)));
             node.is_armed = false;
-            // The files were closed, or the power failed.
+            // After a failed start, either the files were closed or the power failed.
             match self.sim.random.permille(500) {
                 true => node.fs.kill(),
                 false => node.fs.crash(),
@@ -77,7 +77,7 @@ impl World {
         for other in (0..self.nodes.len()).filter(|other| *other != at) {
             self.network.review(&mut self.sim, at, other);
         }
-        self.brief_survivor(at);
+        self.send_node_list_to_survivor(at);
         self.settle(at);
     }
 
@@ -100,7 +100,7 @@ impl World {
         if let Some((low, high)) = stands {
             self.network.set_connection(a, b, None);
             for (at, life, other) in [(a, low, b), (b, high, a)] {
-                self.with_life(at, Some(life), |life, _, _| {
+                self.with_incarnation(at, Some(life), |life, _, _| {
                     life.mailbox.set_connected(name(other), false);
                     life.sink.disconnected(name(other));
                     true
@@ -111,7 +111,7 @@ impl World {
             self.sim.count("connections made");
             self.network.set_connection(a, b, wanted);
             for (at, life, other, reads) in [(a, low, b, releases.1), (b, high, a, releases.0)] {
-                self.with_life(at, Some(life), |life, _, _| {
+                self.with_incarnation(at, Some(life), |life, _, _| {
                     life.mailbox.greeted(name(other), reads);
                     life.mailbox.set_connected(name(other), true);
                     life.sink.connected(name(other));

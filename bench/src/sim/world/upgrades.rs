@@ -1,11 +1,11 @@
-//! Nodes of several releases, exchanged in both directions, and the agreement on the next format: the
-//! product's code, with crashes at each step and contradicting operators.
+//! Rolling upgrades and downgrades between releases, and the agreement on the next format. This
+//! runs the product's code, with crashes at each step and operators who contradict each other.
 //!
-//! A node runs either release as long as its directory is not marked (`node`). The older release
-//! takes no part in the agreement, and its replicas fail the life if they meet an entry that they
-//! cannot read.
+//! A node runs either release as long as its directory is not marked with a newer format (`node`).
+//! The older release takes no part in the agreement, and its replicas fail the run if they meet an
+//! entry that they cannot read.
 //!
-//! What is absent: the file with the marks; here it is written at once or not at all.
+//! What is absent: the file with the format marks. Here the marks are written atomically.
 
 use std::time::Duration;
 
@@ -45,7 +45,8 @@ impl World {
         }
     }
 
-    /// Recovery needs the newest release on all nodes that are left. The format stays, since the lost ones cannot agree.
+    /// Restarts all surviving nodes with the newest release, which forced recovery needs. The
+    /// format stays, since the lost nodes cannot agree to a new one.
     pub(super) fn replace_earlier_releases(&mut self) {
         let Some(combined) = &mut self.sim.options.combined else { return };
         combined.upgrade_at = Duration::ZERO;
@@ -59,7 +60,7 @@ impl World {
         lives.find(|life| life.release < FORMAT_NEWEST).map(|life| life.at)
     }
 
-    /// Performs a node's next step, if there is one.
+    /// Performs a node's next step of the upgrade, if there is one.
     pub(super) fn upgrade(&mut self, at: usize, number: u64) {
         let others: Vec<usize> = (0..self.nodes.len()).filter(|other| *other != at).collect();
         let now = Duration::from_nanos(self.sim.now);
@@ -97,7 +98,7 @@ impl World {
             }
         }
         let risen = node.marks.risen;
-        let is_there = self.with_life(at, Some(number), |life, _, _| {
+        let is_there = self.with_incarnation(at, Some(number), |life, _, _| {
             life.router.cluster().note_risen(risen);
             for (group, hosted) in &life.replicas {
                 if hosted.replica.format() < risen {

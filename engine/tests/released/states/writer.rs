@@ -65,17 +65,17 @@ impl Writer {
     }
 
     pub fn rename(&mut self, key: &str, to: &str) {
-        let mut collection = self.take_for_good(key, &format!("RENAME {key} {to}"), OK);
+        let mut collection = self.remove_by_request(key, &format!("RENAME {key} {to}"), OK);
         collection.key = to.to_owned();
         self.written.collections.push(collection);
     }
 
     pub fn delete(&mut self, key: &str) {
-        self.take_for_good(key, &format!("DEL {key}"), &integer(1));
+        self.remove_by_request(key, &format!("DEL {key}"), &integer(1));
     }
 
     /// Sends a request after which `key` is absent.
-    fn take_for_good(&mut self, key: &str, request: &str, reply: &str) -> Collection {
+    fn remove_by_request(&mut self, key: &str, request: &str, reply: &str) -> Collection {
         let collection = self.take(key);
         self.run(|script| _ = collection.select(script).ask(request, reply));
         let content = &mut self.written.expected.content;

@@ -1,8 +1,8 @@
 //! Chooses older entries to read from the journal, one request at a time.
 //!
 //! Entries that are only in the journal may be needed for applying after a restart, and by every
-//! follower that is behind the cached tail. One fetch is in flight at a time. Its result is used by
-//! all that need it; the next fetch serves the next in turn, so that none of them starves.
+//! follower that is behind the cached tail. One fetch is in flight at a time, and its result is
+//! shared. Applying and the followers are served round-robin, so that none starves.
 
 use crate::{
     ready::Fetch,
@@ -41,8 +41,8 @@ impl Fetching {
         self.retry_at
     }
 
-    /// Chooses from `needs`, which must be sorted: the first after the one served last, else the
-    /// first of all.
+    /// Chooses round-robin from `needs`, which must be sorted: the first after the one served last,
+    /// else the first of all.
     pub(crate) fn choose(
         &self,
         needs: impl Iterator<Item = (Need, Index)> + Clone,

@@ -43,7 +43,8 @@ impl Core {
         if position.index > self.commit() {
             return true;
         }
-        // Committed rows need a snapshot only if they are lost, and the log must continue from it.
+        // A snapshot at or below the commit index is useful only if the rows are lost, and the log
+        // must continue from it.
         self.rows.lost && self.log.term_at(position.index) == Some(position.term)
     }
 
@@ -53,19 +54,19 @@ impl Core {
         self.persistence.hard_state_changed();
     }
 
-    /// Returns the snapshot to install, once.
+    /// Returns the snapshot to install, only once, and only when the install intent is durable.
     pub(crate) fn take_install(&mut self) -> Option<Position> {
         let durable =
             self.persistence.is_hard_state_durable() || planted(Mutation::InstallBeforeIntent);
         if durable { self.rows.take_install() } else { None }
     }
 
-    /// The snapshot has replaced the rows.
+    /// Restarts the log and the configuration after a snapshot that has replaced the rows.
     ///
     /// # Panics
     ///
-    /// If this was not requested, or contradicts a committed entry: the rows belong to another
-    /// group.
+    /// If the installation was not requested, or if the snapshot contradicts a committed entry,
+    /// which means that it belongs to another group.
     pub(crate) fn installed(
         &mut self,
         position: Position,
@@ -81,7 +82,7 @@ impl Core {
                 position.index > self.commit(),
                 "the snapshot at {position} belongs to another log"
             );
-            // Whatever was not committed here may differ from what the snapshot contains.
+            // Uncommitted configurations may contradict the snapshot, so drop them.
             self.members.truncate(self.commit().next());
             self.log.reset(position);
             self.persistence.reset(position.index);

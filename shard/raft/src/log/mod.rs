@@ -105,8 +105,8 @@ impl Log {
         }
     }
 
-    /// The last entry at or before `index` whose term is not above `term`; the base if there is
-    /// none above it.
+    /// The last entry at or before `index` whose term is not above `term`; the base if the log has
+    /// no such entry.
     pub(crate) fn last_at_or_before(&self, index: Index, term: Term) -> Position {
         let runs = self.runs.partition_point(|run| run.index <= index && run.term <= term);
         if runs == 0 {
@@ -120,7 +120,7 @@ impl Log {
     ///
     /// # Panics
     ///
-    /// If it leaves a gap or its term is below the last one.
+    /// If the entry leaves a gap or its term is below that of the last entry.
     pub(crate) fn append(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last.index.next(), "append leaves a gap");
         assert!(entry.term >= self.last.term, "terms must not decrease");
@@ -249,7 +249,8 @@ impl Log {
         Some(self.window[fetched..].iter().chain(self.cache.range(cached..)))
     }
 
-    /// Stores entries from the journal as the new window, as far as they match the current log.
+    /// Stores fetched entries as the new window of older entries, as far as they match the current
+    /// log.
     pub(crate) fn set_window(&mut self, mut entries: Vec<Entry>) {
         let mut expected = entries.first().map_or(Index(0), |entry| entry.index);
         let valid = entries.iter().take_while(|entry| {
@@ -265,7 +266,7 @@ impl Log {
         self.window = entries;
     }
 
-    /// Clears the window.
+    /// Frees the window of entries that were fetched from the journal.
     pub(crate) fn drop_window(&mut self) {
         if !self.window.is_empty() {
             self.window = Vec::new();
@@ -281,7 +282,7 @@ mod tests {
         Entry { index: Index(index), term: Term(term), payload: "payload".into() }
     }
 
-    /// Terms 1 1 1 4 4 6 6, all cached.
+    /// A log whose entries have the terms 1 1 1 4 4 6 6, all cached.
     fn log() -> Log {
         let mut log = Log::new(Position::default(), Vec::new(), Index(0));
         for (at, term) in [1, 1, 1, 4, 4, 6, 6].into_iter().enumerate() {

@@ -5,15 +5,15 @@
 //! promise, not for an index and term: the same position can be written twice with different
 //! content, and the completion of the first write must not count for the second.
 //!
-//! For the same reason every truncation lowers `persisted`, the index up to which the **current**
-//! log is durable, and what each write in flight will prove: a completion counts only for the part
-//! that was not overwritten.
+//! Because a position can be overwritten, every truncation lowers `persisted`, the index up to
+//! which the **current** log is durable. It also lowers the index that each write in flight will
+//! make durable: a completion counts only for the part that was not overwritten.
 //!
 //! This module also measures the duration of writes, since elections and transfers wait for durable
 //! votes.
 //!
 //! Invariants: `persisted < unsaved`; the tickets in `writes` ascend, and so do the indexes that
-//! they prove.
+//! they make durable.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -34,7 +34,7 @@ pub(crate) enum Needs {
     Log,
 }
 
-/// The influence of a slow write fades over this many times its duration.
+/// A slow write stops affecting `write_time` after this many times its duration.
 const SLOW_WRITE_FADES: u32 = 4;
 
 struct Write {
@@ -47,7 +47,7 @@ struct Write {
 pub(crate) struct Persistence {
     issued: Ticket,
     completed: Ticket,
-    /// Term or vote changed since the last write began.
+    /// The hard state has changed since the last write began.
     hard_state_changed: bool,
     /// The last write that contained the hard state.
     hard_state_ticket: Ticket,
@@ -103,9 +103,9 @@ impl Persistence {
         self.writes.front().map(|write| write.submitted_at)
     }
 
-    /// Current duration of a write: of the slowest recent one, or of the one in flight if it
-    /// already takes longer. The influence of a slow write decreases with time, so that one stall
-    /// does not count forever in a group that writes little.
+    /// Estimated write latency: that of the slowest recent write, or the age of the oldest write in
+    /// flight if that is greater. A slow write's influence decays with time, so that one stall does
+    /// not count forever in a group that writes little.
     pub(crate) fn write_time(&self, now: Time) -> Duration {
         let under_way = self.oldest_write().map_or(Duration::ZERO, |since| now.since(since));
         let (at, took) = self.slowest;
@@ -138,7 +138,7 @@ impl Persistence {
         }
     }
 
-    /// Everything up to `base` is durable elsewhere; the log continues after it.
+    /// Records that everything up to `base` is durable in a snapshot. Later entries are unaffected.
     pub(crate) fn advance(&mut self, base: Index) {
         self.unsaved = self.unsaved.max(base.next());
         self.persisted = self.persisted.max(base);
@@ -191,18 +191,19 @@ impl Persistence {
         !self.held.is_empty()
     }
 
-    /// The only message that waits, if it waits for the only write in flight, and that write.
+    /// The held message and its ticket, if there is exactly one and it waits for the only write in
+    /// flight.
     pub(crate) fn last_answer(&self) -> Option<(Ticket, &Envelope)> {
         let is_only = self.writes.len() == 1 && self.held.len() == 1 && !self.hard_state_changed;
         let (ticket, envelope) = self.held.first().filter(|_| is_only)?;
         (*ticket == self.issued).then_some((*ticket, envelope))
     }
 
-    /// The message that waits for `ticket` was sent by the caller.
+    /// Drops the held message that waits for `ticket`, because the caller has sent it.
     ///
     /// # Panics
     ///
-    /// If it is not the only one.
+    /// Unless `last_answer` returns that message.
     pub(crate) fn answered(&mut self, ticket: Ticket) {
         assert!(self.last_answer().is_some_and(|(last, _)| last == ticket), "another one waits");
         self.held.clear();
@@ -246,8 +247,8 @@ impl Persistence {
     }
 }
 
-/// How many held messages are searched for one to replace. Those of the current write are the
-/// newest, and few.
+/// How many of the newest held messages are searched for one to replace. The few that wait for the
+/// current write are among them.
 const HELD_SCAN_MAX: usize = 64;
 
 /// True if `older` contains no information that `newer` lacks.
@@ -311,7 +312,8 @@ mod tests {
         assert_eq!(persistence.persisted(), Index(9));
     }
 
-    /// A snapshot replaced the log: writes in flight for it prove nothing.
+    /// After a snapshot has replaced the log, writes in flight for the old log make nothing
+    /// durable.
     #[test]
     fn writes_of_a_log_that_is_gone_count_for_nothing() {
         let mut persistence = Persistence::new(Index(10));

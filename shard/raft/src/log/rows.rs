@@ -13,7 +13,7 @@ pub(crate) struct Rows {
 
 struct Installing {
     position: Position,
-    /// `Ready::install` was returned.
+    /// `Ready::install` has asked the caller to install this snapshot.
     asked: bool,
 }
 
@@ -31,20 +31,21 @@ impl Rows {
         !self.lost && self.installing.is_none()
     }
 
-    /// The snapshot that ends at `position` is to replace the rows.
+    /// Records that the snapshot that ends at `position` will replace the rows.
     pub(crate) fn begin_install(&mut self, position: Position) {
         assert!(self.installing.is_none(), "two snapshots at a time");
         self.installing = Some(Installing { position, asked: false });
     }
 
-    /// Returns the snapshot to install, once.
+    /// Returns the snapshot to install, only once.
     pub(crate) fn take_install(&mut self) -> Option<Position> {
         let installing = self.installing.as_mut().filter(|installing| !installing.asked)?;
         installing.asked = true;
         Some(installing.position)
     }
 
-    /// Ends an installation. True if it was requested, of this snapshot.
+    /// Ends the installation. True if the caller had been asked to install the snapshot at
+    /// `position`.
     pub(crate) fn end_install(&mut self, position: Position) -> bool {
         let installing = self.installing.take();
         installing.is_some_and(|it| it.asked && it.position == position)

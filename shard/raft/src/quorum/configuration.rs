@@ -27,7 +27,8 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// Most voters, and most learners. Beyond seven, more voters cost more than they protect.
+    /// The limit for voters, and separately for learners. Beyond seven, more voters cost more than
+    /// they protect.
     pub const COUNT_MAX: usize = 31;
 
     /// Creates a configuration. `outgoing` has the voters of the previous configuration while the
@@ -122,7 +123,7 @@ impl Configuration {
         Self { outgoing: Vec::new(), ..self.clone() }
     }
 
-    /// The sets of voters of which each must agree.
+    /// The sets of voters that each need a majority: one, or two during joint consensus.
     fn majorities(&self) -> impl Iterator<Item = &[ReplicaId]> {
         let outgoing =
             (self.is_joint() && !planted(Mutation::OneMajority)).then_some(&self.outgoing);
@@ -138,8 +139,8 @@ impl Configuration {
         })
     }
 
-    /// The highest value that a quorum has reached. `values` has one for each member at most, in
-    /// any order; those of other replicas do not count, and missing ones count as the default.
+    /// The highest value that a quorum has reached. `values` has at most one per replica, in any
+    /// order. Values of non-voters are ignored, and missing ones count as the default.
     pub(crate) fn quorum_value<T: Ord + Copy + Default>(
         &self,
         values: impl Iterator<Item = (ReplicaId, T)> + Clone,
@@ -161,14 +162,14 @@ impl Configuration {
         self.majorities().map(of_majority).min().expect("there are voters")
     }
 
-    /// True if `next` ends joint consensus with the voters from before it.
+    /// True if `next` rolls joint consensus back to the previous voters.
     pub(crate) fn is_taken_back_by(&self, next: &Self) -> bool {
         self.is_joint() && !next.is_joint() && next.voters == self.outgoing
     }
 
-    /// Checks that `next` may follow this configuration: learners come and go freely, voters only
-    /// by way of a joint configuration, which ends with the new ones or is taken back, and only
-    /// learners become voters.
+    /// Checks that `next` may follow this configuration. Learners can be added and removed freely.
+    /// Voters change only through a joint configuration, which ends with the new voters or is
+    /// rolled back. Only learners can become voters.
     ///
     /// # Errors
     ///

@@ -63,9 +63,9 @@ impl Core {
         }
     }
 
-    /// Promises again after a restart, because the previous promise is forgotten. A replica that
-    /// has never known a term, or has never had peers, cannot have made one. Lost rows may have had a
-    /// configuration with peers.
+    /// Renews the lease promise after a restart, because promises are not persisted. Skipped for a
+    /// replica that has never run or never had peers, which cannot have made one. If the rows are
+    /// lost, their configuration may have had peers.
     pub(crate) fn renew_promise(&mut self, restored: &Recovered, now: Time) {
         let is_new = *restored == Recovered::default();
         if planted(Mutation::ForgetPromiseOnRestart) {
@@ -85,8 +85,8 @@ impl Core {
 }
 
 impl Node<Leader> {
-    /// The follower answered `round` and promised to vote for no other candidate for `promise`
-    /// after it received the heartbeat.
+    /// Extends the lease by a heartbeat response: the follower at index `at` answered `round`, and
+    /// votes for no other candidate for `promise` after it received the heartbeat.
     pub(crate) fn extend_lease(&mut self, at: usize, round: Round, promise: Duration) {
         let options = &self.core.options;
         // Trust at most the promise that this replica would make itself.
@@ -100,9 +100,9 @@ impl Node<Leader> {
         self.renew_lease();
     }
 
-    /// Recalculates the end of the lease, which may also become earlier: a lease that only the
-    /// previous voters granted ends when others can elect a leader. The leader itself always counts:
-    /// it must step down before it can vote.
+    /// Recalculates the end of the lease from the promises of the current voters. It may move
+    /// earlier: after a configuration change, new voters that have promised nothing could elect a
+    /// leader. The leader itself always counts, since it must step down before it can vote.
     pub(crate) fn renew_lease(&mut self) {
         let own = std::iter::once((self.core.id(), Time::NEVER));
         let promises = self.role.followers.iter().map(|it| (it.id, it.promised_until)).chain(own);

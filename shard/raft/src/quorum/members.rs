@@ -1,4 +1,4 @@
-//! The configuration in use, and those that it replaced.
+//! The configuration in use, and the earlier ones that a truncation of the log could bring back.
 //!
 //! A replica uses the latest configuration in its log, committed or not, and returns to the
 //! previous one if that entry is truncated. Applying an entry changes nothing here: a replica that
@@ -17,12 +17,14 @@ use crate::{
 };
 
 pub(crate) struct Members {
-    /// With the index of its entry; the first is as old as the rows or the log's base.
+    /// Configurations with the indexes of their entries, ascending. The first is as old as the rows
+    /// or the log's base.
     known: VecDeque<(Index, Configuration)>,
 }
 
 impl Members {
-    /// `first` holds unless `changes`, in ascending order, have another configuration.
+    /// Starts from the group's `first` configuration, followed by `changes` in ascending order of
+    /// index.
     pub(crate) fn new(first: Configuration, changes: Vec<(Index, Configuration)>) -> Self {
         let mut known = VecDeque::from([(Index(0), first)]);
         for (index, configuration) in changes {
@@ -54,8 +56,8 @@ impl Members {
         self.current_index() > Index(0)
     }
 
-    /// Index of the entry that made `id` a member; 0 for voters. A voter was a learner before, whose
-    /// addition was committed before the next change, which a new leader may not know yet.
+    /// Index of the entry that added the learner `id`; 0 for a voter. A voter's addition as a
+    /// learner was committed before its promotion, even if a new leader does not know that yet.
     pub(crate) fn member_since(&self, id: ReplicaId) -> Index {
         if self.current().is_voter(id) {
             return Index(0);
@@ -64,7 +66,7 @@ impl Members {
         with.last().map_or(Index(0), |(index, _)| *index)
     }
 
-    /// The log has a new entry with a configuration.
+    /// Records that the log entry at `index` contains `configuration`.
     pub(crate) fn append(&mut self, index: Index, configuration: Configuration) {
         assert!(index > self.current_index(), "configurations must be in log order");
         self.known.push_back((index, configuration));
@@ -83,7 +85,8 @@ impl Members {
         self.known.len() < known
     }
 
-    /// Nothing up to `to` can be truncated any more.
+    /// Drops the configurations that were superseded at or before `to`, since the log cannot be
+    /// truncated there any more.
     pub(crate) fn compact(&mut self, to: Index) {
         while self.known.get(1).is_some_and(|(index, _)| *index <= to) {
             self.known.pop_front();

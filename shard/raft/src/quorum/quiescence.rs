@@ -1,11 +1,12 @@
 //! Quiescence: idle groups do without heartbeats of their own, because the caller exchanges one
 //! heartbeat on behalf of many groups.
 //!
-//! A leader whose followers are all *covered* sends heartbeats only while something is in flight,
-//! and otherwise one every second or two. The caller supplies the information about time that
-//! heartbeats and their responses would carry: [`Raft::record_leader_contact`] on a follower,
+//! A follower is *covered* if the caller's shared heartbeats stand in for those of the group. A
+//! leader whose followers are all covered sends heartbeats only while something is in flight, and
+//! otherwise one every second or two. The caller reports the contact times that heartbeats and
+//! their responses would provide: [`Raft::record_leader_contact`] on a follower,
 //! [`Raft::record_follower_contact`] on the leader. Both come from one exchange between the two
-//! callers, which must prove as much as a heartbeat and its response do:
+//! callers, which must guarantee the same as a heartbeat and its response:
 //!
 //! * The leader's caller sent its heartbeat at `sent_at` or later, and this group had a leader in
 //!   `term` then.
@@ -15,12 +16,12 @@
 //! A caller that can no longer guarantee this calls [`Raft::set_covered`] with `false`, and regular
 //! heartbeats resume.
 //!
-//! A leader *sleeps* once its followers have confirmed its commit index: nothing is left to repeat,
-//! and its heartbeats are as rare as the caller allows ([`Raft::set_pause`]). Followers that are
-//! *absent* do not keep it awake while the covered ones are a quorum: the caller watches for their
-//! return.
+//! A leader *sleeps* once its followers have confirmed its commit index: nothing is left to resend,
+//! and its heartbeats are as rare as the caller allows ([`Raft::set_pause`]). *Absent* followers,
+//! which do not respond and whose return the caller watches for, do not keep it awake while the
+//! others form a quorum.
 //!
-//! What is absent: that exchange.
+//! What is absent: the exchange of shared heartbeats, which is the caller's job.
 
 use std::time::Duration;
 
@@ -81,7 +82,8 @@ impl Raft {
         follower.contact_at = follower.contact_at.max(contact_at);
         if let Some(leases) = leases {
             let until = sent_at + lease_length(follower.promise, leases.clock_drift_max_ppm);
-            // Callers repeat what they know before each event.
+            // Skip the recalculation if nothing is new: callers repeat their last contact before
+            // each event.
             if until > follower.promised_until {
                 follower.promised_until = until;
                 node.renew_lease();
@@ -89,8 +91,8 @@ impl Raft {
         }
     }
 
-    /// Sets whether the caller reports contacts of this follower. If one follower is not covered,
-    /// the next tick sends a heartbeat.
+    /// Sets whether the caller's shared heartbeats cover this follower, so that the caller reports
+    /// its contacts. When the cover ends, the next tick sends a heartbeat.
     pub fn set_covered(&mut self, follower: ReplicaId, is_covered: bool) {
         let State::Leader(node) = &mut self.state else { return };
         if let Some(known) = node.role.followers.iter_mut().find(|known| known.id == follower)
@@ -112,8 +114,9 @@ impl Raft {
         found.map(|follower| follower.id).collect()
     }
 
-    /// Sets whether the caller watches for the return of this follower, which does not answer. Its
-    /// next response ends that too. When it ends, the next tick sends a heartbeat.
+    /// Marks an unresponsive follower as absent: the caller watches for its return, so it does not
+    /// keep the leader awake. Its next response clears the mark. If the caller clears it, the next
+    /// tick sends a heartbeat.
     pub fn set_absent(&mut self, follower: ReplicaId, is_absent: bool) {
         let State::Leader(node) = &mut self.state else { return };
         if let Some(known) = node.role.followers.iter_mut().find(|known| known.id == follower)
@@ -125,7 +128,8 @@ impl Raft {
     }
 
     /// Sets the shortest time between two heartbeats of this leader while it sleeps; the longest is
-    /// twice that. It applies from the next heartbeat on; a second or less ends the sleep at once.
+    /// twice that. It applies from the next heartbeat on. A pause of a second or less wakes the
+    /// leader at once.
     pub fn set_pause(&mut self, pause: Duration) {
         let wakes = pause <= QUIESCENT_INTERVAL && self.is_asleep();
         if let State::Leader(Node { role, .. }) = &mut self.state {
@@ -137,21 +141,23 @@ impl Raft {
         }
     }
 
-    /// True for a leader whose next heartbeat is later than that of a quiescent one.
+    /// True for a sleeping leader: its next heartbeat is deferred beyond the usual quiescent
+    /// interval.
     pub fn is_asleep(&self) -> bool {
         let State::Leader(Node { role, .. }) = &self.state else { return false };
         role.heartbeat_at == role.sleep_until && role.sleep_until > role.heartbeat_latest_at
     }
 
-    /// [`Raft::next_tick`] of a follower without its election timeout, for a caller that sends a
-    /// tick as soon as the leader's contacts end.
+    /// [`Raft::next_tick`] of a follower, ignoring its election timeout. For a caller that itself
+    /// sends a tick as soon as contact with the leader is lost.
     pub fn next_tick_while_led(&self) -> Time {
         self.core().fetching.retry_at().unwrap_or(Time::NEVER)
     }
 }
 
 impl Node<Leader> {
-    /// Draws the latest times of the heartbeat after the one that is sent now.
+    /// Draws random deadlines for the next heartbeat: one for a quiescent leader and one for a
+    /// sleeping leader.
     pub(crate) fn draw_quiescence(&mut self, now: Time) {
         let (random, role) = (&mut self.core.random, &mut self.role);
         // Without covered followers there is no quiescence, and no random number is needed.
@@ -197,7 +203,8 @@ impl Node<Leader> {
         if !is_calm || !self.is_quorum_present() {
             return None;
         }
-        // A voter that would not take over may change its mind, which only a response shows.
+        // A voter that declines leadership keeps the leader awake: only a heartbeat response shows
+        // when that changes.
         let has_confirmed = |follower: &Progress| {
             follower.commit_known >= last
                 && (follower.may_lead || !core.configuration().is_voter(follower.id))
@@ -218,8 +225,8 @@ impl Node<Leader> {
         self.core.configuration().has_quorum(|id| !is_absent(id))
     }
 
-    /// Ends a turn: unless this leader is quiescent, the next check follows within a heartbeat
-    /// interval, however long the last one was deferred.
+    /// Schedules the next heartbeat at the end of a turn. Unless this leader is quiescent, it is
+    /// due within a heartbeat interval, even if it had been deferred.
     pub(crate) fn schedule_heartbeat(&mut self, now: Time) {
         if !self.quiesce(now) {
             let at = now + self.core.options.heartbeat_interval;

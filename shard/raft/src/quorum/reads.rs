@@ -14,9 +14,10 @@ use crate::types::{Index, ReadId, Round};
 
 #[derive(Default)]
 pub(crate) struct Reads {
-    /// New since the last turn, or waiting for the first commit of this term.
+    /// Reads without a round: new since the last turn, or waiting for the first commit of this
+    /// term.
     waiting: Vec<ReadId>,
-    /// Waiting for a quorum to answer the round. Rounds and indexes ascend.
+    /// Reads that wait for a quorum to answer their round. Rounds and indexes ascend.
     confirming: VecDeque<(Round, Index, ReadId)>,
 }
 

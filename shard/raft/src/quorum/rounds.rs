@@ -7,17 +7,18 @@
 //!
 //! Invariants:
 //!
-//! * Rounds count within one term; a new term clears everything. The data of a term survives
-//!   changes of role.
+//! * Round numbers are valid within one term; a new term clears everything. The data of a term
+//!   survives changes of role.
 //! * A round is stored with the time of the first response to it. Stored rounds and times ascend. A
 //!   round that is not stored proves nothing, so dropping one is always safe.
-//! * The known time never decreases.
+//! * The time in `known` never decreases.
 
 use std::collections::VecDeque;
 
 use crate::types::{Index, Round, Term, Time};
 
-/// Stored rounds. A leader that confirms reads starts many rounds per round trip.
+/// Most answered rounds that are stored. A leader that confirms reads starts many rounds per round
+/// trip.
 const ROUNDS_MAX: usize = 256;
 
 #[derive(Default)]

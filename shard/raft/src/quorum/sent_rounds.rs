@@ -1,4 +1,4 @@
-//! When a leader sent its heartbeat rounds: its leases count from there.
+//! Records when a leader sent its heartbeat rounds. Leases are measured from those times.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -8,8 +8,8 @@ use crate::types::{Round, Time};
 /// fraction of a timeout.
 const ROUNDS_PER_TIMEOUT: u32 = 64;
 
-/// When a leader sent its rounds. Only some are recorded: the others were sent after the recorded
-/// one before them.
+/// Send times of a sample of a leader's heartbeat rounds. For any other round, the time of the last
+/// recorded round before it is a lower bound.
 #[derive(Default)]
 pub(crate) struct SentRounds {
     sent: VecDeque<(Round, Time)>,

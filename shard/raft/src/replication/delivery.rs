@@ -1,8 +1,8 @@
 //! Detects leaders whose entries do not arrive although their heartbeats do. The two travel on
 //! different connections, and large messages can be lost where small ones pass.
 //!
-//! Such a leader commits nothing, and no other replica campaigns against it. It steps down when all
-//! of this holds:
+//! A leader whose entries do not arrive commits nothing, and no other replica campaigns against it.
+//! It steps down when all of the following hold:
 //!
 //! * Followers that answer heartbeats have received no entries for a long time, although they lack
 //!   some. Entries count as received whether durable or not, so slow disks do not matter; neither
@@ -10,8 +10,9 @@
 //! * Without these followers no quorum gets its entries.
 //! * Without this leader there is a quorum that can elect one of them.
 //!
-//! The others may campaign first. If the next leader fares no better, because the network loses the
-//! entries of every leader, each replica doubles its limit per term, up to several minutes.
+//! After stepping down, the leader lets the other replicas campaign first. If the network loses the
+//! entries of every leader, each replica doubles its delivery timeout with each term that it
+//! abandons, up to several minutes.
 
 use flotilla_mutation::{Mutation, planted};
 
@@ -24,11 +25,12 @@ use crate::{
     types::{ReplicaId, Round, Time},
 };
 
-/// Limit, in election timeouts, for a follower that receives nothing: enough for one large entry on
-/// a slow link.
+/// The delivery timeout, in election timeouts: how long a follower may receive no entries. Long
+/// enough for one large entry on a slow link.
 const UNDELIVERED_TIMEOUTS: u32 = 32;
 
-/// Election timeouts for which the others may campaign before the old leader does.
+/// Extra election timeouts that a leader waits after stepping down, so that other replicas campaign
+/// first.
 const TIMEOUTS_FOR_OTHERS: u32 = 4;
 
 impl Node<Leader> {

@@ -1,4 +1,4 @@
-//! How a leader brings its log to its followers.
+//! Log replication from a leader to its followers.
 //!
 //! `progress` is the leader's state for each follower; `send` builds appends and probes; `delivery` detects
 //! a leader whose appends do not arrive, and `undelivered` counts the terms that it abandoned.

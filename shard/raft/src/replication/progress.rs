@@ -24,41 +24,43 @@ pub(crate) struct Progress {
     state: ProgressState,
     inflight: VecDeque<(Index, usize)>,
     inflight_bytes: usize,
-    /// Index of the entry that made it a member. It gets no messages before that is committed: a
-    /// member that never was one must not be created anywhere.
+    /// Index of the entry that added the follower to the group. It gets no messages until that
+    /// entry is committed, so that no replica is created for an addition that is later truncated.
     pub(crate) member_since: Index,
-    /// When its last response arrived.
+    /// When the follower's last response arrived.
     pub(crate) contact_at: Time,
-    /// Highest heartbeat round that it has answered.
+    /// Highest heartbeat round that the follower has answered.
     pub(crate) round: Round,
-    /// It votes for no other candidate before this time, on the leader's clock.
+    /// The follower votes for no other candidate before this time, on the leader's clock.
     pub(crate) promised_until: Time,
     pub(crate) probes_sent: u64,
-    /// For how long after a heartbeat it votes for no other candidate, according to its last
-    /// response.
+    /// For how long after a heartbeat the follower votes for no other candidate, according to its
+    /// last response.
     pub(crate) promise: Duration,
-    /// Lane heartbeats cover this follower: the caller reports when it was in contact.
+    /// Lane heartbeats cover this follower: the caller reports its contact times.
     pub(crate) is_covered: bool,
-    /// It does not answer, and the caller reports when it may again.
+    /// The follower does not respond, and the caller watches for its return.
     pub(crate) is_absent: bool,
-    /// Its commit index, as far as its heartbeat responses prove it.
+    /// The follower's commit index, as far as its heartbeat responses prove it.
     pub(crate) commit_known: Index,
-    /// Highest commit index sent to it while it had everything committed, or together with the
-    /// missing entries.
+    /// Highest commit index that was sent to the follower when it had all committed entries, or
+    /// together with the missing ones.
     pub(crate) commit_sent: Index,
-    /// It reported that it would accept leadership.
+    /// The follower reported that it would accept leadership.
     pub(crate) may_lead: bool,
-    /// It reported that its rows are lost.
+    /// The follower reported that its rows are lost.
     pub(crate) needs_snapshot: bool,
     snapshot_request: SnapshotRequest,
-    /// Received index, and the time, when a response first showed that sent entries are missing.
+    /// When a heartbeat response first showed that sent entries are missing, and the index received
+    /// by then.
     stalled: Option<(Time, Index)>,
-    /// Recent resends. On a slow link heartbeats overtake appends; unlimited resends would saturate
-    /// it.
+    /// Number of recent resends, for exponential backoff. On a slow link heartbeats overtake
+    /// appends, and unlimited resends would saturate it.
     resends: u32,
-    /// Received index according to its last response.
+    /// The highest index that the follower has reported as received, durable or not.
     received: Index,
-    /// Since when it has answered heartbeats without receiving any entries that were sent.
+    /// Since when the follower has answered heartbeats without receiving any of the entries sent to
+    /// it.
     pub(crate) undelivered: Option<Time>,
 }
 
@@ -77,9 +79,9 @@ pub(crate) enum ProgressState {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SnapshotRequest {
     None,
-    /// The caller will report the outcome.
+    /// A snapshot was requested, and the caller has not reported the outcome yet.
     Pending,
-    /// The attempt failed. Not repeated before this time.
+    /// Sending the snapshot failed. It is not retried before this time.
     Failed(Time),
 }
 
@@ -216,12 +218,12 @@ impl Progress {
         self.stalled = None;
     }
 
-    /// The connection was closed and appends in flight are lost.
+    /// Resets the resend backoff after the connection to the follower was closed.
     pub(crate) fn disconnected(&mut self) {
         self.resends = 0;
     }
 
-    /// The follower needs entries below `base`.
+    /// Switches to the snapshot state: the follower needs entries that were compacted up to `base`.
     pub(crate) fn require_snapshot(&mut self, base: Index) {
         self.probe_after(base, None);
         self.state = ProgressState::Snapshot;
@@ -268,20 +270,22 @@ impl Progress {
         self.undelivered = if is_delivered { None } else { self.undelivered.or(Some(now)) };
     }
 
-    /// True if it responded within an election timeout.
+    /// True if the follower has responded within an election timeout.
     pub(crate) fn is_active(&self, core: &Core, now: Time) -> bool {
         now.since(self.contact_at) < core.options.election_timeout
     }
 
-    /// True if it has responded recently enough that a group may come to depend on it: long before a
-    /// leader steps down for want of a response.
+    /// True if the follower has responded within half an election timeout, or two heartbeat
+    /// intervals if that is longer. Stricter than `is_active`, for decisions that make the group
+    /// depend on this follower.
     pub(crate) fn answers(&self, core: &Core, now: Time) -> bool {
         let options = &core.options;
         let patience = (options.election_timeout / 2).max(options.heartbeat_interval * 2);
         now.since(self.contact_at) < patience
     }
 
-    /// True if its last response showed that sent entries are missing. The next response decides.
+    /// True if the follower's last heartbeat response showed that sent entries are missing. Later
+    /// responses decide whether they were lost.
     pub(crate) fn is_stalled(&self) -> bool {
         self.stalled.is_some()
     }
@@ -302,7 +306,7 @@ impl Progress {
         due
     }
 
-    /// True if it needs a snapshot, or is getting one.
+    /// True if the follower needs a snapshot or is receiving one.
     pub(crate) fn awaits_rows(&self) -> bool {
         self.needs_snapshot
             || self.state == ProgressState::Snapshot

@@ -1,9 +1,9 @@
 //! Decides what a leader sends in a turn: to each follower at most a window of appends, or a probe.
 //!
-//! The commit index travels with the next message, at the latest with the regular heartbeat.
+//! The commit index is piggybacked on the next message, at the latest on the regular heartbeat.
 //! Clients wait for the leader, not for followers, and a separate message for each commit would
 //! cost as much as an append. Only a new leader sends it at once: its first commit decides the
-//! outcome of writes that were proposed to other replicas when they led.
+//! outcome of writes that earlier leaders proposed.
 //!
 //! Payloads are shared, never copied: appends to four followers hold four references to the same
 //! bytes. Appends leave in the same turn in which the entries go to the leader's own disk.
@@ -29,8 +29,8 @@ impl Node<Leader> {
         for follower in self.role.followers.iter_mut().filter(|it| it.member_since <= commit) {
             let base = self.core.log.base().index;
             if follower.next() <= base && follower.state() != ProgressState::Snapshot {
-                // Compacted away. The follower may have these entries from another leader: a probe
-                // at the base shows it.
+                // The follower's next entry was compacted. It may have these entries from another
+                // leader, so probe at the base first.
                 follower.probe_after(base, None);
             }
             if !self.core.rows.lost && follower.take_snapshot_request(now) {

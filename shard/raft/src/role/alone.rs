@@ -1,18 +1,22 @@
-//! A replica that goes on without the others, because most voters are lost for good.
+//! Forced recovery from quorum loss: one replica continues as the only voter, because most voters
+//! are permanently lost.
 //!
-//! Only an operator can know that, and chooses the replica. Its log becomes that of the group: all its entries count as
-//! committed, and the members in the first of the new ones have it as the only voter.
+//! Only an operator can know that the voters are lost, and chooses the replica. Its log becomes
+//! that of the group: all its entries will be committed, and the first new entry has a
+//! configuration in which it is the only voter.
 //!
 //! Invariants:
 //!
-//! * The term was never used: a lost voter that returns can have no entry of it, and its own leader gives up when it
-//!   hears of that term.
-//! * The new entries are durable before the replica leads. After a crash it goes on alone, or nothing has happened.
+//! * The term of the recovery was never used. A lost voter that returns has no entry of that term,
+//!   and a leader among the lost voters steps down when it sees the term.
+//! * The new entries are durable before the replica leads. After a crash, either it is the only
+//!   voter or nothing has changed.
 //!
-//! If it has lost its rows, it leads all the same, until another replica has its log and gives them back (see
+//! A replica that has lost its rows can still lead, as a last resort, so that another replica gets
+//! its log and can then send it a snapshot (see
 //! [`Core::is_last_resort`](crate::core::Core::is_last_resort)).
 //!
-//! What is absent: which replica goes on, and keeping the lost ones away.
+//! What is absent: choosing the replica, and fencing off the lost ones.
 
 use bytes::Bytes;
 
@@ -22,13 +26,14 @@ use crate::{
 };
 
 impl Raft {
-    /// Appends `payloads` as entries of `term`, and elects this replica as soon as they are durable. The members in them
-    /// must have it as the only voter. False: its log cannot be that of the group, or the term is too low, and nothing has
-    /// changed.
+    /// Forces recovery from quorum loss: appends `payloads` as entries of `term`, and elects this
+    /// replica once they are durable. They must contain a configuration with this replica as the
+    /// only voter. Returns false and changes nothing if the replica is suspect or is installing a
+    /// snapshot, or if `term` is out of range or not above the current term.
     ///
     /// # Panics
     ///
-    /// If others vote by these members.
+    /// If this replica alone is not a quorum of the resulting configuration.
     pub fn go_on_alone(&mut self, now: Time, term: Term, payloads: Vec<Bytes>) -> bool {
         let core = self.core();
         if !core.is_able() || term <= core.term() || term >= Term::MAX {

@@ -10,7 +10,7 @@ use crate::{
 pub(crate) enum VoteResult {
     /// More responses are needed.
     Pending,
-    /// A quorum granted.
+    /// A quorum granted its votes.
     Won,
     /// A quorum can no longer be reached.
     Lost,
@@ -54,7 +54,8 @@ impl Node<PreCandidate> {
         Node { role: Candidate { ballot, deadline: role.deadline }, core }
     }
 
-    /// See [`old_copy`](super::old_copy) for a replica that has forgotten entries.
+    /// The result of the pre-vote so far. Stricter rules apply to a replica that may have forgotten
+    /// entries: see [`old_copy`](super::old_copy).
     pub(crate) fn result(&self, now: Time) -> VoteResult {
         let (core, ballot) = (&self.core, &self.role.ballot);
         if core.is_old_copy() && ballot.has_rejection() {

@@ -1,6 +1,7 @@
 //! Elections: timeouts, campaigns and counting votes.
 //!
-//! A replica that may not campaign ignores its election timeouts and waits for a leader.
+//! A replica that may not campaign ignores its election timeouts and waits for a leader, until it
+//! qualifies as a last resort.
 
 use crate::{
     raft::{Raft, State, any_role},
@@ -41,8 +42,8 @@ impl Raft {
         if now < self.next_tick() {
             return;
         }
-        // A replica with a stalled disk could not keep a promise, so it waits for the disk. It also
-        // waits until its latest vote, for itself or for another candidate, is durable.
+        // A replica with a stalled disk could not persist its vote, so it does not campaign. It
+        // also waits until its latest vote, for itself or for another candidate, is durable.
         let core = self.core();
         if !(core.may_campaign() || core.is_last_resort(now))
             || core.has_promised(now)
@@ -69,7 +70,7 @@ impl Raft {
             return;
         }
         if matches!(self.state, State::Candidate(_)) && !core.persistence.is_hard_state_durable() {
-            // Its requests for votes have not been sent yet.
+            // The candidate's vote requests still wait for its own vote to be durable.
             return;
         }
         self.stand(now);
@@ -121,7 +122,7 @@ impl Raft {
         }
     }
 
-    /// Performs the transition that the votes so far decide.
+    /// Changes the role if the votes received so far decide the pre-vote or the election.
     pub(crate) fn count_votes(&mut self, now: Time) {
         if let State::PreCandidate(node) = &self.state
             && node.is_elected()

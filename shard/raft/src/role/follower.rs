@@ -50,7 +50,7 @@ impl Node<Follower> {
         self.role.leader_commit = self.role.leader_commit.max(commit);
     }
 
-    /// A complete snapshot is ready to be installed.
+    /// Starts installing a completely received snapshot, if it is acceptable.
     pub(crate) fn snapshot_received(&mut self, position: Position) {
         if self.accepts_snapshot_at(position) {
             self.core.begin_install(position);

@@ -30,15 +30,15 @@ pub(crate) struct Leader {
     pub(crate) heartbeat_at: Time,
     /// Latest time of the next heartbeat, even if the group is quiescent.
     pub(crate) heartbeat_latest_at: Time,
-    /// The same if it sleeps.
+    /// Latest time of the next heartbeat while this leader sleeps.
     pub(crate) sleep_until: Time,
-    /// See [`Raft::set_pause`](crate::Raft::set_pause).
+    /// Shortest heartbeat interval while asleep: see [`Raft::set_pause`](crate::Raft::set_pause).
     pub(crate) pause: Duration,
-    /// When all followers had last been sent the commit index of that time.
+    /// The last time at which all followers had been sent the then current commit index.
     pub(crate) commit_sent_at: Time,
     /// Number of the latest heartbeat round.
     pub(crate) round: Round,
-    /// The commit index that it carried.
+    /// The commit index that the latest heartbeat round carried.
     pub(crate) round_commit: Index,
     /// When recent rounds were sent.
     pub(crate) sent: SentRounds,
@@ -50,11 +50,12 @@ pub(crate) struct Leader {
     pub(crate) transfer: Option<Transfer>,
     /// `TimeoutNow` was sent in this term, so the target may campaign at any time.
     pub(crate) timeout_now_sent: bool,
-    /// When this leader steps down, if it must hand over.
+    /// When this leader steps down unless another replica has taken over. Set while it must or
+    /// should hand over.
     pub(crate) step_down_at: Option<Time>,
     /// When the end of joint consensus is requested next.
     pub(crate) leaves_joint_at: Time,
-    /// It was elected although it should not lead: no other replica could win.
+    /// This leader was elected as a last resort, although it should not lead.
     pub(crate) is_last_resort: bool,
 }
 
@@ -104,7 +105,7 @@ impl Node<Candidate> {
             .collect();
         let entry = Entry { index: next, term: core.term(), payload: Bytes::new() };
         let is_last_resort = !core.may_campaign();
-        // The election has decided which entries the group has.
+        // The winner's log is authoritative, so this replica no longer counts as an old copy.
         core.unopposed_since = None;
         let mut uncommitted_bytes = 0;
         if !planted(Mutation::SkipEmptyEntry) {
@@ -183,8 +184,9 @@ impl Node<Leader> {
     /// leader knows everything that is committed (see `raft-dev`, "bug in single-server membership
     /// changes", 2015).
     ///
-    /// A joint configuration may be taken back before it is committed: each quorum of it has a majority
-    /// of the previous voters, and only a leader that has committed it can have ended it differently.
+    /// A joint configuration may be rolled back before it is committed: each of its quorums
+    /// includes a majority of the previous voters, and only a leader that has committed it can have
+    /// ended it differently.
     fn check_change(&self, next: &Configuration) -> Result<(), ConfigurationError> {
         let core = &self.core;
         let is_pending = core.members.current_index() > core.commit();
@@ -331,8 +333,8 @@ impl Node<Leader> {
             index = index.next();
         }
         if core.commit() < self.role.term_start {
-            // Clients of an earlier leader wait until its replica learns the outcome of their
-            // writes.
+            // Send the first commit index of this term at once: clients of an earlier leader wait
+            // until that replica learns the outcome of their writes.
             self.role.heartbeat_at = Time(0);
         }
         core.commit_to(reached);
@@ -402,8 +404,8 @@ impl Node<Leader> {
             if follower.matched() >= commit {
                 follower.commit_sent = commit;
             }
-            // This round shows the follower how current its commit index is, which a new leader
-            // does not know yet.
+            // `answered` lets the follower treat the commit index as current. A new leader
+            // withholds it until it has committed an entry of its term.
             let answered = if knows_commit { follower.round } else { Round::default() };
             core.send_now(follower.id, Message::Heartbeat { term, commit, round, answered });
         }
@@ -421,8 +423,9 @@ impl Node<Leader> {
         now.since(quorum_contact_at) >= core.options.election_timeout
     }
 
-    /// True if most of the new voters no longer answer, while most of the previous ones do. Joint
-    /// consensus would soon leave the group without a leader, so this one should take it back.
+    /// True if no majority of the new voters responds, while a majority of the previous ones does.
+    /// Joint consensus would soon leave the group without a leader, so the change should be rolled
+    /// back.
     pub(crate) fn is_change_stuck(&self, now: Time) -> bool {
         let core = &self.core;
         let answers = |id: &&ReplicaId| {

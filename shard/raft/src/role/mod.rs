@@ -1,9 +1,12 @@
 //! The roles of a replica and the transitions between them.
 //!
-//! `node` has a type for each role and the transitions; `elections` decides when a replica campaigns and
-//! counts votes, `old_copy` those of a replica that has forgotten entries; `candidate`, `follower` and `leader` do what each role does; `transfer` hands leadership over;
-//! `alone` goes on without the others.
-//! `random` draws election timeouts.
+//! * `node`: a type for each role, and the transitions.
+//! * `candidate`, `follower`, `leader`: the behaviour of each role.
+//! * `elections`: when a replica campaigns, and the counting of votes.
+//! * `old_copy`: election rules for a replica that was started from an old copy of its data.
+//! * `transfer`: leadership transfer.
+//! * `alone`: forced recovery from quorum loss.
+//! * `random`: random election timeouts.
 
 mod alone;
 pub(crate) mod candidate;

@@ -26,7 +26,7 @@ pub(crate) struct Node<R> {
     pub(crate) role: R,
 }
 
-/// Waits for a leader, or follows one.
+/// State of a follower, which follows a leader or waits for one.
 pub(crate) struct Follower {
     pub(crate) leader: Option<ReplicaId>,
     /// When the last message of this term's leader arrived.
@@ -38,7 +38,7 @@ pub(crate) struct Follower {
     pub(crate) leader_commit: Index,
 }
 
-/// Requests pre-votes for the next term. Knows no leader.
+/// State of a pre-candidate, which requests pre-votes for the next term and knows no leader.
 pub(crate) struct PreCandidate {
     pub(crate) ballot: Ballot,
     /// The votes of the current term, if this replica requested them: they still count when they
@@ -47,7 +47,7 @@ pub(crate) struct PreCandidate {
     pub(crate) deadline: Time,
 }
 
-/// Requests votes in this term.
+/// State of a candidate, which requests votes in the current term.
 pub(crate) struct Candidate {
     pub(crate) ballot: Ballot,
     pub(crate) deadline: Time,
@@ -58,7 +58,7 @@ pub(crate) trait RoleState {
     /// The role that [`Raft::role`](crate::Raft::role) reports.
     const ROLE: Role;
 
-    /// When this role stops waiting; `None` for a leader.
+    /// When the election timeout expires; `None` for a leader.
     fn deadline(&self) -> Option<Time>;
 
     /// The votes that this replica received in its term, if it requested any.
@@ -202,8 +202,8 @@ impl<R: RoleState> Node<R> {
         Node { role: PreCandidate { ballot, term_ballot, deadline }, core }
     }
 
-    /// Starts an election in the next term. The replica's own vote counts, and the requests leave,
-    /// once that vote is durable.
+    /// Starts an election in the next term. The replica's own vote counts, and the vote requests
+    /// are sent, only once that vote is durable.
     pub(crate) fn into_candidate(self, now: Time, ask: CampaignKind) -> Node<Candidate> {
         assert!(R::ROLE != Role::Leader, "a leader must not campaign");
         let Self { mut core, .. } = self;
@@ -225,7 +225,7 @@ pub(crate) enum CampaignKind {
     PreVote,
     /// An election.
     Vote,
-    /// An election that the leader requested.
+    /// An election that the leader requested for a leadership transfer.
     Transfer,
 }
 

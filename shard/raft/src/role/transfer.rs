@@ -1,7 +1,7 @@
 //! Leadership transfer (Raft thesis, 3.10): the leader stops accepting proposals, brings the
 //! target's log up to date, and asks it to campaign at once (`TimeoutNow`). The target requests
-//! votes without a pre-vote. Its requests state that the leader wished this election, so that
-//! voters accept them although they follow that leader.
+//! votes without a pre-vote. Its requests carry a transfer flag, so that voters accept them
+//! although they still follow the leader.
 //!
 //! Safety does not depend on transfers: the target wins or loses an election like any other. During
 //! a transfer, at most an election timeout, the leader continues to lead in all respects except
@@ -13,11 +13,11 @@
 //!   transfers to any eligible follower, and steps down after an election timeout if none has taken
 //!   over. If no other replica could ever lead, it stays, unless its rows are lost: then it cannot
 //!   serve requests anyway.
-//! * A leader **should** hand over if it is reluctant or its disk is stalled, or if it does not vote
-//!   or may not lead, but the group needs it: voters wait for its rows, or no other replica could win. It
-//!   does so only while a follower is eligible and enough voters with fast disks can elect it. A slow
-//!   leader is better than none while votes are being written, and if all disks are slow, the next
-//!   leader would be no faster.
+//! * A leader **should** hand over if it is reluctant or its disk is stalled. The same holds if it
+//!   is not a voter or may not lead, but the group needs it, because voters wait for its snapshot
+//!   or no other replica could win. It transfers only while a follower is eligible and enough
+//!   voters with fast disks can elect that follower. A slow leader is better than none while votes
+//!   are being written, and if all disks are slow, the next leader would be no faster.
 
 use flotilla_mutation::{Mutation, planted};
 
@@ -39,18 +39,19 @@ impl Node<Leader> {
         }
         let core = &self.core;
         let known = self.role.followers.iter().filter(|follower| {
-            // The first answer says whether a follower may lead. If this leader should not be one, the
-            // others are in doubt, too.
+            // Only a heartbeat response shows whether a follower may lead. A last-resort leader
+            // waits for one, since its followers are probably unfit too.
             to.is_none_or(|to| to == follower.id)
                 && (!self.role.is_last_resort || follower.round > Round(0))
         });
-        // Of equals, the first.
+        // Among followers with equally long logs, choose the lowest id.
         let best = |fit: &dyn Fn(&Progress) -> bool| {
             let fit = known.clone().rev().filter(|follower| fit(follower));
             fit.max_by_key(|follower| follower.matched())
         };
         let best = best(&|follower| is_eligible(core, follower, now)).or_else(|| {
-            // No voter has rows. A learner that has can give them back.
+            // No voter is eligible. If this leader's rows are lost, choose any follower with rows,
+            // even a learner: as leader it can send snapshots.
             let is_needed = core.rows.lost;
             best(&|follower| is_needed && has_rows(core, follower, now))
         });
@@ -119,7 +120,7 @@ impl Node<Leader> {
         false
     }
 
-    /// True if no leader would be better than this one.
+    /// True if this leader must step down even without a successor.
     fn must_hand_over(&self, now: Time) -> bool {
         let core = &self.core;
         // A leader that is leaving the group stays until that is committed: others may not be ready.
@@ -130,7 +131,7 @@ impl Node<Leader> {
             || (!core.is_quorum_alone() && !core.may_lead && !self.role.is_last_resort)
     }
 
-    /// True if a voter waits for the rows of this leader.
+    /// True if an active voter waits for a snapshot from this leader.
     fn is_source(&self, now: Time) -> bool {
         let voters = self.core.configuration().voters();
         let waits = |follower: &Progress| voters.contains(&follower.id) && follower.awaits_rows();
@@ -146,13 +147,13 @@ impl Node<Leader> {
             || core.is_disk_stalled(now, core.options.disk_stall_max)
     }
 
-    /// The best follower to hand over to voluntarily: of those that are eligible, have reported so
-    /// to this leader, and are not catching up, the one with the longest log. Without the second
-    /// condition, reluctant leaders would transfer leadership in a circle before they learn that
-    /// the others are reluctant, too.
+    /// The best target for a voluntary transfer: the follower with the longest log among those that
+    /// are eligible, have confirmed that in a heartbeat response, and are not catching up. Without
+    /// the confirmation, reluctant leaders would pass leadership around before they learn that the
+    /// others are reluctant too.
     ///
-    /// `None` if slow disks would have to write votes for it, since the group would have no leader
-    /// meanwhile. `only` limits the choice to that follower.
+    /// `None` if the election would need votes from replicas with slow disks, since the group would
+    /// have no leader while they are written. `only` limits the choice to that follower.
     fn successor(&self, now: Time, only: Option<ReplicaId>) -> Option<ReplicaId> {
         let core = &self.core;
         let followers = || self.role.followers.iter().filter(|it| it.round > Round(0));
@@ -180,7 +181,7 @@ impl Node<Leader> {
     }
 }
 
-/// True if this follower has its rows and answers, as far as its leader knows.
+/// True if this follower has responded recently and needs no snapshot.
 pub(crate) fn has_rows(core: &Core, follower: &Progress, now: Time) -> bool {
     follower.round > Round(0) && !follower.awaits_rows() && follower.answers(core, now)
 }

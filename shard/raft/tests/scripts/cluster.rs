@@ -25,7 +25,7 @@ struct Node {
     disk: Disk,
     writes: VecDeque<Persist>,
     fetches: VecDeque<Fetch>,
-    /// The installation that the replica requested.
+    /// The snapshot that the replica has asked to install.
     install: Option<Position>,
     clock: Clock,
     slow_disk: bool,
@@ -35,11 +35,11 @@ struct Node {
 #[derive(Default)]
 pub struct Cluster {
     nodes: BTreeMap<u64, Node>,
-    /// Voters of the first configuration, from 1.
+    /// Number of initial voters. Their ids start at 1.
     voters: u64,
     options: Vec<String>,
     now: u64,
-    /// From, to, in the order sent.
+    /// Messages in flight with their senders, in the order sent.
     network: VecDeque<(u64, Envelope)>,
     cut: Vec<(u64, u64)>,
     transcript: String,
@@ -291,7 +291,7 @@ impl Cluster {
     }
 
     fn propose(&mut self, id: u64, payload: &str) -> Outcome {
-        // `text*20` proposes twenty bytes, `text#` a literal text.
+        // `text*20` proposes `text` repeated twenty times. Any other payload is taken literally.
         let payload = match payload.split_once('*') {
             Some((text, count)) => text.repeat(number(count)? as usize),
             None => payload.to_owned(),

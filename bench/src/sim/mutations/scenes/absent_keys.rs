@@ -30,7 +30,7 @@ pub fn written_and_deleted() -> Result<(), Violation> {
     absences.proposed(NOW, &Write::Delete { keys: vec![key.clone()] }, Index(9));
     let mut guards = [Guard { key, version: Guard::absence(seen_at) }];
     absences.decide(&mut guards);
-    // The key is absent, so that a guard of version 0 holds.
+    // The key is absent again, so a guard with version 0 would hold.
     if guards[0].version != 0 {
         return Ok(());
     }

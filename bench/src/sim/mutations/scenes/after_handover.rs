@@ -1,4 +1,5 @@
-//! A shard that has taken the keys from `m` on, and what arrives there afterwards.
+//! Scenes in the destination shard of a handover, which has taken the keys from `m` on, and the
+//! messages that arrive there afterwards.
 
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::command::Change;
@@ -15,7 +16,7 @@ use tempfile::TempDir;
 
 use crate::sim::judges::{Rule, Violation};
 
-/// The version at which the giver has deleted its last row.
+/// The version at which the source shard deleted its last row.
 const DELETED_AT: u64 = 60;
 
 const NAME: Origin =
@@ -23,7 +24,7 @@ const NAME: Origin =
 
 struct ReceivingShard {
     machine: Machine,
-    /// The step by which it has taken the keys.
+    /// The handover step by which the shard has taken the keys.
     taken: Option<HandoverStep>,
     _store: (Store, TempDir),
 }
@@ -72,7 +73,7 @@ impl ReceivingShard {
             .apply(&Command { origin, stamp_ms: 2, value_bytes_max: 9, change }, &Fetched::new())
     }
 
-    /// A step for the keys from `start` on.
+    /// Applies a transaction step for the keys from `start` on.
     fn step(&mut self, start: &'static str, step: TransactionStep) -> Applied {
         self.apply(Write::Transaction { range: KeyRange::new(start, None), step: Box::new(step) })
     }
@@ -85,11 +86,12 @@ impl ReceivingShard {
     }
 }
 
-/// Clients know versions of a row that the giver has deleted, so the taker must not give them again.
+/// Clients know versions of a row that the source shard has deleted, so the destination shard must
+/// not reuse them.
 ///
 /// # Errors
 ///
-/// If it would.
+/// If the destination shard would reuse a version.
 pub fn versions_go_on_above_a_deleted_row() -> Result<(), Violation> {
     match ReceivingShard::new().machine.shard().version() {
         DELETED_AT.. => Ok(()),
@@ -102,7 +104,8 @@ pub fn versions_go_on_above_a_deleted_row() -> Result<(), Violation> {
     }
 }
 
-/// A client has deleted `n` in the taker before the piece with that key arrives a second time.
+/// A client has deleted `n` in the destination shard before the piece with that key arrives a
+/// second time.
 ///
 /// # Errors
 ///
@@ -119,7 +122,8 @@ pub fn a_piece_comes_again_after_a_deletion() -> Result<(), Violation> {
     }
 }
 
-/// A transaction has written `n` in the giver, where a client has deleted it since. It still has its lock on `x` in the taker.
+/// A transaction has written `n` in the source shard, where a client has since deleted it. The
+/// transaction still has its lock on `x` in the destination shard.
 ///
 /// # Errors
 ///
@@ -145,11 +149,12 @@ pub fn a_release_comes_again_after_its_key_has_moved() -> Result<(), Violation> 
     }
 }
 
-/// The anchor `a` lies in another shard, where the transaction may have committed.
+/// A shard is asked to resolve a transaction whose anchor `a` lies in another shard, where it may
+/// have committed.
 ///
 /// # Errors
 ///
-/// If this one says that it has not.
+/// If this shard decides that the transaction has not committed.
 pub fn a_former_owner_is_asked_about_a_transaction() -> Result<(), Violation> {
     match ReceivingShard::new().step("a", TransactionStep::Resolve { name: NAME }) {
         Applied::Outcome(WriteOutcome::Failed(CommandFailure::OutOfRange)) => Ok(()),
@@ -160,11 +165,12 @@ pub fn a_former_owner_is_asked_about_a_transaction() -> Result<(), Violation> {
     }
 }
 
-/// The giver has aborted a transaction before its anchor `n` came here, where it has a lock on `x`.
+/// The source shard aborted a transaction before its anchor `n` moved to this shard, where the
+/// transaction has a lock on `x`.
 ///
 /// # Errors
 ///
-/// If it commits.
+/// If the transaction commits.
 pub fn an_aborted_transaction_commits_beside_its_anchor() -> Result<(), Violation> {
     let mut taker = ReceivingShard::new();
     taker.lock("n", "x");
@@ -179,11 +185,12 @@ pub fn an_aborted_transaction_commits_beside_its_anchor() -> Result<(), Violatio
     }
 }
 
-/// The same transaction asks for the row of its anchor.
+/// A transaction that the source shard has aborted tries to lock its anchor again in the
+/// destination shard.
 ///
 /// # Errors
 ///
-/// If it gets the lock, with which it could commit.
+/// If the transaction gets the lock, with which it could commit.
 pub fn an_aborted_transaction_locks_its_anchor_again() -> Result<(), Violation> {
     let mut taker = ReceivingShard::new();
     taker.lock("n", "x");
@@ -196,7 +203,7 @@ pub fn an_aborted_transaction_locks_its_anchor_again() -> Result<(), Violation> 
     }
 }
 
-/// A recovery gives `x` to a newer shard while a transaction has it locked.
+/// A forced recovery assigns `x` to a newer shard while a transaction has it locked.
 ///
 /// # Errors
 ///
@@ -231,7 +238,7 @@ impl ReceivingShard {
         ReceivingShard::with(vec![(Bytes::from("n"), head), page("present")])
     }
 
-    /// The head at `n` must still lead to the page that came with it.
+    /// Checks that the head at `n` still leads to the page that came with it.
     fn check_page(&self) -> Result<(), Violation> {
         let get = |key: &[u8]| self.machine.shard().view().get(key).ok().flatten();
         let number = get(b"n").and_then(|head| pages::number_in(&head));
@@ -244,11 +251,11 @@ impl ReceivingShard {
     }
 }
 
-/// Pages that were sent ahead of their head arrive again behind it.
+/// Pages that were sent ahead of their head arrive again after it.
 ///
 /// # Errors
 ///
-/// If they replace those that are served.
+/// If the duplicates replace the pages that are being served.
 pub fn pages_come_again_behind_their_head() -> Result<(), Violation> {
     let mut taker = ReceivingShard::with_collection();
     let Some(HandoverStep::Take(handover, piece)) = taker.taken.take() else {
@@ -259,22 +266,23 @@ pub fn pages_come_again_behind_their_head() -> Result<(), Violation> {
     taker.check_page()
 }
 
-/// A collection returns to a shard in which the removal of its old pages is on its way.
+/// A collection returns to a shard in which a sweep of its old pages is in flight.
 ///
 /// # Errors
 ///
-/// If that removes the new ones.
+/// If the sweep removes the new pages.
 pub fn a_sweep_ends_after_its_collection_has_returned() -> Result<(), Violation> {
     let mut taker = ReceivingShard::with_collection();
     taker.apply(Write::Sweep { pages: vec![pages::name(b"", 7, 1)] });
     taker.check_page()
 }
 
-/// The shard withdraws from a merge before it has taken anything. Then its steps arrive again.
+/// A shard withdraws from a merge before it has taken any keys. Then the merge's steps arrive
+/// again.
 ///
 /// # Errors
 ///
-/// If it takes keys that have returned to the giver.
+/// If the shard takes keys that have returned to the source shard.
 pub fn a_merge_comes_again_after_it_has_stopped() -> Result<(), Violation> {
     let mut taker = ReceivingShard::new();
     let Some(HandoverStep::Take(split, piece)) = taker.taken.take() else {

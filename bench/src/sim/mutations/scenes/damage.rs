@@ -36,7 +36,7 @@ fn open(fs: &SimFs, boot: u64) -> Result<(Journal, Recovery), JournalError> {
     Journal::open(Arc::new(fs.clone()), dir(), options)
 }
 
-/// Writes and syncs one round.
+/// Writes and syncs one batch.
 fn commit(journal: &mut Journal, ticket: u64, change: Change) -> Result<(), JournalError> {
     journal.write(&[Write { group: GROUP, ticket, change }])?;
     journal.sync()
@@ -72,7 +72,8 @@ fn damage(fs: &SimFs) {
     panic!("the entry is not on the disk");
 }
 
-/// Synced entries are recovered, or the group is reported as suspect.
+/// Checks that after damage in the middle of the journal, synced entries are recovered or the group
+/// is reported as suspect.
 ///
 /// # Errors
 ///

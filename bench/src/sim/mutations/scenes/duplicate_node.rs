@@ -26,7 +26,8 @@ impl Inbound for DeafHandler {
     fn disconnected(&self, _: NodeId) {}
 }
 
-/// Starts `me` in its start `boot`; the other node has this address.
+/// Starts the transport of node `me` with the start number `boot`. `other` is the other node's
+/// address.
 fn start(me: NodeId, boot: u32, listener: TcpListener, other: &str) -> Arc<TcpTransport> {
     let mut options = TransportOptions::new(me, me.0, boot.into(), 7);
     options.start = Some(Start { number: boot, nonce: boot });
@@ -38,7 +39,8 @@ fn start(me: NodeId, boot: u32, listener: TcpListener, other: &str) -> Arc<TcpTr
         .expect("a free port")
 }
 
-/// The original and the copy would both vote as node 2.
+/// A copy of node 2 connects while the original runs. If it were accepted, both would vote as
+/// node 2.
 ///
 /// # Errors
 ///

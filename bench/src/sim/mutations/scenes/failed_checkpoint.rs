@@ -15,7 +15,7 @@ const NEW: &[u8] = b"new";
 ///
 /// # Errors
 ///
-/// If it is absent, or an older version.
+/// If the read finds no row, or an older version.
 pub fn a_failed_commit() -> Result<(), Violation> {
     let fs = SimFs::new(1);
     let options = StoreOptions { merged_bytes_max: 0, ..StoreOptions::default() };

@@ -1,4 +1,4 @@
-//! The order for a replica's birth arrives again after the replica has ended.
+//! The order to create a replica arrives again after the replica was removed.
 
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::{
@@ -8,11 +8,12 @@ use flotilla_shard::{
 
 use crate::sim::judges::{Rule, Violation};
 
-/// In a second life it would have forgotten its votes and what it has acknowledged.
+/// A removed replica must not be created again: it would have forgotten its votes and
+/// acknowledgements.
 ///
 /// # Errors
 ///
-/// If it begins again.
+/// If the replica is created again.
 pub fn finds_its_replica_ended() -> Result<(), Violation> {
     let (group, replica) = (GroupId(3), ReplicaId(4));
     let replicas = vec![ReplicaDescriptor { node: NodeId(1), replica: ReplicaId(1) }];

@@ -1,4 +1,4 @@
-//! A transaction that is aborted in its anchor before its lock has arrived there.
+//! A transaction that is aborted in its anchor shard before its lock request has arrived there.
 
 use bytes::Bytes;
 use flotilla_shard::command::Change;
@@ -11,11 +11,12 @@ use flotilla_storage::store::{Store, StoreMetrics, StoreOptions};
 
 use crate::sim::judges::{Rule, Violation};
 
-/// The other shards have unlocked, so the transaction must not commit any more.
+/// The other shards have released their locks after the abort, so the transaction must not commit
+/// any more.
 ///
 /// # Errors
 ///
-/// If it does.
+/// If the transaction commits.
 pub fn a_lock_comes_after_the_abort() -> Result<(), Violation> {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let opened = Store::open(directory.path(), StoreOptions::default(), StoreMetrics::new());

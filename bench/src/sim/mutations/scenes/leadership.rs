@@ -8,7 +8,7 @@ use flotilla_shard::raft::Event;
 use super::trio::{TIMEOUT, Trio};
 use crate::sim::judges::{Rule, Violation};
 
-/// Time passes for all three, and the leader sends heartbeats.
+/// Advances the clocks of all three replicas, and makes the leader send heartbeats.
 fn beat(trio: &mut Trio, leader: usize) {
     let interval = Duration::from_millis(100);
     (1..=3).filter(|id| *id != leader).for_each(|id| trio.wait(id, interval));
@@ -19,7 +19,7 @@ fn beat(trio: &mut Trio, leader: usize) {
 ///
 /// # Errors
 ///
-/// If it is never elected.
+/// If the candidate is never elected.
 pub fn votes_arrive_late() -> Result<(), Violation> {
     let mut trio = Trio::with_pre_votes();
     for _ in 0..10 {
@@ -37,11 +37,12 @@ pub fn votes_arrive_late() -> Result<(), Violation> {
     Err(Violation::new(Rule::Liveness, text))
 }
 
-/// The disks of 1, the leader, and of 3 are slow.
+/// The disks of replica 1, the leader, and of replica 3 are slow.
 ///
 /// # Errors
 ///
-/// If 1 transfers to 2, which needs the vote of one of them.
+/// If replica 1 transfers leadership to replica 2, which needs the vote of a replica with a slow
+/// disk.
 pub fn most_disks_are_slow() -> Result<(), Violation> {
     let mut trio = Trio::under_1(true, 2);
     for id in [3, 1] {
@@ -61,11 +62,11 @@ pub fn most_disks_are_slow() -> Result<(), Violation> {
     Ok(())
 }
 
-/// Replica 1 is gone, and only 2 has the last committed entry, but it may not lead.
+/// Replica 1 is gone. Only replica 2 has the last committed entry, but it is told not to lead.
 ///
 /// # Errors
 ///
-/// If neither of the two is ever elected.
+/// If neither replica 2 nor replica 3 is ever elected.
 pub fn one_log_can_win() -> Result<(), Violation> {
     let mut trio = Trio::under_1(false, 1);
     trio.propose(1);
@@ -86,11 +87,12 @@ pub fn one_log_can_win() -> Result<(), Violation> {
     Err(Violation::new(Rule::Liveness, text))
 }
 
-/// 2 and 3 answer the heartbeats of 1, and receive none of its entries.
+/// Replicas 2 and 3 answer the heartbeats of the leader, replica 1, but receive none of its
+/// entries.
 ///
 /// # Errors
 ///
-/// If 1 remains leader for ever.
+/// If replica 1 remains leader forever.
 pub fn no_entry_arrives() -> Result<(), Violation> {
     let mut trio = Trio::under_1(true, 2);
     trio.propose(1);

@@ -1,4 +1,4 @@
-//! Levels of a large shard are joined: a key that was deleted stays deleted.
+//! LSM levels of a large shard are merged: a key that was deleted must stay deleted.
 
 use bytes::Bytes;
 use flotilla_storage::sim::SimFs;
@@ -12,11 +12,11 @@ use crate::sim::node::disk;
 
 const KEY: &[u8] = b"key 0500";
 
-/// A row of the oldest level is deleted, and the levels above it are joined.
+/// A row of the oldest level is deleted, and the levels above it are merged.
 ///
 /// # Errors
 ///
-/// If the row is there again.
+/// If the deleted row reappears.
 pub fn a_deleted_key_stays_deleted() -> Result<(), Violation> {
     let fs = SimFs::new(1);
     let options = StoreOptions {

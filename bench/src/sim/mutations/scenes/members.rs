@@ -1,4 +1,4 @@
-//! Changes of a group's members: who must agree, and who may be needed until it is committed.
+//! Membership changes: who must agree, and who may be needed until the change is committed.
 
 use flotilla_shard::raft::{Event, Index};
 
@@ -12,11 +12,12 @@ fn must_not_be_committed(trio: &Trio, before: Index, cause: &str) -> Result<(), 
     }
 }
 
-/// Replica 1 shall remain alone. Until 2 or 3 has the change, both could elect another leader.
+/// Replica 1 proposes to become the only voter. Until replica 2 or 3 has the change, the two could
+/// elect another leader.
 ///
 /// # Errors
 ///
-/// If replica 1 commits it by itself.
+/// If replica 1 commits the change by itself.
 pub fn the_old_voters_must_agree() -> Result<(), Violation> {
     let mut trio = Trio::under_1(false, 1);
     let before = trio.commit(1);
@@ -24,11 +25,11 @@ pub fn the_old_voters_must_agree() -> Result<(), Violation> {
     must_not_be_committed(&trio, before, "a change of voters without a majority of the old ones")
 }
 
-/// Replica 3 becomes a learner. Entries that only it and the leader have are not committed.
+/// Replica 3 becomes a learner. Entries that only it and the leader have must not be committed.
 ///
 /// # Errors
 ///
-/// If they are.
+/// If such an entry is committed.
 pub fn a_learner_does_not_count() -> Result<(), Violation> {
     let mut trio = Trio::under_1(false, 1);
     trio.propose_members(1, [&[1, 2], &[1, 2, 3], &[3]]);
@@ -39,11 +40,12 @@ pub fn a_learner_does_not_count() -> Result<(), Violation> {
     must_not_be_committed(&trio, before, "an entry by the acknowledgement of a learner")
 }
 
-/// Replica 1 proposes to remain alone, and is deposed before any other replica has that entry.
+/// Replica 1 proposes to become the only voter, and is deposed before any other replica has that
+/// entry.
 ///
 /// # Errors
 ///
-/// If it goes by that change afterwards: it could elect itself.
+/// If replica 1 still uses the truncated configuration, with which it could elect itself.
 pub fn a_truncated_change_is_gone() -> Result<(), Violation> {
     let mut trio = Trio::under_1(false, 1);
     trio.propose_members(1, [&[1], &[1, 2, 3], &[]]);
@@ -63,12 +65,12 @@ pub fn a_truncated_change_is_gone() -> Result<(), Violation> {
     }
 }
 
-/// Replica 1, the only voter, is replaced by 3, and only its log has the entry that ends the change.
-/// Replica 3 cannot win against that log, so 1 must lead once more.
+/// Replica 1, the only voter, is replaced by replica 3, and only the log of 1 has the entry that
+/// leaves joint consensus. Replica 3 cannot win against that log, so 1 must lead once more.
 ///
 /// # Errors
 ///
-/// If it is not elected.
+/// If neither replica is elected.
 pub fn a_leaving_replica_may_be_needed() -> Result<(), Violation> {
     let mut trio = Trio::under_1(false, 1);
     trio.propose_members(1, [&[1], &[1, 2, 3], &[3]]);

@@ -1,13 +1,15 @@
-//! Scenes: parts of the product, driven step by step to a bug that simulated lives rarely meet.
-//! Without the bug each scene passes.
+//! Scenes: scripted tests that drive parts of the product step by step to a bug that simulated runs
+//! rarely reach. Without the bug each scene passes.
 //!
 //! * `trio`: three replicas of a group; the scene decides which messages arrive. `reads` reads from
-//!   them, `quiescence` makes them quiescent, `leadership` gives them slow disks or loses their entries,
-//!   `members` changes its voters, and `old_copy` restores an old disk.
-//! * `overwritten_entries`, `snapshot_install`: one replica with a slow disk. `damage`: a damaged journal.
-//!   `failed_checkpoint`: a failed checkpoint. `sessions`: forgotten sessions. `absent_keys`: a watched key.
-//! * `late_lock`: a transaction whose steps overtake each other. `late_birth`: an order that outlives its replica.
-//! * `quorum_loss`: what is left when most voters are lost.
+//!   them, `quiescence` makes them quiescent, `leadership` gives them slow disks or loses their
+//!   entries, `members` changes the voters, and `old_copy` restores an old disk.
+//! * `overwritten_entries`, `snapshot_install`: one replica with a slow disk. `damage`: a damaged
+//!   journal. `failed_checkpoint`: a failed checkpoint. `sessions`: expired sessions.
+//!   `absent_keys`: a watched key.
+//! * `late_lock`: a transaction whose steps are reordered. `late_birth`: an order to create a
+//!   replica that was already removed.
+//! * `quorum_loss`: the choice of a survivor when most voters are lost.
 //! * `duplicate_node`: two nodes over real sockets, and a copy of one of them.
 
 pub mod absent_keys;

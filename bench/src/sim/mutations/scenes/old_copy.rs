@@ -5,12 +5,12 @@ use flotilla_shard::raft::{Event, ReplicaId};
 use super::trio::{EVERYWHERE, TIMEOUT, Trio};
 use crate::sim::judges::{Rule, Violation};
 
-/// 1 and 2 have committed an entry that 3 lacks. Then an old copy of the disk of 2 is restored, and
-/// 1 sends it one more message.
+/// Replicas 1 and 2 have committed an entry that replica 3 lacks. Then an old copy of the disk of 2
+/// is restored, and 1 sends it one more message.
 ///
 /// # Errors
 ///
-/// If 2 still votes for 3: the committed entry is lost.
+/// If replica 2 still votes for replica 3, which loses the committed entry.
 pub fn helps_a_leader_that_lacks_what_it_acknowledged() -> Result<(), Violation> {
     let mut trio = Trio::under_1(true, 2);
     let before = trio.commit(1);
@@ -22,7 +22,7 @@ pub fn helps_a_leader_that_lacks_what_it_acknowledged() -> Result<(), Violation>
     let acknowledged = trio.with(1, |raft, _| raft.acknowledged_by(ReplicaId(2)));
     trio.restore(2, before.0 as usize);
     if trio.with(2, |raft, _| raft.has_lost(acknowledged.expect("1 leads"))) {
-        // From here on it is suspect and sends nothing.
+        // Replica 2 has noticed its loss: from here on it is suspect and sends nothing.
         return Ok(());
     }
     for id in [2, 3] {
@@ -37,12 +37,12 @@ pub fn helps_a_leader_that_lacks_what_it_acknowledged() -> Result<(), Violation>
     Err(Violation::new(Rule::LeaderCompleteness, text))
 }
 
-/// All have committed an entry. Then 2 and 3 are started from old copies that lack it, which their operator
-/// accepts, and 1 needs some seconds to reach them.
+/// All replicas have committed an entry. Then replicas 2 and 3 are started from old copies that
+/// lack it, which their operator accepts, and replica 1 needs some seconds to reach them.
 ///
 /// # Errors
 ///
-/// If 2 or 3 leads: the committed entry is lost.
+/// If replica 2 or 3 leads, which loses the committed entry.
 pub fn elect_each_other_before_they_reach_the_newest() -> Result<(), Violation> {
     let mut trio = Trio::under_1(false, 2);
     let before = trio.commit(1);

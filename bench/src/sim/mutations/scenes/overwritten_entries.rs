@@ -73,11 +73,11 @@ fn heartbeat(round: u64) -> Message {
     Message::Heartbeat { term: Term(2), commit: Index(0), round, answered }
 }
 
-/// The durability of overwritten entries proves nothing about those that replaced them.
+/// The durability of overwritten entries proves nothing about the entries that replaced them.
 ///
 /// # Errors
 ///
-/// If it counts for them.
+/// If the follower acknowledges the new entries because the old ones were synced.
 pub fn while_being_written() -> Result<(), Violation> {
     let raft = Raft::new(trio::options(3, None), Recovered::default(), NOW);
     let mut follower = Follower { raft, judges: Judges::new(), writes: Vec::new() };

@@ -1,7 +1,7 @@
-//! Quiescent groups, kept alive by lane heartbeats: a response of a lane binds the voters that it
-//! covers, and covers no replica that has left; a lane that is silent wakes its groups.
+//! Quiescent groups, kept alive by lane heartbeats. A lane's response binds the voters that it
+//! covers, and covers no replica that has left. A lane that falls silent wakes its groups.
 //!
-//! In lives, pre-vote and check-quorum hide the first two bugs.
+//! In simulated runs, pre-vote and check-quorum hide the first two bugs.
 
 use std::time::Duration;
 
@@ -12,29 +12,31 @@ use super::reads::{depose_1, must_see};
 use super::trio::{TIMEOUT, Trio};
 use crate::sim::judges::{Rule, Violation};
 
-/// The term in which 1 leads at first.
+/// The term in which replica 1 leads at first.
 const TERM: Term = Term(1);
 
 const GROUP: GroupId = GroupId(1);
 
-/// Time passes for all three.
+/// Advances the clocks of all three replicas.
 fn pass(trio: &mut Trio, duration: Duration) {
     for id in 1..=3 {
         trio.wait(id, duration);
     }
 }
 
-/// 1 reads by its lease, if it has one, after 2 has tried to depose it.
+/// Replica 1 reads by its lease, if it has one, after replica 2 has tried to depose it.
 fn read_after_deposing_1(trio: &mut Trio) -> Result<(), Violation> {
     let committed = depose_1(trio);
     trio.lease_read(1).map_or(Ok(()), |served| must_see(committed, served))
 }
 
-/// 2 and 3 have long received nothing from 1 itself, but their lanes have, and responded.
+/// Replicas 2 and 3 have long received nothing from their leader, replica 1, but their lanes have
+/// received its lane's heartbeats, and responded.
 ///
 /// # Errors
 ///
-/// If they elect another leader while 1 reads by the lease that relies on these responses.
+/// If replicas 2 and 3 elect another leader while replica 1 reads by a lease that relies on these
+/// responses.
 pub fn who_was_answered_for_is_bound() -> Result<(), Violation> {
     let mut trio = Trio::under_1(true, 2);
     for _ in 0..4 {
@@ -56,13 +58,13 @@ fn lane(seed: u64) -> Liveness {
     Liveness::new(LivenessOptions::new(0, Duration::from_millis(100), TIMEOUT), seed)
 }
 
-/// 3 joins its lane, which has responded to that of 1.
+/// Replica 3 starts to rely on the heartbeats between its lane and the leader's lane.
 fn follow(leaders: &Liveness, followers: &Liveness, now: Time) -> Cover {
     let offered = leaders.offer(now, NodeId(3));
     followers.follow(NodeId(1), offered, GROUP).expect("it has received a heartbeat")
 }
 
-/// The lane of 1 sends a heartbeat, and that of 3 responds.
+/// The lane of replica 1 sends a heartbeat, and the lane of replica 3 responds.
 fn beat(leaders: &Liveness, followers: &Liveness, now: Time) -> LaneHeartbeat {
     leaders.offer(now, NodeId(3));
     let beats = leaders.heartbeats_due(now);
@@ -70,11 +72,13 @@ fn beat(leaders: &Liveness, followers: &Liveness, now: Time) -> LaneHeartbeat {
     followers.receive(now, NodeId(1), heartbeat.clone()).expect("a beat is answered")
 }
 
-/// 3 relied on the lane of 1, and now follows 2. Its lane still receives heartbeats from that of 1.
+/// Replica 3 relied on the lane of replica 1, and now follows replica 2. Its lane still receives
+/// heartbeats from the lane of 1.
 ///
 /// # Errors
 ///
-/// If 1 counts a response of that lane as one of 3, and reads by a lease without a quorum.
+/// If replica 1 counts a response of that lane as a response of replica 3, and reads by a lease
+/// without a quorum.
 pub fn who_has_left_is_not_answered_for() -> Result<(), Violation> {
     let mut trio = Trio::under_1(true, 2);
     let (of_1, of_3) = (lane(1), lane(1 << 32));
@@ -101,11 +105,12 @@ pub fn who_has_left_is_not_answered_for() -> Result<(), Violation> {
     trio.lease_read(1).map_or(Ok(()), |served| must_see(committed, served))
 }
 
-/// 3 relies on the lane of 1 and has no timer. Then that lane falls silent.
+/// Replica 3 relies on the lane of replica 1, and has no timer of its own. Then that lane falls
+/// silent.
 ///
 /// # Errors
 ///
-/// If 3 is not woken by the time at which it may campaign.
+/// If replica 3 is not woken by the time at which it may campaign.
 pub fn who_has_no_timer_is_woken() -> Result<(), Violation> {
     let (of_1, of_3, now) = (lane(1), lane(1 << 32), Time(1));
     beat(&of_1, &of_3, now);

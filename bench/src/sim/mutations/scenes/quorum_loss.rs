@@ -1,4 +1,4 @@
-//! Three of five voters are lost for good, and one of the others has to go on.
+//! Three of five voters are permanently lost, and forced recovery must choose one of the survivors.
 
 use flotilla_router::cluster::forced_recovery::Fate;
 use flotilla_router::cluster::forced_recovery::plan::fate;
@@ -10,12 +10,13 @@ use flotilla_shard::{
 
 use crate::sim::judges::{Rule, Violation};
 
-/// 1 ends with an entry of term 3, which was never committed. In its place 2 has one of term 2, and knows that a later
-/// leader has committed it with those that are lost.
+/// The log of survivor 1 ends with an entry of term 3, which was never committed. At that index
+/// survivor 2 has an entry of term 2, and knows that a later leader committed it together with the
+/// lost voters.
 ///
 /// # Errors
 ///
-/// If 1 goes on: the committed entry is lost.
+/// If survivor 1 is chosen, which loses the committed entry.
 pub fn the_newest_log_lacks_what_is_committed() -> Result<(), Violation> {
     let at = |node| ReplicaDescriptor { node: NodeId(node), replica: ReplicaId(node) };
     let members = Members::of_voters((1..=5).map(at).collect());

@@ -7,7 +7,7 @@ use flotilla_shard::raft::{Event, Index, ReplicaId};
 use super::trio::{DRIFT_PPM, TIMEOUT, Trio};
 use crate::sim::judges::{Rule, Violation};
 
-/// Between 2 and 3.
+/// The connections between replicas 2 and 3.
 const WITHOUT_1: [(usize, usize); 2] = [(2, 3), (3, 2)];
 
 /// A read served at index `served` must include everything up to `committed`.
@@ -34,7 +34,7 @@ pub(super) fn depose_1(trio: &mut Trio) -> Index {
 ///
 /// # Errors
 ///
-/// If it does.
+/// If the response confirms the later read.
 pub fn after_an_earlier_round() -> Result<(), Violation> {
     let mut trio = Trio::under_1(false, 2);
     trio.confirmed(1);
@@ -61,7 +61,7 @@ pub fn after_an_earlier_round() -> Result<(), Violation> {
 ///
 /// # Errors
 ///
-/// If it serves a read without previously committed entries.
+/// If the leader serves a read that misses previously committed entries.
 pub fn before_the_first_entry() -> Result<(), Violation> {
     for leases in [true, false] {
         let mut trio = Trio::under_1(leases, 2);
@@ -72,7 +72,7 @@ pub fn before_the_first_entry() -> Result<(), Violation> {
         let committed = trio.commit(1);
         trio.lose(1, 2);
         trio.lose(1, 3);
-        // The promises to 1 have expired.
+        // The lease promises to replica 1 have expired.
         for id in [2, 3] {
             trio.wait(id, TIMEOUT * 2);
         }
@@ -107,7 +107,7 @@ pub fn before_the_first_entry() -> Result<(), Violation> {
 ///
 /// # Errors
 ///
-/// If it reads by its lease and misses what the next leader has committed.
+/// If the old leader reads by its lease, and misses what the next leader has committed.
 pub fn while_handing_over() -> Result<(), Violation> {
     let mut trio = Trio::under_1(true, 2);
     assert!(trio.lease_read(1).is_some(), "1 has a lease");
@@ -123,16 +123,16 @@ pub fn while_handing_over() -> Result<(), Violation> {
     }
 }
 
-/// Clock speeds may differ within a bound: that of 1 is the slowest allowed, those of 2 and 3 are
-/// the fastest.
+/// Clock speeds may differ within a bound: the clock of replica 1 is the slowest allowed, and those
+/// of replicas 2 and 3 are the fastest.
 ///
 /// # Errors
 ///
-/// If 1 still reads by its lease when 2 and 3 may elect another leader.
+/// If replica 1 still reads by its lease when replicas 2 and 3 may elect another leader.
 pub fn with_a_slow_clock() -> Result<(), Violation> {
     let mut trio = Trio::under_1(true, 2);
     let drift = f64::from(DRIFT_PPM) / 1e6;
-    // Slightly more than the promise, on fast clocks.
+    // Slightly longer than the lease promise, as measured by the fast clocks.
     let promised = TIMEOUT + Duration::from_millis(1);
     for id in [2, 3] {
         trio.wait(id, promised);
@@ -145,11 +145,11 @@ pub fn with_a_slow_clock() -> Result<(), Violation> {
     }
 }
 
-/// A restarted voter does not know what it had promised, and must keep the promise all the same.
+/// A restarted voter does not know which lease promise it had made, and must keep it all the same.
 ///
 /// # Errors
 ///
-/// If it votes for another leader while the first one reads by its lease.
+/// If the voter helps to elect another leader while the first leader reads by its lease.
 pub fn after_a_restart() -> Result<(), Violation> {
     let mut trio = Trio::under_1(true, 2);
     for id in [2, 3] {

@@ -1,5 +1,4 @@
-//! A session that is forgotten after one of its responses was lost, and that then repeats the
-//! write.
+//! A session expires after one of its responses was lost, and its client then retries the write.
 
 use flotilla_shard::command::{CommandFailure, Origin, WriteOutcome};
 use flotilla_shard::machine::sessions::{SESSION_IDLE_MS, SessionLookup, SessionTable};
@@ -38,7 +37,8 @@ impl Counter {
     }
 }
 
-/// Reports the response to an increment; without one its outcome is unknown.
+/// Reports the response to an increment to the judges. If the session has expired, the outcome
+/// stays unknown.
 fn tell(judges: &mut Judges, outcome: &WriteOutcome) {
     match outcome {
         WriteOutcome::Number(value) => {
@@ -53,7 +53,7 @@ fn tell(judges: &mut Judges, outcome: &WriteOutcome) {
 ///
 /// # Errors
 ///
-/// If it does.
+/// If the increment counts twice.
 pub fn come_back() -> Result<(), Violation> {
     let mut judges = Judges::new();
     let mut counter = Counter { stamp_ms: 1_000_000, ..Counter::default() };

@@ -11,20 +11,20 @@ use flotilla_shard::raft::{
     ReadId, Recovered, ReplicaId, Role, Term, Time,
 };
 
-/// The election timeout of the three.
+/// The election timeout of the three replicas.
 pub const TIMEOUT: Duration = Duration::from_millis(1000);
 
-/// How far the clocks of the three may drift, in millionths.
+/// How far the clocks of the three replicas may drift, in parts per million.
 pub const DRIFT_PPM: u32 = 200_000;
 
-/// All connections between the three: from, to.
+/// All connections between the three replicas, as pairs of sender and receiver.
 pub const EVERYWHERE: [(usize, usize); 6] = [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)];
 
 /// One of the three replicas.
 struct Member {
     raft: Raft,
     hard_state: HardState,
-    /// The terms of its log's entries, from index 1.
+    /// The terms of the replica's log entries, from index 1.
     log: Vec<u64>,
     applied: Index,
     /// The reads that were confirmed, in order, each with its index.
@@ -64,7 +64,7 @@ fn payload(configuration: &Configuration) -> Bytes {
     payload.into()
 }
 
-/// The options of one of the three.
+/// The Raft options of replica `id`.
 pub fn options(id: usize, leases: Option<Leases>) -> Options {
     Options {
         id: ReplicaId(id as u64),
@@ -113,7 +113,7 @@ impl Trio {
         &mut self.members[id - 1]
     }
 
-    /// Calls a replica at its local time, with something that has no immediate effect.
+    /// Calls `work` with a replica and its local time, without running a turn afterwards.
     pub fn with<T>(&mut self, id: usize, work: impl FnOnce(&mut Raft, Time) -> T) -> T {
         let member = self.member(id);
         work(&mut member.raft, member.now)
@@ -282,7 +282,7 @@ impl Trio {
         member.hard_state.commit = member.hard_state.commit.min(last);
     }
 
-    /// Replica 1 leads, and all have `commands` of its entries.
+    /// A trio in which replica 1 leads, and all replicas have `commands` of its commands.
     pub fn under_1(leases: bool, commands: u64) -> Trio {
         let mut trio = Trio::new(leases);
         trio.step(1, Event::Campaign);
@@ -296,14 +296,15 @@ impl Trio {
         trio
     }
 
-    /// The leader's heartbeats are due.
+    /// Advances the clock of the leader `id` by a heartbeat interval, and lets it send its
+    /// heartbeats.
     pub fn heartbeat(&mut self, id: usize) {
         self.wait(id, Duration::from_millis(100));
         self.step(id, Event::Tick);
     }
 
-    /// A replica whose election timeout has passed campaigns repeatedly: two attempts are more than
-    /// it needs.
+    /// Lets replica `id` campaign up to three times until it leads, delivering only the messages
+    /// `among` these pairs.
     pub fn campaign_until_it_leads(&mut self, id: usize, among: &[(usize, usize)]) {
         for _ in 0..3 {
             if !self.leads(id) {

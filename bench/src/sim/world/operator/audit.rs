@@ -1,9 +1,10 @@
-//! Lasting keys, and the audit at the end of a combined life.
+//! Permanent keys, and the audit at the end of a combined run.
 //!
-//! A client writes strings and lists all over the key space, each once, and never deletes them. So their presence can be
-//! judged also where a part of the history is lost. The audit scans all keys, writes to each shard, and reads a backup.
+//! A client writes strings and lists all over the key space, each once, and never deletes them. So
+//! their presence can be judged even if part of the history is lost. The audit scans all keys,
+//! writes to each shard, and reads a backup.
 //!
-//! What is absent: which keys are owed (`judges`).
+//! What is absent: the rule for which keys must exist (`judges`).
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -19,16 +20,18 @@ use crate::sim::clients::lists;
 use crate::sim::state::{Phase, SimEvent};
 use crate::sim::world::World;
 
-/// The interval at which this client and the one that fills the disks look for work.
+/// The interval between the steps of the clients that write permanent keys and fill the disks.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// A lasting key is written at so many of a thousand such looks.
+/// The probability, in thousandths, that a permanent key is written at such a step.
 const WRITES: u64 = 120;
 
-/// At so many an operator ends a restore that was interrupted: it holds up all handovers of its shards.
+/// The probability, in thousandths per step, that an operator ends an interrupted restore, which
+/// holds up all handovers of its shards.
 const RESTORES_ENDED: u64 = 30;
 
-/// They lie between the kinds of keys that the other clients have, at which shards are split.
+/// The infixes of permanent keys. They sort between the other clients' kinds of keys, at which
+/// shards are split.
 const INFIXES: [&str; 4] = ["b", "j", "mz", "o"];
 
 /// How long the client waits for a reply.
@@ -38,21 +41,21 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const AUDIT_MAX: Duration = Duration::from_secs(20);
 
 impl World {
-    /// The next steps of the clients that only combined lives have.
+    /// Runs the next steps of the clients that only combined runs have.
     pub(crate) fn run_combined_clients(&mut self) {
         self.sim.after(INTERVAL, SimEvent::CombinedClients);
         self.fill();
         if self.phase == Phase::Faults && self.sim.random.permille(RESTORES_ENDED) {
             self.end_interrupted_restore();
         }
-        self.go_on_with_lasting_key();
+        self.poll_permanent_key_write();
         let may_write = self.phase == Phase::Faults && self.keys.keep_time;
         if may_write && self.lasting.task.is_none() && self.sim.random.permille(WRITES) {
-            self.write_lasting_key();
+            self.write_permanent_key();
         }
     }
 
-    fn write_lasting_key(&mut self) {
+    fn write_permanent_key(&mut self) {
         let random = &mut self.sim.random;
         let (group, infix) = (random.below(self.sim.options.groups), random.pick(&INFIXES));
         let key = Bytes::from(format!("{group:02}/{infix}{}", self.lasting.keys.len()));
@@ -65,11 +68,11 @@ impl World {
             let written = router.start(Operation::Write(write), now.instant + PATIENCE);
             async move { written.await.is_ok_and(|answer| is_written(&answer)).then_some(key) }
         });
-        self.go_on_with_lasting_key();
+        self.poll_permanent_key_write();
     }
 
-    /// Polls the write of a lasting key.
-    pub(crate) fn go_on_with_lasting_key(&mut self) {
+    /// Polls the write of a permanent key.
+    pub(crate) fn poll_permanent_key_write(&mut self) {
         let Some(task) = self.lasting.task.take() else { return };
         match self.poll_task(LASTING, task) {
             Progress::Waits(task) => self.lasting.task = Some(task),
@@ -81,7 +84,8 @@ impl World {
         }
     }
 
-    /// Begins the audit, or repeats one that has failed. True once it has passed, and in lives without one.
+    /// Begins the audit, or retries a failed one. Returns true once it has passed, and in runs
+    /// without an audit.
     pub(crate) fn is_audited(&mut self) -> bool {
         if self.sim.options.combined.is_none() || !self.keys.keep_time {
             return true;
@@ -89,12 +93,12 @@ impl World {
         if self.audit.task.is_none() && !self.audit.has_passed {
             self.audit.task = self.send(|router, now| audit(router, now.instant + AUDIT_MAX));
         }
-        self.go_on_auditing();
+        self.poll_audit();
         self.audit.has_passed
     }
 
     /// Polls the audit.
-    pub(crate) fn go_on_auditing(&mut self) {
+    pub(crate) fn poll_audit(&mut self) {
         let Some(task) = self.audit.task.take() else { return };
         match self.poll_task(AUDITOR, task) {
             Progress::Waits(task) => self.audit.task = Some(task),
@@ -129,7 +133,8 @@ fn is_written(answer: &Answer) -> bool {
     )
 }
 
-/// All keys according to a scan, and according to a backup; else what has failed.
+/// Returns all keys according to a scan, and according to a backup. The error says which step
+/// failed.
 async fn audit(router: Router, deadline: Instant) -> Result<[BTreeSet<Bytes>; 2], String> {
     let scanned = scan(&router, deadline).await.map_err(|it| format!("a scan fails: {it}"))?;
     write_to_all(&router, deadline).await.map_err(|it| format!("a write fails: {it}"))?;
@@ -150,7 +155,8 @@ async fn scan(router: &Router, deadline: Instant) -> Result<BTreeSet<Bytes>, Rou
     Ok(keys)
 }
 
-/// Writes a key in each shard, and deletes it. The range of the restores has judges of its own.
+/// Writes a key in each shard, and deletes it. Skips the key range of the restores, which has its
+/// own judge.
 async fn write_to_all(router: &Router, deadline: Instant) -> Result<(), RouteError> {
     let map = router.map();
     let keys = map.pieces().iter().map(|piece| KeyRange::successor(&piece.range.start));

@@ -15,14 +15,14 @@ use crate::sim::clients::bank;
 use crate::sim::state::{Phase, SimEvent};
 use crate::sim::world::World;
 
-/// How long a backup looks for a cut.
+/// How long a backup tries to establish a backup point.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Small, so that reading takes a while.
+/// The size of a backup's chunks. It is small, so that reading takes a while.
 const CHUNK_BYTES: u32 = 500;
 
 impl World {
-    /// Begins a backup through some node, unless one is being made.
+    /// Begins a backup through a random node, unless one is in progress.
     pub(crate) fn back_up(&mut self) {
         if !matches!(self.phase, Phase::Faults | Phase::Healed) {
             return;
@@ -35,11 +35,11 @@ impl World {
         let began = self.history_clock.stamp(self.sim.now);
         let rows = self.send(|router, now| read(router, now.instant + TIMEOUT));
         self.backup = rows.map(|rows| BackupTask { began, rows });
-        self.go_on_with_backup();
+        self.poll_backup();
     }
 
     /// Polls the backup.
-    pub(crate) fn go_on_with_backup(&mut self) {
+    pub(crate) fn poll_backup(&mut self) {
         let Some(BackupTask { began, rows }) = self.backup.take() else { return };
         match self.poll_task(BACKUP, rows) {
             Progress::Waits(rows) => self.backup = Some(BackupTask { began, rows }),

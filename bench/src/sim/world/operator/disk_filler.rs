@@ -1,7 +1,8 @@
-//! A client that fills the small disks of a combined life, deletes its data a while later, and begins again.
+//! A client that fills the small disks of a combined run, deletes its data a while later, and
+//! begins again.
 //!
-//! No disk grows when the faults end. The client deletes once more, and then all disks must get room without further
-//! help, whatever was under way when they filled.
+//! No disk grows when the faults end. The client deletes once more, and then all disks must regain
+//! free space without further help, whatever was in progress when they filled.
 //!
 //! What is absent: when a disk counts as full (`disk`).
 
@@ -18,7 +19,8 @@ use crate::sim::options::combined::Ballast;
 use crate::sim::state::Phase;
 use crate::sim::world::World;
 
-/// The first key of the ballast, which lies among those of the other clients.
+/// The first key of the ballast, the data that fills the disks. It lies among the keys of the other
+/// clients.
 pub const BALLAST: &str = "01/q";
 
 /// The size of a string or an element, and their number in one write.
@@ -28,14 +30,15 @@ const ITEMS: u64 = 3;
 /// How long the client waits for a reply.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// The longest time for which it leaves the disks full, or empty.
+/// The longest time for which the client leaves the disks full, or empty.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
 impl World {
-    /// Begins the client's next write, unless it waits.
+    /// Begins the disk filler's next write or deletion, unless it is pausing or has a request in
+    /// flight.
     pub(crate) fn fill(&mut self) {
         let Some(ballast) = self.sim.options.combined.and_then(|it| it.ballast) else { return };
-        self.go_on_filling();
+        self.poll_disk_filler();
         let (filling, is_over) = (&mut self.filling, self.phase != Phase::Faults);
         if filling.task.is_some() || !self.keys.keep_time {
             return;
@@ -61,11 +64,11 @@ impl World {
                 self.send(|router, now| delete(router, ballast, now.instant + PATIENCE))
             }
         };
-        self.go_on_filling();
+        self.poll_disk_filler();
     }
 
-    /// Polls the client.
-    pub(crate) fn go_on_filling(&mut self) {
+    /// Polls the disk filler's request.
+    pub(crate) fn poll_disk_filler(&mut self) {
         let Some(task) = self.filling.task.take() else { return };
         match (self.poll_task(FILLER, task), self.filling.stage) {
             (Progress::Waits(task), _) => self.filling.task = Some(task),
@@ -92,7 +95,7 @@ impl World {
         self.nodes.iter().filter_map(|node| node.life.as_ref()).any(|life| life.room.is_full)
     }
 
-    /// Describes a disk that still lacks room; `None` if there is none.
+    /// Describes a disk that still lacks free space; `None` if there is none.
     pub(crate) fn lack_of_room(&self) -> Option<String> {
         if self.filling.written > 0 || self.filling.stage == FillStage::Deletes {
             return Some("the data that fill the disks cannot be deleted".to_owned());

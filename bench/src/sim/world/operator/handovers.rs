@@ -1,8 +1,9 @@
 //! Shards of the simulated cluster split and merge, by the product's router, while faults happen.
 //!
-//! Such lives have a meta group, for the numbers of groups. A new group gets as many voters as any, once it has a leader.
+//! Runs with handovers have a meta group, which assigns the numbers of groups. Once a new group has
+//! a leader, it gets as many voters as the largest group.
 //!
-//! What is absent: the choice of good splits and merges, which is the product's planner's.
+//! What is absent: the choice of good splits and merges, which is up to the product's planner.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,20 +20,20 @@ use crate::sim::state::{Phase, SimEvent, name};
 use crate::sim::world::World;
 use crate::sim::world::planner::Placements;
 
-/// How long an operator waits for the end.
+/// How long an operator waits for a split or merge to end.
 const PATIENCE: Duration = Duration::from_secs(8);
 
-/// The longest pause of a coordinator whose anchor is about to move.
+/// The longest pause of a transaction's coordinator whose anchor is about to move.
 const PAUSE_MAX: Duration = Duration::from_millis(1500);
 
-/// With so many shards they only merge.
+/// With this many shards or more, a shard merges with its chosen neighbour instead of splitting.
 const SHARDS_MAX: usize = 9;
 
-/// With more shards none splits in a life that saves its merges.
+/// With more shards than this, none splits in a run with `saves_merges`.
 const SHARDS_SAVING: usize = 4;
 
 impl World {
-    /// The groups that live, and have had a leader.
+    /// The groups that exist, and have had a leader.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
         self.planner.plans.keys().copied().collect()
     }
@@ -47,20 +48,20 @@ impl World {
         shards
     }
 
-    /// Begins a split or a merge through some node, unless two are waited for.
+    /// Begins a split or a merge through a random node, unless both operators are waiting for one.
     pub(crate) fn hand_over(&mut self) {
         if self.phase != Phase::Faults {
             return;
         }
         let pause = self.sim.delay(self.sim.options.handover_interval_max);
         self.sim.after(pause, SimEvent::HandOver);
-        (0..HANDOVERS.len()).for_each(|at| self.go_on_handing_over(at));
+        (0..HANDOVERS.len()).for_each(|at| self.poll_handover(at));
         if let Some(at) = self.handovers.iter().position(Option::is_none) {
             self.begin_handover(at);
         }
     }
 
-    /// One of the operators gives an order.
+    /// Makes one of the operators order a random split or merge.
     pub(crate) fn begin_handover(&mut self, operator: usize) {
         let shards = self.led_shards();
         if shards.is_empty() || !self.may_reconfigure() {
@@ -104,20 +105,22 @@ impl World {
                 }
             }
         });
-        // The only replica of a new group would not survive damage.
+        // Avoid a node whose disk may be damaged: the only replica of a new group would not survive
+        // that.
         self.handovers[operator] = task.filter(|task| self.is_reliable(task.at));
-        self.go_on_handing_over(operator);
+        self.poll_handover(operator);
     }
 
-    /// In combined lives, now and then: a giver with the anchor of a transaction, and a neighbour in which that has locks,
-    /// too. Coordinators that run slow programs may stand still meanwhile.
+    /// In combined runs, sometimes chooses a merge during a transaction: from the shard with its
+    /// anchor into a neighbour in which it has locks too. Coordinators that run slow calls may be
+    /// paused meanwhile.
     fn merge_under_transaction(&mut self, shards: &[Descriptor]) -> Option<(GroupId, GroupId)> {
         self.sim.options.combined?;
         let is_busy = |node: &Node| node.life.as_ref().is_some_and(|it| it.interpreter.is_busy());
         if !self.nodes.iter().any(is_busy) {
             return None;
         }
-        // Mostly once the anchor's own lock has run out.
+        // Mostly wait until the lock on the anchor itself has expired.
         let (inspections, is_early) = (&self.sim.inspections, self.sim.random.permille(30));
         let has_anchor = |(giver, taker): &(&Descriptor, &Descriptor)| {
             let locked = inspections.anchors_in(giver.group);
@@ -138,8 +141,8 @@ impl World {
         Some((giver.group, taker.group))
     }
 
-    /// Polls one of the operators.
-    pub(crate) fn go_on_handing_over(&mut self, operator: usize) {
+    /// Polls the split or merge of one of the operators.
+    pub(crate) fn poll_handover(&mut self, operator: usize) {
         let Some(task) = self.handovers[operator].take() else { return };
         match self.poll_task(HANDOVERS[operator], task) {
             Progress::Waits(task) => self.handovers[operator] = Some(task),
@@ -155,14 +158,15 @@ impl World {
         }
     }
 
-    /// Groups with a replica on a node that runs, and without a plan: they are new, or have ended.
+    /// The groups that have a replica on a running node but no placement plan: they are new, or
+    /// have ended.
     pub(crate) fn unplanned_groups(&self) -> BTreeSet<GroupId> {
         let lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
         let hosted = lives.flat_map(|life| life.replicas.keys().copied());
         hosted.filter(|group| !self.planner.plans.contains_key(group)).collect()
     }
 
-    /// Gives new groups their places, and forgets those that have ended.
+    /// Plans the placement of new groups, and forgets the groups that have ended.
     pub(crate) fn follow_groups(&mut self) {
         let judges = &self.sim.judges;
         self.planner.plans.retain(|group, _| !judges.has_ended(Group(group.0)));
@@ -187,7 +191,8 @@ impl World {
         }
     }
 
-    /// What is left of handovers, in words; `None` if nothing is, and each key has its shard.
+    /// Describes an unfinished handover; `None` if there is none, and each key is in exactly one
+    /// shard.
     pub(crate) fn unfinished_handover(&self) -> Option<String> {
         if let Some(group) = self.unplanned_groups().first() {
             return Some(format!("group {group} is new, or has ended and left a replica"));

@@ -1,10 +1,13 @@
-//! The harsh form of the worst day: nodes are lost in the middle of the faults, while keys move and locks are held, and
-//! others return that were away for some seconds. Shards may be left with a stale copy, or with none.
+//! Quorum loss with data loss: nodes are lost in the middle of the faults, while keys move and
+//! locks are held, and other nodes return that were down for some seconds. Shards may be left with
+//! a stale replica, or with none.
 //!
-//! The history of the clients is judged up to the loss. Afterwards the surviving copies say which lasting keys are owed,
-//! and the end of the life is as strict as any other: all keys are served, no lock is left, and a backup works.
+//! The clients' history is judged up to the loss. Afterwards the surviving replicas determine which
+//! permanent keys must exist. The final checks are as strict as in any other run: all keys are
+//! served, no lock is left, and a backup works.
 //!
-//! What is absent: the operators' retries and the crashes meanwhile, which are those of `quorum_loss`.
+//! What is absent: the operators' retries and the crashes during the recovery, which are in
+//! `quorum_loss`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -28,11 +31,12 @@ use crate::sim::observers::replica::keys_of;
 use crate::sim::state::{Phase, SimEvent, name};
 use crate::sim::world::{Death, World};
 
-/// The longest time for which a node is away before the loss, and after it.
+/// The longest time for which a node is down before the loss, and after it.
 const AWAY_BEFORE_MAX: Duration = Duration::from_secs(8);
 const AWAY_AFTER_MAX: Duration = Duration::from_secs(3);
 
-/// By then all nodes that are left run. Until then their copies are examined, and no operator acts.
+/// For how long after the loss the surviving replicas are examined, and no operator acts. By then
+/// all surviving nodes run.
 const EXAMINED_FOR: Duration = Duration::from_secs(9);
 
 /// How long an operator waits for one attempt.
@@ -43,7 +47,7 @@ impl World {
         self.sim.options.combined.is_some_and(|combined| combined.has_harsh_day)
     }
 
-    /// Schedules the nodes that go away shortly before the loss.
+    /// Schedules the nodes that go down shortly before the loss.
     pub(crate) fn schedule_absences(&mut self) {
         if !self.has_harsh_day() {
             return;
@@ -63,7 +67,7 @@ impl World {
         }
     }
 
-    /// The nodes that were away start again.
+    /// Schedules the restart of the nodes that were kept down until the end of the faults.
     pub(crate) fn end_absences(&mut self) {
         for at in 0..self.nodes.len() {
             if std::mem::take(&mut self.nodes[at].is_away) {
@@ -73,8 +77,9 @@ impl World {
         }
     }
 
-    /// Loses nodes, if this life has such a day and the formats allow a recovery.
-    pub(crate) fn begin_harsh_day(&mut self) -> bool {
+    /// Loses nodes in the middle of the faults, if this run's options ask for it and the formats
+    /// allow a forced recovery. Returns true if it did.
+    pub(crate) fn begin_loss_during_faults(&mut self) -> bool {
         if !self.has_harsh_day() || !self.may_reconfigure() || !self.keys.keep_time {
             return false;
         }
@@ -94,7 +99,7 @@ impl World {
         let judged = (self.history.len(), self.ledger.len());
         self.lose(lost, BTreeMap::new(), Some(LossDuringFaults { judged, begins_empty }));
         self.heal_all();
-        (0..self.nodes.len()).for_each(|at| self.brief_survivor(at));
+        (0..self.nodes.len()).for_each(|at| self.send_node_list_to_survivor(at));
         for group in self.groups() {
             if self.sim.random.permille(200) {
                 self.damage_one_of(group);
@@ -103,8 +108,8 @@ impl World {
         true
     }
 
-    /// The nodes that were lost before, and some that are not away: mostly all voters of the shard whose range has
-    /// changed last.
+    /// Chooses the lost nodes: those that were lost before, and some that are not being kept down.
+    /// Mostly these are all voters of the shard whose range has changed last.
     fn choose_lost(&mut self) -> BTreeSet<NodeId> {
         let nodes = || self.nodes.iter();
         let mut lost: BTreeSet<_> = nodes().filter(|it| it.is_lost).map(|it| name(it.at)).collect();
@@ -125,13 +130,14 @@ impl World {
         lost
     }
 
-    /// The day, if it has come in its harsh form.
+    /// The state of the quorum loss, if it has happened in the middle of the faults.
     pub(crate) fn loss_during_faults(&self) -> Option<&QuorumLoss> {
         self.quorum_loss.as_ref().filter(|day| day.harsh.is_some())
     }
 
-    /// Gives a node that runs after the loss the list of nodes, so that it also asks those of which it knows no replica.
-    pub(crate) fn brief_survivor(&mut self, at: usize) {
+    /// Gives a running survivor the node list, so that its recovery also asks nodes on which it
+    /// knows no replica.
+    pub(crate) fn send_node_list_to_survivor(&mut self, at: usize) {
         let (Some(_), Some(life)) = (self.loss_during_faults(), &self.nodes[at].life) else {
             return;
         };
@@ -147,7 +153,7 @@ impl World {
         self.examine_copies();
     }
 
-    /// Reports the copies that are left to the judges. False once the time for that is over.
+    /// Reports the surviving replicas to the judges. Returns false once the time for that is over.
     pub(crate) fn examine_copies(&mut self) -> bool {
         if self
             .loss_during_faults()
@@ -164,8 +170,9 @@ impl World {
         true
     }
 
-    /// The recovery is complete: from now on each key has one owner again.
-    pub(crate) fn end_harsh_day(&mut self) {
+    /// Tells the judges that the forced recovery is complete: from now on each key has one owner
+    /// again.
+    pub(crate) fn end_loss_during_faults(&mut self) {
         if self.loss_during_faults().is_none() {
             return;
         }
@@ -178,7 +185,7 @@ impl World {
             }
         }
         self.sim.judges.ranges_are_mended(owners);
-        // A stale copy may have brought the ballast back.
+        // A stale replica may have brought back the data that filled the disks, so delete it again.
         if self.sim.options.combined.is_some_and(|combined| combined.ballast.is_some()) {
             (self.filling.stage, self.filling.task) = (FillStage::Deletes, None);
         }
@@ -198,7 +205,7 @@ impl World {
     }
 }
 
-/// Notes the keys of the rows that a recovery sets aside.
+/// Records the keys of the rows that a forced recovery sets aside.
 struct SetAsideKeys(Arc<Mutex<BTreeSet<Bytes>>>);
 
 impl SetAsideWriter for SetAsideKeys {
@@ -225,7 +232,8 @@ fn examine(node: NodeId, hosted: &HostedReplica, lasting: &[Bytes]) -> Surviving
     SurvivingCopy { node: node.0, applied, keys: lasting.iter().filter(has_row).cloned().collect() }
 }
 
-/// The steps of `flotilla recover --apply`. False: keys without a copy are left, which need `--begin-empty`.
+/// Runs the steps of `flotilla recover --apply`. Returns false if keys without a replica are left,
+/// which need `--begin-empty`.
 pub(crate) async fn recover(
     router: Router,
     lost: BTreeSet<NodeId>,

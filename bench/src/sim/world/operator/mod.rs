@@ -5,8 +5,9 @@
 //!
 //! * `backups`, `restores`, and `handovers` (splits and merges).
 //! * `watcher`: a watch on some counters, which is resumed through other nodes.
-//! * `disk_filler` and `audit`: in combined lives, fills the small disks, and checks that no permanent key is lost.
-//! * `quorum_loss` and `loss_during_faults`: forced recovery after most nodes are lost for good.
+//! * `disk_filler` and `audit`: in combined runs, fill the small disks, and check that no permanent
+//!   key is lost.
+//! * `quorum_loss` and `loss_during_faults`: forced recovery after most nodes are permanently lost.
 
 mod audit;
 mod backups;
@@ -34,116 +35,118 @@ use super::World;
 use crate::sim::clock::Nanos;
 use crate::sim::judges::ShardDigest;
 
-/// The number of the backup among the futures that are woken; clients have lower ones.
+/// The waker id of the backup. Clients have lower ids.
 pub const BACKUP: usize = usize::MAX;
 
-/// The number of the reader of restored rows.
+/// The waker id of the reader of restored rows.
 pub const LOOK: usize = usize::MAX - 1;
 
-/// The numbers of the restores.
+/// The waker ids of the restores.
 pub const RESTORES: [usize; 2] = [usize::MAX - 2, usize::MAX - 3];
 
-/// The numbers of the operators after the loss of most nodes.
+/// The waker ids of the operators who force a recovery after the loss of most nodes.
 pub const RECOVERIES: [usize; 2] = [usize::MAX - 4, usize::MAX - 5];
 
-/// The numbers of the operators who split and merge shards.
+/// The waker ids of the operators who split and merge shards.
 pub const HANDOVERS: [usize; 2] = [usize::MAX - 6, usize::MAX - 7];
 
-/// The number of the watcher.
+/// The waker id of the watcher.
 pub const WATCHER: usize = usize::MAX - 8;
 
-/// The number of the client that fills the disks.
+/// The waker id of the client that fills the disks.
 pub const FILLER: usize = usize::MAX - 9;
 
-/// The number of the client that writes lasting keys.
+/// The waker id of the client that writes permanent keys.
 pub const LASTING: usize = usize::MAX - 10;
 
-/// The number of the audit.
+/// The waker id of the audit.
 pub const AUDITOR: usize = usize::MAX - 11;
 
 /// The client that fills the disks.
 #[derive(Default)]
 pub struct DiskFiller {
-    /// What it does next.
+    /// What the client does next.
     pub stage: FillStage,
-    /// It begins nothing until then.
+    /// The client begins no request until this time.
     pub pause_until: Nanos,
-    /// The writes that it has begun since it last deleted.
+    /// The number of writes that the client has begun since it last deleted its data.
     pub written: u64,
-    /// Its request.
+    /// The client's request in flight.
     pub task: Option<OperatorTask<Result<(), RouteError>>>,
 }
 
-/// What that client does.
+/// What the client that fills the disks is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FillStage {
-    /// It writes until a full disk refuses that.
+    /// The client writes until a full disk refuses a write.
     #[default]
     Fills,
-    /// It deletes until that is acknowledged.
+    /// The client retries the deletion of its data until it is acknowledged.
     Deletes,
 }
 
-/// The client that writes lasting keys.
+/// The client that writes permanent keys.
 #[derive(Default)]
 pub struct PermanentKeys {
-    /// All that it has tried to write.
+    /// All keys that the client has tried to write.
     pub keys: Vec<Bytes>,
     /// The keys, of any client, whose rows a recovery has set aside.
     pub set_aside: Arc<Mutex<BTreeSet<Bytes>>>,
-    /// Its request, which returns the key if it is acknowledged.
+    /// The write in flight, which returns its key if it is acknowledged.
     pub task: Option<OperatorTask<Option<Bytes>>>,
 }
 
-/// The audit at the end of a combined life.
+/// The audit at the end of a combined run.
 #[derive(Default)]
 pub struct Audit {
-    /// An attempt, which returns all keys by a scan and by a backup.
+    /// The attempt in progress, which returns all keys according to a scan and to a backup.
     pub task: Option<OperatorTask<Result<[BTreeSet<Bytes>; 2], String>>>,
     /// Why the last attempt has failed.
     pub failure: Option<String>,
-    /// An attempt has succeeded.
+    /// True once an attempt has succeeded.
     pub has_passed: bool,
 }
 
 /// The watcher of counters.
 #[derive(Default)]
 pub struct Watcher {
-    /// What the judges know of; `None`: it begins anew.
+    /// The watch position up to which changes were reported to the judges; `None` if the watch
+    /// starts anew.
     pub seen: Option<flotilla_shard::Seen>,
-    /// `None` during a pause.
+    /// The running watch; `None` during a pause.
     pub task: Option<OperatorTask<WatchedChanges>>,
 }
 
-/// What the watcher has got between two pauses.
+/// The changes that the watcher has received between two pauses.
 pub struct WatchedChanges {
-    /// In their order.
+    /// The changes, in the order of their arrival.
     pub changes: Vec<Happened>,
     /// As [`Watcher::seen`].
     pub seen: Option<flotilla_shard::Seen>,
 }
 
-/// An errand under way.
+/// An operator's work in progress: a future that runs on one node until it completes or that node
+/// dies.
 pub struct OperatorTask<T> {
-    /// The node.
+    /// The index of the node that runs the task.
     pub at: usize,
-    /// Its incarnation.
+    /// The node's incarnation.
     pub life: u64,
-    /// What it does.
+    /// The task's future.
     pub steps: Pin<Box<dyn Future<Output = T>>>,
 }
 
-/// What became of it.
+/// The result of polling an operator's task.
 pub enum Progress<T> {
-    /// It has this result.
+    /// The task has completed with this result.
     Done(T),
-    /// It waits.
+    /// The task is still pending.
     Waits(OperatorTask<T>),
-    /// Its node died.
+    /// The task's node died.
     Lost,
 }
 
-/// An operator who waits for a split or a merge, and then knows how it is counted.
+/// An operator's split or merge. It returns the name under which the report counts it.
 pub type HandoverTask = OperatorTask<Result<&'static str, HandoverError>>;
 
 /// The rows of a backup: keys and stored forms.
@@ -151,57 +154,59 @@ pub type Rows = Vec<(Bytes, Bytes)>;
 
 /// A backup that is being read.
 pub struct BackupTask {
-    /// By the history's clock.
+    /// When the backup began, by the history's clock.
     pub began: u64,
-    /// The reading.
+    /// The task that reads the backup's rows.
     pub rows: OperatorTask<Result<Rows, BackupPointError>>,
 }
 
-/// The restores that are under way, and their reader.
+/// The restores in progress, and their concurrent reader.
 #[derive(Default)]
 pub struct Restores {
-    /// What a restore has shown when it was complete.
+    /// The tasks of the restores. Each returns the rows that it read once it was complete.
     pub restores: [Option<OperatorTask<Result<Vec<ShardDigest>, RestoreError>>>; 2],
-    /// No other one was under way at the same time.
+    /// For each restore, true if no other restore was in progress at the same time.
     pub alone: [bool; 2],
-    /// What readers see meanwhile.
+    /// The task that reads the restored range meanwhile, and returns what it saw.
     pub look: Option<OperatorTask<Vec<ShardDigest>>>,
 }
 
-/// The day on which most nodes are lost.
+/// The state of a quorum loss, in which most nodes are permanently lost.
 pub struct QuorumLoss {
     /// The nodes that are lost.
     pub lost: BTreeSet<NodeId>,
-    /// When it began.
+    /// When the nodes were lost.
     pub began: Nanos,
-    /// How often others still die.
+    /// How many more crashes of surviving nodes are injected.
     pub crashes_left: u64,
-    /// What each of two operators does; false if keys without a copy are left.
+    /// The recovery attempts of two operators. Each returns false if keys without a replica are
+    /// left.
     pub operators: [Option<OperatorTask<Result<bool, ForcedRecoveryError>>>; 2],
     /// Groups that have lost their majority, with the versions of their rows.
     pub versions: BTreeMap<GroupId, u64>,
-    /// The lost nodes had more than the others.
+    /// Set if the loss happened in the middle of the faults, so that the lost nodes may have had
+    /// entries that the survivors lack.
     pub harsh: Option<LossDuringFaults>,
 }
 
-/// What the harsh form of that day has in addition.
+/// The additional state of a quorum loss in the middle of the faults.
 #[derive(Clone, Copy)]
 pub struct LossDuringFaults {
     /// The lengths of the history and of the ledger at the loss. Later operations are not judged.
     pub judged: (usize, usize),
-    /// The operators have shards without a copy begin empty.
+    /// True if the operators restart shards without a replica as empty shards.
     pub begins_empty: bool,
 }
 
 impl World {
-    /// Begins an errand on some node. `None` if that is down.
+    /// Starts an operator's task on a random node. `None` if that node is down.
     pub(super) fn send<T, F: Future<Output = T> + 'static>(
         &mut self,
         steps: impl FnOnce(Router, &Now) -> F,
     ) -> Option<OperatorTask<T>> {
         let at = self.sim.random.below(self.nodes.len() as u64) as usize;
         let mut begun = None;
-        self.with_life(at, None, |life, _, now| {
+        self.with_incarnation(at, None, |life, _, now| {
             let steps = Box::pin(steps(life.router.clone(), now));
             begun = Some(OperatorTask { at, life: life.number, steps });
             true
@@ -209,7 +214,7 @@ impl World {
         begun
     }
 
-    /// Polls an errand that is woken as `number`.
+    /// Polls an operator's task, with the waker id `number`.
     pub(super) fn poll_task<T>(&mut self, number: usize, mut task: OperatorTask<T>) -> Progress<T> {
         let node = &mut self.nodes[task.at];
         let Some(life) = node.life.as_mut().filter(|life| life.number == task.life) else {

@@ -1,13 +1,16 @@
-//! The worst day: at the end of a life most nodes are lost for good, and an operator has the others go on.
+//! Quorum loss: at the end of a run most nodes are permanently lost, and an operator forces the
+//! recovery of the others.
 //!
-//! All replicas have everything when it begins, so nothing that was acknowledged may be missing afterwards: the history
-//! of the clients goes on, and its judge does not know of the loss. What the clients try meanwhile may take effect or not.
-//! Two operators give the order at the same time, and the nodes that are left die and return.
+//! All replicas have all entries when the nodes are lost, so nothing that was acknowledged may be
+//! missing afterwards: the clients' history continues, and its judge does not know of the loss.
+//! What the clients try meanwhile may take effect or not. Two operators order the recovery at the
+//! same time, and the surviving nodes crash and restart.
 //!
-//! The rules about logs and quorums end with this day, because the members of groups change without a majority.
+//! The rules about logs and quorums end with the loss, because the members of groups change without
+//! a majority.
 //!
-//! What is absent: losses that leave stale copies (`loss_during_faults`), and lost nodes that return. Others refuse them,
-//! which the transport's tests show.
+//! What is absent: losses that leave stale replicas (`loss_during_faults`), and lost nodes that
+//! return. The transport's tests show that other nodes refuse those.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,15 +32,15 @@ use crate::sim::world::{Death, World};
 /// How long an operator waits for one attempt.
 const PATIENCE: Duration = Duration::from_secs(25);
 
-/// How long it may take until all groups have gone on.
+/// How long the forced recovery of all groups may take.
 const RECOVERED_MAX: Duration = Duration::from_secs(300);
 
-/// Crashes of nodes that are left.
+/// Maximum number of crashes of surviving nodes.
 const CRASHES_MAX: u64 = 4;
 
 impl World {
-    /// True while backups and restores go on that the day would interrupt.
-    pub(crate) fn has_errands(&self) -> bool {
+    /// True while backups or restores are in progress that a planned quorum loss would interrupt.
+    pub(crate) fn has_operator_tasks(&self) -> bool {
         let lives = |at: usize, number| {
             self.nodes[at].life.as_ref().is_some_and(|life| life.number == number)
         };
@@ -47,12 +50,13 @@ impl World {
             && backup.chain(restores).any(|(at, number)| lives(at, number))
     }
 
-    /// Begins the eve of the day, if this life has such a day and every replica is well: some replicas are on their way to
-    /// other nodes when it comes. False: it does not come.
-    pub(crate) fn begin_eve(&mut self) -> bool {
+    /// Prepares the quorum loss, if this run has one and every replica is healthy: starts to move
+    /// some replicas, so that they are in transit when the nodes are lost. Returns false if there
+    /// will be no loss.
+    pub(crate) fn prepare_quorum_loss(&mut self) -> bool {
         let is_rotten = self.nodes.iter().any(|node| node.is_rotten);
         let is_possible = self.sim.options.has_worst_day && self.quorum_loss.is_none();
-        if !is_possible || is_rotten || !self.may_reconfigure() || self.unwell().is_some() {
+        if !is_possible || is_rotten || !self.may_reconfigure() || self.unrecovered().is_some() {
             return false;
         }
         let last = |group| {
@@ -67,7 +71,7 @@ impl World {
         true
     }
 
-    /// True if a replica of the group on one of the nodes that are left has everything up to `last`.
+    /// True if a replica of the group on a surviving node has everything up to `last`.
     fn keeps_all(&self, group: GroupId, last: u64, lost: &BTreeSet<NodeId>) -> bool {
         self.hosted(group).into_iter().filter(|(node, _)| !lost.contains(node)).any(|(_, it)| {
             let status = it.status.snapshot(it.replica.descriptor());
@@ -76,8 +80,8 @@ impl World {
         })
     }
 
-    /// Loses most nodes. False: the groups could not bear it.
-    pub(crate) fn begin_worst_day(&mut self) -> bool {
+    /// Loses most nodes. Returns false, and loses none, if a group would lose acknowledged entries.
+    pub(crate) fn begin_quorum_loss(&mut self) -> bool {
         let Some(eve) = self.eve.take() else { return false };
         let mut left: Vec<usize> =
             (0..self.nodes.len()).filter(|at| !self.nodes[*at].is_lost).collect();
@@ -87,7 +91,7 @@ impl World {
             let at = self.sim.random.below(left.len() as u64) as usize;
             lost.insert(name(left.swap_remove(at)));
         }
-        // Else what clients were told may be gone.
+        // Otherwise acknowledged writes may be lost.
         if !eve.iter().all(|(group, last)| self.keeps_all(*group, *last, &lost)) {
             return false;
         }
@@ -106,7 +110,8 @@ impl World {
             }
         }
         self.sim.trace.describe(self.sim.now, format_args!("LOST {lost:?}"));
-        // Those before had a successor, which the operator does not know from the others.
+        // Include the nodes that were lost and replaced earlier: the operator cannot tell them from
+        // the newly lost ones.
         lost.extend(self.nodes.iter().filter(|node| node.is_lost).map(|node| name(node.at)));
         self.sim.count("worst days");
         self.sim.add("groups without a majority", versions.len() as u64);
@@ -117,7 +122,8 @@ impl World {
         true
     }
 
-    /// The day begins. `versions`: see [`QuorumLoss::versions`].
+    /// Kills the `lost` nodes permanently, and begins the phase of quorum loss. `versions`: see
+    /// [`QuorumLoss::versions`].
     pub(crate) fn lose(
         &mut self,
         lost: BTreeSet<NodeId>,
@@ -127,7 +133,7 @@ impl World {
         self.sim.judges.most_are_lost();
         for node in &lost {
             let at = node.0 as usize - 1;
-            // Some were lost before.
+            // Some of these nodes were lost before, and are already down.
             self.die(at, Death::PowerLoss);
             self.nodes[at].is_lost = true;
         }
@@ -140,7 +146,7 @@ impl World {
         self.replace_earlier_releases();
     }
 
-    /// One of several copies that are left turns out to have damaged rows, now and then.
+    /// Sometimes damages the rows of one of a group's surviving replicas, if there are several.
     pub(crate) fn damage_one_of(&mut self, group: GroupId) {
         let hosted = self.hosted(group).into_iter();
         let left: Vec<_> =
@@ -150,20 +156,21 @@ impl World {
         }
         let (node, generation) = self.sim.random.pick(&left);
         self.sim.count("damaged copies among those that are left");
-        self.with_life(node.0 as usize - 1, None, |life, _, _| {
+        self.with_incarnation(node.0 as usize - 1, None, |life, _, _| {
             life.mailbox.put(group, Event::RowsLost { generation });
             true
         });
     }
 
-    /// The highest version of a group's rows on the nodes that are left.
+    /// The highest version of a group's rows on the surviving nodes.
     fn version_of(&self, group: GroupId) -> u64 {
         let hosted = self.hosted(group).into_iter();
         hosted.map(|(_, hosted)| hosted.replica.version()).max().unwrap_or(0)
     }
 
-    /// Gives the order again where it was interrupted, and has nodes crash.
-    pub(crate) fn endure_worst_day(&mut self) {
+    /// Drives the forced recovery: restarts the operators' attempts that were interrupted, and
+    /// crashes surviving nodes.
+    pub(crate) fn drive_forced_recovery(&mut self) {
         if self.examine_copies() {
             return;
         }
@@ -180,12 +187,13 @@ impl World {
             self.sim.judges.found(Violation::new(Rule::Liveness, text));
         }
         for operator in 0..2 {
-            // Nothing wakes one whose node has died while it waited for an answer.
-            self.go_on_recovering(operator);
+            // Poll, because nothing wakes an operator whose node died while it waited for an
+            // answer.
+            self.poll_recovery(operator);
             if self.phase != Phase::QuorumLoss {
                 return;
             }
-            // The second one notices the loss later.
+            // The second operator notices the loss later.
             let is_idle =
                 self.quorum_loss.as_ref().is_some_and(|day| day.operators[operator].is_none());
             if is_idle && (operator == 0 || self.sim.random.permille(30)) {
@@ -199,13 +207,13 @@ impl World {
                 if let Some(day) = &mut self.quorum_loss {
                     day.operators[operator] = task;
                 }
-                self.go_on_recovering(operator);
+                self.poll_recovery(operator);
             }
         }
     }
 
-    /// Polls one of the operators.
-    pub(crate) fn go_on_recovering(&mut self, operator: usize) {
+    /// Polls the recovery attempt of one of the operators.
+    pub(crate) fn poll_recovery(&mut self, operator: usize) {
         let Some(day) = &mut self.quorum_loss else { return };
         let Some(task) = day.operators[operator].take() else { return };
         match self.poll_task(RECOVERIES[operator], task) {
@@ -227,13 +235,14 @@ impl World {
             }
             Progress::Done(Ok(true)) => {
                 self.sim.count("recoveries");
-                self.end_worst_day();
+                self.end_quorum_loss();
             }
         }
     }
 
-    /// Every group goes on. Its replicas get places on the nodes that are left.
-    fn end_worst_day(&mut self) {
+    /// Ends the phase of quorum loss once every group is recovered, and places all replicas on the
+    /// surviving nodes.
+    fn end_quorum_loss(&mut self) {
         if self.phase != Phase::QuorumLoss {
             return;
         }
@@ -242,14 +251,15 @@ impl World {
         let voters = left.iter().copied().take(if left.len() < 3 { 1 } else { 3 });
         let places = Placements { voters: voters.collect(), learners: BTreeSet::new() };
         self.planner.plans.values_mut().for_each(|plans| *plans = vec![places.clone()]);
-        self.end_harsh_day();
+        self.end_loss_during_faults();
         self.phase = Phase::Healed;
         self.healed_at = self.sim.now;
     }
 }
 
 impl World {
-    /// The versions that lost voters may have given are not given again.
+    /// Checks that recovered groups do not reuse row versions that the lost voters may have
+    /// assigned.
     pub(crate) fn compare_versions(&mut self) {
         let Some(day) = &self.quorum_loss else { return };
         for (group, before) in day.versions.clone() {
@@ -268,8 +278,8 @@ async fn recover(router: Router, lost: BTreeSet<NodeId>) -> Result<bool, ForcedR
     let deadline = router.environment().now() + PATIENCE;
     let remains = router.prepare_recovery(&lost, deadline).await?;
     router.go_on(&remains, |group| group == META_GROUP, deadline).await?;
-    // Simulated nodes have no list of nodes, so a router asks only those of the shards that it knows. A copy is always left:
-    // the operator tries again, through any node.
+    // Simulated nodes have no node list, so a router asks only the nodes of the shards that it
+    // knows. A replica always survives, so the operator retries through any node.
     if remains.plan.dead().any(|(_, shard)| shard.copies.is_empty()) {
         return Err(ForcedRecoveryError::Changed);
     }

@@ -1,9 +1,10 @@
 //! Restores of backups into the simulated cluster while faults happen, and readers that must never see half of
 //! one.
 //!
-//! The range of the restores lies in two shards, and clients have no keys there. Each backup is restored there,
-//! checked, and deleted again. Where a node dies meanwhile, the next restore finds what is left. While shards split and
-//! merge, no read is of one moment: then only the end of a restore is judged.
+//! The key range of the restores lies in two shards, and clients have no keys there. Each backup is
+//! restored there, checked, and deleted again. If a node dies meanwhile, the next restore finds
+//! what is left. While shards split and merge, a read of the range is not atomic, so then only the
+//! end of a restore is judged.
 //!
 //! What is absent: the files, which have tests of their own, and judging.
 
@@ -25,11 +26,11 @@ use crate::sim::world::World;
 /// How long a restore may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Rows that are sent at once.
+/// The number of rows that a restore sends at once.
 const PIECE_ROWS: usize = 3;
 
-/// How often the reader looks.
-const LOOKS: usize = 20;
+/// How many times the concurrent reader reads the range of the restores.
+const READER_SCANS: usize = 20;
 
 /// The keys of the restores: the end of one shard, and the next one.
 pub(crate) fn range() -> KeyRange {
@@ -37,7 +38,7 @@ pub(crate) fn range() -> KeyRange {
 }
 
 impl World {
-    /// Restores the rows of a backup, unless two restores are under way.
+    /// Restores the rows of a backup, unless two restores are in progress.
     pub(crate) fn restore(&mut self, rows: &Rows) {
         let free = self.restores.restores.iter().position(Option::is_none);
         if let Some(at) = free.filter(|_| matches!(self.phase, Phase::Faults | Phase::Healed)) {
@@ -54,10 +55,11 @@ impl World {
         self.groups().into_iter().any(is_closed)
     }
 
-    /// Handovers and the audit wait for a restore that was interrupted. As the manual says, the operator makes another one.
+    /// Ends an interrupted restore, which handovers and the audit wait for. As the manual advises,
+    /// the operator runs another restore.
     pub(crate) fn end_interrupted_restore(&mut self) {
-        // Nothing wakes one whose node has died.
-        (0..RESTORES.len()).for_each(|at| self.go_on_with_restore(at));
+        // Poll, because nothing wakes a restore whose node has died.
+        (0..RESTORES.len()).for_each(|at| self.poll_restore(at));
         if self.restores.restores.iter().all(Option::is_none)
             && (self.unfinished_handover().is_some() || self.sim.options.combined.is_some())
             && self.has_closed_range()
@@ -96,8 +98,8 @@ impl World {
         if self.restores.look.is_none() && !moves {
             self.restores.look = self.send(|router, now| look(router, now.instant + TIMEOUT));
         }
-        self.go_on_with_restore(at);
-        self.go_on_looking();
+        self.poll_restore(at);
+        self.poll_restore_reader();
     }
 
     fn parts(&self) -> Vec<KeyRange> {
@@ -108,7 +110,7 @@ impl World {
     }
 
     /// Polls one of the restores.
-    pub(crate) fn go_on_with_restore(&mut self, at: usize) {
+    pub(crate) fn poll_restore(&mut self, at: usize) {
         let Some(task) = self.restores.restores[at].take() else { return };
         match self.poll_task(RESTORES[at], task) {
             Progress::Waits(task) => self.restores.restores[at] = Some(task),
@@ -118,7 +120,7 @@ impl World {
                 match self.restores.alone[at] {
                     true => self.sim.judges.restore_ended(&seen),
                     false if self.sim.options.has_handovers() => {}
-                    // The other one may have deleted its keys already.
+                    // The concurrent restore may have deleted these keys already.
                     false => self.sim.judges.looked(&seen),
                 }
             }
@@ -134,8 +136,8 @@ impl World {
         }
     }
 
-    /// Polls the reader.
-    pub(crate) fn go_on_looking(&mut self) {
+    /// Polls the reader of restored rows.
+    pub(crate) fn poll_restore_reader(&mut self) {
         let Some(task) = self.restores.look.take() else { return };
         match self.poll_task(LOOK, task) {
             Progress::Waits(task) => self.restores.look = Some(task),
@@ -158,7 +160,7 @@ async fn restore(
 ) -> Result<Vec<ShardDigest>, RestoreError> {
     let begun = match router.begin_restore(backup, &range(), deadline).await {
         Err(RestoreError::HasKeys) => {
-            // Those of a restore whose node died.
+            // Delete the keys left by a restore whose node died.
             router.delete_range(range(), deadline).await?;
             router.begin_restore(backup, &range(), deadline).await?
         }
@@ -176,14 +178,15 @@ async fn restore(
 
 async fn look(router: Router, deadline: Instant) -> Vec<ShardDigest> {
     let mut all = Vec::new();
-    for _ in 0..LOOKS {
-        // It is refused while the range is closed.
+    for _ in 0..READER_SCANS {
+        // Reads are refused while a restore has closed the range.
         all.extend(read(&router, false, deadline).await.unwrap_or_default());
     }
     all
 }
 
-/// Reads the rows of each shard at one moment of that shard. If `borders_move`, they count as those of one.
+/// Reads the restored rows, each shard at one point in time. If `borders_move`, the rows of all
+/// shards form one digest.
 async fn read(
     router: &Router,
     borders_move: bool,

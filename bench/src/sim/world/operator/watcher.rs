@@ -1,4 +1,5 @@
-//! A watcher of some counters, by the product's router. It pauses again and again, and goes on through another node.
+//! A watcher of some counters, through the product's router. It pauses again and again, and resumes
+//! through another node.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use super::{Progress, WATCHER, WatchedChanges};
 use crate::sim::state::{Phase, SimEvent};
 use crate::sim::world::World;
 
-/// How long a shard may be out of reach.
+/// How long the watcher tolerates an unreachable shard.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The longest pause, in which leaders change and keys move.
@@ -21,7 +22,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(1500);
 const CHANGES_MAX: u64 = 200;
 
 impl World {
-    /// The watcher goes on from what it has seen, or begins.
+    /// Resumes the watcher from its last position, or starts it.
     pub(crate) fn watch_counters(&mut self) {
         if self.phase != Phase::Faults {
             return;
@@ -33,11 +34,11 @@ impl World {
                 (self.watching.seen.clone(), self.sim.random.between(1, CHANGES_MAX));
             self.watching.task = self.send(move |router, _| watch(router, seen, count));
         }
-        self.go_on_watching();
+        self.poll_watcher();
     }
 
     /// Polls the watcher.
-    pub(crate) fn go_on_watching(&mut self) {
+    pub(crate) fn poll_watcher(&mut self) {
         let Some(task) = self.watching.task.take().filter(|_| self.phase == Phase::Faults) else {
             return;
         };
@@ -64,7 +65,7 @@ impl World {
     }
 }
 
-/// Up to `count` changes.
+/// Watches up to `count` changes, starting at the position `seen`.
 async fn watch(router: Router, seen: Option<Seen>, count: u64) -> WatchedChanges {
     let watcher = match seen.clone() {
         Some(seen) => router.watch_from(seen, PATIENCE).await,

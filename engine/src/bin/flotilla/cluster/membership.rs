@@ -12,10 +12,10 @@ use flotilla::server::process::Failure;
 use std::time::Duration;
 
 /// Interval between queries while replicas move.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Consecutive polls without a response from any node that are tolerated while replicas move.
-const SILENT_MAX: usize = 10;
+const FAILED_POLLS_MAX: usize = 10;
 
 /// The position of the zone column in the node list. The column is shown only if a node has a zone.
 const ZONE_COLUMN: usize = 2;
@@ -239,14 +239,14 @@ impl OrderArgs {
         loop {
             let view = match self.asked.look() {
                 Ok(view) => view,
-                Err(failure) if silent == SILENT_MAX => {
+                Err(failure) if silent == FAILED_POLLS_MAX => {
                     return Err(Failure::runtime(format!(
                         "{failure}; {work} goes on without this command"
                     )));
                 }
                 Err(_) => {
                     silent += 1;
-                    std::thread::sleep(LOOK_INTERVAL);
+                    std::thread::sleep(POLL_INTERVAL);
                     continue;
                 }
             };
@@ -263,7 +263,7 @@ impl OrderArgs {
                 format.remark(format_args!("left to move: {left}"));
                 said = left;
             }
-            std::thread::sleep(LOOK_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }

@@ -82,7 +82,7 @@ fn check(args: &CheckArgs, format: Format) -> Result<(), Failure> {
         return Err(Failure::usage(format!("there is no node {node}; the nodes are {known}")));
     }
     let waiting = waiting.unwrap_or_default();
-    let uncertain = lack_of_reports(&asked, node);
+    let uncertain = missing_reports(&asked, node);
     let is_needed = uncertain.is_none() && !waiting.is_empty();
     let objection = uncertain.or_else(|| is_needed.then(|| needed(verdict, node, waiting.len())));
     let stops_changes = is_needed_for_changes(&asked, node);
@@ -121,7 +121,7 @@ fn is_needed_for_changes(asked: &NodeReports<'_>, node: u64) -> bool {
 /// Why the status reports do not suffice to decide whether `node` may stop. Every other connected
 /// node must have reported, because only that node knows whether its replicas are suspect or its
 /// disk is full.
-fn lack_of_reports(asked: &NodeReports<'_>, node: u64) -> Option<String> {
+fn missing_reports(asked: &NodeReports<'_>, node: u64) -> Option<String> {
     if asked.reports.is_empty() {
         return Some("no node responded".to_owned());
     }

@@ -18,11 +18,11 @@ use crate::output::Format;
 use crate::output::tables;
 
 /// Interval between queries while keys move.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A split or merge has failed if no keys are seen moving for this long. Finding the middle of a
 /// large shard takes some seconds.
-const UNSEEN_MAX: Duration = Duration::from_secs(30);
+const NO_PROGRESS_MAX: Duration = Duration::from_secs(30);
 
 /// Completes the error message for a release without the `/shards` route.
 const LACK: &str = "cannot list, split or merge shards";
@@ -201,7 +201,7 @@ fn order_and_wait(
     }
     format.remark(format_args!("Keys are moving. That goes on if you end this command."));
     let mut seen_at = Instant::now();
-    while seen_at.elapsed() < UNSEEN_MAX {
+    while seen_at.elapsed() < NO_PROGRESS_MAX {
         let shards = look(asked)?.shards;
         if let Some(done) =
             find(&shards).filter(|it| it.takes_from.is_none() && it.keys_estimate.is_some())
@@ -211,7 +211,7 @@ fn order_and_wait(
         if shards.iter().any(|shard| shard.takes_from.is_some()) {
             seen_at = Instant::now();
         }
-        std::thread::sleep(LOOK_INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Err(Failure::runtime(
         "no keys are moving: the node's log says why, and `flotilla status` whether a shard lacks copies",

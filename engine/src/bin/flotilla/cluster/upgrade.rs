@@ -18,7 +18,7 @@ use crate::output::Format;
 use crate::output::tables;
 
 /// Interval between queries while `upgrade back` waits for a node.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `flotilla upgrade`.
 #[derive(Debug, Args)]
@@ -231,7 +231,7 @@ fn wait_until_back(
                  {waiting}"
             ));
         }
-        std::thread::sleep(LOOK_INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
         view = ask(address, timeout)?;
     }
     Ok(view)

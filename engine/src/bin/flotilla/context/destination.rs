@@ -26,7 +26,7 @@ static FLAGS: OnceLock<LoginArgs> = OnceLock::new();
 
 /// The name of the current context, if its login was not sent because the command uses other
 /// addresses.
-static WITHHELD: OnceLock<String> = OnceLock::new();
+static UNUSED_LOGIN_CONTEXT: OnceLock<String> = OnceLock::new();
 
 // The global flags of all commands. Their environment variables are read by hand, not by clap,
 // because `--context` takes precedence over them.
@@ -244,7 +244,7 @@ impl Destination {
         };
         let is_its = flags.context.is_some() || addresses.iter().all(|it| stored.contains(it));
         if let Some(other) = selected.as_ref().filter(|it| !is_its && it.has_login()) {
-            WITHHELD.get_or_init(|| other.name.clone());
+            UNUSED_LOGIN_CONTEXT.get_or_init(|| other.name.clone());
         }
         flags.log_in(selected.as_ref().filter(|_| is_its))?;
         Ok(Destination { addresses, origin })
@@ -269,7 +269,7 @@ pub fn is_context_named() -> bool {
 /// Tells the user, after a failure, that the current context's login was not used because the
 /// command connected to other addresses.
 pub fn explain_login() {
-    if let Some(name) = WITHHELD.get() {
+    if let Some(name) = UNUSED_LOGIN_CONTEXT.get() {
         complain(format_args!(
             "the login of context {name} is not used for addresses that it lacks: to use it, add --context {name}"
         ));

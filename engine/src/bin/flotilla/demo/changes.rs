@@ -5,11 +5,11 @@ use std::time::Duration;
 use flotilla::{ClusterNode, ClusterShard, Engine};
 use tokio::time::Instant;
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Consecutive polls with the same result before replicas and leaders are reported. They change
 /// several times during each split.
-const STEADY_LOOKS: u32 = 4;
+const STEADY_POLLS: u32 = 4;
 
 /// The changes of a cluster, as one of its nodes sees them.
 pub struct Changes {
@@ -28,7 +28,7 @@ impl Changes {
     /// Passes a line to `say` whenever the shards or replicas have settled in a new state. Never
     /// returns.
     pub async fn follow(&mut self, say: &dyn Fn(&str)) {
-        let mut looks = tokio::time::interval(LOOK_INTERVAL);
+        let mut looks = tokio::time::interval(POLL_INTERVAL);
         let (mut seen, mut equal) = (None, 0);
         loop {
             looks.tick().await;
@@ -36,7 +36,7 @@ impl Changes {
             let nodes = self.engine.nodes().await.ok().and_then(|nodes| of_nodes(&nodes.nodes));
             equal = if nodes == seen { equal + 1 } else { 1 };
             seen.clone_from(&nodes);
-            let nodes = nodes.filter(|_| equal >= STEADY_LOOKS);
+            let nodes = nodes.filter(|_| equal >= STEADY_POLLS);
             for (said, line) in self.said.iter_mut().zip([shards, nodes]) {
                 let Some(line) = line.filter(|line| line != said) else { continue };
                 say(&format!("{:>5} s  {line}", self.began.elapsed().as_secs()));

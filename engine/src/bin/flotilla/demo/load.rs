@@ -201,7 +201,7 @@ impl Load {
     async fn put(&self, number: u64) -> Result<(), String> {
         let (key, value) = (data::key(number), data::value(number));
         // The value is derived from the key, so a write with an unknown outcome can be repeated.
-        self.insist(number, |engine| {
+        self.with_retries(number, |engine| {
             let (key, value) = (key.clone(), value.clone());
             async move { engine.put_bytes(key, value).await.map(|_| ()) }
         })
@@ -211,7 +211,8 @@ impl Load {
     async fn check(&self, number: u64) -> Result<(), String> {
         let key = data::key(number);
         let key = &key;
-        let found = self.insist(number, |engine| async move { engine.get(key).await }).await?;
+        let found =
+            self.with_retries(number, |engine| async move { engine.get(key).await }).await?;
         if found.as_ref() == Some(&data::value(number)) {
             return Ok(());
         }
@@ -220,7 +221,7 @@ impl Load {
 
     /// Retries `operation` on one node after another, until it succeeds, fails permanently, or
     /// [`OPERATION_TIMEOUT`] has passed.
-    async fn insist<'a, T, F: Future<Output = Result<T, Error>>>(
+    async fn with_retries<'a, T, F: Future<Output = Result<T, Error>>>(
         &'a self,
         number: u64,
         operation: impl Fn(&'a Engine) -> F,

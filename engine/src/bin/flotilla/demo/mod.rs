@@ -31,7 +31,7 @@ const READY_POLL: Duration = Duration::from_millis(20);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The approximate number of shards that the demo's keys end up in after all splits.
-const SHARDS_AT_LAST: u64 = 8;
+const FINAL_SHARDS: u64 = 8;
 
 /// Arguments of `flotilla demo`.
 #[derive(Debug, Args)]
@@ -221,7 +221,7 @@ fn prepare_joining(
 /// up to whole MiB.
 fn split_bytes(args: &DemoArgs) -> Size {
     let row_bytes = (data::key(0).len() + data::value(0).len()) as u64;
-    let bytes = args.keys.saturating_mul(row_bytes) / SHARDS_AT_LAST * 3 / 2;
+    let bytes = args.keys.saturating_mul(row_bytes) / FINAL_SHARDS * 3 / 2;
     Size::mib(bytes.div_ceil(1 << 20).max(1))
 }
 

@@ -70,7 +70,7 @@ pub fn run(args: &EventsArgs) -> Result<(), Failure> {
     let mut has_failed = false;
     while view.events.iter().try_for_each(|event| print(event, args.format)).is_ok()
         && args.follow
-        && is_read_after_pause()
+        && pause_while_stdout_is_open()
     {
         let next = args.read();
         if let (Err(failure), false) = (&next, std::mem::replace(&mut has_failed, next.is_err())) {
@@ -83,7 +83,7 @@ pub fn run(args: &EventsArgs) -> Result<(), Failure> {
 
 /// Waits a second. Returns false as soon as the reader of standard output closes the pipe, as
 /// `head` does: on a quiet cluster no write would detect that.
-fn is_read_after_pause() -> bool {
+fn pause_while_stdout_is_open() -> bool {
     let out = std::io::stdout();
     let mut watched = [PollFd::new(&out, PollFlags::empty())];
     !poll(&mut watched, Some(&Timespec { tv_sec: 1, tv_nsec: 0 })).is_ok_and(|ended| ended > 0)

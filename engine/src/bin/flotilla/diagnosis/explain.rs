@@ -20,7 +20,7 @@ use crate::output::Format;
 const RECENT_MS: u64 = 60_000;
 
 /// How many of the latest slow requests are summarized. The cause of earlier ones may be gone.
-const SLOW_JUDGED: usize = 20;
+const SLOW_SUMMARIZED: usize = 20;
 
 /// How many of a shard's latest events are shown.
 const EVENTS_SHOWN: usize = 5;
@@ -66,7 +66,7 @@ pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
     if let (Some((Subject::Key, key)), Some(shard)) = (named, shard) {
         sentences.insert(0, format!("The key {key} belongs to shard {}.", shard.shard));
     }
-    let judged = &slow[slow.len().saturating_sub(SLOW_JUDGED)..];
+    let judged = &slow[slow.len().saturating_sub(SLOW_SUMMARIZED)..];
     sentences.push(match summary(judged).zip(judged.last()) {
         Some((summary, last)) => {
             let (count, age) = (judged.len(), overview.at_ms.saturating_sub(last.at_ms) / 1000);
@@ -149,7 +149,7 @@ fn of_shard(overview: &Overview, shard: &ShardOverview) -> Vec<String> {
     let share = (reads + writes) / overview.load().max(1.0) * 100.0;
     let mut sentences = vec![
         format!("Shard {id} holds {range}: about {keys} keys{}.", size.unwrap_or_default()),
-        whereabouts(overview, shard),
+        describe_placement(overview, shard),
         format!(
             "It serves {reads:.0} reads and {writes:.0} writes a second, {share:.0} % of the cluster's load."
         ),
@@ -178,7 +178,7 @@ fn of_shard(overview: &Overview, shard: &ShardOverview) -> Vec<String> {
 }
 
 /// A sentence that says where a shard's replicas and leader are, or why it has no leader.
-fn whereabouts(overview: &Overview, shard: &ShardOverview) -> String {
+fn describe_placement(overview: &Overview, shard: &ShardOverview) -> String {
     let place = nodes_text(&shard.replicas);
     match Leadership::of(shard, overview) {
         Leadership::Led(leader) => {

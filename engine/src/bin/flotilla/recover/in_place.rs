@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// How long to retry while a node responds with 503. A node that starts without its peers needs up
 /// to this long to accept requests.
-const OPENED_MAX: Duration = Duration::from_secs(20);
+const NOT_READY_MAX: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Shows the recovery plan for each shard or, with `--apply`, executes it.
@@ -132,7 +132,7 @@ fn show_moved_keys(view: &RecoverView, order: &RecoverOrder) {
 
 fn ask(order: &RecoverOrder, addresses: &[String]) -> Result<RecoverView, Failure> {
     let body = serde_json::to_string(order).map_err(Failure::runtime)?;
-    let (mut silent, until) = (Vec::new(), Instant::now() + OPENED_MAX);
+    let (mut silent, until) = (Vec::new(), Instant::now() + NOT_READY_MAX);
     // A node that has just started cannot authorize requests yet, and responds with 503.
     let ask = |address: &str| loop {
         match post(address, "/recover", &body, TIMEOUT) {

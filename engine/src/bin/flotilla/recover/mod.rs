@@ -121,7 +121,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
         ));
     })?;
     if args.dry_run {
-        return try_out(data_dir, into, args.format);
+        return run_dry(data_dir, into, args.format);
     }
     let recovered =
         with_progress(|on_progress| recover(data_dir, into, args.partial, &options, on_progress));
@@ -140,7 +140,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-fn try_out(data_dir: &Path, into: &Path, format: Format) -> Result<(), Failure> {
+fn run_dry(data_dir: &Path, into: &Path, format: Format) -> Result<(), Failure> {
     let survivor = Survivor::open(data_dir, into, true);
     let survivor = survivor.map_err(|error| failed(&error))?;
     let source = survivor.take_cut().map_err(|error| failed(&error))?;

@@ -4,7 +4,8 @@ use flotilla_consensus::Time;
 
 use super::{Cluster, Outcome, number};
 
-/// Shows `shown` at the script's time `since`, and continues at its own speed.
+/// A clock that reads `shown` at the script's time `since`, and runs at `percent` of the script's
+/// speed.
 #[derive(Clone, Copy)]
 pub(super) struct Clock {
     since: u64,
@@ -45,7 +46,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A read by lease, without a round.
+    /// Tries a lease read on replica `id` and writes the result to the transcript.
     pub(super) fn lease_read(&mut self, id: &str) -> Outcome {
         let id = number(id)?;
         let now = self.time_of(id);

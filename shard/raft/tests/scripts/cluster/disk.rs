@@ -11,7 +11,7 @@ use crate::{members, scripts::show};
 #[derive(Default)]
 pub struct Disk {
     pub hard_state: HardState,
-    /// From index 1. Entries up to the base are placeholders.
+    /// The log from index 1. Entries up to the base are placeholders.
     pub entries: Vec<Entry>,
     pub base: Index,
     /// End of the state machine's rows.
@@ -45,7 +45,7 @@ impl Disk {
         }
     }
 
-    /// Restarts the log after `base`. Later entries stay if the log contains that one.
+    /// Restarts the log after `base`. Later entries stay if the log contains the entry `base`.
     fn reset(&mut self, base: Position) {
         self.base = base.index;
         if self.entries.get(base.index.0 as usize - 1).is_some_and(|it| it.position() == base) {
@@ -92,7 +92,8 @@ impl Disk {
     }
 }
 
-/// `1x3 4x2 6` are three entries of term 1, two of term 4, one of term 6.
+/// Parses a disk from script notation. `1x3 4x2 6` means three entries of term 1, two of term 4 and
+/// one of term 6.
 pub fn parse(words: &[&str]) -> Result<Disk, String> {
     let mut disk = Disk::default();
     let mut term = 0;

@@ -1,4 +1,4 @@
-//! Commands about snapshots, lost rows, leases, and who may lead.
+//! Script commands for snapshots, lost rows, leases, and eligibility to lead.
 
 use flotilla_consensus::{Event, Position, ReplicaId};
 

@@ -300,7 +300,7 @@ impl<E: From<Failure>> CollectionReader<'_, '_, E> {
             Position::Id(_) => {
                 let entries = list.into_iter().map(|entry| tagged(&[b"entry"], strings_in(entry)));
                 let entries: Vec<Item> = entries.collect();
-                let next = id_behind(entries.last().and_then(|entry| entry.get(1)));
+                let next = next_stream_id(entries.last().and_then(|entry| entry.get(1)));
                 let next = next.filter(|_| entries.len() as u64 == count).map(Position::Id);
                 (entries, next)
             }
@@ -345,7 +345,7 @@ impl<E: From<Failure>> CollectionReader<'_, '_, E> {
                 let [id, _, idle, _] = &mut strings[..] else {
                     return Err(invalid(self.server).into());
                 };
-                next = id_behind(Some(id)).filter(|_| is_full);
+                next = next_stream_id(Some(id)).filter(|_| is_full);
                 let delivered_ms = now_ms.saturating_sub(parsed(idle).unwrap_or(0));
                 *idle = delivered_ms.to_string().into_bytes();
                 self.parts.push(tagged(&[b"pending", group], strings))?;
@@ -356,6 +356,6 @@ impl<E: From<Failure>> CollectionReader<'_, '_, E> {
 }
 
 /// The next possible stream id after `id`. Redis before 6.2 has no exclusive bounds.
-fn id_behind(id: Option<&Vec<u8>>) -> Option<u128> {
+fn next_stream_id(id: Option<&Vec<u8>>) -> Option<u128> {
     parse_id(id?)?.checked_add(1)
 }

@@ -21,7 +21,7 @@ impl Omissions {
 }
 
 /// The number after `name` in the text of `INFO`.
-fn number_behind(text: &str, name: &str) -> Option<u64> {
+fn number_after(text: &str, name: &str) -> Option<u64> {
     text.split_once(name)?.1.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
 }
 
@@ -29,7 +29,7 @@ impl Server<'_> {
     /// Notes the functions and search indexes of the Redis, which are not keys and are not copied.
     pub fn check_beside_keys(&mut self) -> Result<(), Failure> {
         let memory = info(&mut self.connection, b"memory")?.unwrap_or_default();
-        if let Some(count @ 1..) = number_behind(&memory, "number_of_functions:") {
+        if let Some(count @ 1..) = number_after(&memory, "number_of_functions:") {
             let plural = if count == 1 { "" } else { "s" };
             self.omit(&format!("has {count} function{plural}: Flotilla has no FCALL, use EVAL"));
         }
@@ -56,7 +56,7 @@ impl Server<'_> {
         let line = facts.lines().find(|line| line.starts_with(&format!("db{db}:")));
         // The counter's names in Redis and in Valkey.
         let names = ["subexpiry=", "keys_with_volatile_items="];
-        self.omissions.expiring_hashes = names.iter().find_map(|name| number_behind(line?, name));
+        self.omissions.expiring_hashes = names.iter().find_map(|name| number_after(line?, name));
         Ok(())
     }
 

@@ -18,7 +18,7 @@ use crate::client::target::{Connection, Target};
 /// The environment variable with the password, the same as for `redis-cli`.
 const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
 /// How long a Redis may make no progress while it loads its data, and the interval between polls.
-const LOADING_PATIENCE: Duration = Duration::from_secs(60);
+const LOADING_STALL_MAX: Duration = Duration::from_secs(60);
 const LOADING_PAUSE: Duration = Duration::from_millis(200);
 /// How many databases are probed with `SELECT` if the Redis does not report which have keys.
 const DATABASES_TRIED: u32 = 1 << 16;
@@ -305,7 +305,7 @@ fn await_loaded(connection: &mut Connection<'_>) -> Result<(), Failure> {
         let loaded = Some(loaded.unwrap_or_default().to_owned());
         if loaded != last {
             (last, since) = (loaded, Instant::now());
-        } else if since.elapsed() > LOADING_PATIENCE {
+        } else if since.elapsed() > LOADING_STALL_MAX {
             return Err(refused(connection.target, "LOADING its data, without progress"));
         }
         sleep(LOADING_PAUSE);

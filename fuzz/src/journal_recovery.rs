@@ -257,7 +257,7 @@ pub fn run(input: &[u8]) {
     if !is_forged {
         assert_eq!(again, found, "opened once more");
     }
-    go_on(&fs, journal, again, is_forged);
+    check_later_writes(&fs, journal, again, is_forged);
 }
 
 /// Applies one mutation to the files; true if it makes an invalid checksum valid.
@@ -388,7 +388,7 @@ fn check(pristine: &Pristine, files: &Files, recovery: &Recovery, found: &Model)
 }
 
 /// Checks that the recovered journal accepts new writes and that they survive a crash.
-fn go_on(fs: &SimFs, mut journal: Journal, mut model: Model, is_forged: bool) {
+fn check_later_writes(fs: &SimFs, mut journal: Journal, mut model: Model, is_forged: bool) {
     for (id, group) in &mut model {
         // A forged index may be too close to the limit to append after it.
         if group.last() >= 1 << 60 {

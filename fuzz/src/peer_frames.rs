@@ -20,7 +20,7 @@ use crate::memory::bounded;
 const FRAME_BYTES_MAX: usize = 16 << 10;
 /// Frame limit for re-encoding: a message that arrived in fragments may need extra bytes for a
 /// frame header.
-const ANEW_BYTES_MAX: usize = FRAME_BYTES_MAX + 64;
+const REENCODED_BYTES_MAX: usize = FRAME_BYTES_MAX + 64;
 /// No request waits longer than a year; longer timeouts are shortened when they are forwarded.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -115,7 +115,7 @@ fn check(message: &PeerMessage) {
         body.timeout = body.timeout.min(TIMEOUT_MAX);
     }
     let bytes = encode(message);
-    let anew = decode(&bytes, &[], ANEW_BYTES_MAX);
+    let anew = decode(&bytes, &[], REENCODED_BYTES_MAX);
     assert_eq!(anew, Found { messages: vec![expected], refused: None }, "written anew");
     assert_eq!(encode(&anew.messages[0]), bytes, "one form");
 
@@ -124,15 +124,15 @@ fn check(message: &PeerMessage) {
     let mut stream = BytesMut::new();
     let (head, tail) = body.split_at(body.len() / 2);
     encode_fragment(&mut stream, head, false);
-    assert_eq!(decode(&stream, &[], ANEW_BYTES_MAX), Found::default());
+    assert_eq!(decode(&stream, &[], REENCODED_BYTES_MAX), Found::default());
     encode_fragment(&mut stream, tail, true);
-    assert_eq!(decode(&stream, &[], ANEW_BYTES_MAX), anew);
+    assert_eq!(decode(&stream, &[], REENCODED_BYTES_MAX), anew);
 }
 
 fn encode(message: &PeerMessage) -> BytesMut {
     let mut queue = VecDeque::from([message.clone()]);
     let mut buffer = BytesMut::new();
-    let cut = FrameLimits { target_bytes: 1, frame_bytes_max: ANEW_BYTES_MAX };
+    let cut = FrameLimits { target_bytes: 1, frame_bytes_max: REENCODED_BYTES_MAX };
     let encoded = encode_frame(&mut queue, cut, &mut buffer, |_| {});
     assert_eq!(encoded.messages, 1, "it came in a frame, and fits one");
     buffer

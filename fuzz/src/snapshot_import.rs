@@ -18,9 +18,9 @@ use crate::rows::{chunk, row};
 const GROUP: GroupId = GroupId(7);
 const STEPS_MAX: usize = 24;
 
-struct Nobody;
+struct NoopCompletion;
 
-impl CheckpointCompletion for Nobody {
+impl CheckpointCompletion for NoopCompletion {
     fn checkpointed(&self, _done: &[Checkpointed]) {}
 
     fn failed(&self, error: &StoreError) {
@@ -43,7 +43,7 @@ pub(crate) fn run(mut choices: Choices<'_>) {
     let (store, _) =
         Store::open_with_backend(backend, options, StoreMetrics::new()).expect("an empty store");
     // Run the checkpointer inline: with a thread, most of the time would be spent waiting for it.
-    let (handle, mut work) = Checkpointer::without_thread(store.clone(), vec![Arc::new(Nobody)]);
+    let (handle, mut work) = Checkpointer::without_thread(store.clone(), vec![Arc::new(NoopCompletion)]);
     let range = match choices.byte() % 3 {
         0 => KeyRange::whole(),
         1 => KeyRange::new("b", Some("y".into())),

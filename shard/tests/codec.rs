@@ -318,7 +318,8 @@ fn new_write() -> impl Strategy<Value = Write> {
     ]
 }
 
-/// Writes of the first format's kinds, including later fields.
+/// Generates the kinds of writes that exist in the first format, including fields that were added
+/// later.
 fn old_write() -> impl Strategy<Value = Write> {
     let condition =
         prop_oneof![Just(Condition::Always), Just(Condition::IfAbsent), Just(Condition::IfPresent)];
@@ -627,7 +628,8 @@ proptest! {
     }
 }
 
-/// Also with the smallest locks and owed rows: a count of them must not be taken for a hostile one.
+/// Uses the smallest possible locks and owed rows: the decoder's sanity check of element counts
+/// must accept them.
 #[test]
 fn a_shard_record_with_locks_and_owed_rows_round_trips_only_whole() {
     use steps::{commit, deleted, lock_of, row, take};
@@ -656,7 +658,8 @@ fn a_shard_record_with_locks_and_owed_rows_round_trips_only_whole() {
     assert_eq!(shard.machine.transactions().unfinished().count(), 4);
 }
 
-/// The smallest possible descriptor: a count of them must not be taken for a hostile one.
+/// The decoder's sanity check of element counts must accept a list of the smallest possible
+/// descriptors.
 #[test]
 fn a_refusal_may_contain_the_smallest_descriptor() {
     let smallest = Descriptor {

@@ -23,7 +23,7 @@ enum Act {
         client: u64,
         bytes: usize,
     },
-    /// A repeat of an earlier write.
+    /// A retry of an earlier write.
     Repeat {
         client: u64,
         back: u64,
@@ -36,7 +36,7 @@ enum Act {
     Wait {
         ms: u64,
     },
-    /// Another session with the same id.
+    /// A client starts a new session with the same id.
     Rebirth {
         client: u64,
     },
@@ -82,18 +82,18 @@ impl Model {
             now_ms: 1 << 40,
             births: 0,
         };
-        (0..CLIENTS).for_each(|client| model.bear(client));
+        (0..CLIENTS).for_each(|client| model.start_session(client));
         model
     }
 
-    fn bear(&mut self, client: u64) {
+    fn start_session(&mut self, client: u64) {
         self.births += 1;
         let born_ms = self.now_ms + self.births;
         let born = Client { born_ms, lowest: 1, ..Client::default() };
         self.clients.insert(client, born);
     }
 
-    /// A write arrives, for the first time or again.
+    /// Simulates the arrival of a write, as a first attempt or as a retry.
     fn arrive(&mut self, client: u64, sequence: u64, bytes: usize) {
         let known = self.clients.get_mut(&client).expect("a client");
         let origin = Origin {
@@ -168,7 +168,7 @@ impl Model {
                 self.now_ms += ms;
                 self.table.advance(before, self.now_ms);
             }
-            Act::Rebirth { client } => self.bear(client),
+            Act::Rebirth { client } => self.start_session(client),
             Act::Carry => self.carry(),
         }
         let answers_max = ANSWERS_BYTES_MAX + VALUE_BYTES_MAX as u64 + 1024;

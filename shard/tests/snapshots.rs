@@ -189,7 +189,7 @@ fn rows(shard: &Shard) -> Vec<Row> {
     rows
 }
 
-/// Sends the shard of node one, and returns the installed one of node two.
+/// Sends a snapshot from node one to node two, and returns the installed shard.
 fn transfer(one: &Node, two: &Node) -> Shard {
     one.handle.send(GROUP, (NodeId(2), ReplicaId(9)), Term(4));
     let transfer = two.offered();
@@ -288,7 +288,7 @@ fn an_aborted_transfer_changes_nothing() {
     assert!(matches!(one.event(), SnapshotEvent::Failed { .. }));
     assert!(rows(&follower) == before, "rows changed");
 
-    // It may be offered again, and accepted.
+    // After the aborted transfer, the snapshot can be offered again and installed.
     let installed = self::transfer(&one, &two);
     assert!(rows(&installed) == rows(&leader), "the rows differ");
     one.stop();

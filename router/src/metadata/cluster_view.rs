@@ -97,7 +97,7 @@ impl ClusterView {
     ///
     /// [`FormatMissing`] if the cluster is not known to have been upgraded to `format`.
     pub fn require_format(&self, format: Format) -> Result<(), FormatMissing> {
-        match self.has_format(format) {
+        match self.risen() >= format {
             true => Ok(()),
             false if self.is_rising() => Err(FormatMissing::Imminent),
             false => Err(FormatMissing::UntilUpgrade),

@@ -78,7 +78,7 @@ impl Node<Leader> {
 
 impl Node<Follower> {
     fn awaits(&self) -> Awaits {
-        let Some((ticket, answer)) = self.core.persistence.last_answer() else {
+        let Some((ticket, answer)) = self.core.persistence.sole_held_message() else {
             return Awaits::Everything;
         };
         match answer.message {

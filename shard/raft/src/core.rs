@@ -186,7 +186,7 @@ impl Core {
     /// True if this replica may be needed as a leader: it votes, or it did before a change that may
     /// not be committed. In the second case its log may be the only one that can win an election,
     /// although its own vote no longer counts (Ongaro's thesis, 4.2.2).
-    pub(crate) fn may_stand(&self) -> bool {
+    pub(crate) fn is_electable_voter(&self) -> bool {
         let id = self.id();
         self.configuration().is_voter(id)
             || (self.members.before(self.commit).is_some_and(|before| before.is_voter(id))
@@ -286,18 +286,18 @@ impl Core {
 
     /// True if this replica may request votes whenever there is no leader.
     pub(crate) fn may_campaign(&self) -> bool {
-        self.may_stand() && self.is_fit()
+        self.is_electable_voter() && self.is_fit_to_lead()
     }
 
-    /// True if this replica is fit to lead, whether it is a voter or not: `is_able` holds, its rows
+    /// True if this replica is fit to lead, whether it is a voter or not: `is_able_to_lead` holds, its rows
     /// are intact, and the caller lets it lead. A sole voter does not need the caller's permission.
-    pub(crate) fn is_fit(&self) -> bool {
-        self.is_able() && !self.rows.lost && (self.may_lead || self.is_quorum_alone())
+    pub(crate) fn is_fit_to_lead(&self) -> bool {
+        self.is_able_to_lead() && !self.rows.lost && (self.may_lead || self.is_quorum_alone())
     }
 
     /// True if this replica could lead at all: it is not suspect, is not installing a snapshot, and
     /// has not reached the last term.
-    pub(crate) fn is_able(&self) -> bool {
+    pub(crate) fn is_able_to_lead(&self) -> bool {
         !self.options.suspect && self.rows.installing().is_none() && self.term < Term::MAX
     }
 
@@ -311,11 +311,11 @@ impl Core {
     pub(crate) fn is_last_resort(&self, now: Time) -> bool {
         let has_peers = self.configuration().members().iter().any(|id| *id != self.id());
         let knows_members = self.members.current_index() >= self.lost_members;
-        self.is_able()
+        self.is_able_to_lead()
             && self.log.last().index > Index(0)
             && (!self.rows.lost || (has_peers && knows_members))
             && now.since(self.led_at) >= self.options.election_timeout * LAST_RESORT_TIMEOUTS
-            && (self.may_stand() || !planted(Mutation::RetireBeforeCommit))
+            && (self.is_electable_voter() || !planted(Mutation::RetireBeforeCommit))
             && !planted(Mutation::NoLastResort)
     }
 
@@ -451,7 +451,7 @@ impl Core {
             return Time::NEVER;
         }
         let timeout = self.options.election_timeout;
-        if !self.may_stand() {
+        if !self.is_electable_voter() {
             return now + self.random.timeout(timeout * LAST_RESORT_TIMEOUTS);
         }
         // A reluctant replica lets all others campaign first.

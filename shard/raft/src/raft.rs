@@ -137,10 +137,10 @@ impl Raft {
                 }
             }
             Event::SnapshotInstalled { position, configuration } => {
-                let could_stand = self.core().may_stand();
+                let could_stand = self.core().is_electable_voter();
                 self.core_mut().installed(position, configuration);
                 if let State::Follower(node) = &mut self.state {
-                    if node.core.may_stand() != could_stand {
+                    if node.core.is_electable_voter() != could_stand {
                         // The snapshot may have made this replica a voter, and its leader may be
                         // gone.
                         node.role.deadline = node.core.draw_deadline(now);

@@ -36,7 +36,7 @@ impl Raft {
         {
             // A rejection counts whatever its term: a voter that has missed terms may still have a
             // newer log.
-            core.opposed(now);
+            core.note_rejection(now);
         }
         let term = message.term();
         if let Message::RequestVote { pre, transfer, .. } = message

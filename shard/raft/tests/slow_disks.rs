@@ -2,7 +2,7 @@
 
 use crate::timed::Timed;
 
-/// All choices of slow disks among `count`.
+/// Every combination of slow and fast disks for `count` replicas, as write times in milliseconds.
 fn choices(count: u32, write_ms: u64) -> impl Iterator<Item = Vec<u64>> {
     let write_ms = move |slow: u32, at| if slow >> at & 1 == 1 { write_ms } else { 1 };
     (0..1 << count).map(move |slow| (0..count).map(|at| write_ms(slow, at)).collect())
@@ -65,7 +65,8 @@ fn a_group_elects_a_leader_whatever_disks_are_slow() {
             group.run(5_000);
             group.kill(group.leader().expect("there is a leader"));
             let took_ms = group.run_until(60_000, |group| group.leader().is_some());
-            // Two consecutive writes, each behind one in flight, and once more after a split vote.
+            // Allow for two consecutive writes, each queued behind one in flight, and for a second
+            // try after a split vote.
             assert!(took_ms <= 1000 + 10 * write_ms, "{disks:?}: no leader for {took_ms} ms");
             let commit = group.commit();
             group.run(10_000 + 4 * write_ms);

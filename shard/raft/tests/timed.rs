@@ -13,7 +13,7 @@ struct Member {
     write_ms: u64,
     /// The ticket that the next write makes durable.
     waiting: Option<Ticket>,
-    /// The write in flight, with its end.
+    /// The write in flight: its completion time and ticket.
     writing: Option<(u64, Ticket)>,
     is_dead: bool,
 }
@@ -22,7 +22,7 @@ struct Member {
 pub struct Timed {
     members: Vec<Member>,
     network: VecDeque<(u64, usize, usize, Message)>,
-    /// True if the message from one replica to another is lost.
+    /// Decides whether a message from one replica to another is lost.
     pub loses: fn(usize, usize, &Message) -> bool,
     ms: u64,
     /// Milliseconds in which some replica could serve lease reads.
@@ -33,7 +33,7 @@ pub struct Timed {
 }
 
 impl Timed {
-    /// Replica 1 leads, and all disks are fast.
+    /// Creates a group in which replica 1 leads and all disks are fast.
     pub fn new(count: u64, seed: u64) -> Timed {
         let member = |id| Member {
             raft: Raft::new(options(id, count, seed), Recovered::default(), Time(0)),
@@ -92,7 +92,7 @@ impl Timed {
         alive.map(|member| member.raft.commit().0).max().expect("a replica is alive")
     }
 
-    /// Runs until `is_so`, at most for `longest_ms`, and returns the elapsed time.
+    /// Runs until `is_so` holds, at most for `longest_ms`, and returns the elapsed milliseconds.
     pub fn run_until(&mut self, longest_ms: u64, is_so: impl Fn(&Timed) -> bool) -> u64 {
         let since = self.ms;
         while !is_so(self) && self.ms < since + longest_ms {
@@ -138,7 +138,7 @@ impl Timed {
             member.raft.step(now, Event::Tick);
         }
         if member.raft.role() == Role::Leader && self.ms.is_multiple_of(100) {
-            // Refused during a transfer.
+            // Ignore the result: proposals are refused during a leadership transfer.
             let _ = member.raft.propose(now, "command".into());
         }
         loop {

@@ -26,7 +26,7 @@ fn a_leader_whose_entries_do_not_arrive_steps_down() {
     }
 }
 
-/// One of two followers is enough.
+/// A leader whose entries reach one of its two followers still has a quorum.
 #[test]
 fn a_leader_that_reaches_a_quorum_stays() {
     let mut group = Timed::new(3, 1);
@@ -35,7 +35,7 @@ fn a_leader_that_reaches_a_quorum_stays() {
     assert_eq!((group.leader(), group.changes), (Some(1), 1));
 }
 
-/// The other one is dead, so no replica could be elected.
+/// One follower gets no entries and the other is dead, so no other replica could be elected.
 #[test]
 fn a_leader_without_a_possible_successor_stays() {
     let mut group = Timed::new(3, 1);
@@ -45,7 +45,7 @@ fn a_leader_without_a_possible_successor_stays() {
     assert_eq!((group.leader(), group.changes), (Some(1), 1));
 }
 
-/// The entries have arrived and are being written slowly.
+/// Entries that have arrived and are being written slowly count as delivered.
 #[test]
 fn a_leader_whose_followers_write_slowly_stays() {
     let mut group = Timed::new(3, 1);
@@ -54,7 +54,7 @@ fn a_leader_whose_followers_write_slowly_stays() {
     assert_eq!((group.leader(), group.changes), (Some(1), 1));
 }
 
-/// No leader fares better than the previous one, so they change ever more rarely.
+/// If the entries of every leader are lost, leaders change less and less often.
 #[test]
 fn leaders_change_rarely_if_no_entries_arrive_from_any() {
     let mut group = Timed::new(3, 1);

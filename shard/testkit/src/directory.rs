@@ -1,13 +1,14 @@
-//! Temporary directories for tests that sync thousands of times and lose no power.
+//! Temporary directories for tests that fsync thousands of times and need no real durability.
 
 use tempfile::TempDir;
 
 const MEMORY: &str = "/dev/shm";
 
-/// Containers often have only 64 MiB there.
+/// Free space that `/dev/shm` must have to be used. Containers often have only 64 MiB there.
 const FREE_BYTES_MIN: u64 = 2 << 30;
 
-/// A temporary directory in memory, where syncs take no time; an ordinary one if the system has no such place.
+/// A temporary directory in `/dev/shm`, where fsync takes no time; an ordinary one if that is
+/// missing or too small.
 pub fn directory_in_memory() -> TempDir {
     let free_bytes = rustix::fs::statvfs(MEMORY).map_or(0, |it| it.f_bavail * it.f_frsize);
     let in_memory = (free_bytes > FREE_BYTES_MIN).then(|| tempfile::tempdir_in(MEMORY).ok());

@@ -25,7 +25,7 @@ const ZEROS_MAX: usize = 128;
 ///
 /// # Panics
 ///
-/// With all differences, if there are any.
+/// If there are differences. The message lists all of them.
 #[track_caller]
 pub fn check(package: &str, file: &str, pin: impl FnOnce(&mut Golden)) {
     let path = Path::new(package).join(file);
@@ -53,12 +53,12 @@ pub fn check(package: &str, file: &str, pin: impl FnOnce(&mut Golden)) {
 pub struct Samples<T>(Vec<(String, T)>);
 
 impl<T> Samples<T> {
-    /// Names have no spaces.
+    /// Creates samples from pairs of name and value. Names must not contain spaces.
     pub fn of<const N: usize>(samples: [(&str, T); N]) -> Samples<T> {
         Samples(samples.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
     }
 
-    /// Builds one sample around each of these, under the same name.
+    /// Converts each sample with `wrap`, and keeps its name.
     pub fn map<U>(self, wrap: impl Fn(T) -> U) -> Samples<U> {
         Samples(self.0.into_iter().map(|(name, value)| (name, wrap(value))).collect())
     }
@@ -138,7 +138,8 @@ impl Golden {
         golden
     }
 
-    /// Pins `encoded`, and returns the golden bytes for the caller to decode.
+    /// Compares `encoded` with the golden line `name`, and returns the golden bytes for the caller
+    /// to decode.
     pub fn bytes(&mut self, name: &str, encoded: impl AsRef<[u8]>) -> Vec<u8> {
         let encoded = encoded.as_ref();
         assert!(!name.contains(char::is_whitespace), "the name {name:?} has a space");
@@ -165,7 +166,7 @@ impl Golden {
         golden.clone()
     }
 
-    /// Pins each sample in both directions, in the line `prefix.name`.
+    /// Checks encoding and decoding of each sample against the golden line `prefix.name`.
     pub fn codec<'a, T: Debug + PartialEq, O: AsRef<[u8]>, I: From<Vec<u8>>, E: Debug>(
         &'a mut self,
         prefix: &'a str,

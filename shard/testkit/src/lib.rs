@@ -1,4 +1,4 @@
-//! How the tests of all crates wait: they poll a condition, with a pause and a deadline.
+//! Wait helpers for the tests of all crates: they poll a condition, with a pause and a deadline.
 //!
 //! The pause leaves the processor to the threads and processes that the test waits for. The deadline only turns a hang
 //! into a failure, so it is far longer than anything takes on a busy machine.
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 /// The longest wait of a test for anything: a condition, a reply, or the end of a process.
 pub const DEADLINE: Duration = Duration::from_secs(120);
 
-/// The pause between two polls doubles from the first of these to the second.
+/// The pause between two polls doubles from `PAUSE_MIN` up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
@@ -76,8 +76,8 @@ pub fn eventually<O: Observation>(what: &str, condition: impl FnMut() -> O) -> O
     within(DEADLINE, what, condition)
 }
 
-/// As [`eventually`], for a test in which a later success would be wrong, because a timeout of the product would
-/// explain it.
+/// Like [`eventually`], with a custom `limit`. For tests in which a later success would prove
+/// nothing, because a timeout in the product could explain it.
 #[track_caller]
 pub fn within<O: Observation>(
     limit: Duration,

@@ -83,11 +83,11 @@ impl Journal {
         entries.first().is_some_and(|entry| entry.index == from).then_some(entries)
     }
 
-    /// The changes of members in entries after `rows`.
+    /// The membership changes in log entries after `rows`.
     pub fn members_after(&self, rows: Position) -> Vec<MembersChange> {
         let later = self.entries.iter().filter(|entry| entry.index > rows.index.0);
         let found: Vec<_> = later.filter_map(|it| MembersChange::of(&it.payload)).collect();
-        // The hard state and the entries themselves lead to the same ones.
+        // Check that the chain of back-pointers from the hard state leads to the same changes.
         let mut index = self.state.configured;
         for change in found.iter().rev() {
             assert_eq!(index, change.at, "the chain of members");
@@ -102,7 +102,8 @@ impl Journal {
         self.entries.retain(|entry| entry.index <= last);
     }
 
-    /// The journal after a restart, with rows that end at `rows`.
+    /// Simulates a crash: drops unsynced writes and returns the recovered state, given rows that
+    /// end at `rows`.
     pub fn crash(&mut self, rows: Position) -> Recovered {
         self.queue.clear();
         self.stalled = false;

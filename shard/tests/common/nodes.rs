@@ -1,4 +1,4 @@
-//! Nodes on which replicas begin and end while others run.
+//! Creation and removal of replicas on the test's nodes while the group runs.
 
 use super::{GROUP, Group, Member, cold, member, start};
 use flotilla_shard::effects::Event;
@@ -15,7 +15,7 @@ impl Group {
         numbered.filter(|(member, _)| !member.is_dead).map(|(_, n)| n).collect()
     }
 
-    /// Asks the leader for replicas on these nodes.
+    /// Asks the leader to place voters and learners on these nodes.
     pub fn place(&mut self, leader: u64, voters: &[u64], learners: &[u64]) {
         let nodes = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect();
         let epoch = self.member(leader).replica.descriptor().epoch;
@@ -36,7 +36,8 @@ impl Group {
         (nodes(&members.voters), nodes(&members.learners))
     }
 
-    /// Replicas that `leader` does not count as members ask it about that, as nodes do from time to time.
+    /// Lets each replica that `leader` does not list as a member ask whether it was removed, as
+    /// nodes do periodically.
     pub fn question(&mut self, leader: u64) {
         let members = self.member(leader).replica.members();
         for (member, n) in self.members.iter().zip(1..) {

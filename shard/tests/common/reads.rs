@@ -4,7 +4,7 @@ use super::Group;
 use flotilla_shard::effects::Event;
 use flotilla_shard::{ColdRead, ColdReadOutcome, Reply};
 
-/// Few, so that a search takes several steps.
+/// Rows per step of a search for expired keys. Small, so that a search takes several steps.
 const SCANNED_ROWS_MAX: usize = 2;
 
 impl Group {

@@ -9,10 +9,11 @@ pub const ABORTED: WriteOutcome = WriteOutcome::Transaction(TransactionOutcome::
 pub const DONE: WriteOutcome = WriteOutcome::Transaction(TransactionOutcome::Done);
 pub const KEY_IS_LOCKED: WriteOutcome = WriteOutcome::Failed(CommandFailure::Locked);
 
-/// The version of decided rows, above the counters that tests reach with other writes.
+/// The version of the rows that transactions commit. Higher than any that tests reach with other
+/// writes.
 pub const VERSION: u64 = 1000;
 
-/// What every decision keeps for repetitions of its write.
+/// The reply that every commit stores, to deduplicate retries of its write.
 pub const REPLY: WriteOutcome = WriteOutcome::Batch { version: VERSION, written: true };
 
 pub fn keys(texts: &[&str]) -> Vec<Bytes> {
@@ -27,7 +28,7 @@ pub fn transaction(n: u64) -> Transaction {
     Transaction { name: name(n), anchor: Bytes::from("a"), lifetime_ms: 1000 }
 }
 
-/// A lock that needs no rows, and does not wait.
+/// A lock request of transaction `n` for these keys that reads no rows and does not wait.
 pub fn lock_of(n: u64, texts: &[&str]) -> Lock {
     Lock {
         transaction: transaction(n),
@@ -107,7 +108,7 @@ pub fn owed(rows: &[NewRow]) -> WriteOutcome {
     WriteOutcome::Transaction(TransactionOutcome::Owed(Box::new(decision(rows))))
 }
 
-/// What a lock has found; it must have been granted.
+/// The result of a lock request. Panics unless the lock was granted.
 #[track_caller]
 pub fn granted(outcome: WriteOutcome) -> Locked {
     match outcome {

@@ -1,4 +1,5 @@
-//! Snapshots between the stores of a group: the effects of the service, without its messages.
+//! Snapshot transfers between the stores of a test group: the effects of the snapshot service,
+//! without its messages.
 
 use super::journal::position;
 use super::{GROUP, Group};
@@ -29,15 +30,15 @@ impl Transfer {
     }
 }
 
-/// How requests to install are handled.
+/// How the test group handles requests to install a snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Installs {
-    /// They are carried out.
+    /// Snapshots are installed at once.
     #[default]
     Done,
-    /// They wait.
+    /// Installations wait until `release_installs` is called.
     Held,
-    /// They are carried out, and the node crashes before the replica learns of it.
+    /// The rows are replaced, and the node crashes before the replica is notified.
     CrashAfterSwap,
 }
 
@@ -144,7 +145,7 @@ impl Group {
 
     fn swap(&mut self, n: u64, number: u64, notify: bool) {
         let Some(transfer) = self.transfers.remove(&number) else {
-            // Its sender has cancelled it since it was reported to the replica.
+            // The sender has cancelled the transfer since it was reported to the replica.
             if let Some(position) = self.withdrawn.remove(&number) {
                 let failed = SnapshotEvent::InstallFailed { group: GROUP, position };
                 self.event(n, Event::Snapshot(Box::new(failed)));
@@ -184,7 +185,7 @@ impl Group {
         self.held_installs.iter().any(|(node, _)| *node == n)
     }
 
-    /// Carries out requests again, first those that waited.
+    /// Performs the held snapshot installations, and stops holding new ones.
     pub fn release_installs(&mut self) {
         self.installs = Installs::Done;
         for (n, order) in std::mem::take(&mut self.held_installs) {

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 const KEY: Bytes = Bytes::from_static(b"key");
 const NUMBER: u128 = 0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10;
-/// The tree before it stays empty.
+/// The tree that holds the items. Tree 0 stays empty.
 const TREE: Tree = Tree(1);
 
 #[derive(Default)]
@@ -71,7 +71,8 @@ fn heads_and_pages_keep_their_bytes() {
         let head = pin(file, "one_level", &items(6, 200));
         pin(file, "two_levels", &items(6, 400));
 
-        // Every replica that takes a collection in a handover computes the same new number.
+        // All replicas of a handover's destination must compute the same new number for a
+        // collection.
         let mut row = Row { version: 1, flags: Kind::Hash as u8, expires_at_ms: None, value: head };
         pages::renumber(&mut Bytes::from_static(b"key"), &mut row, 7);
         file.bytes("renumbered.head", &row.value);

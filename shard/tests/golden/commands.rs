@@ -14,7 +14,8 @@ use flotilla_testkit::golden::Samples;
 use flotilla_testkit::{every_variant, unit_variants};
 
 const VALUE_BYTES_MAX: u64 = 8 << 20;
-/// The offset of a command's kind: it follows the version, the origin, the stamp and the limit.
+/// The offset of a command's kind: it follows the version, the origin, the timestamp and the value
+/// size limit.
 const KIND_AT: usize = 49;
 
 fn put(condition: Condition, return_previous: bool, expiry: Expiry) -> Write {

@@ -1,4 +1,5 @@
-//! The golden bytes of the shard's public codecs. Each file has its lines in the text file of the same name.
+//! The golden bytes of the shard's public codecs. Each module keeps its bytes in the text file of
+//! the same name.
 //!
 //! The record of a shard has private parts, so `src/machine/golden.rs` pins it.
 

@@ -1,5 +1,5 @@
-//! Several steps at once: guards, order, failures of single steps, and readers that see all or
-//! nothing.
+//! Atomic writes of several steps: guards, order, failures of single steps, and readers that see
+//! all or nothing.
 
 use crate::machine::support::*;
 use flotilla_shard::command::Change;

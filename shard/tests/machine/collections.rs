@@ -13,7 +13,7 @@ use flotilla_storage::store::{PageOptions, View};
 const ITEMS: Tree = Tree(0);
 const WRONG_TYPE: WriteOutcome = WriteOutcome::Failed(CommandFailure::WrongType);
 
-/// The rows of a shard, and the number for a new collection.
+/// A page source over a view of a shard, with the number to give a new collection.
 struct Rows(View, u128);
 
 impl Source for Rows {
@@ -60,7 +60,7 @@ impl Fixture {
         assert!(matches!(outcome, WriteOutcome::Batch { written: true, .. }), "{outcome:?}");
     }
 
-    /// Reads all items, which must be as they were pushed.
+    /// Counts the items of a list, and checks that they are as `push` wrote them.
     fn length(&self, key: &str) -> usize {
         let list = self.open(key);
         let items =
@@ -90,14 +90,14 @@ impl Fixture {
         removal(self.scan())
     }
 
-    /// Returns the number of pages that are left.
+    /// Sweeps dead pages, and returns the number of pages that are left.
     fn sweep(&mut self) -> usize {
         self.write(self.dead());
         self.page_count()
     }
 }
 
-/// What a leader would propose after the search.
+/// Runs the scan for dead pages, and returns the sweep that a leader would propose.
 fn removal(scan: PageScan) -> Write {
     let Event::Swept(Ok(dead)) = scan.perform() else { panic!("the store is healthy") };
     Write::Sweep { pages: dead.pages }
@@ -261,7 +261,7 @@ fn writes_of_strings_refuse_a_collection() {
 }
 
 impl Pair {
-    /// The step that brings the pages of `key` ahead of its head.
+    /// The handover step that transfers the pages of the collection `key` before its head row.
     fn pages_of(&self, key: &str) -> HandoverStep {
         let collection = pages::number_in_head(&self.giver.get(key).unwrap().value).unwrap();
         let found = self.giver.pages(PageId { collection, page: pages::OWNER }, false).into_iter();
@@ -286,7 +286,7 @@ fn pages_go_ahead_of_their_head_and_never_behind_it() {
     pair.give("m");
     let pages = pair.pages_of("n");
     assert_eq!(apply(&mut pair.taker, pages.clone()), HandoverOutcome::Done);
-    // All that the taker serves so far.
+    // Delete all keys that the destination serves so far.
     pair.taker.write(Write::DeleteRange { range: range("t", "") });
     pair.take(range("m", "t"));
     pair.taker.push("n", 1);
@@ -301,7 +301,8 @@ fn a_collection_that_arrives_escapes_the_sweep_of_its_old_pages() {
     let mut pair = Pair::new();
     pair.giver.push("n", 100);
     pair.give("m");
-    // As if it had been here before.
+    // Sweep the pages under their old names, as if the collection had been in the destination
+    // before.
     let old = pair.giver.pages(PageId::default(), true).iter().map(|(id, _)| id.stored()).collect();
     let pages = pair.pages_of("n");
     apply(&mut pair.taker, pages);
@@ -310,7 +311,8 @@ fn a_collection_that_arrives_escapes_the_sweep_of_its_old_pages() {
     assert_eq!(pair.taker.length("n"), 100);
 }
 
-/// A transaction locks pages in later rounds than their head. The replica that goes on after a lost majority may lack those.
+/// A transaction locks a collection's pages in later rounds than its head. After a forced recovery,
+/// the surviving replica may lack the page locks.
 #[test]
 fn pages_are_released_with_their_head_although_their_own_locks_are_lost() {
     let mut pair = Pair::new();
@@ -322,7 +324,8 @@ fn pages_are_released_with_their_head_although_their_own_locks_are_lost() {
     assert_eq!((pair.taker.text("n").as_deref(), pair.taker.page_count()), (Some("head"), 1));
 }
 
-/// Their versions are those of another shard, and may be lower than that of this one when it rose.
+/// Pages that arrive in a handover have the source's versions, which may be lower than the
+/// destination's version at its format upgrade.
 #[test]
 fn pages_that_arrive_are_not_taken_for_keys_of_an_earlier_release() {
     let mut pair = Pair::new();
@@ -339,7 +342,8 @@ fn pages_that_arrive_are_not_taken_for_keys_of_an_earlier_release() {
     assert_eq!((found.keys, found.pages, found.has_met_pages), (vec![], vec![], true));
 }
 
-/// As after 0.2.1 has raised the shard, or after a restart: only their bytes tell them from pages.
+/// After an upgrade by 0.2.1, or after a restart, only their bytes distinguish old user keys from
+/// pages.
 #[test]
 fn keys_of_an_earlier_release_among_the_pages_are_found_and_not_swept() {
     let mut shard = Fixture::new();

@@ -73,7 +73,7 @@ fn every_write_takes_an_expired_row_for_absent() {
     ];
     for write in cases {
         for checkpointed in [false, true] {
-            // The same number of commands on both sides: versions are compared, too.
+            // Apply the same number of commands to both shards, because versions are compared too.
             let mut expired = Fixture::new();
             expired.set("k", "5", Expiry::After(100));
             let mut absent = Fixture::new();
@@ -232,8 +232,8 @@ fn rename_carries_the_expiry_and_copy_copies_it() {
 fn reaping_does_the_same_whether_or_not_the_row_is_still_stored() {
     let (mut kept, mut dropped) = (Fixture::new(), Fixture::new());
     for fixture in [&mut kept, &mut dropped] {
-        // A merge into a table with many rows drops expired ones; a table that is rewritten keeps
-        // them.
+        // Fill the table first: a checkpoint drops expired rows only when it merges into a table
+        // with many rows, not when it rewrites the table.
         for row in 0..200 {
             fixture.set(&format!("row:{row}"), "0", Expiry::Never);
         }
@@ -263,7 +263,7 @@ fn stamps_never_go_back() {
     fixture.set("k", "v", Expiry::After(1));
     fixture.now_ms += 1;
     fixture.set("other", "v", Expiry::Never);
-    // The clock of the next leader is behind: its command uses the time that was reached before.
+    // The next leader's clock is behind, so its command uses the shard's latest timestamp instead.
     fixture.now_ms -= 1000;
     let add = Write::Add { key: bytes("k"), delta: 1 };
     assert_eq!(fixture.write(add), WriteOutcome::Number(1), "the value v is gone");
@@ -296,7 +296,8 @@ fn only_stamps_and_old_ceilings_advance_the_time() {
     assert!(!fixture.machine.may_hold_expired());
 }
 
-/// The time must survive a checkpoint: otherwise an expired key could return after a restart.
+/// The shard's latest timestamp must survive a checkpoint: otherwise an expired key could return
+/// after a restart.
 #[test]
 fn a_checkpoint_keeps_the_time() {
     let mut fixture = Fixture::new();
@@ -306,7 +307,7 @@ fn a_checkpoint_keeps_the_time() {
     assert_eq!((meta.stamp_ms, meta.ceiling_ms), (START_MS, START_MS + 2000));
     assert_eq!(meta.expiring_until_ms, START_MS + 5000);
 
-    // Additional state of newer formats.
+    // Newer formats also store the offset of the shard's clock.
     fixture.log(Change::RaiseFormat { format: FORMAT_10 });
     for ahead_ms in [-7, i64::MAX, i64::MIN] {
         fixture.log(Change::Time { ahead_ms });
@@ -316,7 +317,7 @@ fn a_checkpoint_keeps_the_time() {
     }
 }
 
-/// A command that lacks a row has changed nothing, not even the time.
+/// A command that must wait for a row from disk changes nothing, not even the shard's timestamp.
 #[test]
 fn a_command_that_waits_for_rows_leaves_no_trace() {
     let mut fixture = Fixture::new();

@@ -7,7 +7,7 @@ use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::machine::sessions::SessionTable;
 use flotilla_shard::*;
 
-/// The head of a command as written by the first release.
+/// The header of a command as written by the first release.
 fn first_head() -> Vec<u8> {
     let mut bytes = vec![2];
     for number in [7u64, 8, 9, 3, 1000, 1 << 20] {
@@ -66,7 +66,7 @@ fn commands_of_the_first_format_decode() {
         let command = decoded(&[&body]);
         assert_eq!(command.change, Change::Write(write.clone()));
         assert_eq!((command.stamp_ms, command.value_bytes_max), (1000, 1 << 20));
-        // After the head, the current encoding of such a write is the same.
+        // Apart from the header, the current release encodes this write to the same bytes.
         let head_bytes = first_head().len();
         assert_eq!(&command.encode()[head_bytes..], &body[..], "{write:?}");
     }
@@ -109,7 +109,8 @@ fn the_bytes_of_a_record_are_fixed() {
     assert_eq!(meta.encode(), expected);
 }
 
-/// Damage gives an error, never a panic, and never a table that violates its own invariants.
+/// A damaged shard record gives an error, never a panic, and never a session table that violates
+/// its invariants.
 #[test]
 fn hostile_records_do_not_panic() {
     let mut fixture = Fixture::new();
@@ -128,7 +129,8 @@ fn hostile_records_do_not_panic() {
     }
 }
 
-/// A write that is not allowed in an atomic one is rejected by the decoder, at any depth.
+/// The decoder rejects writes that are not allowed as steps of an atomic write, such as a nested
+/// atomic write.
 #[test]
 fn steps_do_not_nest() {
     let inner = Write::Atomic { guards: vec![], steps: vec![] };

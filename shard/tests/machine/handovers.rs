@@ -1,4 +1,5 @@
-//! Keys that move between two shards: each step may come late, twice, or across another one.
+//! Handovers of keys between two shards. Each step may be delayed, duplicated, or race with another
+//! one.
 
 use crate::common::steps::*;
 use crate::machine::support::*;
@@ -32,7 +33,8 @@ fn add(key: &str) -> Write {
     Write::Add { key: bytes(key), delta: 1 }
 }
 
-/// Shard 1 has all keys, and shard 2 expects those from `m` on.
+/// Source and destination of a handover: shard 1 has all keys, and shard 2 expects the keys from
+/// `m` on.
 pub(super) struct Pair {
     pub giver: Fixture,
     pub taker: Fixture,
@@ -232,7 +234,7 @@ fn a_range_is_locked_only_where_all_its_keys_are() {
     assert_eq!(pair.giver.write(lock_range(1, range("n", "x"))), OUT_OF_RANGE);
 }
 
-/// A router with an old map sends two parts of a transaction to one shard.
+/// A router with a stale shard map sends two parts of a transaction to the same shard.
 #[test]
 fn locks_end_only_with_all_their_rows() {
     let mut pair = Pair::new();
@@ -250,7 +252,7 @@ fn locks_end_only_with_all_their_rows() {
     assert_eq!(shard.text("n").as_deref(), Some("1"));
 }
 
-/// The step of a transaction with this anchor.
+/// Addresses a transaction step to the shard that has the key `anchor`.
 fn at(anchor: &str, write: Write) -> Write {
     let Write::Transaction { step, .. } = write else { panic!("{write:?} is no step") };
     Write::Transaction { range: KeyRange::only(&bytes(anchor)), step }

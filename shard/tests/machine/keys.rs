@@ -1,4 +1,5 @@
-//! Writes that treat all values alike: renaming, copying, taking; and which writes only delete.
+//! Writes that work on any type of value (rename, copy, take), and which writes count as pure
+//! deletions.
 
 use crate::machine::support::*;
 use flotilla_shard::*;
@@ -86,7 +87,7 @@ fn both_keys_must_lie_in_the_shard() {
     assert_eq!(fixture.machine.shard().version(), version);
 }
 
-/// The writes that a full disk accepts.
+/// Pure deletions must be recognized, because they are accepted on a full disk.
 #[test]
 fn deletions_are_distinguished_from_other_writes() {
     let key = || bytes("k");

@@ -1,5 +1,5 @@
-//! For any order of attempts, repeats, delays and new sessions, each write takes effect at most
-//! once, and every repeat gets the first reply.
+//! Deduplication: for any order of attempts, retries, delays and new sessions, each write takes
+//! effect at most once, and every retry gets the first reply.
 
 use crate::machine::support::*;
 use bytes::Bytes;
@@ -18,13 +18,13 @@ enum Act {
     Issue { client: usize, now: bool },
     /// A copy of any earlier write reaches the log: a retry, or a delayed one.
     Deliver { which: usize },
-    /// A client acknowledges the replies that it has without a gap.
+    /// A client acknowledges its replies up to the first one that is missing.
     Acknowledge { client: usize },
     /// Time passes.
     Wait { ms: u64 },
     /// A client starts another session.
     Renew { client: usize },
-    /// One of the replicas moves its rows out of memory.
+    /// One of the two replicas checkpoints, so that its rows leave memory.
     Checkpoint,
 }
 
@@ -48,11 +48,11 @@ struct Client {
     lowest: u64,
 }
 
-/// The facts about one write.
+/// What has happened to one write so far.
 #[derive(Default)]
-struct Fate {
+struct WriteHistory {
     first: Option<WriteOutcome>,
-    /// It was refused permanently once.
+    /// An attempt of the write was refused permanently.
     refused: bool,
 }
 
@@ -60,11 +60,11 @@ type Name = (u64, u64);
 
 struct World {
     fixture: Fixture,
-    /// Applies the same log, but its rows leave memory.
+    /// A second replica that applies the same log but checkpoints, so that its rows leave memory.
     other: Fixture,
     clients: Vec<Client>,
     issued: Vec<Command>,
-    fates: BTreeMap<Name, Fate>,
+    fates: BTreeMap<Name, WriteHistory>,
     sessions: u64,
 }
 
@@ -124,7 +124,8 @@ impl World {
         }
     }
 
-    /// Every write has a distinct effect: it appends to a value, or counts.
+    /// Creates a client's next write. Every write has a distinct effect: it appends to a value, or
+    /// counts.
     fn issue(&mut self, client: usize) -> Command {
         let client = &mut self.clients[client];
         let (session, sequence) = (client.session, client.next);
@@ -153,7 +154,7 @@ impl World {
         Command { origin, stamp_ms, value_bytes_max: VALUE_BYTES_MAX, change }
     }
 
-    /// A copy of the write is committed, stamped now.
+    /// Commits one attempt of a write with the current timestamp, and checks its outcome.
     fn deliver(&mut self, mut command: Command) {
         command.stamp_ms = self.fixture.now_ms;
         let Origin { session, sequence, session_born_ms, .. } = command.origin;

@@ -1,4 +1,5 @@
-//! Restoring a backup into a shard: nothing else is served meanwhile, and every step may come again.
+//! Restoring a backup into a shard: the restored range refuses other requests meanwhile, and every
+//! step is idempotent.
 
 use crate::machine::support::*;
 use flotilla_shard::machine::ShardMeta;
@@ -45,7 +46,7 @@ fn restored_rows_keep_their_versions_and_later_writes_have_higher_ones() {
     fixture.set("other", "value", Expiry::Never);
     assert_eq!(fixture.write(begin(1, prefix("r/"))), WriteOutcome::Restored);
     for _ in 0..2 {
-        // Some rows come again, after a lost response.
+        // Send the rows twice, as after a lost response.
         assert_eq!(fixture.write(rows(1, &[("r/a", 70), ("r/b", 3)])), WriteOutcome::Restored);
     }
     assert_eq!(fixture.write(rows(1, &[("r/b", 3), ("r/c", 50)])), WriteOutcome::Restored);
@@ -74,7 +75,7 @@ fn only_the_restored_range_is_closed_and_only_for_others() {
     let both = Write::Copy { from: bytes("a"), to: bytes("r/x"), replace: true };
     let all = Write::DeleteRange { range: KeyRange::whole() };
     for closed in [put("r/x"), inside, both, all] {
-        // It is not remembered as done: repeated later, it has its effect.
+        // The refusal is not stored in the session, so a later retry takes effect.
         assert_eq!(fixture.write_as(origin(7, 1, 1), closed.clone()), CLOSED, "{closed:?}");
     }
     assert_ne!(fixture.write(put("r")), CLOSED);
@@ -88,7 +89,7 @@ fn only_the_restored_range_is_closed_and_only_for_others() {
 fn a_restore_is_cancelled_or_taken_over_until_it_is_complete() {
     let mut fixture = Fixture::new();
     fixture.set("r/client", "value", Expiry::Never);
-    // It has added nothing, so that this is no key of it.
+    // A restore that has added no rows must not delete the client's key when it is cancelled.
     fixture.write(begin(1, prefix("r/")));
     assert_eq!(fixture.write(step(1, RestoreStep::Cancel)), WriteOutcome::Restored);
     assert_eq!(fixture.text("r/client").as_deref(), Some("value"));
@@ -104,7 +105,7 @@ fn a_restore_is_cancelled_or_taken_over_until_it_is_complete() {
     }
     assert_eq!(fixture.write(rows(4, &[("client", 1)])), OVER, "a key of others");
     fixture.write(rows(4, &[("r/c", 1)]));
-    // Late: it must not delete what a later one has restored.
+    // The delayed start of an older restore must not delete the rows of a newer one.
     assert_eq!(fixture.write(begin(3, prefix("r/"))), OVER);
     let complete = RestoreStep::Complete { refuse_until_ms: 5 };
     fixture.write(step(4, complete.clone()));
@@ -116,12 +117,12 @@ fn a_restore_is_cancelled_or_taken_over_until_it_is_complete() {
     assert_eq!(fixture.write(step(4, open(5))), WriteOutcome::Restored, "it may come again");
     assert_eq!(fixture.write(rows(4, &[("r/d", 1)])), OVER);
     assert_eq!(fixture.write(step(4, complete)), OVER);
-    // A beginning that arrives after its own end.
+    // The start of a restore arrives after its cancellation.
     fixture.write(step(6, RestoreStep::Cancel));
     assert_eq!(fixture.write(begin(6, prefix("s/"))), OVER);
 }
 
-/// Their writes may be in the backup.
+/// The backup may contain writes of older sessions, so their retries could take effect twice.
 #[test]
 fn sessions_from_before_the_backup_are_refused() {
     let mut fixture = Fixture::new();
@@ -131,7 +132,7 @@ fn sessions_from_before_the_backup_are_refused() {
     fixture.write(step(1, open(START_MS)));
     let unknown = Origin { session_born_ms: START_MS, ..origin(2, 1, 1) };
     let refused = WriteOutcome::Failed(CommandFailure::SessionExpired { watermark_ms: START_MS });
-    // The first one may have written more elsewhere.
+    // Even the known session is refused: it may have written more in other shards.
     for early in [Origin { sequence: 2, ..known }, unknown] {
         assert_eq!(fixture.write_as(early, put("k")), refused);
     }
@@ -139,7 +140,7 @@ fn sessions_from_before_the_backup_are_refused() {
     assert!(matches!(fixture.write_as(later, put("k")), WriteOutcome::Put { .. }));
 }
 
-/// A replica that restarts, or gets a snapshot, knows the restore.
+/// A restore in progress survives a restart and is part of snapshots.
 #[test]
 fn a_restore_is_part_of_the_record_once_the_shard_has_risen() {
     let mut fixture = Fixture::new();

@@ -69,7 +69,8 @@ fn a_routing_refusal_is_never_recorded() {
     assert_eq!(fixture.write_as(origin(5, 2, 1), add("h")), WriteOutcome::Number(2));
 }
 
-/// The range may have changed since: a write that took effect here still gets its reply here.
+/// A retry of a write that took effect here gets its reply here, even if the shard's range has
+/// changed since.
 #[test]
 fn a_repeat_is_answered_before_its_key_is_looked_at() {
     let mut fixture = Fixture::with_range(KeyRange { start: bytes("g"), end: None });
@@ -88,7 +89,7 @@ fn what_was_acknowledged_is_forgotten_and_never_applied_again() {
         assert_eq!(fixture.write_as(origin(5, sequence, 1), add("n")), acknowledged());
     }
     assert_eq!(fixture.write_as(origin(5, 8, 1), add("n")), WriteOutcome::Number(8));
-    // Its own command acknowledges the sequence.
+    // The command's own `lowest_unacknowledged` is already above its sequence number.
     assert_eq!(fixture.write_as(origin(6, 3, 4), add("n")), acknowledged());
     assert_eq!(fixture.text("n").as_deref(), Some("10"));
 }
@@ -109,7 +110,7 @@ fn an_idle_session_is_forgotten_and_raises_the_watermark() {
     for (session, born_ms) in [(5, old), (7, old), (8, old - 1)] {
         assert_eq!(fixture.write_as(born(session, born_ms, 1), add("n")), expired);
     }
-    // A repeat keeps a session in use; a later session is admitted.
+    // A retry keeps its session alive, and a session created after the watermark is admitted.
     assert_eq!(fixture.write_as(born(6, young, 1), add("n")), WriteOutcome::Number(2));
     assert_eq!(fixture.write_as(born(9, old + 1, 1), add("n")), WriteOutcome::Number(3));
     fixture.now_ms += SESSION_IDLE_MS / 2;
@@ -117,7 +118,7 @@ fn an_idle_session_is_forgotten_and_raises_the_watermark() {
     assert_eq!(fixture.write_as(born(6, young, 1), add("n")), WriteOutcome::Number(2));
 }
 
-/// An id that a client uses again later is another session.
+/// A session id that is reused with a later creation time is a different session.
 #[test]
 fn an_id_may_be_reused_with_a_later_start_time() {
     let mut fixture = Fixture::new();
@@ -207,7 +208,8 @@ fn many_small_answers_are_bounded_too() {
     assert_eq!(fixture.machine.shard().version(), version, "nothing was applied again");
 }
 
-/// A session with many replies drops its own, not those of others.
+/// A session that exceeds the space for stored replies evicts its own replies, not those of other
+/// sessions.
 #[test]
 fn a_greedy_session_does_not_push_others_out() {
     let mut fixture = Fixture::new();
@@ -225,8 +227,7 @@ fn a_greedy_session_does_not_push_others_out() {
     }
 }
 
-/// A repeat needs no rows: it must neither wait for the disk nor run with the rows that it finds
-/// there.
+/// A retry is answered from the session table: it must neither wait for the disk nor run again.
 #[test]
 fn a_repeat_of_a_command_whose_rows_have_left_memory_is_answered_at_once() {
     let mut fixture = Fixture::new();

@@ -1,4 +1,5 @@
-//! A handover that ends at the taker's present border: no key is lost or has two owners, whatever comes late.
+//! Handovers that stop at the destination's current boundary: no key is lost or has two owners,
+//! whichever steps arrive late.
 
 use crate::machine::handovers::{Pair, apply, range, shard};
 use crate::machine::support::*;
@@ -8,7 +9,8 @@ use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::*;
 
 impl Pair {
-    /// Has the taker stop, and returns the handover that is left.
+    /// Withdraws the destination from the handover, and returns the shortened handover that remains
+    /// to be finished.
     fn stop(&mut self) -> Handover {
         assert_eq!(apply(&mut self.taker, HandoverStep::Withdraw(self.handover.clone())), Done);
         let HandoverRole::Taking(left) = self.taker.machine.handover_role() else {
@@ -52,7 +54,8 @@ fn a_new_shard_that_has_taken_nothing_ends() {
     assert_eq!((pair.giver.text("x").as_deref(), &pair.ranges()[0]), (Some("x"), &range("", "")));
 }
 
-/// The border is where it was, so the late steps would fit.
+/// The boundary has not moved, so delayed steps of the stopped merge would still match the shards'
+/// ranges.
 #[test]
 fn a_merge_that_has_stopped_does_not_begin_again() {
     let (giver, taker) = (shard(1, range("", "m")), shard(2, range("m", "")));

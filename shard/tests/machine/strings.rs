@@ -1,4 +1,4 @@
-//! Parts of strings and sums of decimals.
+//! Writes to parts of strings, and floating-point increments.
 
 use crate::machine::support::*;
 use bytes::Bytes;

@@ -66,7 +66,7 @@ impl Fixture {
                 applied => return applied,
             };
             assert!(keys.iter().all(|key| pages::is_name(key)), "{keys:?} were fetched");
-            // As in a replica, only the pages that are asked for stay.
+            // Like a replica, keep only the pages that the latest attempt asked for.
             let before = fetched.len();
             fetched.retain(|key, _| !pages::is_name(key));
             fetched.extend(
@@ -95,7 +95,7 @@ impl Fixture {
         self.write_as(Origin::default(), write)
     }
 
-    /// Logs a ceiling.
+    /// Applies a `Change::Ceiling`, which sets a lower bound for the shard's clock.
     pub fn ceiling(&mut self, ms: u64) {
         self.log(Change::Ceiling { ms });
     }
@@ -106,7 +106,7 @@ impl Fixture {
         self.apply(&Command { origin, stamp_ms, value_bytes_max: 0, change });
     }
 
-    /// Moves all rows below the memtables.
+    /// Checkpoints all rows and drops the memtables, so that reads go to the store file.
     pub fn checkpoint(&mut self) {
         let (meta, stamp_ms) = (self.machine.meta().encode(), self.machine.stamp_ms());
         let frozen = self.machine.shard_mut().freeze((self.applied, 1), meta, stamp_ms);

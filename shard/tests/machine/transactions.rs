@@ -1,4 +1,5 @@
-//! The steps of writes over several shards: each may come late, twice, or across another one.
+//! The two-phase commit steps of multi-shard writes. Each step may be delayed, duplicated, or race
+//! with another one.
 
 use crate::common::steps::*;
 use crate::machine::support::*;
@@ -7,7 +8,7 @@ use flotilla_shard::machine::{LockedRows, Overlay, UnlockedReads};
 use flotilla_shard::*;
 use std::sync::Arc;
 
-/// The name of a client's write.
+/// The request id of a client's write.
 fn client() -> Origin {
     origin(5, 1, 1)
 }
@@ -23,7 +24,8 @@ fn is_finished(shard: &Fixture) -> bool {
     shard.machine.transactions().is_empty()
 }
 
-/// The rows that a router decides for `write`, if its anchor's clock shows `now_ms`.
+/// Executes `write` over locked rows as a coordinator does, at the anchor's time `now_ms`. Returns
+/// the new rows and the reads of unlocked keys.
 fn run(
     write: Write,
     found: &[(&str, &Option<Entry>)],
@@ -42,7 +44,7 @@ fn rename(from: &str, to: &str) -> Write {
     Write::Rename { from: bytes(from), to: bytes(to), only_if_absent: false }
 }
 
-/// Rows that fill the table of what an anchor owes.
+/// Rows large enough to fill the anchor's table of rows that are owed to other participants.
 fn large_rows() -> Vec<NewRow> {
     ["w", "x", "y", "z"].map(|key| row(key, &"v".repeat(1 << 20))).to_vec()
 }
@@ -169,7 +171,7 @@ fn a_lock_that_arrives_after_the_end_of_its_transaction_locks_nothing() {
     assert_eq!(shard.write(lock(1, &["a"])), CONFLICT);
 }
 
-/// Else one that only reads would answer from two moments.
+/// Otherwise a read-only transaction could return values from two different points in time.
 #[test]
 fn a_transaction_that_has_lost_a_lock_gets_no_other_and_never_commits() {
     let mut anchor = holding(&["a"]);
@@ -220,7 +222,8 @@ fn of_two_transactions_for_one_named_write_only_the_first_counts() {
     assert_eq!([1, 3].map(|n| anchor.write(resolve(n))), [owed(&first), DONE]);
 }
 
-/// The second run of a write that needs absent keys finds those of the first, and writes nothing.
+/// A retried write that requires absent keys finds the keys of its first attempt, and so writes
+/// nothing.
 #[test]
 fn a_repeated_write_gets_the_first_reply_although_its_condition_fails_now() {
     let mut anchor = holding(&["a"]);

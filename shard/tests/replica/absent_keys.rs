@@ -7,7 +7,7 @@ use crate::replica::{key, ready};
 use flotilla_shard::*;
 use std::time::Duration;
 
-/// The version for the guard of a transaction on `name`.
+/// Watches the key `name`, and returns the version for a transaction's guard.
 fn watch(group: &mut Group, n: u64, name: &str) -> u64 {
     match group.answer(n, Operation::Watch { keys: vec![key(name)] }) {
         Ok(Answer::Values(versions)) => {
@@ -17,7 +17,7 @@ fn watch(group: &mut Group, n: u64, name: &str) -> u64 {
     }
 }
 
-/// Puts a value under `name`, if its guard holds.
+/// A transaction that puts a value under `name` if the key is unchanged since `version`.
 fn transaction(name: &str, version: u64) -> Operation {
     let guards = vec![Guard { key: key(name), version }];
     Operation::Write(Write::Atomic { guards, steps: vec![Step::Write(put(name, "mine"))] })
@@ -40,7 +40,7 @@ fn expiring(name: &str) -> Write {
     }
 }
 
-/// Also if it was written by one of several puts in a log entry.
+/// A watched absent key counts as changed even if the put shares its log entry with other puts.
 #[test]
 fn a_put_that_shares_its_entry_ends_an_absence() {
     let (mut group, leader) = ready();
@@ -76,7 +76,7 @@ fn a_key_that_was_written_and_is_absent_again_has_changed() {
         ("untouched", vec![put("other", "v"), delete("other"), flush()], true),
         ("never there", vec![delete("never there"), only_present("never there")], true),
     ];
-    // First from memory, then from the disk.
+    // Run the cases with the rows in memory, then with the rows on disk.
     for _ in 0..2 {
         for (name, writes, lasts) in &cases {
             let version = watch(&mut group, leader, name);
@@ -97,7 +97,8 @@ fn a_key_that_was_written_and_is_absent_again_has_changed() {
     }
 }
 
-/// A proposed write that is not committed yet may create the key, and remove it.
+/// A write that is proposed but not committed when the watch begins may still create and delete the
+/// key.
 #[test]
 fn writes_in_flight_come_before_the_reply_or_count() {
     let mut group = Group::new(3);
@@ -115,7 +116,7 @@ fn writes_in_flight_come_before_the_reply_or_count() {
     let seen_at = Guard { key: key("a"), version }.absent_at().unwrap();
     let replica = &group.member(leader).replica;
     let applied = replica.status().snapshot(replica.descriptor()).applied_index;
-    // The last two are the second put and its deletion.
+    // The last two log entries are the second put and its deletion.
     let has_seen_both_puts = seen_at.0 >= applied - 1;
     assert_eq!(took_effect(group.answer(leader, transaction("a", version))), has_seen_both_puts);
     let version = watch(&mut group, leader, "b");
@@ -138,7 +139,7 @@ fn a_new_leader_counts_on_nothing_that_it_has_not_seen() {
     assert!(named(&mut group, old));
     group.cut = vec![NodeId(old)];
     let new = group.elect();
-    // A client that lost the reply retries, and gets the first one.
+    // A client that lost the reply retries, and gets the reply of the first attempt.
     assert!(named(&mut group, new), "it took effect");
     assert_eq!(group.value(new, "done").as_deref(), Some("mine"));
     assert!(group.answer(new, Operation::Write(put("a", "v"))).is_ok());

@@ -1,4 +1,5 @@
-//! Writes that wait together share a log entry, and are otherwise writes like all others.
+//! Bundles: writes that are queued together share a log entry, but otherwise behave like separate
+//! writes.
 
 use crate::common::{Group, Waiter, put};
 use crate::replica::{add, key, last_index, ready};
@@ -35,7 +36,7 @@ fn puts_that_wait_together_share_an_entry() {
     let (mut group, leader) = ready();
     let before = last_index(&mut group, leader);
     let write = |sequence, key, value| (named(sequence), Operation::Write(put(key, value)));
-    // The third is a repetition of the first: it changes nothing and gets the first outcome.
+    // The third write is a retry of the first: it changes nothing and gets the same outcome.
     let writes =
         vec![write(1, "a", "1"), write(2, "b", "2"), write(1, "a", "0"), write(3, "a", "3")];
     let mut waiters = write_all(&mut group, leader, writes);
@@ -45,7 +46,7 @@ fn puts_that_wait_together_share_an_entry() {
     let first = versions[0];
     assert_eq!(versions, [first, first + 1, first, first + 2]);
 
-    // Every replica has all of them, also after a restart.
+    // Every replica has all writes of the bundle, also after a restart.
     group.pass(Duration::from_millis(200));
     for n in 1..=3 {
         group.restart(n);
@@ -75,7 +76,8 @@ fn a_write_that_needs_the_row_before_it_has_an_entry_of_its_own() {
     assert_eq!(group.value(leader, "n").as_deref(), Some("7"));
 }
 
-/// Memtables do not copy large values: one would keep the whole entry in memory.
+/// Memtables do not copy large values, so a large value in a bundle would keep the whole entry in
+/// memory.
 #[test]
 fn a_large_value_has_an_entry_of_its_own() {
     let (mut group, leader) = ready();
@@ -87,7 +89,8 @@ fn a_large_value_has_an_entry_of_its_own() {
     assert_eq!(last_index(&mut group, leader), before + 3);
 }
 
-/// Replicas of earlier releases could not apply it.
+/// Replicas of earlier releases cannot apply bundles, so none are proposed before the format
+/// upgrade.
 #[test]
 fn each_write_has_an_entry_before_the_shard_has_risen() {
     let mut group = Group::new(3);
@@ -124,7 +127,7 @@ fn a_refused_bundle_does_not_block_watching() {
     let (mut group, leader) = ready();
     let watch = || Operation::Watch { keys: vec![key("a")] };
     assert!(group.answer(leader, watch()).is_ok());
-    // A transfer that fails: the target is cut off.
+    // Start a leadership transfer that fails because its target is cut off.
     let other = (1..=3).find(|n| *n != leader).unwrap();
     group.cut = vec![NodeId(other)];
     group.event(leader, Event::Transfer(Some(NodeId(other))));
@@ -135,7 +138,7 @@ fn a_refused_bundle_does_not_block_watching() {
         let refused = waiter.try_recv().expect("answered");
         assert!(matches!(refused, Err(Refusal::NotLeader { .. })), "{refused:?}");
     }
-    // The transfer is given up; the other two go on.
+    // The transfer times out, and the two connected replicas continue.
     group.pass(Duration::from_secs(2));
     let now_leader =
         (1..=3).find(|n| group.member(*n).replica.status().role() == Role::Leader).unwrap();

@@ -1,4 +1,5 @@
-//! Members change while replicas restart, lose their journals, and hear from each other late or never.
+//! Membership changes while replicas restart and lose their journals, and messages are delayed or
+//! lost.
 
 use super::{add, number};
 use crate::common::{Group, Random, Waiter};
@@ -14,7 +15,7 @@ const NODES: usize = 5;
 #[derive(Default)]
 struct Clients {
     writes: Vec<Waiter>,
-    /// With the highest acknowledged value at the beginning of the read.
+    /// Pending reads, each with the highest acknowledged value when it began.
     reads: Vec<(Waiter, i64)>,
     acknowledged: BTreeSet<i64>,
 }
@@ -98,14 +99,15 @@ fn disturb(group: &mut Group, random: &mut Random) {
     }
 }
 
-/// Only if the group survives that: it has three voters, and the others are whole.
+/// Loses the journal of node `n`, but only if the group survives that: it has three voters, and the
+/// others are healthy.
 fn lose_journal(group: &mut Group, n: u64) {
     let hosts = group.hosts();
     let members = group.member(n).replica.members();
     let is_calm = hosts.iter().all(|n| {
         let replica = &group.member(*n).replica;
         let status = replica.status().snapshot(replica.descriptor());
-        // Otherwise the log may hold the next members already, with this replica as the only voter.
+        // Unapplied entries may contain a configuration in which this replica is the only voter.
         let is_current = status.last_index == status.applied_index;
         !status.suspect && is_current && replica.members() == members
     });

@@ -1,5 +1,5 @@
-//! The moment of a backup: writes are held back for a short time, rows are kept, and a leader that was replaced
-//! notices it.
+//! Backup points: writes are held back briefly, rows are pinned, and a deposed leader does not
+//! confirm.
 
 use crate::common::{Group, Waiter, put};
 use crate::replica::add;
@@ -24,7 +24,7 @@ fn answered(group: &mut Group, n: u64, step: CutStep) -> CutAnswer {
     }
 }
 
-/// The keys that the replica on `n` keeps.
+/// The keys that the replica on node `n` has pinned for the backup.
 fn keys(group: &mut Group, n: u64) -> Vec<String> {
     let step = CutStep::Chunk { after: None, since: 0, bytes_max: 1 << 20 };
     let CutAnswer::Chunk(chunk) = answered(group, n, step) else { panic!("it is over") };
@@ -51,7 +51,8 @@ fn writes_wait_until_the_moment_is_confirmed_and_are_not_in_it() {
     assert_eq!(answered(&mut group, leader, CutStep::Keep), CutAnswer::Over);
 }
 
-/// The router repeats the first step if the connection breaks; the first attempt may arrive long after.
+/// The router retries the `Pin` step if the connection breaks, and the first attempt may arrive
+/// much later.
 #[test]
 fn a_first_step_that_arrives_again_changes_nothing() {
     let mut group = Group::new(3);
@@ -86,7 +87,7 @@ fn a_leader_that_was_replaced_does_not_confirm() {
         group.event(new, Event::Raft(raft::Event::Campaign));
         waited += Duration::from_millis(10);
     }
-    // Else the old leader notices by itself that its time is over: nothing would be proved.
+    // The old leader must not have stepped down by itself yet, or the test proves nothing.
     assert!(leads(&group, old) && waited < Duration::from_millis(450), "{waited:?}");
     assert!(group.answer(new, add("n", 1)).is_ok());
     let mut confirmation = ask(&mut group, old, MOMENT, CutStep::Confirm);

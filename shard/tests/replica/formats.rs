@@ -1,4 +1,5 @@
-//! A shard rises to a newer format at one position of its log, on every replica, and keeps it.
+//! Format upgrades: a shard changes its format at one log position, on every replica, and
+//! permanently.
 
 use crate::common::{Group, put};
 use crate::replica::snapshots::{beyond_the_log, checkpoint_all};
@@ -32,7 +33,7 @@ fn a_leader_raises_its_shard_once_and_all_replicas_with_it() {
     let after = group.member(leader).replica.status().snapshot(&descriptor(&mut group, leader));
     assert_eq!(after.last_index, before.last_index + 1, "one entry is enough");
 
-    // From the log, and from a checkpoint.
+    // The format is recovered first from the log, then from a checkpoint.
     group.restart(follower);
     group.elect();
     assert!(group.answer(leader, Operation::Write(put("a", "2"))).is_ok());
@@ -71,7 +72,7 @@ fn a_snapshot_carries_the_format() {
     let (leader, absent) = beyond_the_log(&mut group);
     group.event(leader, Event::RaiseFormat(FORMAT_NEWEST));
     group.settle();
-    // The log no longer contains the entry, either.
+    // Compact the upgrade's entry away, so that only a snapshot can carry the format.
     assert_eq!(group.checkpoint(leader), 1);
     group.conditions.log_keep_bytes = 0;
     group.event(leader, Event::Trim);
@@ -103,7 +104,8 @@ fn what_has_not_risen_has_the_bytes_of_its_release() {
     }
 }
 
-/// Followers of an earlier release may have a journal with short files, which would stop.
+/// Followers of an earlier release may have short journal segments, and an oversized entry would
+/// stop their journal.
 #[test]
 fn entries_longer_than_a_value_need_followers_that_make_room_for_them() {
     let mut group = Group::new(3);
@@ -117,7 +119,7 @@ fn entries_longer_than_a_value_need_followers_that_make_room_for_them() {
     assert!(group.answer(leader, batch(8)).is_ok());
     let refused = group.answer(leader, batch(10));
     assert!(matches!(refused, Err(Refusal::TooLarge { bytes_max: 9_437_184, .. })), "{refused:?}");
-    // It names the expected value, too.
+    // A compare-and-swap also carries the expected value, which counts towards the entry's size.
     let swap = || {
         let value = Bytes::from(vec![7; 5 << 20]);
         Operation::Write(Write::CompareAndSwap {

@@ -34,7 +34,7 @@ fn a_replica_that_was_disconnected_lags_until_it_has_applied_all_committed_entri
     let alone = lag(&mut group, away);
     assert!(alone.leaderless_for.is_some_and(|time| time > Duration::from_secs(1)), "{alone:?}");
 
-    // It is in contact with the leader again, and cannot apply anything until rows have arrived.
+    // The replica reconnects to the leader, but cannot apply anything until a snapshot has arrived.
     group.orders_held = true;
     group.event(away, Event::RowsLost { generation: FIRST });
     group.cut.clear();

@@ -1,4 +1,5 @@
-//! Locks in a group: who waits for them and who passes, what a leader reports, and what outlasts it.
+//! Transaction locks in a group: which requests wait for them, what a leader reports, and how they
+//! survive a change of leader.
 
 use crate::common::steps::*;
 use crate::common::{Group, HELD_CALLS, HOLD_CALLS, Waiter, put};
@@ -20,7 +21,7 @@ struct Shard {
 }
 
 impl Shard {
-    /// With the value "old" for these keys.
+    /// Creates a shard in which these keys have the value "old".
     fn with(texts: &[&str]) -> Shard {
         let (group, leader) = ready();
         let mut shard = Shard { group, leader };
@@ -28,14 +29,14 @@ impl Shard {
         shard
     }
 
-    /// The keys a, b and c; transaction 1 has locked b.
+    /// Creates a shard with the keys a, b and c, in which transaction 1 has locked b.
     fn holding_b() -> Shard {
         let mut shard = Shard::with(&["a", "b", "c"]);
         granted(shard.write(lock(1, &["b"])));
         shard
     }
 
-    /// Sends a request that is later than all before, and settles.
+    /// Advances the time by a millisecond, sends a request to the leader, and settles.
     fn send(&mut self, operation: Operation) -> Waiter {
         self.group.let_pass(MS);
         let waiter = self.group.ask(self.leader, operation);
@@ -82,7 +83,8 @@ impl Shard {
         assert_eq!(self.leader, to);
     }
 
-    /// Sets all wall clocks back by a minute, so that the shard's is ahead, and returns their time.
+    /// Sets all wall clocks back by a minute, so that the shard's clock is ahead, and returns their
+    /// time.
     fn set_wall_clocks_back(&mut self) -> u64 {
         (1..=3).for_each(|n| self.group.member(n).behind_ms = 60_000);
         self.group.now_on(self.leader).wall_ms
@@ -96,7 +98,7 @@ impl Shard {
         }
     }
 
-    /// The guard of a client that watches a key from now on.
+    /// Watches a key, and returns the guard for a transaction on it.
     fn watch(&mut self, text: &str) -> Vec<Guard> {
         let Answer::Values(found) = self.answer(Operation::Watch { keys: keys(&[text]) }) else {
             panic!("no versions")
@@ -111,13 +113,13 @@ impl Shard {
         }
     }
 
-    /// Lets the calls run that were held.
+    /// Runs the calls that were held.
     fn run_calls(&mut self) {
         HELD_CALLS.take().into_iter().for_each(|(n, batch)| self.group.run_calls(n, batch));
         self.group.settle();
     }
 
-    /// Keeps the rows for a backup, and returns the shard's version.
+    /// Pins the rows for a backup, and returns the shard's version.
     #[track_caller]
     fn pin(&mut self) -> u64 {
         match self.answer(cut(CutStep::Pin)) {
@@ -262,7 +264,8 @@ fn a_request_for_a_range_goes_before_later_locks() {
     }
 }
 
-/// Behind the count, the transaction would wait for itself.
+/// A count waits for the transaction's first lock. If further locks queued behind the count, the
+/// transaction would deadlock.
 #[test]
 fn a_transaction_gets_further_locks_while_a_count_waits_for_its_first() {
     let mut shard = Shard::holding_b();
@@ -398,7 +401,8 @@ fn a_script_whose_key_is_locked_while_it_runs_runs_again_afterwards() {
     assert_eq!(shard.value("n"), "6");
 }
 
-/// While other writes are held back, all steps that end transactions 1 to 3 get through.
+/// Asserts that the steps that end transactions 1 to 3 succeed while `hold_writes` holds other
+/// writes back.
 fn assert_ends_pass(hold_writes: impl FnOnce(&mut Shard)) {
     let mut shard = Shard::holding_b();
     granted(shard.write(lock(2, &["a"])));
@@ -589,7 +593,8 @@ fn a_change_of_leader_refuses_what_waits_and_keeps_the_locks() {
     assert_eq!(shard.value("b"), "new");
 }
 
-/// Transaction 1 has locked a key and a range, the rows of 2 are owed, and 3 was given up.
+/// Leaves three transactions unfinished: 1 has locked a key and a range, 2 has committed and owes
+/// rows to other shards, and 3 was aborted.
 fn leave_unfinished(shard: &mut Shard) {
     granted(shard.write(take(Lock { ranges: vec![KeyRange::prefix("r/")], ..lock_of(1, &["b"]) })));
     granted(shard.write(lock(2, &["a"])));
@@ -696,7 +701,8 @@ fn a_backup_passes_only_locks_whose_anchor_is_lost() {
     shard.pin();
 }
 
-/// Its version is lower than that of writes which came while it had its lock.
+/// A transaction's rows can have a lower version than other writes that were applied while it held
+/// its lock.
 #[test]
 fn an_incremental_backup_has_the_rows_of_a_transaction() {
     let mut shard = Shard::with(&["a", "b"]);

@@ -1,4 +1,4 @@
-//! Events that a replica gets later, because they change nothing yet.
+//! Postponed events: a lane delivers them to a replica later, because they have no effect yet.
 
 use crate::common::{GROUP, Group, arrived};
 use flotilla_shard::effects::{Effects, Event};
@@ -8,7 +8,8 @@ use std::time::Duration;
 
 const HEARTBEAT: Duration = Duration::from_millis(50);
 
-/// A group that is writing: its leader, that one's ticket, and the appends on their way.
+/// Starts a write. Returns the group, its leader's node, the ticket of the leader's journal write,
+/// and the appends in flight.
 fn writing() -> (Group, u64, u64, Vec<(NodeId, GroupMessage)>) {
     let mut group = Group::new(3);
     let leader = group.elect();
@@ -20,7 +21,8 @@ fn writing() -> (Group, u64, u64, Vec<(NodeId, GroupMessage)>) {
     (group, leader, ticket, appends)
 }
 
-/// Lets a follower write what it got, as its lane would. Returns what has left its node.
+/// Completes a follower's journal write, as its lane would. Returns the messages that the lane sent
+/// on its behalf, or `None` if the event could not be postponed.
 fn write(
     group: &mut Group,
     follower: NodeId,
@@ -38,7 +40,7 @@ fn write(
         (Effects::default(), [Event::Raft(raft::Event::Persisted(Ticket(ticket)))]);
     let sent = postponed.postpone(now.time, &persisted, &mut effects).then_some(effects.outbound);
 
-    // The replica does not send it again.
+    // The replica must not repeat the acknowledgement that its lane has sent.
     let mut later = Effects::default();
     postponed.interrupt();
     postponed.deliver(&mut member.replica, &now, &mut later);

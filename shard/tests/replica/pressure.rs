@@ -14,7 +14,8 @@ fn a_full_disk_refuses_what_needs_room_and_nothing_else() {
     assert!(group.answer(leader, Operation::Write(put("a", "1"))).is_ok());
     group.event(leader, Event::Freeze);
     group.settle();
-    // Proposed, but on no other replica yet: a full disk refuses no append.
+    // This write is proposed but not replicated yet. It still commits, because a full disk refuses
+    // no append.
     let mut in_flight = group.put(leader, "b", "2");
     group.conditions.is_disk_full = true;
     group.settle();
@@ -91,7 +92,7 @@ fn writes_wait_for_the_account_and_deletions_have_a_part_of_their_own() {
     group.pass(Duration::from_millis(10));
     assert!(protected.try_recv().expect("answered").is_ok());
     assert!(release.try_recv().expect("answered").is_ok());
-    // Without a limit the debt does not matter.
+    // Without a throttle limit, an overdrawn write account delays nothing.
     account.refill(None);
     assert!(group.answer(leader, Operation::Write(put("a", "3"))).is_ok());
 }
@@ -113,7 +114,7 @@ fn followers_apply_nothing_while_memory_is_full_and_lose_nothing() {
     group.conditions.is_memory_full = true;
     group.pass(Duration::from_millis(500));
     assert!(!has_row(&mut group, follower));
-    // The next leader has to apply it first.
+    // Transfer leadership to the follower, which has not applied the write yet.
     group.event(leader, Event::Transfer(Some(NodeId(follower))));
     group.pass(Duration::from_millis(500));
     assert!(!has_row(&mut group, follower));
@@ -124,7 +125,8 @@ fn followers_apply_nothing_while_memory_is_full_and_lose_nothing() {
     assert_eq!(group.value(next, "a").as_deref(), Some("1"));
 }
 
-/// What is not applied cannot be compacted: the log must not grow without end either.
+/// Unapplied entries cannot be compacted, so a follower with full memory must stop accepting
+/// entries at its log limit.
 #[test]
 fn followers_without_room_in_memory_and_log_get_entries_again_later() {
     let mut group = Group::new(3);
@@ -136,7 +138,7 @@ fn followers_without_room_in_memory_and_log_get_entries_again_later() {
         (1..=3).map(|n| group.member(n).replica.log_bytes()).collect::<Vec<_>>()
     };
     let before = length(&mut group);
-    // The leader has room.
+    // The leader has free memory while it proposes the write.
     group.conditions.is_memory_full = false;
     let mut waiter = group.put(leader, "b", "2");
     group.conditions.is_memory_full = true;
@@ -152,7 +154,7 @@ fn followers_without_room_in_memory_and_log_get_entries_again_later() {
     assert_eq!(group.elect(), leader, "it was in touch with them all the time");
 }
 
-/// Freezing is for the store, for restarts and for snapshots; clients must not notice it.
+/// Memtables are frozen for checkpoints, restarts and snapshots; clients must not notice it.
 #[test]
 fn writes_go_on_while_frozen_memtables_wait_for_the_store() {
     let mut group = Group::new(3);
@@ -169,7 +171,7 @@ fn writes_go_on_while_frozen_memtables_wait_for_the_store() {
     assert_eq!(group.value(leader, "a").as_deref(), Some("5"));
 }
 
-/// Operators see why writes are slow.
+/// The status reports a write stall, so that operators see why writes are slow.
 #[test]
 fn a_replica_reports_that_writes_wait_for_the_store() {
     let mut group = Group::new(1);
@@ -238,7 +240,7 @@ fn a_log_is_compacted_to_its_share_of_the_budget() {
     assert!(kept.abs_diff(wanted) < 100_000, "{kept} of {before}, wanted {wanted}");
     let base = group.member(leader).journal.base();
     assert!((60..100).contains(&base), "{base}");
-    // A follower keeps a part of its share, whatever the others need.
+    // A follower keeps a part of its share of the log budget, whatever other replicas need.
     let follower = (1..=3).find(|n| *n != leader && !group.cut.contains(&NodeId(*n)));
     let follower = follower.expect("one of three");
     group.conditions.log_keep_bytes = u64::MAX;
@@ -248,8 +250,8 @@ fn a_log_is_compacted_to_its_share_of_the_budget() {
     assert!(kept.abs_diff(1_000_000) < 300_000, "a quarter of its share: {kept}");
 }
 
-/// Refusals are quick, and prove nothing about the node's pace: they must not raise the limit of
-/// admission.
+/// Refusals are quick and say nothing about the node's throughput, so they must not raise the
+/// admission limit.
 #[test]
 fn refusals_do_not_count_towards_the_pace() {
     let mut group = Group::new(3);

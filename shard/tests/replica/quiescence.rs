@@ -14,7 +14,7 @@ fn quiescent_group() -> (Group, u64) {
     group.attach_liveness();
     let leader = group.elect();
     assert!(group.answer(leader, Operation::Write(put("a", "1"))).is_ok());
-    // All replicas have applied the write and joined their lanes.
+    // Wait until all replicas have applied the write and rely on lane heartbeats.
     group.pass(MS * 500);
     (group, leader)
 }
@@ -143,8 +143,8 @@ fn a_voter_that_restarts_joins_again() {
     assert_eq!(status(&mut group, leader).role, Role::Leader);
 }
 
-/// The lane of a suspect replica continues for healthy groups: its followers must not take that for
-/// contact.
+/// The lane of a suspect leader still sends heartbeats for healthy groups. Its followers must not
+/// count them as contact with their leader.
 #[test]
 fn a_leader_that_becomes_suspect_is_replaced_though_its_lane_leads_others() {
     let (mut group, old) = quiescent_group();
@@ -179,7 +179,7 @@ fn a_leader_stays_when_another_one_on_its_lane_steps_down() {
 #[test]
 fn after_a_broken_connection_a_write_waits_for_a_lane_heartbeat_only() {
     let (mut group, leader) = quiescent_group();
-    // At any time between two heartbeats of the leader itself.
+    // Break the connections at varying times between two of the group's own heartbeats.
     for _ in 0..20 {
         group.pass(MS * 130);
         for n in (1..=3).filter(|n| *n != leader) {
@@ -191,7 +191,8 @@ fn after_a_broken_connection_a_write_waits_for_a_lane_heartbeat_only() {
     }
 }
 
-/// The time is logged when a client reads a row that may have expired, not before.
+/// A timestamp is logged only when a client reads a row that may have expired, so expiring rows do
+/// not wake the leader.
 #[test]
 fn a_leader_whose_rows_expire_rests_as_long_as_others() {
     let (mut group, leader) = quiescent_group();
@@ -266,7 +267,8 @@ fn a_quiescent_follower_retries_a_failed_row_read() {
     assert_eq!(group.member(follower).replica.queued_to_apply(), 0, "it goes on applying");
 }
 
-/// A replica that campaigned meanwhile must have its log matched again before it commits the rest.
+/// A follower that campaigned while it was cut off must match its log with the leader's again
+/// before it can commit further entries.
 #[test]
 fn a_follower_that_comes_back_learns_of_the_commit_before_the_leader_rests() {
     for away_ms in [350, 450, 550, 650, 750] {
@@ -282,9 +284,9 @@ fn a_follower_that_comes_back_learns_of_the_commit_before_the_leader_rests() {
     }
 }
 
-/// A follower joins its lane when it replies to its leader, and leaves it in the same turn because
-/// of a read with a staleness bound. Replies that the lane sent until then still count for the
-/// leader's lease.
+/// A follower starts to rely on lane heartbeats when it replies to its leader, and stops in the
+/// same turn because of a bounded-staleness read. Replies that the lane sent until then still count
+/// for the leader's lease.
 #[test]
 fn a_follower_that_joins_and_leaves_in_one_turn_is_bound_by_its_lanes_replies() {
     for offset_ms in [0, 20, 40] {
@@ -294,8 +296,8 @@ fn a_follower_that_joins_and_leaves_in_one_turn_is_bound_by_its_lanes_replies() 
     }
 }
 
-/// The leader's lease depends on replica 3 alone, whose disk was slow for `away_ms`; then the
-/// leader is cut off.
+/// Asserts that no read is stale when the leader is cut off while its lease depends only on replica
+/// 3, whose disk was stalled for `away_ms`.
 fn assert_no_stale_read(offset_ms: u32, away_ms: u32) {
     let mut group = Group::new(3);
     group.member(3).journal.stalled = true;
@@ -312,8 +314,8 @@ fn assert_no_stale_read(offset_ms: u32, away_ms: u32) {
     group.cut = vec![NodeId(other)];
     group.pass(MS * away_ms);
 
-    // Its replies were held back until term and vote were on disk. They are sent in the turn in
-    // which the read arrives.
+    // Replica 3's replies were held back until term and vote were durable. They are sent in the
+    // turn in which the read arrives.
     group.member(3).journal.stalled = false;
     let ticket = group.member(3).journal.sync().expect("term and vote");
     let bound = Consistency::Stale { max_lag: MS * 10 };

@@ -1,4 +1,5 @@
-//! Groups that sleep among thousands: no messages and no timers, until something needs them.
+//! Sleeping groups on nodes with thousands of replicas: they have no messages and no timers until
+//! something wakes them.
 
 use crate::common::{Group, put};
 use crate::replica::key;
@@ -9,7 +10,8 @@ use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A group on nodes with 10,000 replicas that has fallen asleep: its leader and the followers.
+/// Creates a sleeping group on nodes with 10,000 replicas. Returns it, its leader's node and its
+/// followers' nodes.
 fn sleeping_group() -> (Group, u64, [u64; 2]) {
     let mut group = Group::new(3);
     group.attach_liveness();
@@ -21,7 +23,8 @@ fn sleeping_group() -> (Group, u64, [u64; 2]) {
     (group, leader, followers)
 }
 
-/// Soon the replicas on `nodes` have no timers for minutes, and send nothing.
+/// Asserts that within seconds the replicas on `nodes` send nothing and have no timer due for
+/// minutes.
 fn assert_sleeping(group: &mut Group, nodes: &[u64]) {
     group.pass(SECOND * 8);
     let (before, later) = (group.delivered, group.now().time + SECOND * 200);
@@ -120,7 +123,7 @@ fn a_write_that_a_sleeping_follower_has_not_received_fails_its_bounded_read() {
 fn a_leader_sleeps_only_once_its_followers_have_confirmed_the_commit_index() {
     let (mut group, leader, followers) = sleeping_group();
     assert!(group.answer(leader, Operation::Write(put("a", "2"))).is_ok());
-    // Lanes reach each other, and the heartbeat with the commit index is lost.
+    // Lane heartbeats still pass, but the group's heartbeat with the commit index is lost.
     group.network_held = true;
     group.pass(MS * 500);
     group.network.clear();

@@ -14,8 +14,8 @@ pub const FIRST: u64 = 0;
 pub const SESSION: Origin =
     Origin { session: 9, session_born_ms: 999_000, sequence: 1, lowest_unacknowledged: 1 };
 
-/// A follower of three that was disconnected while its leader compacted the entries that it needs.
-/// Returns both.
+/// Disconnects a follower of three while its leader compacts the entries that it needs. Returns the
+/// nodes of leader and follower.
 pub fn beyond_the_log(group: &mut Group) -> (u64, u64) {
     let leader = group.elect();
     let absent = leader % 3 + 1;
@@ -35,7 +35,8 @@ pub fn beyond_the_log(group: &mut Group) -> (u64, u64) {
     (leader, absent)
 }
 
-/// Followers apply committed entries with the next heartbeat.
+/// Checkpoints all replicas, after waiting for the heartbeat that lets followers apply the
+/// committed entries.
 pub fn checkpoint_all(group: &mut Group) {
     group.pass(Duration::from_millis(200));
     for n in 1..=3 {
@@ -43,7 +44,7 @@ pub fn checkpoint_all(group: &mut Group) {
     }
 }
 
-/// The same write of the same session, repeated.
+/// Sends a fixed write with a fixed request id, so that every call after the first is a retry.
 pub fn retry(group: &mut Group, n: u64) -> Result<Answer, Refusal> {
     let timeout = Duration::from_secs(5);
     let consistency = Consistency::Linearizable;
@@ -71,7 +72,8 @@ pub fn applied(group: &mut Group, n: u64) -> u64 {
     group.member(n).replica.status().snapshot(&descriptor).applied_index
 }
 
-/// All data is there, on that replica itself and when it leads, and the retry gets the first reply.
+/// Asserts that the `repaired` replica has all data, as follower and as leader, and that it
+/// deduplicates a retry.
 pub fn assert_whole(group: &mut Group, leader: u64, repaired: u64) {
     for n in 0..30 {
         assert_eq!(local_text(group, repaired, &format!("k{n}")), n.to_string());
@@ -96,8 +98,8 @@ fn a_follower_beyond_the_log_gets_a_snapshot_with_the_sessions() {
     assert_whole(&mut group, leader, absent);
 }
 
-/// The place for a second frozen memtable is for writes: the checkpoint that is on its way serves the next
-/// attempt.
+/// The slot for a second frozen memtable is reserved for writes. The next attempt to send a
+/// snapshot uses the checkpoint in progress.
 #[test]
 fn a_snapshot_freezes_nothing_while_a_memtable_is_merged() {
     let mut group = Group::new(3);
@@ -143,7 +145,7 @@ fn a_crash_between_swap_and_journal_is_harmless() {
     assert_whole(&mut group, leader, absent);
 }
 
-/// A crash in the middle of an installation, after which the group has continued.
+/// The group keeps committing while a follower's installation of a snapshot is held.
 #[test]
 fn entries_that_come_while_rows_are_replaced_are_applied_after() {
     let mut group = Group::new(3);
@@ -192,7 +194,8 @@ fn the_log_behind_a_snapshot_that_is_being_sent_is_kept() {
     assert_whole(&mut group, leader, absent);
 }
 
-/// The rows do not show the outcome of the entry: to report that it had no effect would be a guess.
+/// A snapshot does not show the outcome of an entry that it covers, so the replica cannot report
+/// that the proposal had no effect.
 #[test]
 fn a_proposal_within_a_snapshot_ends_in_doubt() {
     let mut group = Group::new(3);
@@ -221,8 +224,8 @@ fn a_proposal_within_a_snapshot_ends_in_doubt() {
     assert_whole(&mut group, new, old);
 }
 
-/// Its log begins after the leader's last checkpoint, and no write triggers a newer one: the
-/// request for a snapshot does.
+/// The follower's log begins after the leader's last checkpoint. No write triggers a newer
+/// checkpoint, so the request for a snapshot must.
 #[test]
 fn an_idle_group_makes_a_checkpoint_that_its_follower_can_take() {
     let mut group = Group::new(3);
@@ -253,8 +256,8 @@ fn an_idle_group_makes_a_checkpoint_that_its_follower_can_take() {
     assert_whole(&mut group, leader, damaged);
 }
 
-/// The snapshot may be much older than the rows that it replaces: how current those were proves
-/// nothing about it.
+/// A snapshot may be much older than the rows that it replaces, so their freshness does not carry
+/// over.
 #[test]
 fn rows_of_an_older_snapshot_are_not_taken_for_current() {
     let mut group = Group::new(3);
@@ -280,7 +283,7 @@ fn rows_of_an_older_snapshot_are_not_taken_for_current() {
     assert_eq!(answer, Err(Refusal::NotLeader { leader: Some(NodeId(leader)) }));
 }
 
-/// The last checkpoint of `leader`, as if it were ready to be installed elsewhere.
+/// The event that reports the last checkpoint of `leader` as a received snapshot.
 fn received(group: &mut Group, leader: u64) -> SnapshotEvent {
     let state = group.member(leader).store.state(GROUP).expect("it was checkpointed");
     let (index, term) = state.applied;
@@ -315,7 +318,8 @@ fn a_refused_install_leaves_no_gap_in_the_rows() {
     let mut group = Group::new(3);
     let leader = group.elect();
     let absent = leader % 3 + 1;
-    // The same write of its journal holds the frozen rows and the intent.
+    // Stall the journal, so that one sync covers both the entries of the frozen memtable and the
+    // install intent.
     group.member(absent).journal.stalled = true;
     assert!(group.answer(leader, Operation::Write(put("frozen", "1"))).is_ok());
     group.pass(Duration::from_millis(100));
@@ -331,7 +335,8 @@ fn a_refused_install_leaves_no_gap_in_the_rows() {
     group.orders_held = true;
     let mut position = Position::default();
     for _ in 0..20 {
-        // As soon as it knows the commit index, and before the leader sends it again.
+        // Offer the snapshot as soon as the follower knows the commit index, before the leader
+        // repeats it.
         group.pass(Duration::from_millis(10));
         let received = received(&mut group, leader);
         if let SnapshotEvent::Received { position: end, .. } = received {

@@ -26,7 +26,8 @@ impl Shard {
         Shard { group, leader }
     }
 
-    /// Transaction 1 has locked `n` here. Then the keys below `m` arrive, with its anchor `a`: the giver has aborted it.
+    /// A shard in which transaction 1 has locked `n`, and which then receives the keys below `m`,
+    /// including the anchor `a`. The source shard has aborted the transaction.
     fn with_moved_anchor(format: Format) -> Shard {
         let mut shard = Shard::new(format);
         shard.assign(KeyRange::new("m", None));
@@ -58,7 +59,7 @@ impl Shard {
         self.group.member(self.leader).replica.descriptor().clone()
     }
 
-    /// Sends a write as a router does that knows the present range.
+    /// Sends a write as a router would that knows the shard's current range.
     #[track_caller]
     fn write_as(&mut self, origin: Origin, mut write: Write) -> WriteOutcome {
         let descriptor = self.descriptor();
@@ -113,7 +114,8 @@ fn an_aborted_transaction_does_not_commit_where_its_anchor_has_moved() {
     }
 }
 
-/// Its other shards may have been released, so they would not store its rows.
+/// The aborted transaction's other participants may have released their locks, and would not store
+/// its rows.
 #[test]
 fn an_aborted_transaction_does_not_lock_its_anchor_again() {
     for format in FORMATS {
@@ -176,7 +178,8 @@ fn locks_end_after_a_recovery_has_taken_some_of_their_keys() {
     }
 }
 
-/// Routers ask the shard that has the anchor now, and never have this one forget.
+/// Routers resolve a transaction at the shard that now has its anchor, so they never tell the
+/// former anchor to forget the owed rows.
 #[test]
 fn rows_are_not_owed_for_ever_after_a_recovery_has_taken_their_anchor() {
     for format in FORMATS {

@@ -1,4 +1,5 @@
-//! The sweep goes on during handovers and restores, and spares the pages that they need.
+//! The sweep of dead pages continues during handovers and restores, and spares the pages that they
+//! need.
 
 use super::key;
 use crate::common::{Group, rows_on_disk};
@@ -17,7 +18,7 @@ fn with_dead_page() -> Group {
     group
 }
 
-/// The same with only the keys below `m`.
+/// Like `with_dead_page`, after a split that leaves only the keys below `m`.
 fn after_split() -> Group {
     let mut group = with_dead_page();
     let (giver, range) = (group.member(1).replica.descriptor().clone(), KeyRange::new("m", None));
@@ -51,7 +52,7 @@ fn store_first_page(group: &mut Group, owner: &str, number: u128) {
     write(group, Write::Called(Box::new(Called { rows, ..Called::default() })));
 }
 
-/// Returns the number of rows that are left after a round.
+/// Runs one round of the sweep, and returns the number of rows that are left.
 fn sweep(group: &mut Group) -> u64 {
     group.pass(Duration::from_secs(11));
     group.event(1, Event::Reap);
@@ -63,7 +64,7 @@ fn sweep(group: &mut Group) -> u64 {
 #[test]
 fn a_giver_sweeps_all_but_the_keys_that_it_has_given() {
     let mut group = after_split();
-    // Heads that have expired here may be on their way to the taker.
+    // The heads of these pages may have expired here and still be in transit to the destination.
     store_first_page(&mut group, "k", 2);
     store_first_page(&mut group, "e", 3);
     let giver = group.member(1).replica.descriptor().clone();
@@ -112,7 +113,8 @@ fn a_restore_keeps_only_its_own_keys_from_the_sweep() {
     assert_eq!(sweep(&mut group), 1);
 }
 
-/// A shard that has risen with 2,000 keys of an earlier release among its pages; `more` are written before that, too.
+/// An upgraded shard with 2,000 user keys of an earlier release in the key range of pages. `more`
+/// can add another key for each, also before the upgrade.
 fn with_earlier_keys(more: impl Fn(&Bytes) -> Option<Bytes>) -> Group {
     let mut group = Group::new(1);
     group.elect();

@@ -46,7 +46,8 @@ impl Clients {
         request
     }
 
-    /// A read that may be stale: it makes a follower leave its lane. Its reply is not checked.
+    /// Builds a bounded-staleness read, which makes a follower stop relying on lane heartbeats. Its
+    /// reply is not checked.
     pub fn read_stale(&mut self, group: &mut Group) -> Event {
         made(group, get(), Consistency::Stale { max_lag: Duration::from_millis(20) }).0
     }

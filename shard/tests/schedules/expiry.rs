@@ -1,4 +1,4 @@
-//! Keys expire at their time or later, and for good, whatever happens to leaders and to one clock.
+//! No key expires early or comes back, whatever happens to leaders and to one wall clock.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ impl Client {
         Client { id, sequence: 1, waiter: None, is_read: false, sent_ms, ttl_ms, is_gone: false }
     }
 
-    /// Sends a read, or the put again under its name.
+    /// Sends a read, or retries the put with the same request id.
     fn send(&mut self, group: &mut Group, random: &mut Random) {
         let n = random.below(3) as u64 + 1;
         let leads =
@@ -94,7 +94,7 @@ impl Client {
                     now_ms - self.sent_ms
                 );
                 if !self.is_gone || random.below(3) > 0 {
-                    // It must stay away.
+                    // Keep reading, to check that the expired key does not come back.
                     self.is_gone = true;
                     return;
                 }

@@ -1,6 +1,6 @@
 //! Random schedules of one group.
 //!
-//! `schedule` lets it live with its lanes, in steps of a millisecond: all events of a replica in one
+//! `schedule` runs a group and its lanes in steps of a millisecond. All events of a replica in one
 //! step are handled in one turn, in any order.
 //!
 //! One key is a counter. A read must see every write that was acknowledged before it was sent,
@@ -10,13 +10,14 @@
 //! Another key is absent. A transaction on it must fail if a value was put and deleted since the
 //! key was watched, whichever replica leads by then; without such a value some succeed.
 //!
-//! In the others each step is one thing that is under way, so that messages overtake each other and
-//! writes complete late: `repeats` has clients that repeat their requests while members change, and
-//! `expiry` keys that expire.
+//! In the other schedules each step completes one operation in flight, so that messages are
+//! reordered and writes complete late. `repeats` has clients that retry their requests during
+//! membership changes, and `expiry` has keys that expire.
 //!
-//! `SCHEDULE_SEEDS=1000` runs more seeds of each, `SCHEDULE_SEED=7` one; a failure names its seed.
+//! `SCHEDULE_SEEDS=1000` runs more seeds of each schedule, `SCHEDULE_SEED=7` runs one. A failure
+//! reports its seed.
 //!
-//! * `schedule` is one simulated life: the network, the disks and the faults; `clients` and
+//! * `schedule` is one simulated run: the network, the disks and the faults. `clients` and
 //!   `transactions` send requests and check the replies.
 
 mod clients;
@@ -43,7 +44,7 @@ fn seeds() -> Range<u64> {
     }
 }
 
-/// Runs all seeds. The failure names those that have failed.
+/// Runs all seeds, then panics with the list of those that failed.
 fn try_seeds(run: impl Fn(u64) + panic::RefUnwindSafe) {
     let failed: Vec<u64> =
         seeds().filter(|seed| panic::catch_unwind(|| run(*seed)).is_err()).collect();

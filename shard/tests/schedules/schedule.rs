@@ -1,4 +1,4 @@
-//! One simulated life of a group: messages in flight, disks, and faults.
+//! One simulated run of a group: messages in flight, disks, and faults.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -39,7 +39,7 @@ enum Mail {
     LaneHeartbeat(LaneHeartbeat),
 }
 
-/// Counts of what happened in a life.
+/// Counts of the events in a simulated run.
 #[derive(Debug, Default)]
 pub struct Counts {
     writes: u64,
@@ -48,7 +48,7 @@ pub struct Counts {
     leaders: u64,
     restarts: u64,
     snapshots: u64,
-    /// Transactions on absent keys.
+    /// Number of successful transactions on absent keys.
     transactions: u64,
     /// Transactions that failed because the key was written meanwhile.
     overtaken: u64,
@@ -130,7 +130,7 @@ impl Schedule {
         }
     }
 
-    /// Runs the life to its end and returns the counts.
+    /// Runs the simulation to its end and returns the counts.
     pub fn live(mut self) -> Counts {
         while self.ms < CALM_FROM_MS {
             self.faults();
@@ -246,7 +246,7 @@ impl Schedule {
             }
             self.requests(n, has_faults, &mut events);
             if self.random.one_in(2) {
-                // Messages keep their order.
+                // Move messages and completed writes to the front, keeping their order.
                 let keeps_order = |event: &Event| {
                     matches!(event, Event::Message(..) | Event::Raft(raft::Event::Persisted(_)))
                 };
@@ -321,7 +321,7 @@ impl Schedule {
             .extend(ticket.map(|ticket| Event::Raft(raft::Event::Persisted(raft::Ticket(ticket)))));
     }
 
-    /// Events that operators and monitoring cause.
+    /// Occasionally adds the events that operators and monitoring cause.
     fn orders(&mut self, events: &mut Vec<Event>) {
         if self.random.one_in(4000) {
             events.push(Event::Transfer(None));

@@ -20,7 +20,7 @@ enum Step {
     Put,
     Delete,
     Try,
-    /// Removes the value of the transaction.
+    /// Deletes the value that the transaction wrote.
     CleanUp,
 }
 
@@ -32,7 +32,7 @@ pub struct Transactions {
     /// The key had a value since it was watched, and is absent again.
     was_written: bool,
     pub succeeded: u64,
-    /// Number of transactions that failed as they had to.
+    /// Number of transactions that failed as expected, because the key was written after the watch.
     pub failed: u64,
 }
 
@@ -50,7 +50,7 @@ impl Default for Transactions {
 }
 
 impl Transactions {
-    /// The next request, unless a reply is missing.
+    /// The next request, or `None` while a reply is pending.
     pub fn next(&mut self, group: &mut Group) -> Option<Event> {
         if self.waiter.is_some() {
             return None;
@@ -87,7 +87,7 @@ impl Transactions {
                 self.version = version;
                 self.was_written = false;
                 match guard.absent_at() {
-                    // A write without a reply has taken effect late.
+                    // The key exists: an earlier write whose reply was lost has taken effect late.
                     None => Step::CleanUp,
                     Some(_) if writes => Step::Put,
                     Some(_) => Step::Try,

@@ -19,7 +19,7 @@ pub(super) fn serialize<T: Display, S: Serializer>(
 
 /// A single value of any type.
 #[derive(Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, expecting = "expected a single value, not a list or a table")]
 pub(super) enum AnyValue {
     Text(String),
     Switch(bool),

@@ -196,7 +196,7 @@ impl Log {
 
     /// True if the entry at `index` is in memory.
     pub(crate) fn is_cached(&self, index: Index) -> bool {
-        self.stretch(index).is_some()
+        self.in_memory_from(index).is_some()
     }
 
     /// The cached entry at `index`.
@@ -218,11 +218,11 @@ impl Log {
         bytes_max: usize,
         oversize: bool,
     ) -> Vec<Entry> {
-        let Some(stretch) = self.stretch(from) else { return Vec::new() };
+        let Some(in_memory_from) = self.in_memory_from(from) else { return Vec::new() };
         let wanted = (to.0 + 1).saturating_sub(from.0).min(entries_max as u64) as usize;
         let mut bytes = 0;
         let mut count = 0;
-        for entry in stretch.clone().take(wanted) {
+        for entry in in_memory_from.clone().take(wanted) {
             bytes += entry.bytes();
             if bytes > bytes_max && !(oversize && count == 0) {
                 break;
@@ -230,12 +230,12 @@ impl Log {
             count += 1;
         }
         let mut entries = Vec::with_capacity(count);
-        entries.extend(stretch.take(count).cloned());
+        entries.extend(in_memory_from.take(count).cloned());
         entries
     }
 
     /// Entries in memory from `from` on, in order, from the cache or the window.
-    fn stretch(&self, from: Index) -> Option<impl Iterator<Item = &Entry> + Clone> {
+    fn in_memory_from(&self, from: Index) -> Option<impl Iterator<Item = &Entry> + Clone> {
         let start = self.cache_start();
         let (cached, fetched) = if from >= start && from <= self.last.index {
             ((from.0 - start.0) as usize, self.window.len())

@@ -193,7 +193,7 @@ impl Persistence {
 
     /// The held message and its ticket, if there is exactly one and it waits for the only write in
     /// flight.
-    pub(crate) fn last_answer(&self) -> Option<(Ticket, &Envelope)> {
+    pub(crate) fn sole_held_message(&self) -> Option<(Ticket, &Envelope)> {
         let is_only = self.writes.len() == 1 && self.held.len() == 1 && !self.hard_state_changed;
         let (ticket, envelope) = self.held.first().filter(|_| is_only)?;
         (*ticket == self.issued).then_some((*ticket, envelope))
@@ -203,9 +203,12 @@ impl Persistence {
     ///
     /// # Panics
     ///
-    /// Unless `last_answer` returns that message.
+    /// Unless `sole_held_message` returns that message.
     pub(crate) fn answered(&mut self, ticket: Ticket) {
-        assert!(self.last_answer().is_some_and(|(last, _)| last == ticket), "another one waits");
+        assert!(
+            self.sole_held_message().is_some_and(|(last, _)| last == ticket),
+            "another one waits"
+        );
         self.held.clear();
     }
 

@@ -163,7 +163,7 @@ impl Configuration {
     }
 
     /// True if `next` rolls joint consensus back to the previous voters.
-    pub(crate) fn is_taken_back_by(&self, next: &Self) -> bool {
+    pub(crate) fn is_rolled_back_by(&self, next: &Self) -> bool {
         self.is_joint() && !next.is_joint() && next.voters == self.outgoing
     }
 
@@ -180,7 +180,7 @@ impl Configuration {
         if self.is_joint() && !leaves_joint {
             return refuse("the previous change of voters is still in progress");
         }
-        if self.voters != next.voters && !next.is_joint() && !self.is_taken_back_by(next) {
+        if self.voters != next.voters && !next.is_joint() && !self.is_rolled_back_by(next) {
             return refuse("voters change only by way of a joint configuration");
         }
         if next.is_joint() && next.outgoing != self.voters {

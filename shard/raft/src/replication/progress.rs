@@ -307,7 +307,7 @@ impl Progress {
     }
 
     /// True if the follower needs a snapshot or is receiving one.
-    pub(crate) fn awaits_rows(&self) -> bool {
+    pub(crate) fn awaits_snapshot(&self) -> bool {
         self.needs_snapshot
             || self.state == ProgressState::Snapshot
             || self.snapshot_request == SnapshotRequest::Pending

@@ -9,7 +9,7 @@ use crate::types::Time;
 const DOUBLINGS_MAX: u32 = 5;
 
 /// Abandoned terms count as consecutive if they are at most this many delivery timeouts apart.
-const WAITS_APART_MAX: u32 = 16;
+const CONSECUTIVE_GAP_TIMEOUTS_MAX: u32 = 16;
 
 /// Terms that this replica abandoned as leader because its entries did not arrive.
 #[derive(Default)]
@@ -22,17 +22,18 @@ impl UndeliveredTerms {
     /// The delivery timeout: how long followers may receive no entries before this leader steps
     /// down. It starts at `shortest` and doubles with each consecutive abandoned term.
     pub(crate) fn patience(&self, now: Time, shortest: Duration) -> Duration {
-        patience(self.in_a_row(now, shortest), shortest)
+        patience(self.consecutive_count(now, shortest), shortest)
     }
 
     /// Records that another term is abandoned at `now`.
     pub(crate) fn add(&mut self, now: Time, shortest: Duration) {
-        *self = Self { count: self.in_a_row(now, shortest) + 1, last: now };
+        *self = Self { count: self.consecutive_count(now, shortest) + 1, last: now };
     }
 
     /// Number of consecutive abandoned terms as of `now`.
-    fn in_a_row(&self, now: Time, shortest: Duration) -> u32 {
-        let is_recent = now.since(self.last) <= patience(self.count, shortest) * WAITS_APART_MAX;
+    fn consecutive_count(&self, now: Time, shortest: Duration) -> u32 {
+        let is_recent =
+            now.since(self.last) <= patience(self.count, shortest) * CONSECUTIVE_GAP_TIMEOUTS_MAX;
         if is_recent { self.count } else { 0 }
     }
 }

@@ -36,7 +36,7 @@ impl Raft {
     /// If this replica alone is not a quorum of the resulting configuration.
     pub fn go_on_alone(&mut self, now: Time, term: Term, payloads: Vec<Bytes>) -> bool {
         let core = self.core();
-        if !core.is_able() || term <= core.term() || term >= Term::MAX {
+        if !core.is_able_to_lead() || term <= core.term() || term >= Term::MAX {
             return false;
         }
         self.follow(now, term, None);

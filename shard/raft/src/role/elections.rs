@@ -58,7 +58,7 @@ impl Raft {
                 State::Leader(_) | State::Moving => unreachable!("leaders were handled above"),
             }
         } else {
-            self.stand(now);
+            self.start_campaign(now);
         }
     }
 
@@ -73,10 +73,10 @@ impl Raft {
             // The candidate's vote requests still wait for its own vote to be durable.
             return;
         }
-        self.stand(now);
+        self.start_campaign(now);
     }
 
-    fn stand(&mut self, now: Time) {
+    fn start_campaign(&mut self, now: Time) {
         let pre_vote = self.core().options.pre_vote || self.core().is_old_copy();
         self.transition(|state| match state {
             State::Leader(node) => State::Leader(node),
@@ -94,7 +94,7 @@ impl Raft {
     /// although they follow that leader.
     pub(crate) fn campaign_for_transfer(&mut self, now: Time) {
         let core = self.core();
-        if !core.is_fit()
+        if !core.is_fit_to_lead()
             || core.is_old_copy()
             || core.is_disk_stalled(now, core.options.election_timeout)
         {

@@ -79,7 +79,7 @@ impl Node<Follower> {
         let core = &mut self.core;
         let received = self.role.received;
         core.commit_to(commit.min(received));
-        core.note_progress(received, commit);
+        core.clear_old_copy_if_caught_up(received, commit);
         let matched = received.min(core.persisted());
         core.answered_rounds.answer(term, round, now);
         let reply = Message::HeartbeatReply {
@@ -106,13 +106,13 @@ impl Node<Follower> {
         let is_below =
             prev.index < core.log.base().index && !planted(Mutation::CompactedPrevIsConflict);
         let agrees = is_below || core.log.term_at(prev.index) == Some(prev.term);
-        let could_stand = core.may_stand();
+        let could_stand = core.is_electable_voter();
         let outcome = if agrees {
             if take_entries(core, entries).is_err() {
                 core.violations += 1;
                 return;
             }
-            if core.may_stand() != could_stand {
+            if core.is_electable_voter() != could_stand {
                 self.role.deadline = core.draw_deadline(now);
             }
             self.role.received = self.role.received.max(last);

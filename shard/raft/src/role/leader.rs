@@ -190,7 +190,7 @@ impl Node<Leader> {
     fn check_change(&self, next: &Configuration) -> Result<(), ConfigurationError> {
         let core = &self.core;
         let is_pending = core.members.current_index() > core.commit();
-        let takes_back = core.configuration().is_taken_back_by(next);
+        let takes_back = core.configuration().is_rolled_back_by(next);
         if !self.knows_commit() || (is_pending && !takes_back) {
             let problem = "the previous change is not committed yet";
             return Err(ConfigurationError::Step { problem });

@@ -192,7 +192,7 @@ impl<R: RoleState> Node<R> {
     pub(crate) fn into_pre_candidate(self, now: Time) -> Node<PreCandidate> {
         assert!(R::ROLE != Role::Leader, "a leader must not campaign");
         let Self { mut core, mut role } = self;
-        assert_is_able(&core);
+        assert_able_to_lead(&core);
         let term_ballot = role.votes().filter(|_| !planted(Mutation::ForgetLateVotes));
         let deadline = core.draw_deadline(now);
         let mut ballot = Ballot::default();
@@ -207,7 +207,7 @@ impl<R: RoleState> Node<R> {
     pub(crate) fn into_candidate(self, now: Time, ask: CampaignKind) -> Node<Candidate> {
         assert!(R::ROLE != Role::Leader, "a leader must not campaign");
         let Self { mut core, .. } = self;
-        assert_is_able(&core);
+        assert_able_to_lead(&core);
         let term = core.next_term();
         core.adopt_term(term);
         let id = core.id();
@@ -229,9 +229,9 @@ pub(crate) enum CampaignKind {
     Transfer,
 }
 
-fn assert_is_able(core: &Core) {
+fn assert_able_to_lead(core: &Core) {
     assert!(!core.options.suspect, "a suspect must not campaign");
-    assert!(core.is_able(), "campaigning while the log is being replaced");
+    assert!(core.is_able_to_lead(), "campaigning while the log is being replaced");
 }
 
 fn request_votes(core: &mut Core, term: Term, ask: CampaignKind) {

@@ -56,14 +56,14 @@ impl Core {
 
     /// Records that a voter rejected this replica, which restarts an old copy's wait for silent
     /// voters.
-    pub(crate) fn opposed(&mut self, now: Time) {
+    pub(crate) fn note_rejection(&mut self, now: Time) {
         self.unopposed_since = self.unopposed_since.map(|_| now);
     }
 
     /// Clears the old-copy state once this replica has caught up. Its log agrees with the leader's
     /// up to `received`, and `commit` is the leader's commit index. That index must be at an entry
     /// of the current term, which proves that it covers all earlier commits.
-    pub(crate) fn note_progress(&mut self, received: Index, commit: Index) {
+    pub(crate) fn clear_old_copy_if_caught_up(&mut self, received: Index, commit: Index) {
         if self.is_old_copy() && commit <= received && self.log.term_at(commit) == Some(self.term())
         {
             self.unopposed_since = None;

@@ -127,14 +127,15 @@ impl Node<Leader> {
         let has_left = !core.configuration().is_voter(core.id())
             && core.members.current_index() <= core.commit();
         core.rows.lost
-            || (has_left && !self.is_source(now))
+            || (has_left && !self.is_snapshot_source(now))
             || (!core.is_quorum_alone() && !core.may_lead && !self.role.is_last_resort)
     }
 
     /// True if an active voter waits for a snapshot from this leader.
-    fn is_source(&self, now: Time) -> bool {
+    fn is_snapshot_source(&self, now: Time) -> bool {
         let voters = self.core.configuration().voters();
-        let waits = |follower: &Progress| voters.contains(&follower.id) && follower.awaits_rows();
+        let waits =
+            |follower: &Progress| voters.contains(&follower.id) && follower.awaits_snapshot();
         self.role.followers.iter().any(|it| waits(it) && it.is_active(&self.core, now))
     }
 
@@ -183,7 +184,7 @@ impl Node<Leader> {
 
 /// True if this follower has responded recently and needs no snapshot.
 pub(crate) fn has_rows(core: &Core, follower: &Progress, now: Time) -> bool {
-    follower.round > Round(0) && !follower.awaits_rows() && follower.answers(core, now)
+    follower.round > Round(0) && !follower.awaits_snapshot() && follower.answers(core, now)
 }
 
 /// True if this follower could soon take over, as far as its leader knows.

@@ -1,4 +1,4 @@
-//! Golden scripts: protocol transcripts to compare with the paper.
+//! Golden scripts: protocol transcripts to compare with the Raft paper.
 //!
 //! A script is a list of blocks: comments and commands, a line `---`, and the output. `UPDATE=1
 //! cargo test -p flotilla-consensus --test raft scripts` rewrites the output; read the difference before

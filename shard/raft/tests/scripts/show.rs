@@ -156,7 +156,7 @@ pub fn position(text: &str) -> Result<Position, String> {
     }
 }
 
-/// A log as runs of terms: `1..3@1 4@2`.
+/// Formats a log as runs of equal terms: `1..3@1 4@2`.
 pub fn runs(entries: &[Entry]) -> String {
     let mut text = String::new();
     for run in entries.chunk_by(|a, b| a.term == b.term) {

@@ -1,5 +1,5 @@
 //! Invariants that are checked after every turn: the five safety properties of the Raft paper
-//! (figure 3), and that promises are durable before they are sent.
+//! (figure 3), and that votes and acknowledgements are durable before they are sent.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,8 @@ pub struct Observer {
     pub first: Option<Configuration>,
     /// All committed entries, from index 1.
     pub committed: Vec<Entry>,
-    /// Term of the leader that committed each of them; not below the term of the entry.
+    /// For each committed entry, the term of the leader that committed it. Never below the entry's
+    /// own term.
     committed_in: Vec<Term>,
     leaders: BTreeMap<Term, ReplicaId>,
     /// Every entry that was ever in any log, with the term of its predecessor.
@@ -46,7 +47,8 @@ impl Observer {
         }
     }
 
-    /// A vote is sent only when it is durable, and a voter gives one vote per term.
+    /// Checks an outgoing message: a vote is sent only when it is durable, and a voter gives one
+    /// vote per term.
     pub fn sent(&mut self, machine: &Machine, to: ReplicaId, message: &Message) {
         match *message {
             Message::Vote { term, pre: false, granted: true } => {
@@ -74,7 +76,8 @@ impl Observer {
         assert!(status.commit >= machine.commit, "the commit index went back");
         assert_eq!(status.violations, 0, "a message of a correct peer counted as invalid");
         if matches!(status.role, Role::PreCandidate | Role::Candidate) {
-            // Even one that may not lead is a last resort.
+            // A replica that may not lead can campaign as a last resort, but never while it
+            // installs a snapshot.
             let able = machine.installing.is_none();
             assert!(able, "replica {} campaigns while its rows are replaced", machine.id);
         }
@@ -99,7 +102,8 @@ impl Observer {
         }
     }
 
-    /// Adds what `machine` has committed first, after the `known` entries. A quorum must have it.
+    /// Records the entries beyond the `known` ones that `machine` is the first to commit, and
+    /// checks that a quorum has them on disk.
     fn committed_more(
         &mut self,
         machine: &Machine,
@@ -107,7 +111,8 @@ impl Observer {
         status: &Status,
         known: usize,
     ) {
-        // The leader commits first, by its configuration; it may have appended the next one since.
+        // The leader commits first, under its current configuration or, if it has appended a new
+        // one since, the previous one.
         let raft = machine.raft.as_ref().expect("it has just turned");
         let mut in_use = vec![raft.configuration().clone()];
         in_use.extend(configurations(&machine.log).into_iter().rev().nth(1).map(|it| it.1));
@@ -146,7 +151,8 @@ impl Observer {
         }
     }
 
-    /// A read must reflect everything that was committed anywhere when it began.
+    /// Checks that a read completes once, and reflects everything that was committed anywhere when
+    /// it began.
     pub fn read(&mut self, machine: &Machine, id: u64, floor: Index, served: Index) {
         self.is_current(machine, floor, served);
         let times = self.reads.entry((machine.id, id | (machine.life << 40))).or_default();
@@ -154,7 +160,8 @@ impl Observer {
         assert_eq!(*times, 1, "a read was completed twice");
     }
 
-    /// The same for a lease read, which completes immediately.
+    /// Checks that a read is not stale: it is served at or above `floor`, the group's commit index
+    /// when it began.
     pub fn is_current(&self, machine: &Machine, floor: Index, served: Index) {
         assert!(
             served >= floor,

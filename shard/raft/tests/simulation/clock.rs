@@ -1,8 +1,9 @@
-//! Clock of a machine: it shows any time and runs at its own, changing speed.
+//! The clock of a simulated machine, with an arbitrary offset and a changing drift.
 
 use flotilla_consensus::Time;
 
-/// Shows `shown` at the true time `since`, and gains `drift_ppm` millionths from then on.
+/// A clock that reads `shown` at the true time `since`, and gains `drift_ppm` millionths from then
+/// on.
 pub struct Clock {
     since: u64,
     shown: u64,

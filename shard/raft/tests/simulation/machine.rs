@@ -97,7 +97,7 @@ impl Disk {
         restored
     }
 
-    /// The hard state leads to the latest configuration in the log.
+    /// Checks that the hard state points to the latest configuration in the log.
     fn check_configured(&self) {
         let later = self.entries.get(self.rows.index.0 as usize..).unwrap_or_default();
         let configured = self.hard_state.configured;
@@ -107,7 +107,8 @@ impl Disk {
         }
     }
 
-    /// The configuration of the rows, which are lost with them, and those in later entries.
+    /// The configurations after a restart: that of the state machine, unless its rows are lost,
+    /// then those in later log entries.
     fn configurations(&self, committed: &[Entry]) -> Vec<(Index, Configuration)> {
         let rows = if self.rows_lost { self.base } else { self.rows.index };
         let of_rows = configurations(&committed[..rows.0 as usize]).pop();
@@ -123,7 +124,7 @@ pub fn configurations(log: &[Entry]) -> Vec<(Index, Configuration)> {
     log.iter().filter_map(in_entry).collect()
 }
 
-/// Replaces everything from the first of `entries` on.
+/// Overwrites `log` from the first index of `entries` on.
 pub fn replace_suffix(log: &mut Vec<Entry>, entries: &[Entry]) {
     let Some(first) = entries.first() else { return };
     let at = first.index.0 as usize - 1;
@@ -132,7 +133,7 @@ pub fn replace_suffix(log: &mut Vec<Entry>, entries: &[Entry]) {
     log.extend_from_slice(entries);
 }
 
-/// The log begins after `base`. Later entries stay if the log contains that one.
+/// Restarts `log` after `base`. Later entries stay if the log contains the entry `base`.
 pub fn restart_log(log: &mut Vec<Entry>, base: Position, committed: &[Entry]) {
     let before = &committed[..base.index.0 as usize];
     assert_eq!(before.last().map(Entry::position), Some(base), "another snapshot than requested");
@@ -167,8 +168,8 @@ pub struct Machine {
     pub fetching: bool,
     /// The last value of `Event::MayLead`.
     pub may_lead: bool,
-    /// The snapshot that was accepted and is not installed yet, with sender and the sender's
-    /// incarnation.
+    /// The end of the snapshot that was accepted and is not installed yet. `sender` has the sending
+    /// machine and its incarnation.
     pub installing: Option<Position>,
     pub sender: Option<(usize, u64)>,
     /// Followers to which this machine is sending a snapshot.

@@ -1,5 +1,5 @@
 //! Seeded random simulation of one group: the real core with a faulty network, faulty disks and
-//! inaccurate clocks. The paper's safety properties are checked after every turn.
+//! inaccurate clocks. The safety properties of the Raft paper are checked after every turn.
 //!
 //! Faults: messages are lost, repeated, delayed and reordered; links break in one or both
 //! directions; replicas pause; disks are slow, stall, and lose unsynced writes in a crash (or keep
@@ -73,7 +73,7 @@ fn isolated_leaders_of_five() {
     run(5, Faults::IsolatedLeaders);
 }
 
-/// Replicas join and leave while everything else fails.
+/// Replicas join and leave the group while faults are injected.
 #[test]
 fn members_change() {
     let seeds = match number("RAFT_SIMULATION_SEED") {
@@ -115,8 +115,8 @@ fn a_seed_replays() {
     assert_ne!(trace(1), trace(2));
 }
 
-/// Checks the check for stale reads: with clocks beyond the bound of leases there are stale reads,
-/// and it detects them.
+/// Validates the stale-read checker: clock drift beyond the bound of leases causes stale reads, and
+/// it must detect them.
 #[test]
 fn clocks_beyond_their_bound_cause_stale_reads() {
     let mut stale = 0;

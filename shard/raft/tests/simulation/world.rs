@@ -1,4 +1,4 @@
-//! Clock, network and faults.
+//! The simulated world of one group: time, network, machines and faults.
 
 mod clients;
 mod counts;
@@ -28,10 +28,10 @@ const ELECTION_TIMEOUT_MS: u64 = 100;
 const HEARTBEAT_MS: u64 = 20;
 /// Clocks may be ten per cent fast or slow: enough for the seeds to detect leases that ignore it.
 const CLOCK_DRIFT_MAX_PPM: u32 = 100_000;
-/// Duration of the faults, and of the time in which the group must then become idle.
+/// Duration of the fault phase, and of the quiet phase in which the group must then become idle.
 const STORM_MS: u64 = 6_000;
 const CALM_MS: u64 = 3_000;
-/// Machines that are not members at first, in runs with changes of members.
+/// Number of spare machines that are not members at first, in runs with membership changes.
 const SPARES: u64 = 2;
 
 pub struct Setup {
@@ -44,25 +44,26 @@ pub struct Setup {
 /// Kinds of faults.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Faults {
-    /// All of them.
+    /// All kinds of faults, with fixed members.
     All,
     /// Leaders are isolated while others campaign, again and again: the case that leases must
     /// handle.
     IsolatedLeaders,
-    /// All but lost rows, while replicas join and leave the group.
+    /// Faults while replicas join and leave the group. Rows are lost only if `can_spare` allows it.
     Members,
 }
 
 /// Accuracy of the clocks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Clocks {
-    /// As fast and as slow as leases permit.
+    /// Clocks drift up to the bound that leases permit.
     WithinBound,
-    /// Much faster and slower: stale reads are counted instead of failing.
+    /// Clocks drift far beyond the bound of leases. Stale reads are counted instead of failing the
+    /// test.
     BeyondBound,
 }
 
-enum Happening {
+enum ScheduledEvent {
     Deliver { to: usize, from: ReplicaId, bytes: Bytes },
     Durable { at: usize, life: u64, ticket: Ticket },
     Fetched { at: usize, life: u64, fetch: Fetch },
@@ -80,12 +81,12 @@ enum Happening {
 
 pub struct World {
     voters: u64,
-    /// Configurations that were proposed.
+    /// Number of configurations that were proposed.
     pub members_changed: u64,
     state: u64,
     now: u64,
     sequence: u64,
-    agenda: BTreeMap<(u64, u64), Happening>,
+    agenda: BTreeMap<(u64, u64), ScheduledEvent>,
     machines: Vec<Machine>,
     observer: Observer,
     counts: Counts,
@@ -134,8 +135,8 @@ impl World {
             stale_reads: 0,
             dead: None,
         };
-        // Most runs use the defaults of the engine. Some disable one or both refinements, because
-        // safety must not depend on them.
+        // Most runs use the defaults of the engine. Some disable pre-vote, check-quorum or leases,
+        // because safety must not depend on them.
         world.pre_vote = world.below(4) > 0;
         world.check_quorum = world.below(4) > 0;
         world.leases = world.below(4) > 0;
@@ -155,8 +156,8 @@ impl World {
             world.change_clock(at);
             world.start(at);
         }
-        world.later(0, Happening::Client);
-        world.later(200 * MS, Happening::Fault);
+        world.later(0, ScheduledEvent::Client);
+        world.later(200 * MS, ScheduledEvent::Fault);
         world
     }
 
@@ -178,7 +179,7 @@ impl World {
         (mixed ^ (mixed >> 31)) % bound
     }
 
-    fn later(&mut self, delay: u64, happening: Happening) {
+    fn later(&mut self, delay: u64, happening: ScheduledEvent) {
         self.sequence += 1;
         self.agenda.insert((self.now + delay, self.sequence), happening);
     }
@@ -204,8 +205,9 @@ impl World {
     pub fn run(&mut self) {
         self.storm();
         if self.faults == Faults::Members && !(self.pre_vote && self.check_quorum) {
-            // A replica that was removed without learning it campaigns for ever. Only these two keep it
-            // from disrupting the others, but nothing becomes unsafe.
+            // A replica that was removed without learning it campaigns forever. Without pre-vote
+            // and check-quorum it disrupts the others. That is safe, but liveness cannot be
+            // checked.
             return;
         }
         self.dead = self.choose_dead();
@@ -232,7 +234,8 @@ impl World {
         }
     }
 
-    /// Lease reads that missed committed entries. Zero unless clocks are beyond their bound.
+    /// Number of lease reads that missed committed entries. Zero unless clocks drift beyond their
+    /// bound.
     pub fn stale_reads(&self) -> u64 {
         self.stale_reads
     }
@@ -266,23 +269,23 @@ impl World {
         }
     }
 
-    fn happen(&mut self, happening: Happening) {
+    fn happen(&mut self, happening: ScheduledEvent) {
         match happening {
-            Happening::Deliver { to, from, bytes } => {
+            ScheduledEvent::Deliver { to, from, bytes } => {
                 if self.postpone(to) {
-                    return self.later(MS, Happening::Deliver { to, from, bytes });
+                    return self.later(MS, ScheduledEvent::Deliver { to, from, bytes });
                 }
                 if self.machines[to].raft.is_some() {
                     let message = Message::decode(bytes).expect("messages are not damaged here");
                     self.step(to, Event::Receive { from, message });
                 }
             }
-            Happening::Durable { at, life, ticket } => {
+            ScheduledEvent::Durable { at, life, ticket } => {
                 if self.machines[at].life != life {
                     return;
                 }
                 if self.postpone(at) {
-                    return self.later(MS, Happening::Durable { at, life, ticket });
+                    return self.later(MS, ScheduledEvent::Durable { at, life, ticket });
                 }
                 let machine = &mut self.machines[at];
                 let mut done = Vec::new();
@@ -299,7 +302,7 @@ impl World {
                     self.step(at, Event::Persisted(ticket));
                 }
             }
-            Happening::Fetched { at, life, fetch } => {
+            ScheduledEvent::Fetched { at, life, fetch } => {
                 if self.machines[at].life != life {
                     return;
                 }
@@ -314,31 +317,33 @@ impl World {
                 let entries = self.machines[at].disk.read(fetch);
                 self.step(at, Event::Fetched { entries });
             }
-            Happening::Turn { at, life } => {
+            ScheduledEvent::Turn { at, life } => {
                 if self.machines[at].life == life {
                     self.machines[at].turn_due = false;
                     self.turn(at);
                 }
             }
-            Happening::Restart { at } => {
+            ScheduledEvent::Restart { at } => {
                 if self.machines[at].raft.is_none() && self.dead != Some(at) {
                     self.start(at);
                 }
             }
-            Happening::CutOff { at } => self.cut_off(at),
-            Happening::Campaign { at } => {
+            ScheduledEvent::CutOff { at } => self.cut_off(at),
+            ScheduledEvent::Campaign { at } => {
                 if !self.postpone(at) {
                     self.step(at, Event::Campaign);
                 }
             }
-            Happening::Snapshot { from, life, to, position } => {
+            ScheduledEvent::Snapshot { from, life, to, position } => {
                 self.snapshot_received(from, life, to, position);
             }
-            Happening::Swap { at, life, position } => self.swap(at, life, position),
-            Happening::Swapped { at, life, position } => self.swapped(at, life, position),
-            Happening::Sent { from, life, to, position } => self.sent(from, life, to, position),
-            Happening::Client => self.client(),
-            Happening::Fault => self.fault(),
+            ScheduledEvent::Swap { at, life, position } => self.swap(at, life, position),
+            ScheduledEvent::Swapped { at, life, position } => self.swapped(at, life, position),
+            ScheduledEvent::Sent { from, life, to, position } => {
+                self.sent(from, life, to, position)
+            }
+            ScheduledEvent::Client => self.client(),
+            ScheduledEvent::Fault => self.fault(),
         }
     }
 
@@ -383,17 +388,17 @@ impl World {
         let now = self.time_of(at);
         let Some(raft) = &mut self.machines[at].raft else { return };
         raft.step(now, event);
-        self.stirred(at);
+        self.schedule_turn(at);
     }
 
     /// Schedules a turn, now or after a few more events.
-    fn stirred(&mut self, at: usize) {
+    fn schedule_turn(&mut self, at: usize) {
         match self.below(4) {
             0 => {
                 if !self.machines[at].turn_due {
                     self.machines[at].turn_due = true;
                     let (life, delay) = (self.machines[at].life, self.below(MS));
-                    self.later(delay, Happening::Turn { at, life });
+                    self.later(delay, ScheduledEvent::Turn { at, life });
                 }
             }
             _ => self.turn(at),
@@ -410,7 +415,7 @@ impl World {
             self.note((at, self.now, status.term.0, status.last.index.0, status.commit.0));
             let life = self.machines[at].life;
             if ready.role_changed.is_some() {
-                // Requests of earlier terms are dropped, as the engine does.
+                // Drop the snapshot requests of earlier terms, as the engine does.
                 self.machines[at].orders.clear();
             }
             self.snapshot_effects(at, &ready);
@@ -432,7 +437,7 @@ impl World {
                 machine.disk_free_at = machine.disk_free_at.max(self.now) + delay;
                 let (due, ticket) = (machine.disk_free_at - self.now, persist.ticket);
                 machine.writes.push_back(persist);
-                self.later(due, Happening::Durable { at, life, ticket });
+                self.later(due, ScheduledEvent::Durable { at, life, ticket });
             }
             self.observer.turned(at, &self.machines, &status);
             self.machines[at].commit = status.commit;
@@ -475,7 +480,7 @@ impl World {
                 self.machines[at].fetching = true;
                 self.counts.fetches += 1;
                 let delay = self.below(5 * MS);
-                self.later(delay, Happening::Fetched { at, life, fetch });
+                self.later(delay, ScheduledEvent::Fetched { at, life, fetch });
             }
             if ready.role_changed.is_some_and(|change| change.role == Role::Leader) {
                 self.counts.elections += 1;

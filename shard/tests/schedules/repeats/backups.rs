@@ -1,4 +1,5 @@
-//! Backups of one moment: they contain what was acknowledged before, and nothing that came later.
+//! Point-in-time backups: they contain what was acknowledged before the backup point, and nothing
+//! that came later.
 
 use std::time::Duration;
 
@@ -6,18 +7,18 @@ use flotilla_shard::*;
 use flotilla_storage::store::{row_of, rows_of};
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::clients::{Client, Told, number};
+use super::clients::{Client, ObservedReplies, number};
 use super::life::leader_of;
 use crate::common::{Group, Random, Waiter};
 
-/// One backup after the other.
+/// A client that takes one backup after another.
 #[derive(Default)]
 pub struct Backups {
     id: u64,
     node: u64,
     step: Option<CutStep>,
     waiter: Option<Waiter>,
-    /// The least and the greatest `n` that it may contain.
+    /// The least and the greatest value of the counter `n` that the current backup may contain.
     bounds: (i64, i64),
 }
 
@@ -29,12 +30,12 @@ impl Backups {
         self.step = Some(step);
     }
 
-    /// Begins one now and then, and takes its next step.
+    /// Occasionally starts a backup, or takes the next step of the current one.
     pub fn tend(
         &mut self,
         group: &mut Group,
         random: &mut Random,
-        told: &Told,
+        told: &ObservedReplies,
         clients: &[Client],
     ) {
         let Some(waiter) = &mut self.waiter else {

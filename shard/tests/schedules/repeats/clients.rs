@@ -1,4 +1,5 @@
-//! Clients that repeat a request under its name until it is answered, then read, and go on.
+//! Clients that retry a request with the same request id until it is answered, then read, then send
+//! the next request.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,16 +19,16 @@ enum Kind {
     Put,
     /// A write of keys that expire. Its outcome does not matter.
     Other,
-    /// Of the client's own key.
+    /// A read of the client's own key.
     Read,
 }
 
-/// What clients were told about the two numbers.
+/// What replies have told the clients about the counters `n` and `m`.
 #[derive(Default)]
-pub struct Told {
+pub struct ObservedReplies {
     /// The values of `n` after increments.
     pub numbers: BTreeSet<i64>,
-    /// Scripts that have incremented `m`, and those that have not.
+    /// Number of scripts that have incremented `m`; `no` counts those that have not.
     pub yes: i64,
     pub no: i64,
 }
@@ -55,7 +56,7 @@ impl Client {
         Client { session, sequence: 1, ..Client::default() }
     }
 
-    /// True if a request of it may take effect from now on.
+    /// True if this client has a request that may still take effect.
     pub fn is_busy(&self) -> bool {
         self.waiter.is_some() || self.age > 0
     }
@@ -86,7 +87,7 @@ impl Client {
     }
 
     fn other(&self) -> Write {
-        // A repetition is the same write.
+        // Seed from the request id, so that a retry is the same write.
         let mut random = Random(self.sequence * 1000 + self.session);
         let mut key = || Bytes::from(format!("t{}", random.below(4)));
         let (key, to) = (key(), key());
@@ -128,9 +129,9 @@ impl Client {
         Event::Request(request)
     }
 
-    /// Takes a reply. True if there is something to send: the next request, or the same again because
-    /// the connection breaks.
-    fn tend(&mut self, random: &mut Random, told: &mut Told, goes_on: bool) -> bool {
+    /// Handles a reply, if there is one. True if there is something to send: the next request, or a
+    /// retry as after a broken connection.
+    fn tend(&mut self, random: &mut Random, told: &mut ObservedReplies, goes_on: bool) -> bool {
         if self.is_done {
             return false;
         }
@@ -142,7 +143,7 @@ impl Client {
                 return self.age > 300 && random.below(300) == 0
                     || self.age > 12 && random.below(2000) == 0;
             }
-            // Refused, or the node has stopped.
+            // The request was refused, or the node has stopped.
             _ => {
                 self.waiter = None;
                 return false;
@@ -158,7 +159,7 @@ impl Client {
         false
     }
 
-    fn judge(&mut self, answer: Answer, told: &mut Told) {
+    fn judge(&mut self, answer: Answer, told: &mut ObservedReplies) {
         match (self.kind(), answer) {
             (Kind::Read, Answer::Value(entry)) => {
                 let read = entry.map_or(0, |entry| number(&entry.value)) as u64;
@@ -179,12 +180,12 @@ impl Client {
     }
 }
 
-/// All clients take their replies, and send new requests, several at once.
+/// Lets all clients handle their replies and send new requests, several at once.
 pub fn tend_all(
     clients: &mut [Client],
     group: &mut Group,
     random: &mut Random,
-    told: &mut Told,
+    told: &mut ObservedReplies,
     goes_on: bool,
 ) {
     let all = 0..clients.len();

@@ -1,5 +1,5 @@
-//! Everything that happens to a group, in random order: crashes, cuts, slow and full disks, damage,
-//! transfers, snapshots that wait, and other members.
+//! Random faults of a group: crashes, partitions, slow and full disks, damage, leadership
+//! transfers, held snapshots, and membership changes.
 
 use flotilla_shard::effects::Event;
 use flotilla_shard::*;
@@ -18,7 +18,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// Begins or ends one of them.
+    /// Starts or ends one random fault. `moves` allows membership changes.
     pub fn disturb(
         &mut self,
         group: &mut Group,
@@ -65,7 +65,8 @@ impl Faults {
         }
     }
 
-    /// The replica on node `n` may not lead, or the one that may not can lead again.
+    /// Forbids the replica on node `n` to lead. If a replica is already forbidden, lifts that ban
+    /// instead.
     fn forbid(&mut self, group: &mut Group, n: u64) {
         match self.forbidden.take() {
             Some(n) if group.hosts().contains(&n) => group.event(n, Event::MayLead(true)),
@@ -96,7 +97,7 @@ fn is_whole(group: &Group, n: u64) -> bool {
     !status.needs_snapshot && !status.suspect
 }
 
-/// A row of a follower is found damaged, while all other replicas are whole.
+/// Reports the rows on node `n` as damaged, if it does not lead and all replicas are healthy.
 fn damage(group: &mut Group, n: u64) {
     let hosts = group.hosts();
     let are_whole = hosts.iter().all(|host| is_whole(group, *host));
@@ -105,8 +106,8 @@ fn damage(group: &mut Group, n: u64) {
     }
 }
 
-/// A replica loses its journal or its rows, if the group survives that: it has three voters, and the
-/// others have everything.
+/// Loses the journal or the rows on node `n`, but only if the group survives that: it has three
+/// voters, and all replicas are healthy and up to date.
 fn lose(group: &mut Group, n: u64, loses_journal: bool) {
     let members = group.member(n).replica.members();
     let is_calm = group.hosts().iter().all(|host| {

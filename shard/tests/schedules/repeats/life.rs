@@ -1,4 +1,4 @@
-//! One life of a group, from its first election to the comparison of its replicas.
+//! One simulated run of a group, from its first election to the final comparison of its replicas.
 
 use std::time::Duration;
 
@@ -6,15 +6,15 @@ use flotilla_shard::effects::Event;
 use flotilla_shard::*;
 
 use super::backups::Backups;
-use super::clients::{Client, Told, number, tend_all};
+use super::clients::{Client, ObservedReplies, number, tend_all};
 use super::faults::{Faults, calm};
 use super::scripts::Scripts;
 use crate::common::{Group, Random};
 
-/// Steps with faults.
+/// Number of steps in the fault phase of a run.
 const STEPS: u64 = 12_000;
 
-/// Leaps of time with faults in a quiet group.
+/// Number of time jumps in the fault phase of a run with a quiescent group.
 const LEAPS: u64 = 400;
 
 /// The node whose replica leads.
@@ -26,24 +26,24 @@ pub fn leader_of(group: &Group) -> Option<u64> {
     group.hosts().into_iter().find(leads)
 }
 
-pub struct Life {
+pub struct SimulatedRun {
     random: Random,
     group: Group,
     clients: Vec<Client>,
-    told: Told,
+    told: ObservedReplies,
     scripts: Scripts,
     faults: Faults,
 }
 
-impl Life {
-    pub fn new(seed: u64, clients: u64) -> Life {
+impl SimulatedRun {
+    pub fn new(seed: u64, clients: u64) -> SimulatedRun {
         let mut group = Group::new(3);
         group.postpones = true;
-        Life {
+        SimulatedRun {
             random: Random(seed),
             group,
             clients: (1..=clients).map(Client::new).collect(),
-            told: Told::default(),
+            told: ObservedReplies::default(),
             scripts: Scripts::new(),
             faults: Faults::default(),
         }
@@ -55,12 +55,12 @@ impl Life {
         self.group.settle();
     }
 
-    /// `moves`: the members change, too.
+    /// Runs the simulation. `moves` adds membership changes to the faults.
     pub fn live(mut self, moves: bool) {
         self.begin();
         let mut backups = Backups::default();
         for _ in 0..STEPS {
-            let Life { random, group, scripts, faults, .. } = &mut self;
+            let SimulatedRun { random, group, scripts, faults, .. } = &mut self;
             match random.below(250) {
                 0..=1 => faults.disturb(group, random, scripts, moves),
                 _ => group.step(random),
@@ -73,12 +73,13 @@ impl Life {
         self.end();
     }
 
-    /// Faults and requests at one moment, then a leap of time.
+    /// Runs the simulation with a quiescent group: bursts of faults and requests alternate with
+    /// jumps in time.
     pub fn live_quietly(mut self) {
         self.group.attach_liveness();
         self.begin();
         for _ in 0..LEAPS {
-            let Life { random, group, scripts, faults, .. } = &mut self;
+            let SimulatedRun { random, group, scripts, faults, .. } = &mut self;
             if random.below(4) == 0 {
                 faults.disturb(group, random, scripts, false);
             }
@@ -101,12 +102,13 @@ impl Life {
     }
 
     fn tend(&mut self, goes_on: bool) {
-        let Life { random, group, clients, told, scripts, .. } = self;
+        let SimulatedRun { random, group, clients, told, scripts, .. } = self;
         scripts.step(group, random);
         tend_all(clients, group, random, told, goes_on);
     }
 
-    /// All requests end, and the replicas agree with each other and with what clients were told.
+    /// Completes all requests, and checks that the replicas agree with each other and with the
+    /// replies to clients.
     fn end(mut self) {
         self.group.elect();
         for _ in 0..200_000 {
@@ -120,7 +122,7 @@ impl Life {
             self.tend(false);
         }
         assert!(self.clients.iter().all(|client| client.is_done), "requests without an end");
-        // What is left of earlier attempts.
+        // Drain what is still in flight from earlier attempts.
         for _ in 0..2000 {
             self.group.step(&mut self.random);
             self.scripts.step(&mut self.group, &mut self.random);
@@ -131,7 +133,7 @@ impl Life {
         let mut value =
             |key| self.group.value(leader, key).map_or(0, |value| number(value.as_bytes()));
         let (n, m) = (value("n"), value("m"));
-        let Told { numbers, yes, no } = &self.told;
+        let ObservedReplies { numbers, yes, no } = &self.told;
         assert_eq!((n, m), (numbers.len() as i64, *yes), "written and told; {no} times no");
         self.compare(leader);
     }

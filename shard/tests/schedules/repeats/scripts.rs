@@ -9,9 +9,9 @@ use flotilla_shard::*;
 use super::clients::number;
 use crate::common::{Group, HELD_CALLS, HOLD_CALLS, Random};
 
-/// Adds one to `m` if `n` is even, and says so.
+/// A call runner that increments `m` if `n` is even, and replies whether it did.
 struct IfEven {
-    /// It does not end before its deadline, if it has one.
+    /// The script does not finish before its deadline, if it has one.
     is_slow: bool,
 }
 
@@ -38,7 +38,7 @@ impl RunCalls for IfEven {
     }
 }
 
-/// Scripts under way, by node.
+/// Batches of scripts in progress, each with its node.
 #[derive(Default)]
 pub struct Scripts(Vec<(u64, CallBatch)>);
 
@@ -49,7 +49,7 @@ impl Scripts {
         Scripts::default()
     }
 
-    /// Perhaps ends one of them.
+    /// Occasionally completes a random batch of scripts.
     pub fn step(&mut self, group: &mut Group, random: &mut Random) {
         self.0.extend(HELD_CALLS.take());
         if self.0.is_empty() || random.below(8) > 0 {
@@ -59,14 +59,15 @@ impl Scripts {
         end(group, n, batch, random.below(3) == 0);
     }
 
-    /// Ends all of them, and those that follow.
+    /// Completes all scripts, including those that start as a result.
     pub fn end_all(&mut self, group: &mut Group) {
         while let Some((n, batch)) = self.0.pop().or_else(|| HELD_CALLS.take().pop()) {
             end(group, n, batch, false);
         }
     }
 
-    /// Node `n` restarts. A script that runs would keep its store open.
+    /// Drops the scripts of node `n` before it restarts. A running script would keep its store
+    /// open.
     pub fn forget(&mut self, n: u64) {
         self.0.extend(HELD_CALLS.take());
         self.0.retain(|(node, _)| *node != n);

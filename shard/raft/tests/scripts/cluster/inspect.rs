@@ -1,4 +1,4 @@
-//! Read-only commands.
+//! Script commands that print the state of replicas without changing it.
 
 use std::fmt::Write as _;
 

@@ -2,7 +2,7 @@
 
 use flotilla_consensus::{ProposeError, ReadError, Role};
 
-use super::{Clocks, Faults, Happening, MS, World};
+use super::{Clocks, Faults, MS, ScheduledEvent, World};
 
 impl World {
     /// Proposes and reads at every replica that accepts it: several may consider themselves leader.
@@ -22,7 +22,7 @@ impl World {
         }
         let longest = if self.faults == Faults::IsolatedLeaders { 4 } else { 10 };
         let delay = self.below(longest * MS);
-        self.later(delay, Happening::Client);
+        self.later(delay, ScheduledEvent::Client);
     }
 
     fn propose(&mut self, at: usize) {
@@ -38,7 +38,7 @@ impl World {
                 assert!(!transferring, "a proposal was accepted during a transfer");
                 self.counts.proposals += 1;
                 self.machines[at].proposals.insert(position.index.0, (position, number));
-                self.stirred(at);
+                self.schedule_turn(at);
             }
             Err(ProposeError::Busy) => self.counts.proposals_refused += 1,
             Err(ProposeError::NotLeader { .. }) => {
@@ -57,7 +57,7 @@ impl World {
                 self.counts.reads += 1;
                 let before = self.machines[at].reads.insert(id, floor);
                 assert!(before.is_none(), "a read id was used twice");
-                self.stirred(at);
+                self.schedule_turn(at);
             }
             Err(ReadError::NotLeader { .. } | ReadError::Busy) => {}
         }

@@ -1,4 +1,5 @@
-//! Counts events of runs: a simulation without faults, or without progress, proves nothing.
+//! Counts the events of simulated runs: a simulation without faults, or without progress, proves
+//! nothing.
 
 macro_rules! counts {
     ($($name:ident),* $(,)?) => {
@@ -11,7 +12,7 @@ macro_rules! counts {
                 $(self.$name += other.$name;)*
             }
 
-            /// Fails if a run had no faults or no progress.
+            /// Fails if some kind of event never occurred in any run.
             pub fn assert_meaningful(&self) {
                 $(assert!(self.$name > 0, "no {} in any run", stringify!($name));)*
             }

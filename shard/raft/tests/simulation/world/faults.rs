@@ -2,7 +2,7 @@
 
 use flotilla_consensus::{Event, ReplicaId, Role};
 
-use super::{CLOCK_DRIFT_MAX_PPM, Clocks, ELECTION_TIMEOUT_MS, Faults, Happening, MS, World};
+use super::{CLOCK_DRIFT_MAX_PPM, Clocks, ELECTION_TIMEOUT_MS, Faults, MS, ScheduledEvent, World};
 
 impl World {
     pub(super) fn fault(&mut self) {
@@ -13,21 +13,21 @@ impl World {
         let at = self.below(count) as usize;
         if self.faults == Faults::IsolatedLeaders {
             if !std::mem::take(&mut self.cut).is_empty() || !self.isolate_leader() {
-                self.later(3 * ELECTION_TIMEOUT_MS * MS, Happening::Fault);
+                self.later(3 * ELECTION_TIMEOUT_MS * MS, ScheduledEvent::Fault);
             }
             return;
         }
         if self.below(2) == 0 {
             let (at, delay) = (self.below(count) as usize, self.below(150 * MS));
             self.counts.campaigns_ordered += 1;
-            self.later(delay, Happening::Campaign { at });
+            self.later(delay, ScheduledEvent::Campaign { at });
         }
         if self.faults == Faults::Members {
             if self.below(2) == 0 {
                 self.change_members();
             }
             if self.below(3) == 0 {
-                // New members then need snapshots.
+                // Compact the log, so that new members need snapshots.
                 let at = self.below(count) as usize;
                 self.compact(at);
             }
@@ -84,8 +84,8 @@ impl World {
                 if self.machines[at].raft.is_some() {
                     self.machines[at].may_lead = may_lead;
                     self.step(at, Event::MayLead(may_lead));
-                    // Stays after the faults: reluctant replicas must not prevent the group from
-                    // having a leader.
+                    // Reluctance outlasts the fault phase: reluctant replicas must not leave the
+                    // group without a leader.
                     let reluctant = self.below(2) == 0;
                     self.step(at, Event::Reluctant(reluctant));
                 }
@@ -93,21 +93,21 @@ impl World {
             13 => self.change_clock(at),
             14..=16 => {
                 if self.isolate_leader() {
-                    // A stall ends by itself.
+                    // `isolate_leader` has already scheduled the next fault.
                     return;
                 }
             }
-            // The rows of a sole voter are nowhere else.
+            // Do not lose rows that the group may be unable to replace.
             _ if !self.can_spare(at) => {}
             _ => self.lose_rows(at),
         }
         let delay = self.below(150 * MS);
-        self.later(delay, Happening::Fault);
+        self.later(delay, ScheduledEvent::Fault);
     }
 
-    /// The case that leases must handle: the leader is isolated, perhaps during a transfer, with
-    /// the slowest clock that is permitted; the others campaign at once and have forgotten their
-    /// promises. False if there is no leader.
+    /// Injects the worst case for leases: the leader is isolated, perhaps during a transfer, with
+    /// the slowest permitted clock, while the others forget their promises and campaign at once.
+    /// False if there is no leader.
     fn isolate_leader(&mut self) -> bool {
         let leads = |at: &usize| {
             self.machines[*at].raft.as_ref().is_some_and(|raft| raft.role() == Role::Leader)
@@ -130,25 +130,25 @@ impl World {
                 start = self.below(2 * self.delay_max);
             }
             1 => {
-                // One of the others has received nothing from the leader for a while, so its
-                // promise has ended.
+                // Cut one follower off from the leader first, so that its lease promise has
+                // expired.
                 let deaf = others[self.below(others.len() as u64) as usize];
                 self.cut = vec![(leader, deaf), (deaf, leader)];
                 start = ELECTION_TIMEOUT_MS * MS * 9 / 8;
             }
             _ => {}
         }
-        self.later(start, Happening::CutOff { at: leader });
+        self.later(start, ScheduledEvent::CutOff { at: leader });
         for at in others {
             if self.below(4) == 0 {
                 self.crash(at);
             }
             for _ in 0..8 {
                 let delay = start + self.below(2 * ELECTION_TIMEOUT_MS * MS);
-                self.later(delay, Happening::Campaign { at });
+                self.later(delay, ScheduledEvent::Campaign { at });
             }
         }
-        self.later(start + 4 * ELECTION_TIMEOUT_MS * MS, Happening::Fault);
+        self.later(start + 4 * ELECTION_TIMEOUT_MS * MS, ScheduledEvent::Fault);
         true
     }
 
@@ -181,8 +181,8 @@ impl World {
         self.machines[at].clock.set_drift(now, drift_ppm as i64 - most as i64);
     }
 
-    /// Loses everything that is not durable, except for a random number of writes that had reached
-    /// the disk without being reported.
+    /// Crashes a machine. It loses everything that is not durable, except for a random number of
+    /// writes that had reached the disk without being reported.
     pub(super) fn crash(&mut self, at: usize) {
         if self.machines[at].raft.take().is_none() {
             return;
@@ -206,7 +206,7 @@ impl World {
         self.report(at, None);
         let longest = [20, 300][self.below(2) as usize] * MS;
         let delay = self.below(longest);
-        self.later(delay, Happening::Restart { at });
+        self.later(delay, ScheduledEvent::Restart { at });
     }
 
     pub(super) fn heal(&mut self) {
@@ -220,7 +220,7 @@ impl World {
             self.machines[at].disk_free_at = self.now;
             if let Some(write) = self.machines[at].writes.back() {
                 let (life, ticket) = (self.machines[at].life, write.ticket);
-                self.later(MS, Happening::Durable { at, life, ticket });
+                self.later(MS, ScheduledEvent::Durable { at, life, ticket });
             }
             if self.dead == Some(at) {
                 continue;
@@ -233,7 +233,7 @@ impl World {
         }
     }
 
-    /// With one voter down, the others elect a leader and commit.
+    /// Checks that with one voter down, the others elect a leader and commit.
     pub(super) fn check_progress(&mut self) {
         assert!(self.leader().is_some(), "no leader without one voter: {}", self.describe());
         let before = self.counts.proposals_applied;
@@ -245,8 +245,8 @@ impl World {
         assert!(progress > 0, "no progress without one voter: {}", self.describe());
     }
 
-    /// After the faults: there is one leader, new proposals succeed, and all replicas have
-    /// everything.
+    /// Checks that after the faults there is one leader, new proposals succeed, and all replicas
+    /// have all entries.
     pub(super) fn check_rest(&mut self) {
         let Some(leader) = self.leader() else {
             panic!("no leader after the faults healed: {}", self.describe());
@@ -263,9 +263,9 @@ impl World {
         let stays = self.leader() == Some(leader) || former.status().reluctant;
         assert!(stays, "the leader of a healthy group changed");
         // Deliver everything in flight, without new client requests.
-        self.agenda.retain(|_, happening| !matches!(happening, Happening::Client));
+        self.agenda.retain(|_, happening| !matches!(happening, ScheduledEvent::Client));
         let end = self.now + 500 * MS;
-        self.later(500 * MS, Happening::Fault);
+        self.later(500 * MS, ScheduledEvent::Fault);
         while self.now < end {
             self.advance();
         }

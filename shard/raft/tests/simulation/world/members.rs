@@ -1,4 +1,4 @@
-//! Replicas that join and leave the group: learners come and go, voters change by joint consensus.
+//! Membership changes: learners are added and removed, and voters change by joint consensus.
 
 use flotilla_consensus::{Configuration, Event, ProposeError, ReplicaId, Role};
 
@@ -12,7 +12,7 @@ impl World {
     /// Proposes a random change at every replica that leads.
     pub(super) fn change_members(&mut self) {
         if self.machines.iter().any(|it| it.disk.rows_lost) {
-            // It might become the only voter.
+            // The replica with lost rows might become the only voter.
             return;
         }
         for at in 0..self.machines.len() {
@@ -29,7 +29,7 @@ impl World {
     /// A configuration that may follow `current`: with other learners, or with other voters.
     fn next_configuration(&mut self, current: &Configuration) -> Configuration {
         if current.is_joint() {
-            // The change is taken back. It ends by itself, too.
+            // Roll the joint configuration back. Otherwise the leader completes it by itself.
             let rest = current.learners().iter().filter(|id| !current.outgoing().contains(id));
             let (voters, learners) = (current.outgoing().to_vec(), rest.copied().collect());
             return Configuration::new(voters, Vec::new(), learners).expect("it has voters");
@@ -54,7 +54,7 @@ impl World {
         match raft.propose(now, payload(configuration).into()) {
             Ok(_) => {
                 self.members_changed += 1;
-                self.stirred(at);
+                self.schedule_turn(at);
                 match self.below(12) {
                     _ if !self.storm => {}
                     0 | 1 => self.crash(at),
@@ -106,7 +106,7 @@ impl World {
             || (self.machines[at].raft.is_some() && self.machines.iter().all(is_whole))
     }
 
-    /// True for machines that must have everything at the end.
+    /// True if the machine `id` must have all committed entries at the end of the run.
     pub(super) fn is_member(&self, id: ReplicaId) -> bool {
         let leads = |raft: &&flotilla_consensus::Raft| raft.role() == Role::Leader;
         let leader = self.machines.iter().filter_map(|it| it.raft.as_ref()).find(leads);
@@ -114,7 +114,7 @@ impl World {
             || leader.is_some_and(|leader| leader.configuration().is_member(id))
     }
 
-    /// Some of `ids`, at random.
+    /// A random subset of `ids`.
     fn some_of(&mut self, ids: Vec<ReplicaId>) -> Vec<ReplicaId> {
         ids.into_iter().filter(|_| self.below(3) > 0).collect()
     }

@@ -1,9 +1,9 @@
-//! Messages in flight: lost, blocked, repeated, late.
+//! The simulated network, which loses, blocks, duplicates and delays messages.
 
 use bytes::BytesMut;
 use flotilla_consensus::{Event, Message, ReplicaId};
 
-use super::{Faults, Happening, MS, World};
+use super::{Faults, MS, ScheduledEvent, World};
 
 impl World {
     pub(super) fn transmit(&mut self, from: usize, to: ReplicaId, message: &Message) {
@@ -38,7 +38,7 @@ impl World {
                 delay += self.below(500 * MS);
             }
             let from = self.machines[from].id;
-            self.later(delay, Happening::Deliver { to, from, bytes: bytes.clone() });
+            self.later(delay, ScheduledEvent::Deliver { to, from, bytes: bytes.clone() });
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Snapshots between machines: sent, lost, repeated, late, refused; and crashes at every step of an
-//! installation.
+//! Simulated snapshot transfers, which may be lost, duplicated, delayed or refused, with crashes at
+//! every step of an installation.
 
 use flotilla_consensus::{Event, Index, Position, Raft, Ready, ReplicaId, Role};
 
-use super::{Happening, MS, World};
+use super::{MS, ScheduledEvent, World};
 use crate::simulation::machine::configurations;
 
 impl World {
@@ -24,7 +24,7 @@ impl World {
             let intent = machine.disk.hard_state.installing;
             assert_eq!(intent, Some(position), "the intent is not durable");
             let (life, delay) = (machine.life, self.below(30 * MS));
-            self.later(delay, Happening::Swap { at, life, position });
+            self.later(delay, ScheduledEvent::Swap { at, life, position });
         }
     }
 
@@ -42,18 +42,18 @@ impl World {
         let delay = self.below(60 * MS) + MS;
         if lost || index == 0 {
             self.counts.snapshots_lost += 1;
-            return self.later(delay, Happening::Sent { from, life, to, position: None });
+            return self.later(delay, ScheduledEvent::Sent { from, life, to, position: None });
         }
         let position = self.observer.committed[index as usize - 1].position();
-        self.later(delay, Happening::Snapshot { from, life, to, position });
+        self.later(delay, ScheduledEvent::Snapshot { from, life, to, position });
         if self.storm && self.below(6) == 0 {
             self.counts.snapshots_repeated += 1;
             let delay = self.below(400 * MS);
-            self.later(delay, Happening::Snapshot { from, life, to, position });
+            self.later(delay, ScheduledEvent::Snapshot { from, life, to, position });
         }
     }
 
-    /// A complete snapshot is ready at `to`.
+    /// Reports a completely received snapshot to the replica on machine `to`.
     pub(super) fn snapshot_received(
         &mut self,
         from: usize,
@@ -62,7 +62,7 @@ impl World {
         position: Position,
     ) {
         if self.postpone(to) {
-            return self.later(MS, Happening::Snapshot { from, life, to, position });
+            return self.later(MS, ScheduledEvent::Snapshot { from, life, to, position });
         }
         let wanted = match &self.machines[to].raft {
             Some(raft) => raft.accepts_snapshot_at(position),
@@ -83,10 +83,10 @@ impl World {
             raft.step(now, Event::SnapshotReceived(position));
             let taken = raft.installing();
             assert_eq!(taken, if wanted { Some(position) } else { busy }, "accepted or not");
-            self.stirred(to);
+            self.schedule_turn(to);
         }
         if !wanted {
-            self.later(MS, Happening::Sent { from, life, to, position: None });
+            self.later(MS, ScheduledEvent::Sent { from, life, to, position: None });
         } else if self.storm && self.below(8) == 0 {
             self.counts.crashes_before_swap += 1;
             self.crash(to);
@@ -99,7 +99,7 @@ impl World {
             return;
         }
         if self.postpone(at) {
-            return self.later(MS, Happening::Swap { at, life, position });
+            return self.later(MS, ScheduledEvent::Swap { at, life, position });
         }
         if self.storm && self.below(10) == 0 {
             self.counts.snapshots_refused += 1;
@@ -115,7 +115,7 @@ impl World {
             return self.crash(at);
         }
         let delay = self.below(5 * MS);
-        self.later(delay, Happening::Swapped { at, life, position });
+        self.later(delay, ScheduledEvent::Swapped { at, life, position });
     }
 
     /// Reports the installation to the replica.
@@ -124,7 +124,7 @@ impl World {
             return;
         }
         if self.postpone(at) {
-            return self.later(MS, Happening::Swapped { at, life, position });
+            return self.later(MS, ScheduledEvent::Swapped { at, life, position });
         }
         self.counts.snapshots_installed += 1;
         let machine = &mut self.machines[at];
@@ -147,7 +147,7 @@ impl World {
     pub(super) fn report(&mut self, at: usize, position: Option<Position>) {
         if let Some((from, life)) = self.machines[at].sender.take() {
             let delay = self.below(5 * MS);
-            self.later(delay, Happening::Sent { from, life, to: at, position });
+            self.later(delay, ScheduledEvent::Sent { from, life, to: at, position });
         }
     }
 
@@ -162,7 +162,7 @@ impl World {
         }
     }
 
-    /// Saves the rows of a machine, as far as its journal has their entries.
+    /// Checkpoints the rows of a machine, up to the last entry that is applied and durable.
     pub(super) fn checkpoint(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         let Some(raft) = &machine.raft else { return };
@@ -176,7 +176,8 @@ impl World {
         }
     }
 
-    /// Compacts the log up to some index below the rows, regardless of the other machines.
+    /// Compacts the log up to a random index that the checkpoint covers, regardless of the other
+    /// machines.
     pub(super) fn compact(&mut self, at: usize) {
         self.checkpoint(at);
         let machine = &self.machines[at];

@@ -6,24 +6,23 @@
 use crate::background::on_own_thread;
 use crate::error::Error;
 use crate::node::other_nodes::OtherNodes;
-use bytes::Bytes;
 use flotilla_router::Router;
 use flotilla_router::cluster::bootstrap::BootstrapRecord;
 use flotilla_router::cluster::membership::{ChangeContext, ChangeRefused, NodeList};
+use flotilla_router::cluster::meta_row::{MetaRow, MetaRowError};
 use flotilla_router::cluster::planner::StatsTable;
 use flotilla_router::transport::Transport;
 use flotilla_router::{RouteError, TransportSlot};
-use flotilla_shard::{
-    Answer, Expect, Expiry, FORMAT_OLDEST, GroupId, NodeId, Operation, ShardReport, Write,
-    WriteOutcome,
-};
+use flotilla_shard::{FORMAT_OLDEST, GroupId, NodeId, ShardReport};
 use std::collections::BTreeMap;
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// The row of the meta group that has the node list.
 const ROW: &[u8] = b"nodes";
+const LIST: MetaRow<NodeList> = MetaRow::new(ROW, NodeList::to_bytes, NodeList::decode);
 
 /// Longest wait for a new cluster to upgrade to the newest data format, and to list its node's
 /// address.
@@ -57,21 +56,27 @@ impl NodeChanges {
         deadline: Instant,
         change: impl Fn(&NodeList, &ChangeContext) -> Result<Option<NodeList>, ChangeRefused>,
     ) -> Result<Arc<NodeList>, Error> {
-        loop {
-            let (stored, version) = self.read(deadline).await?;
+        self.check_can_change()?;
+        let update = LIST.update(&self.router, deadline, |stored| {
             // After a forced recovery the meta group may have an older list than this node.
             let known = self.known();
             let is_behind = stored.as_ref().is_some_and(|list| list.version < known.version);
             let list = stored.filter(|_| !is_behind).unwrap_or(known);
-            let changed = change(&list, &self.facts(&list));
-            let changed = changed.map_err(|refused| Error::Cluster(refused.to_string()))?;
-            let Some(changed) = changed.or_else(|| is_behind.then(|| list.clone())) else {
-                self.router.cluster().receive_nodes(list);
-                return Ok(Arc::new(self.known()));
-            };
-            if self.write(&changed, version, deadline).await? {
-                self.router.cluster().receive_nodes(changed.clone());
-                return Ok(Arc::new(changed));
+            match change(&list, &self.facts(&list)) {
+                Ok(Some(changed)) => Continue(changed),
+                Ok(None) if is_behind => Continue(list),
+                Ok(None) => Break(Ok(list)),
+                Err(refused) => Break(Err(Error::Cluster(refused.to_string()))),
+            }
+        });
+        match update.await.map_err(row_error)? {
+            Continue(written) => {
+                self.router.cluster().receive_nodes(written.clone());
+                Ok(Arc::new(written))
+            }
+            Break(unchanged) => {
+                self.router.cluster().receive_nodes(unchanged?);
+                Ok(Arc::new(self.known()))
             }
         }
     }
@@ -91,39 +96,11 @@ impl NodeChanges {
         }
     }
 
-    /// The list in the meta group with its version; `None` before the first change.
-    pub(crate) async fn read(
-        &self,
-        deadline: Instant,
-    ) -> Result<(Option<NodeList>, Option<u64>), Error> {
+    /// The list in the meta group; `None` before the first change.
+    pub(crate) async fn read(&self, deadline: Instant) -> Result<Option<NodeList>, Error> {
         self.check_can_change()?;
-        let read = Operation::Get { key: Bytes::from_static(ROW) };
-        let answer = self.router.start_meta(read, deadline).await.map_err(unreachable)?;
-        let Answer::Value(row) = answer else { return Err(Error::Cluster(FOREIGN.to_owned())) };
-        let Some(row) = row else { return Ok((None, None)) };
-        let list = NodeList::decode(&mut flotilla_shard::Reader::new(row.value));
-        let list = list.map_err(|error| Error::Corrupt(format!("the list of nodes: {error}")))?;
-        Ok((Some(list), Some(row.version)))
-    }
-
-    /// Writes the list if the row still has `version`. False if it was changed meanwhile.
-    async fn write(
-        &self,
-        list: &NodeList,
-        version: Option<u64>,
-        deadline: Instant,
-    ) -> Result<bool, Error> {
-        let swap = Write::CompareAndSwap {
-            key: Bytes::from_static(ROW),
-            expect: version.map_or(Expect::Absent, Expect::Version),
-            new: Some(list.to_bytes()),
-            expiry: Expiry::Never,
-        };
-        let answer = self.router.start_meta(Operation::Write(swap), deadline).await;
-        match answer.map_err(unreachable)? {
-            Answer::Written(WriteOutcome::Swap { swapped, .. }) => Ok(swapped),
-            _ => Err(Error::Cluster(FOREIGN.to_owned())),
-        }
+        let row = LIST.read(&self.router, deadline).await.map_err(row_error)?;
+        Ok(row.map(|row| row.value))
     }
 
     /// True once the cluster's data format can store a node list.
@@ -204,7 +181,12 @@ impl NodeChanges {
     }
 }
 
-const FOREIGN: &str = "the meta group gave an answer of another type";
+fn row_error(error: MetaRowError) -> Error {
+    match error {
+        MetaRowError::Route(error) => unreachable(error),
+        MetaRowError::Decode(error) => Error::Corrupt(format!("the list of nodes: {error}")),
+    }
+}
 
 fn unreachable(error: RouteError) -> Error {
     Error::Cluster(format!(

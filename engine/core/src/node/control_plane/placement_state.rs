@@ -6,17 +6,12 @@
 use super::node_list::NodeChanges;
 use crate::error::Error;
 use bytes::Bytes;
-use flotilla_router::RouteError;
 use flotilla_router::cluster::membership::NodeList;
-use flotilla_router::cluster::planner::LoadStats;
-use flotilla_router::cluster::planner::PlanView;
-use flotilla_router::cluster::planner::PlannerInput;
-use flotilla_router::cluster::planner::Policy;
-use flotilla_shard::{
-    Answer, Expect, Expiry, FORMAT_19, GroupId, Lanes, NodeId, Operation, ShardReport, Write,
-    WriteOutcome,
-};
+use flotilla_router::cluster::meta_row::{MetaRow, MetaRowError};
+use flotilla_router::cluster::planner::{LoadStats, PlanView, PlannerInput, Policy};
+use flotilla_shard::{FORMAT_19, GroupId, Lanes, NodeId, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow::Continue;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
@@ -24,6 +19,13 @@ use std::time::Instant;
 const ROW: &[u8] = b"placement";
 const PAUSED: &[u8] = b"paused";
 const AUTOMATIC: &[u8] = b"automatic";
+
+/// True if placement is paused.
+const SWITCH: MetaRow<bool> = MetaRow::new(
+    ROW,
+    |paused| Bytes::from_static(if *paused { PAUSED } else { AUTOMATIC }),
+    |input| Ok(input.take_rest() != AUTOMATIC),
+);
 
 /// The node's access to placement. Clones share everything.
 #[derive(Clone)]
@@ -72,7 +74,11 @@ impl PlacementState {
     ///
     /// [`Error::Cluster`] if the meta group cannot be reached.
     pub(crate) async fn is_paused(&self, deadline: Instant) -> Result<bool, Error> {
-        Ok(!self.is_possible() || self.read(deadline).await?.0)
+        if !self.is_possible() {
+            return Ok(true);
+        }
+        let row = SWITCH.read(&self.changes.router, deadline).await.map_err(unreachable)?;
+        Ok(row.map_or(!self.changes.record.begins_automatic(), |row| row.value))
     }
 
     /// Pauses or resumes automatic placement in the whole cluster.
@@ -88,30 +94,11 @@ impl PlacementState {
                 flotilla_shard::until_upgraded!("placement cannot be paused or resumed").to_owned(),
             ));
         }
-        loop {
-            let swap = Write::CompareAndSwap {
-                key: Bytes::from_static(ROW),
-                expect: self.read(deadline).await?.1,
-                new: Some(Bytes::from_static(if paused { PAUSED } else { AUTOMATIC })),
-                expiry: Expiry::Never,
-            };
-            let answer = self.changes.router.start_meta(Operation::Write(swap), deadline).await;
-            if let Answer::Written(WriteOutcome::Swap { swapped: true, .. }) =
-                answer.map_err(unreachable)?
-            {
-                tracing::info!(paused, "an operator decides about automatic placement");
-                return Ok(());
-            }
-        }
-    }
-
-    /// Reads whether placement is paused, and the compare-and-swap condition for changing that row.
-    async fn read(&self, deadline: Instant) -> Result<(bool, Expect), Error> {
-        let read = Operation::Get { key: Bytes::from_static(ROW) };
-        Ok(match self.changes.router.start_meta(read, deadline).await.map_err(unreachable)? {
-            Answer::Value(Some(row)) => (row.value != AUTOMATIC, Expect::Version(row.version)),
-            _ => (!self.changes.record.begins_automatic(), Expect::Absent),
-        })
+        let change = |_| Continue::<(), _>(paused);
+        let _written =
+            SWITCH.update(&self.changes.router, deadline, change).await.map_err(unreachable)?;
+        tracing::info!(paused, "an operator decides about automatic placement");
+        Ok(())
     }
 }
 
@@ -135,7 +122,7 @@ impl PlacementSnapshot<'_> {
     }
 }
 
-fn unreachable(error: RouteError) -> Error {
+fn unreachable(error: MetaRowError) -> Error {
     Error::Cluster(format!(
         "the state of placement cannot be reached: {error}. It needs a majority of the nodes that hold the list of \
          nodes, and no shard moves, splits or merges without it"

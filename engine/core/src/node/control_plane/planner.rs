@@ -96,7 +96,7 @@ impl Planner {
         deadline: Instant,
     ) -> Result<(), Error> {
         let (placement_state, changes) = (&self.placement_state, &self.placement_state.changes);
-        let stored = wait(changes.read(deadline))?.0.map(|list| list.version);
+        let stored = wait(changes.read(deadline))?.map(|list| list.version);
         let is_paused = wait(placement_state.is_paused(deadline))?;
         self.is_automatic = !is_paused;
         let versions = (stored, changes.known().version);

@@ -103,9 +103,9 @@ impl RouteError {
     /// The error for a request that the cluster's current format does not support.
     pub(crate) fn older_format() -> RouteError {
         let text = flotilla_shard::until_upgraded!(
-            "watches, scans in transactions, and batches with conditions, expiries, counters or ranges wait"
+            "watches, scans in transactions, and batches with conditions, expiries, counters or ranges are refused"
         );
-        RouteError::Unfit(text.to_owned())
+        RouteError::Unfit(format!("{text}, or `Engine::upgrade`"))
     }
 
     /// True if the request may have taken effect, or still may.

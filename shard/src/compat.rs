@@ -61,11 +61,19 @@ pub(crate) mod in_effects {
     pub use crate::effects::OperatorEvent as Happening;
 }
 
-/// The formats between 10 and 19 were never released. Their features are gated by `FORMAT_19`.
+/// Formats between those of releases. Their features are gated by `FORMAT_10` and `FORMAT_19`.
 #[allow(missing_docs)]
 pub(crate) mod in_format {
     use crate::format::{FORMAT_OLDEST, FRAMES_NEWEST, Format};
 
+    pub const FORMAT_WITH_TIME: Format = 3;
+    pub const FORMAT_WITH_CURSORS: Format = 4;
+    pub const FORMAT_WITH_ABSENCES: Format = 5;
+    pub const FORMAT_WITH_MEMBERS: Format = 6;
+    pub const FORMAT_WITH_MOMENTS: Format = 7;
+    pub const FORMAT_WITH_RESTORES: Format = 8;
+    pub const FORMAT_WITH_CALLS: Format = 9;
+    pub const FORMAT_WITH_BUNDLES: Format = 10;
     pub const FORMAT_WITH_INQUIRIES: Format = 11;
     pub const FORMAT_WITH_LIMITS: Format = 11;
     pub const FORMAT_WITH_LONG_ENTRIES: Format = 12;

@@ -47,18 +47,15 @@ pub const FORMAT_20: Format = 20;
 /// The highest format of logs and stores that this release reads and writes.
 pub const FORMAT_NEWEST: Format = FORMAT_20;
 
-/// The highest format whose frames this release reads.
-pub const FRAMES_NEWEST: Format = FORMAT_20;
+/// The highest format whose frames this release reads. The upgrade relies on its being the same.
+pub const FRAMES_NEWEST: Format = FORMAT_NEWEST;
 
 /// The message for a feature that the cluster's format lacks, as a `&'static str`. The argument begins the
 /// sentence: "scripts wait".
 #[macro_export]
 macro_rules! until_upgraded {
     ($subject:literal) => {
-        concat!(
-            $subject,
-            " until the upgrade is complete: `flotilla upgrade finish`, or `Engine::upgrade`"
-        )
+        concat!($subject, " until the upgrade is complete: `flotilla upgrade finish`")
     };
 }
 

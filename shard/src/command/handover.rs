@@ -207,14 +207,6 @@ impl HandedPiece {
     }
 }
 
-impl HandoverStep {
-    /// True if the step carries the head or a page of a collection.
-    pub(super) fn has_collections(&self) -> bool {
-        let HandoverStep::Take(_, piece) = self else { return false };
-        piece.rows.iter().any(|(key, row)| row.flags != 0 || pages::is_name(key))
-    }
-}
-
 impl HandoverRole {
     /// True if the shard is the source of `handover`.
     pub fn gives(&self, handover: &Handover) -> bool {

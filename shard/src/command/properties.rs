@@ -52,14 +52,14 @@ impl Write {
     /// that wait for that.
     pub fn format(&self) -> Format {
         match self {
-            Write::Sweep { .. } => FORMAT_19,
             Write::Called(called) if called.has_collections() => FORMAT_19,
-            Write::Transaction { step, .. } if step.has_collections() => FORMAT_19,
-            Write::Handover(step) if step.has_collections() => FORMAT_19,
             Write::Restore { step, .. } if step.has_collections() => FORMAT_19,
-            Write::Conditional { .. } | Write::Transaction { .. } => FORMAT_19,
-            Write::Handover(_) => FORMAT_19,
-            Write::Steps { .. } | Write::Watch { .. } => FORMAT_19,
+            Write::Conditional { .. }
+            | Write::Handover(_)
+            | Write::Steps { .. }
+            | Write::Sweep { .. }
+            | Write::Transaction { .. }
+            | Write::Watch { .. } => FORMAT_19,
             _ => FORMAT_OLDEST,
         }
     }

@@ -168,13 +168,6 @@ impl TransactionStep {
         }
     }
 
-    /// True if the step writes, or keeps for other shards, the head or a page of a collection.
-    pub(super) fn has_collections(&self) -> bool {
-        let owed =
-            if let TransactionStep::Commit { owed, .. } = self { &owed.rows[..] } else { &[] };
-        self.rows().iter().chain(owed).any(NewRow::is_of_collection)
-    }
-
     /// True if `outcome` has the right type for this step, apart from failures.
     pub(super) fn is_answered_by(&self, outcome: &WriteOutcome) -> bool {
         use TransactionOutcome::{Conflict, Done, Locked, Owed};

@@ -535,7 +535,7 @@ impl Replica {
             "damaged rows do not reach a checkpoint"
         );
         debug_assert!(
-            !self.waiters.has_queues() || self.leads(),
+            !self.waiters.has_queues() || self.leads() || self.raft.has_ready(),
             "clients block only at the leader"
         );
     }

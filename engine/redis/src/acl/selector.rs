@@ -54,6 +54,11 @@ impl Selector {
         Selector { commands: CommandSet::all(), keys: None, channels: None }
     }
 
+    /// The patterns of permitted channels; `None`: all channels.
+    pub(super) fn channels(&self) -> Option<&[Pattern]> {
+        self.channels.as_deref()
+    }
+
     /// True if the selector permits all commands, keys and channels.
     pub fn is_whole(&self) -> bool {
         self.commands.is_whole() && self.keys.is_none() && self.channels.is_none()

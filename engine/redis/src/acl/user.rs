@@ -217,6 +217,15 @@ impl User {
         self.selectors.iter().any(|it| has_command(it) && it.permits_channel(channel, is_pattern))
     }
 
+    /// True if both may use the same channels. Kept for programs of earlier releases.
+    #[doc(hidden)]
+    pub fn has_same_channels(&self, other: &User) -> bool {
+        self.selectors
+            .iter()
+            .map(Selector::channels)
+            .eq(other.selectors.iter().map(Selector::channels))
+    }
+
     /// True if the user may turn `CLIENT TRACKING` on.
     pub fn may_track(&self) -> bool {
         let command = NAMES.of("client", Some(b"tracking".as_slice()));

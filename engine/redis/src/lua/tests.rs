@@ -145,7 +145,9 @@ fn every_function_survives_extreme_arguments() {
             let (begun, time) =
                 (Instant::now(), Duration::from_micros(random.random_range(0..5000)));
             let end = run(&scripts, code, time);
-            let has_panicked = format!("{end:?}").contains("too many values at once");
+            let has_panicked = ["too many values at once", "has panicked"]
+                .iter()
+                .any(|text| format!("{end:?}").contains(text));
             assert!(!has_panicked && begun.elapsed() < flotilla_testkit::DEADLINE, "{call}");
         }
         let end = run(&scripts, "return #string".to_owned(), flotilla_testkit::DEADLINE);

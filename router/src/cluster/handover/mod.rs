@@ -67,7 +67,7 @@ pub enum SplitAt {
 #[non_exhaustive]
 pub enum HandoverError {
     /// The upgrade is not complete.
-    #[error("{}", flotilla_shard::until_upgraded!("splits and merges wait"))]
+    #[error("{}", flotilla_shard::until_upgraded!("splits and merges are refused"))]
     OlderFormat,
     /// No shard has this number.
     #[error("there is no shard {}: `flotilla shard list` shows them", .0.0)]

@@ -167,7 +167,9 @@ fn set_user(users: &UserSet, arguments: &Arguments) -> Result<UsersEdit, Command
 fn change(server: &ServerState, change: UsersChange) -> Result<Plan, CommandError> {
     match server.info.has_users() {
         true => Ok(Plan::Compound(Compound::Users(change))),
-        false => Err(CommandError::fixed(flotilla_shard::until_upgraded!("ERR users wait"))),
+        false => Err(CommandError::fixed(flotilla_shard::until_upgraded!(
+            "ERR earlier releases would let everyone in, so users wait"
+        ))),
     }
 }
 

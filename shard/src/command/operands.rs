@@ -242,12 +242,7 @@ impl Codec for NewRow {
     }
 }
 
-impl NewRow {
-    /// True for the head or a page of a collection.
-    pub(super) fn is_of_collection(&self) -> bool {
-        self.kind != Kind::String || pages::is_name(&self.key)
-    }
-}
+impl NewRow {}
 
 /// A condition on a key, which need not be written.
 #[derive(Clone, Debug, PartialEq, Eq)]

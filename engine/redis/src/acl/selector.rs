@@ -54,9 +54,9 @@ impl Selector {
         Selector { commands: CommandSet::all(), keys: None, channels: None }
     }
 
-    /// The patterns of permitted channels; `None`: all channels.
-    pub(super) fn channels(&self) -> Option<&[Pattern]> {
-        self.channels.as_deref()
+    /// True if both selectors permit the same channels.
+    pub(super) fn has_same_channels(&self, other: &Selector) -> bool {
+        self.channels == other.channels
     }
 
     /// True if the selector permits all commands, keys and channels.

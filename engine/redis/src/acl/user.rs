@@ -220,10 +220,8 @@ impl User {
     /// True if both may use the same channels. Kept for programs of earlier releases.
     #[doc(hidden)]
     pub fn has_same_channels(&self, other: &User) -> bool {
-        self.selectors
-            .iter()
-            .map(Selector::channels)
-            .eq(other.selectors.iter().map(Selector::channels))
+        self.selectors.len() == other.selectors.len()
+            && self.selectors.iter().zip(&other.selectors).all(|(a, b)| a.has_same_channels(b))
     }
 
     /// True if the user may turn `CLIENT TRACKING` on.

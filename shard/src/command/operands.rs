@@ -5,7 +5,6 @@ use crate::codec::{Codec, DecodeError, Reader, Writer};
 use crate::collection::Kind;
 use bytes::Bytes;
 use flotilla_raft::Index;
-use flotilla_storage::pages;
 use flotilla_storage::store::Row;
 
 /// A write's request id and session state, by which retries are deduplicated.
@@ -241,8 +240,6 @@ impl Codec for NewRow {
         self.key.len() + self.value.payload_len()
     }
 }
-
-impl NewRow {}
 
 /// A condition on a key, which need not be written.
 #[derive(Clone, Debug, PartialEq, Eq)]

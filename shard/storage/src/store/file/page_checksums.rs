@@ -44,14 +44,14 @@ thread_local! {
 /// Runs `commit` in a mode in which reading a damaged page on this thread is an error, because the
 /// data that a commit writes depends on the pages that it reads.
 pub(crate) fn refusing_damage<T>(commit: impl FnOnce() -> T) -> T {
-    struct Ended;
-    impl Drop for Ended {
+    /// Restores the previous mode, because calls nest.
+    struct Restore(bool);
+    impl Drop for Restore {
         fn drop(&mut self) {
-            REFUSES_DAMAGE.set(false);
+            REFUSES_DAMAGE.set(self.0);
         }
     }
-    REFUSES_DAMAGE.set(true);
-    let _ended = Ended;
+    let _restore = Restore(REFUSES_DAMAGE.replace(true));
     commit()
 }
 
@@ -391,6 +391,11 @@ mod tests {
             assert_eq!(damaged(&pages), 1, "counted once");
         }
         refusing_damage(|| read(&pages, 2 * PAGE_BYTES, PAGE_BYTES)).unwrap();
+        let after_nested_call = refusing_damage(|| {
+            refusing_damage(|| ());
+            read(&pages, PAGE_BYTES, PAGE_BYTES)
+        });
+        assert!(after_nested_call.is_err());
         // The right content at the wrong place is damage, too.
         let first = read(&pages, 2 * PAGE_BYTES, PAGE_BYTES).unwrap();
         pages.backend.write(place(3 * PAGE_BYTES), &first).unwrap();

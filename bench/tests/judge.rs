@@ -21,16 +21,16 @@ const SHARDS: u32 = 4;
 enum ServerFault {
     #[default]
     Honest,
-    /// Acknowledges the write and drops it.
+    /// The server acknowledges the write, but drops it.
     Forgets,
-    /// Refuses the write as without effect, and applies it.
+    /// The server replies that the write had no effect, but applies it.
     LiesAboutRefusal,
     /// Applies the write, and closes the connection instead of replying.
     ClosesAfter,
     /// Drops the write, and closes the connection.
     ClosesBefore,
-    /// Reports an unknown outcome, and applies the write much later, when the next such fault
-    /// occurs.
+    /// The server reports an unknown outcome, and applies the write much later, when this fault
+    /// next occurs.
     Late,
 }
 

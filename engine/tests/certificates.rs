@@ -173,7 +173,7 @@ fn the_ends_of_intermediates_and_of_the_authority_are_watched() {
         let middle = authority("middle", middle_days, Some(&root));
         issue(&certs, &middle, |_| {});
         write(&certs.join("tls.crt"), read(certs.join("tls.crt")) + &middle.pem());
-        // Neither of these two authorities has signed this chain.
+        // Add two trusted authorities that have not signed the node's certificate chain.
         let others = [authority("former", 2, None), authority("root", 5000, None)];
         write(&certs.join("ca.crt"), others[0].pem() + &others[1].pem() + &root.pem());
         let flags = ["--certs", path_text(&certs), "--insecure"];

@@ -266,7 +266,7 @@ fn a_hidden_page_asks_for_nothing(browser: &Browser, node: &Node) {
     browser.command("window/minimize", &json!({}));
     browser.await_true("document.hidden && document.title.startsWith('Paused')");
     browser.requests();
-    // These two requests take as long as two polls of a visible page.
+    // Let some time pass: two requests for `/overview` take as long as two polls of a visible page.
     (0..2).for_each(|_| assert_eq!(node.get("/overview").code, 200));
     assert_eq!(browser.requests(), [""; 0]);
     browser.command("window/maximize", &json!({}));

@@ -216,7 +216,7 @@ async fn subscribers_are_notified_of_leaders_and_of_the_end() {
     while status.changed().await.is_ok() {}
 }
 
-/// With this many shards a lane does not visit all of them at every tick.
+/// With a hundred shards, a lane does not visit every shard at every tick.
 #[tokio::test]
 async fn a_hundred_shards_on_one_lane_elect_leaders_and_expire_their_keys() {
     let directory = directory();

@@ -13,7 +13,8 @@ use tempfile::TempDir;
 const ACCOUNTS: u64 = 5;
 const TOTAL: u64 = 100 * ACCOUNTS;
 
-/// The accounts lie in three shards, `a` and `b` in two, and `m` begins the last one.
+/// Opens an engine in which the accounts span three shards, the keys `a` and `b` are in different
+/// shards, and the last shard begins at `m`.
 async fn open(directory: &TempDir) -> Engine {
     start_engine(builder_in(directory).split_at(["account/2", "account/4", "b", "m"])).await
 }

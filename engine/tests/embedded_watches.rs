@@ -87,7 +87,8 @@ async fn a_slow_watcher_is_told_to_read_again_and_one_of_quiet_keys_is_not() {
     db.shutdown().await.unwrap();
 }
 
-/// Both clusters have reached the version of the position, and retain all changes after it.
+/// A watch position from one cluster is used on another. Both clusters have reached the position's
+/// version, and retain all changes after it.
 #[tokio::test]
 async fn the_position_of_another_cluster_skips_nothing() {
     let (one, other) =

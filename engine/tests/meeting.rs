@@ -30,7 +30,8 @@ async fn nodes_that_all_have_moved_find_each_other_where_they_are_told() {
     }
 }
 
-/// Such a node creates a second, empty cluster. Writes to that cluster would never be seen again.
+/// A first node that has lost its directory creates a second, empty cluster. Writes to that cluster
+/// would never be seen again.
 #[tokio::test]
 async fn a_first_node_without_its_directory_refuses_all_writes() {
     let cluster = TestCluster::new(1);
@@ -48,8 +49,8 @@ async fn a_first_node_without_its_directory_refuses_all_writes() {
     stray.shutdown().await.unwrap();
 }
 
-/// With other limits, clients would not find their keys on the new node, or could not write there
-/// what other nodes accept.
+/// If a joining node had other size limits, clients would not find their keys on it, or it would
+/// refuse writes that other nodes accept.
 #[tokio::test]
 async fn a_node_with_other_limits_does_not_join_and_names_them() {
     let cluster = TestCluster::new(1);

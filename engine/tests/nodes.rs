@@ -41,7 +41,7 @@ async fn a_single_node_grows_to_three() {
     shut_down([first, second, third]).await;
 }
 
-/// A program that embeds one replica opens its port when it needs others.
+/// A program that embeds a single replica opens its peer port only when it needs more nodes.
 #[tokio::test]
 async fn a_node_without_a_port_gets_one_while_it_runs() {
     let cluster = TestCluster::new(1);
@@ -124,7 +124,7 @@ async fn a_directory_keeps_its_node_and_its_cluster() {
     assert!(own.contains("belongs to a cluster of its own"), "{own}");
 }
 
-/// Other nodes could connect to such a node, but could not learn its address.
+/// Other nodes could connect to a node that listens on `0.0.0.0`, but could not learn its address.
 #[tokio::test]
 async fn a_node_that_does_not_know_its_address_admits_no_other() {
     let cluster = TestCluster::new(1);

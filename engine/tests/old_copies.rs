@@ -138,8 +138,8 @@ async fn copies_end_beside_their_originals_which_go_on() {
     shut_down(nodes).await;
 }
 
-/// Whichever process of a node is running counts as the real one until it stops. The originals have
-/// then missed what the copies acknowledged.
+/// Of a node and its copy, the running process counts as the real node until it stops. By then the
+/// original nodes have missed the writes that the copies acknowledged.
 #[tokio::test]
 async fn originals_end_while_their_copies_run_and_return_when_those_have_stopped() {
     let cluster = TestCluster::new(3);

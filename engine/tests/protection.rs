@@ -105,7 +105,7 @@ fn ports_with_certificates_take_only_tls() {
     let trust = ["--certs", path_text(&certs)];
     let put = [&["put", "k", "v", "--addr", &node.resp], &trust[..]].concat();
     succeeds(run_with(&put));
-    // A value that is longer than any buffer on its way.
+    // Use a value that is larger than any buffer between the client and the node.
     let long = "0123456789".repeat(100_000);
     let row = format!("{{\"key\":\"long\",\"value\":\"{long}\"}}\n");
     let file = dir.path().join("rows");
@@ -144,7 +144,7 @@ fn a_running_cluster_moves_to_tls_and_back() {
             let address = nodes[place].resp.clone();
             let trust: &[&str] =
                 if protection == plain { &[] } else { &["--certs", path_text(&certs)] };
-            // A write needs a majority, so its success shows that the node reaches the others.
+            // A write needs a majority, so its success shows that the node reaches its peers.
             await_success(&[&["put", &key, &value, "--addr", &address], trust].concat());
             written += 1;
         }
@@ -300,8 +300,8 @@ fn clients_that_do_not_log_in_are_closed() {
     eventually("the request that never ends is closed", || slow.write_all(b"x").is_err());
 }
 
-/// The server closes such a connection with the other idle ones, long before the handshake would
-/// time out.
+/// A stopping server closes a connection with an unfinished TLS handshake like any idle connection,
+/// long before the handshake would time out.
 #[test]
 fn an_unfinished_handshake_does_not_delay_the_stop() {
     let dir = tempfile::tempdir().unwrap();

@@ -204,7 +204,8 @@ fn clients_are_counted_listed_and_limited() {
     served.stop();
 }
 
-/// Exporters and clients parse these fields, and skip a line without them.
+/// Exporters and clients parse the fields of `INFO keyspace`, and skip a line that lacks some of
+/// them.
 #[test]
 fn info_reports_how_many_keys_expire() {
     let served = Served::start(100);
@@ -233,7 +234,7 @@ fn info_reports_how_many_keys_expire() {
     served.stop();
 }
 
-/// Monitoring tools compute the hit ratio from these counters.
+/// Monitoring tools compute the hit ratio from the hit and miss counters of `INFO`.
 #[test]
 fn info_counts_what_reads_find_and_what_expires() {
     let served = Served::start(100);

@@ -19,7 +19,8 @@ fn slots_are_dealt_to_the_nodes_that_are_up() {
     });
     let ports: Vec<u16> = cluster.servers.iter().map(|server| server.address().port()).collect();
 
-    // Nodes connect to each other one by one, and notice soon that one is gone.
+    // Retry, because nodes connect to each other one by one, and take a moment to notice that a
+    // node is gone.
     let expect = |client: &mut Client, expected: &[[u16; 3]]| {
         eventually(&format!("the slots are {expected:?}"), || {
             such_that(slots(client), |slots| slots == expected)
@@ -33,7 +34,7 @@ fn slots_are_dealt_to_the_nodes_that_are_up() {
     }
     let own = format!("2 127.0.0.1:{}@0 myself,master - 0 0 1 connected 5461-10921\n", ports[1]);
     clients[1].await_reply("CLUSTER NODES", &own);
-    // In version 3 of the protocol, slots have maps and text is marked as such.
+    // In RESP3, the replies about slots contain maps, and text replies are verbatim strings.
     let mut newer = Client::connect_resp3(cluster.servers[1].address());
     assert!(newer.ask("CLUSTER SHARDS").starts_with("*3\r\n%2\r\n$5\r\nslots\r\n"));
     assert!(newer.ask("CLUSTER SLOTS").ends_with("%0\r\n"));

@@ -38,8 +38,8 @@ fn database_0_keeps_its_keys_on_both_sides_of_the_others() {
     assert_eq!(client.ask("SET other v"), "+OK\r\n");
     assert_eq!(client.ask("SELECT 0"), "+OK\r\n");
     assert_eq!(client.ask("DBSIZE"), ":4\r\n");
-    // A scan finds the keys of database 0 also when a page ends where the other databases' keys lie
-    // between them.
+    // A scan finds all keys of database 0, even if a page ends at the range of the other databases,
+    // which lies amid the keys of database 0.
     let (mut cursor, mut found) = ("0".to_owned(), 0);
     loop {
         client.send(&format!("SCAN {cursor} COUNT 1"));

@@ -130,7 +130,7 @@ fn pops_return_each_member_of_a_large_set_once() {
     let drawn: BTreeSet<_> = client.ask("SRANDMEMBER p -500").into_iter().collect();
     assert!(drawn.len() > 300 && drawn.is_subset(&model), "{} different members", drawn.len());
 
-    // Over shards, a command runs again for each page that it lacks.
+    // In a multi-shard transaction, a command runs again for each collection page that it lacks.
     for request in ["MULTI", "INCR a", "SPOP p 20", "SPOP p 20"] {
         client.ask(request);
     }

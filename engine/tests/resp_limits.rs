@@ -127,7 +127,8 @@ fn no_script_catches_a_limit() {
         ("string.find('1', ('x*'):rep(6000))", "pattern"),
     ];
     for (at, (code, error)) in limits.iter().enumerate() {
-        // Try every way of catching for one error of a command and one of Lua itself.
+        // Try all ways of catching errors only for two limits: one error of a command, and one of
+        // Lua itself.
         let catches = if [0, 3].contains(&at) { &CATCHES[..] } else { &CATCHES[..1] };
         for (catch, victim) in catches.iter().zip(VICTIMS.iter().cycle()) {
             let body = code.strip_prefix('S').map_or(code.to_string(), |it| format!("{large}{it}"));

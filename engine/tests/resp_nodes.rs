@@ -38,7 +38,7 @@ fn a_scan_continues_through_any_node() {
         assert_eq!(scan(client, &cursor, "COUNT 10000 TYPE hash"), ("0".to_owned(), Vec::new()));
     }
 
-    // One cursor was never issued, and the node that issued the other is stopped below.
+    // Try two invalid cursors: one that was never issued, and one whose issuing node is stopped.
     let unknown = (cursor.parse::<u64>().expect("a number") ^ 1 << 30).to_string();
     drop(clients.pop());
     cluster.stop_last();
@@ -69,7 +69,7 @@ fn transaction(clients: &mut [Client], key: &str, meanwhile: &[String]) -> Strin
 fn a_watched_key_that_was_written_and_is_absent_again_has_changed() {
     let cluster = ServedCluster::start(&["k"]);
     let mut clients = cluster.clients();
-    // At least one of these keys is led by another node than the one that the client uses.
+    // For at least one of the two keys, the shard's leader is not on the node that the client uses.
     for key in ["a", "z"] {
         let cases = [
             (format!("SET {key} v"), format!("DEL {key}")),
@@ -83,14 +83,16 @@ fn a_watched_key_that_was_written_and_is_absent_again_has_changed() {
             assert_eq!(reply, "*-1\r\n", "{meanwhile:?}");
             assert_eq!(clients[1].ask(&format!("EXISTS {key}")), ":0\r\n");
         }
-        // The same holds if one script writes and removes the key, in one shard and in two.
+        // The transaction also fails if a single script writes and removes the watched key, within
+        // one shard or across two.
         for other in ["b", "y"] {
             let script =
                 format!("redis.call('set', '{key}', 1) redis.call('rename', '{key}', '{other}')");
             let meanwhile = [format!("EVAL \"{script}\" 0")];
             assert_eq!(transaction(&mut clients, key, &meanwhile), "*-1\r\n", "{script}");
         }
-        // Writes to other keys do not affect this one.
+        // Writes to other keys, and deletions while the watched key is absent, do not fail the
+        // transaction.
         let meanwhile = [format!("SET {key}b v"), format!("DEL {key}"), "FLUSHALL".to_owned()];
         // A change of leaders may fail one transaction, but rarely the next.
         let tried = (0..20).map(|_| transaction(&mut clients, key, &meanwhile));

@@ -19,7 +19,7 @@ fn reach(publisher: &mut Client, count: usize) {
     publisher.await_reply("PUBLISH ready ?", &format!(":{count}\r\n"));
 }
 
-/// The subscriber's next message, skipping those of [`reach`].
+/// The subscriber's next message, skipping the probe messages of [`reach`].
 fn next(subscriber: &mut Client) -> String {
     loop {
         let text = subscriber.text();
@@ -102,7 +102,8 @@ fn who_gets_a_message_sees_what_was_written_before_it() {
     reach(&mut writers[0], 3);
     for round in 0..30 {
         let writer = &mut writers[round % 3];
-        // Each of these ways releases a lock and publishes that.
+        // Each round deletes a lock key and publishes its release: in a pipeline, a transaction or
+        // a script.
         assert_eq!(writer.ask(&format!("SET lock {round}")), "+OK\r\n");
         let requests: &[&str] = match round % 3 {
             0 => &["DEL lock", "PUBLISH free it"],

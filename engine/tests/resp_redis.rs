@@ -160,7 +160,7 @@ fn users_may_do_what_redis_permits() {
         Server { address: redis.address.parse().unwrap(), is_flotilla: false },
         Server { address: served.address(), is_flotilla: true },
     ];
-    // The same rights and requests each time.
+    // A fixed seed gives the same rights and requests in every run.
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut below = |limit: usize| {
         state =

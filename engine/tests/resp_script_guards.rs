@@ -7,7 +7,7 @@ use crate::kit::Served;
 const SPARSE: &str = "local code = 'return {' for i = 0, 29 do code = code .. '[' .. 2^i .. ']=1,' end \
                       local t = loadstring(code .. '}')()";
 
-/// Checks that the reply to each script contains its words.
+/// Runs each script, and checks that its reply contains the text that is paired with it.
 fn check(scripts: &[(&str, &str)]) {
     let served = Served::in_memory(&[]);
     let mut client = served.client();

@@ -125,7 +125,7 @@ fn scripts_keep_their_place_in_a_pipeline() {
     served.stop();
 }
 
-/// What a script leaves in its interpreter is not seen by the next ones.
+/// State that a script leaves in its Lua interpreter is not visible to later scripts.
 #[test]
 fn scripts_with_many_values_end_and_leave_nothing() {
     let served = Served::start(10);

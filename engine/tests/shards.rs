@@ -236,7 +236,7 @@ mod served {
         assert_eq!(nodes[0].redis("MSET 1 one b two x three"), "+OK\r\n");
         shard(&nodes[1], &["split", "--at", "m"]);
         shard(&nodes[2], &["merge", "1", "2"]);
-        // Without the third node, the first one has every write that is acknowledged.
+        // With the third node down, the first node has every acknowledged write.
         nodes.pop().unwrap().process.end_by(Signal::KILL);
         nodes[0].await_reply("MSET 1 one b two x three", "+OK\r\n");
         nodes.pop().unwrap().process.end_by(Signal::KILL);

@@ -19,7 +19,7 @@ const SOON: Duration = Duration::from_secs(8);
 fn stall(address: &str, count: usize, bytes: &[u8]) -> Vec<TcpStream> {
     let open = |_| {
         let mut stream = TcpStream::connect(address).unwrap();
-        // The node may have closed it already.
+        // The node may have closed the connection already.
         let _ = stream.write_all(bytes);
         stream
     };

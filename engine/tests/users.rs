@@ -51,7 +51,7 @@ fn all_nodes_have_the_same_users() {
     assert_eq!(three.redis("ACL USERS"), "*1\r\n$7\r\ndefault\r\n");
 }
 
-/// A user sees no key that its patterns exclude, however it asks.
+/// A user sees no key that its ACL patterns exclude, whichever command it uses.
 fn node_with_keys_of_others(node: &Node) {
     node.redis("MSET b v bb v c v");
     let seen = node.redis(&format!("{ANN}SCAN 0\r\nRANDOMKEY\r\nFLOTILLA.RANGE \"\" \"\""));

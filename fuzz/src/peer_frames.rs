@@ -91,7 +91,8 @@ fn decode_one(
     messages: &mut Vec<PeerMessage>,
 ) -> Result<(), FrameError> {
     let before = messages.len();
-    // A message has at least five bytes, an element of a list in it four.
+    // An encoded message takes at least five bytes, and an element of a list in a message at least
+    // four.
     let bytes_max = frame.len().div_ceil(4) * size_of::<PeerMessage>().max(128)
         + messages.len() * 2 * size_of::<PeerMessage>()
         + 4 * FRAME_BYTES_MAX;

@@ -234,7 +234,7 @@ impl Router {
         std::mem::take(&mut self.core.reports.lock())
     }
 
-    /// The nodes and shards of the cluster, as known here.
+    /// The nodes and shards of the cluster, as known to this node.
     pub fn cluster(&self) -> &Arc<ClusterView> {
         &self.core.cluster
     }
@@ -287,7 +287,8 @@ impl Router {
         self.core.removal.get_or_init(|| Removal::Now);
     }
 
-    /// When this node was removed from its cluster; `None` while it belongs to it, as far as is known.
+    /// When this node was removed from its cluster; `None` while it is a member, as far as it
+    /// knows.
     pub fn removal(&self) -> Option<Removal> {
         self.core.removal.get().copied()
     }

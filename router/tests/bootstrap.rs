@@ -242,7 +242,8 @@ async fn a_crash_at_any_step_delays_and_changes_nothing() {
     }
 }
 
-/// A node that was down while the others finished gets the result from a running one.
+/// A node that was down while the other nodes finished the bootstrap gets the result from a running
+/// node.
 #[tokio::test]
 async fn a_late_node_learns_the_result() {
     let cluster = Cluster::new();
@@ -305,7 +306,7 @@ async fn a_committed_node_starts_alone_and_at_new_addresses() {
     assert_eq!(again.bootstrap, bootstrap);
 }
 
-/// Starts `wrong` as node `me` while the other two wait; returns its error.
+/// Starts a node with the `wrong` options while the other two nodes wait, and returns its error.
 async fn contradiction(cluster: &Cluster, wrong: BootstrapOptions) -> BootstrapError {
     let others: Vec<u64> = (1..=3).filter(|node| *node != wrong.me.0).collect();
     let refused = async {

@@ -379,8 +379,8 @@ fn a_withdrawal_that_could_not_be_written_counts_for_nothing() {
     assert_eq!(node.next(Duration::ZERO), Some(removed), "a failed removal is repeated");
 }
 
-/// A node starts with what its directory knows, although the cluster may have been upgraded long
-/// ago.
+/// A node starts with the format recorded in its data directory, although the cluster may have been
+/// upgraded long ago.
 #[test]
 fn a_node_is_informed_once_a_member_has_told_its_state() {
     let marks = Marks { marked: NEW, risen: NEW, is_held: false };

@@ -110,7 +110,7 @@ pub struct CallBatchResult {
     pub ends: Vec<CallEnd>,
     /// The writes that the calls would make, without their replies.
     pub called: Called,
-    /// The writes may need more space than they free.
+    /// True if the calls' writes may need more disk space than they free.
     pub stores: bool,
     /// A call met a row that has expired by the leader's clock, but not yet by the log's.
     pub meets_unlogged: bool,

@@ -437,7 +437,7 @@ impl Reader {
         Ok(count)
     }
 
-    /// Takes what [`Writer::list`] wrote: see [`Reader::count`].
+    /// Decodes a list that [`Writer::list`] wrote: see [`Reader::count`].
     pub fn list<T>(
         &mut self,
         item_bytes_min: usize,
@@ -676,7 +676,7 @@ impl<K: Codec + Ord, V: Codec> Codec for BTreeMap<K, V> {
     }
 }
 
-// Types of the crates below this one.
+// Encodings of types from the crates that this crate depends on.
 codec! { struct GroupId(u64) }
 codec! { struct ReplicaId(u64) }
 codec! { struct Term(u64) }

@@ -92,7 +92,7 @@ impl Descriptor {
     }
 
     /// The replica that should lead if it can. Groups rotate through their nodes, so that leaders
-    /// are spread evenly; every node computes the same one.
+    /// are spread evenly; every node computes the same replica.
     pub fn preferred(&self) -> ReplicaDescriptor {
         self.replicas[(self.group.0 % self.replicas.len() as u64) as usize]
     }

@@ -123,8 +123,8 @@ pub struct PinnedCopy {
 pub enum Condition {
     /// The replica has its log and its rows.
     Whole,
-    /// The replica has its log, but its rows are lost. Another replica must receive the log from it
-    /// and then supply the rows.
+    /// The replica has its log, but its rows are lost. Another replica must receive that log and
+    /// then supply the rows.
     LacksRows,
     /// A snapshot is replacing the replica's log and rows.
     Installing,
@@ -148,8 +148,8 @@ impl Survivor {
         self.condition == Condition::Whole && self.last.index == Index(0)
     }
 
-    /// The descriptor of the range whose rows the replica stores, at the version at which it served
-    /// all of them.
+    /// The descriptor of the range whose rows the replica stores, at the version at which the shard
+    /// served that whole range.
     pub fn stored(&self) -> &Descriptor {
         self.before_giving.as_ref().unwrap_or(&self.descriptor)
     }
@@ -183,8 +183,8 @@ pub struct ForcedReconfiguration {
     /// The expected end of the replica's log. If the log has changed since, another replica may be
     /// the better choice.
     pub last: Position,
-    /// The shard is upgraded to this format if it has a lower one. All nodes of the cluster read
-    /// it.
+    /// The shard is upgraded to this format if its own is lower. All nodes of the cluster can read
+    /// this format.
     pub format: Format,
     /// The replicas that get the log from the new voter, and vote again when they have caught up.
     pub learners: Vec<ReplicaDescriptor>,

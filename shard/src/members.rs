@@ -80,7 +80,8 @@ impl Members {
             .map_err(|_| DecodeError("the members of a shard contradict each other"))
     }
 
-    /// Fails if Raft would refuse the members, or one has an id that was not given out.
+    /// Fails if Raft would refuse the members, or if a member has a replica id that was never
+    /// assigned.
     fn check(&self) -> Result<(), DecodeError> {
         self.configuration()?;
         if self.all().iter().any(|member| member.replica >= self.next_replica) {

@@ -12,7 +12,7 @@ use prometheus::{
 };
 use std::time::{Duration, Instant};
 
-/// What a replica reports for the metrics.
+/// An event or measurement that a replica reports for the metrics.
 #[derive(Clone, Copy, Debug)]
 pub enum Observed {
     /// Durations of a write.
@@ -101,7 +101,7 @@ impl Default for ShardMetrics {
 }
 
 impl ShardMetrics {
-    /// Records what a replica has reported.
+    /// Records a replica's observation in the metrics.
     pub(crate) fn observe(&self, observed: Observed) {
         match observed {
             Observed::Write { entered, timing } => {
@@ -254,7 +254,8 @@ impl ShardMetrics {
         self.admission_limit_bytes.set(i64::try_from(limit_bytes).unwrap_or(i64::MAX));
         self.admission_waiting.set(i64::try_from(budget.waiting()).unwrap_or(i64::MAX));
         for (rule, counter) in Rule::ALL.into_iter().zip(&self.admission_rules) {
-            // Updated only here, by one thread: the first lane.
+            // The refusal counters are updated only in this function, by one thread: the first
+            // lane.
             counter.inc_by(budget.refusals(rule).saturating_sub(counter.get()));
         }
     }

@@ -34,14 +34,14 @@ pub struct GroupMessage {
 pub struct Piggyback {
     /// The shard's clock, milliseconds since the Unix epoch.
     pub clock_ms: u64,
-    /// The follower has acknowledged the log up to here in this term.
+    /// The highest log index that the follower has acknowledged in the current term.
     pub acknowledged: Index,
 }
 
 /// A message to another node.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OutboundMessage {
-    /// From one replica to another. May be lost: Raft retries.
+    /// A Raft message from one replica to another. May be lost: Raft retries.
     Raft(GroupMessage),
     /// The reply to a request that another node forwarded.
     Reply {
@@ -50,7 +50,8 @@ pub enum OutboundMessage {
         /// The reply.
         result: Result<Answer, Refusal>,
     },
-    /// From one lane to the lanes of another node. May be lost: lanes repeat heartbeats.
+    /// A heartbeat from one lane to the lanes of another node. May be lost: lanes repeat
+    /// heartbeats.
     LaneHeartbeat(LaneHeartbeat),
     /// A note on whether a replica exists. It may be lost, so it is repeated.
     Note(ReplicaNote),

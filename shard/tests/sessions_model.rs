@@ -13,7 +13,7 @@ use proptest::prelude::*;
 
 /// Number of clients; each may start another session with the same id.
 const CLIENTS: u64 = 4;
-/// The largest value in a reply here: a few fill the table.
+/// The largest value in a reply in this test: a few such values fill the session table.
 const VALUE_BYTES_MAX: usize = 900 << 10;
 
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! Clients that keep a cluster busy, whatever it replies.
+//! Clients that keep a cluster busy, regardless of the cluster's replies.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -17,7 +17,7 @@ use super::rules::{Rules, faster};
 use crate::cluster::{Addresses, Cluster, ClusterArgs, NodePlace, Placement, READY_TIMEOUT};
 use crate::load::scratch::scratch_directory;
 
-/// The alerts that fired for their causes.
+/// The names of the alerts that fired after a scene triggered their causes.
 pub(super) type FiredAlerts = Vec<&'static str>;
 
 /// One part of the alert check, run on a cluster of its own.
@@ -57,7 +57,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Settings of all nodes: small files, few threads.
 const SMALL: &str = "lanes = 1\nlimits.value_bytes_max = '1MiB'\nstorage.segment_bytes = '3MiB'\n";
 
-/// What a scene gets to build its testbed.
+/// The settings and paths from which a scene builds its testbed.
 pub(super) struct SceneSetup {
     pub(super) name: &'static str,
     pub(super) factor: u32,
@@ -116,7 +116,7 @@ pub(super) struct Testbed {
     pub(super) setup: SceneSetup,
     pub(super) cluster: Cluster,
     pub(super) prometheus: Prometheus,
-    /// The alerts that fired for their causes.
+    /// The names of the alerts that fired after the scene triggered their causes.
     pub(super) fired: Vec<&'static str>,
     cause: &'static str,
     awaited: Vec<ExpectedAlert>,

@@ -16,7 +16,8 @@ const REFUSAL_PAUSE: Duration = Duration::from_millis(20);
 /// Number of pipelined reads.
 const PIPELINE: usize = 32;
 
-/// These reads have this number plus the node's id as client number in the history.
+/// In the history, reads of a node's contents use this number plus the node's id as their client
+/// number.
 const READER: u64 = 1_000_000;
 
 /// Reads `keys` through `node` at `address`, with retries, and records the reads. Returns the values in no

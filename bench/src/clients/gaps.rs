@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 /// A period without any acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// Its length.
+    /// The length of the gap.
     pub length: Duration,
     /// The start of the gap, relative to the start of the examined period.
     pub begins: Duration,

@@ -25,7 +25,7 @@ const FIRST_CLIENT: u64 = 100_000;
 pub struct Reader {
     /// The reader's number.
     pub id: u32,
-    /// The shard of all keys that it reads.
+    /// The shard of all keys that this reader reads.
     pub shard: u32,
     /// Replies in the current run.
     pub replies: Vec<ReplyRecord>,

@@ -21,7 +21,7 @@ pub enum ReplyKind {
     Unknown,
 }
 
-/// One reply.
+/// The record of one reply that a client received.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplyRecord {
     /// When the reply arrived.

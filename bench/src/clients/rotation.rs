@@ -12,7 +12,7 @@ use crate::load::connection::Connection;
 pub struct Servers(Arc<RwLock<Vec<SocketAddr>>>);
 
 impl Servers {
-    /// Creates a list with these addresses.
+    /// Creates a server list from `addresses`.
     ///
     /// # Panics
     ///

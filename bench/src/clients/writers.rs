@@ -43,7 +43,7 @@ const OPERATIONS_PER_READ: u64 = 8;
 pub struct Writer {
     /// The writer's number.
     pub id: u32,
-    /// The shard of all its keys, from 0 in key order.
+    /// The shard of all the writer's keys, numbered from 0 in key order.
     pub shard: u32,
     /// Replies in the current run.
     pub replies: Vec<ReplyRecord>,

@@ -28,7 +28,7 @@ impl Cluster {
         Ok(id)
     }
 
-    /// Starts a node on free ports that joins, and waits until it is admitted.
+    /// Starts a joining node on free ports, and waits until the cluster has admitted the node.
     ///
     /// # Errors
     ///

@@ -280,7 +280,7 @@ impl Cluster {
         at
     }
 
-    /// Pauses node `id` (SIGSTOP) until [`Cluster::resume`] or its end.
+    /// Pauses node `id` (SIGSTOP) until [`Cluster::resume`] is called or the process is killed.
     ///
     /// # Errors
     ///
@@ -312,7 +312,7 @@ impl Cluster {
         self.server(id).is_ready().await
     }
 
-    /// Stops node `id` (SIGTERM) and waits for its end.
+    /// Stops node `id` (SIGTERM) and waits for its process to exit.
     ///
     /// # Errors
     ///

@@ -13,7 +13,7 @@ use crate::load::scratch::scratch_directory;
 pub enum Layout {
     /// Into this many equal parts by the first two key bytes.
     Even(u32),
-    /// At these keys, in the format of `--split-at`.
+    /// Shards are split at these keys, in the format of `--split-at`.
     SplitAt(String),
 }
 
@@ -65,7 +65,7 @@ impl ClusterArgs {
         }
     }
 
-    /// The number of shards, for commands that compute from it which keys belong to which shard.
+    /// The number of shards, for commands that derive each key's shard from that number.
     ///
     /// # Errors
     ///

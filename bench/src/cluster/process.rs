@@ -73,7 +73,7 @@ impl Server {
         self.child.is_some()
     }
 
-    /// The process id while it is started.
+    /// The server's process id; `None` unless the server is started.
     pub(super) fn process(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
@@ -139,7 +139,7 @@ impl Server {
         }
     }
 
-    /// Sends a signal to its running process.
+    /// Sends a signal to the server's running process.
     pub(super) fn send(&self, signal: Signal) -> anyhow::Result<()> {
         let process = self.process().with_context(|| format!("node {} does not run", self.id))?;
         let process = i32::try_from(process).ok().and_then(Pid::from_raw);

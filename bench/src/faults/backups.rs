@@ -277,8 +277,8 @@ async fn write(connection: &mut RotatingConnection, command: &[&[u8]]) {
     }
 }
 
-/// Transfers money between the accounts of one shard. It is their only writer, so it knows the
-/// balances without reading them.
+/// Transfers money between the accounts of one shard. This client is the accounts' only writer, so
+/// it knows the balances without reading them.
 async fn move_money(mut connection: RotatingConnection, prefix: [u8; 2], stop: Stop) {
     let key = |account: u64| [&prefix[..], format!("account{account:02}").as_bytes()].concat();
     let mut money = vec![MONEY; ACCOUNTS as usize];

@@ -160,7 +160,7 @@ async fn inject_faults(args: &IncrementsArgs, cluster: &mut Cluster) -> anyhow::
         }
         let due = length.mul_f64((f64::from(kills) + 0.5) / f64::from(args.kills.max(1)));
         if kills < args.kills && begin.elapsed() >= due {
-            // The other nodes must be up, so that a majority remains.
+            // Before the kill, wait until all nodes are up, so that a majority remains.
             cluster.wait_ready(READY_TIMEOUT).await?;
             if let Some(node) = cluster.leader_of_most().await? {
                 cluster.kill(node);

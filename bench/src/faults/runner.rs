@@ -41,7 +41,7 @@ use crate::judge::register::{Register, VALUE_BYTES_MIN};
 /// Timeout of reading all keys through one node.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Timeout until all replicas are where they belong.
+/// Timeout for all replicas to reach their planned nodes.
 pub const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The usual pause between two status requests.

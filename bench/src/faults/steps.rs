@@ -10,11 +10,11 @@ use crate::load::latency::Latencies;
 
 /// A completed operator step.
 pub struct Step {
-    /// What was done.
+    /// A description of the step.
     pub what: String,
     /// When the step began.
     pub begun: Instant,
-    /// The time when all replicas were where they belong.
+    /// The time when all replicas had reached their planned nodes.
     pub done: Instant,
     /// The start of the next step, after some load.
     pub ended: Instant,

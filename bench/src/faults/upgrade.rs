@@ -28,7 +28,8 @@ pub struct UpgradeArgs {
     /// The flotilla binary of the older release.
     #[arg(long, value_name = "FILE")]
     pub old: PathBuf,
-    /// Kill nodes instead of stopping them, and one more during the switch of the format.
+    /// Kill nodes instead of stopping them, and kill one more node while the cluster switches to
+    /// the new data format.
     #[arg(long)]
     pub kills: bool,
     /// Seconds of load after each step.

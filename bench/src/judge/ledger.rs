@@ -21,7 +21,7 @@ const COUNT_BITS: u32 = 24;
 /// Maximum number of transactions of a cycle that are reported.
 const SHOWN_MAX: usize = 8;
 
-/// What to add to an account for `amount`, which may be negative.
+/// The delta to add to an account's stored value for a transfer of `amount`, which may be negative.
 pub fn change(amount: i64) -> i64 {
     (amount << COUNT_BITS) + 1
 }
@@ -39,11 +39,11 @@ pub fn balance(value: i64) -> i64 {
 /// The kinds of transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Changes its accounts atomically.
+    /// A transaction that changes its accounts atomically.
     Transfer,
-    /// Reads its accounts at one point in time.
+    /// A transaction that reads its accounts at one point in time.
     Read,
-    /// Reads each account at its own point in time, but sees all or nothing of a transfer.
+    /// A read that sees each account at a separate point in time, but all or nothing of a transfer.
     Looks,
 }
 

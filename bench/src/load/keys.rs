@@ -6,7 +6,7 @@ use clap::ValueEnum;
 /// How the number of a key becomes its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum KeyFormat {
-    /// `key:000000012345`, as redis-benchmark writes them: 16 bytes, and all in one shard unless
+    /// `key:000000012345`, the key format of redis-benchmark: 16 bytes, and all in one shard unless
     /// the cluster was split at such keys.
     Redis,
     /// 16 bytes with an evenly distributed prefix, so that each of `--shards N` gets its share.

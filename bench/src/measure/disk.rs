@@ -12,7 +12,7 @@ use clap::Args;
 
 use crate::load::latency::{Latencies, head, row};
 
-/// Bytes of one write.
+/// Size of each write of the disk probe, in bytes.
 const BLOCK_BYTES: usize = 4 << 10;
 
 /// Blocks of the file. All are written before the measurement, like those of a recycled journal
@@ -41,7 +41,8 @@ pub fn run(args: &ProbeDiskArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Latencies of at most `samples` writes within `duration`, and the time that they took.
+/// Measures at most `samples` writes within `duration`. Returns their latencies and the elapsed
+/// time.
 ///
 /// # Errors
 ///

@@ -70,7 +70,7 @@ pub struct Usage {
     pub written_bytes: Option<u64>,
     /// The peak of the resident memory of all servers together.
     pub resident_bytes_max: Option<u64>,
-    /// Remarks about these measurements, in sentences.
+    /// Remarks about the measured resource usage, in sentences.
     pub notes: Vec<String>,
 }
 

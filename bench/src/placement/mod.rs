@@ -118,7 +118,7 @@ fn simulate(args: &PlacementArgs) -> Outcome {
 }
 
 impl Outcome {
-    /// How many of these plans lie in each quarter of the run.
+    /// Counts how many of the plan numbers in `plans` lie in each quarter of the run.
     fn by_quarter(&self, plans: &[usize]) -> [usize; 4] {
         let quarter = |plan: &usize| (plan - 1) * 4 / self.times.len();
         [0, 1, 2, 3].map(|at| plans.iter().filter(|plan| quarter(plan) == at).count())

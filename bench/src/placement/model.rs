@@ -77,7 +77,7 @@ impl CompletedStep {
         }
     }
 
-    /// The step that this one undoes.
+    /// The step that `self` undoes.
     pub(super) fn opposite(&self) -> Option<CompletedStep> {
         match self.clone() {
             CompletedStep::Move(group, from, to) => Some(CompletedStep::Move(group, to, from)),
@@ -231,7 +231,8 @@ impl Model {
         Some(CompletedStep::Move(group, from, new[0].node))
     }
 
-    /// The new shard begins on the leader's node, and the plan adds its other replicas.
+    /// Splits the shard in the middle. The new shard begins on the leader's node, and the placement
+    /// plan adds its other replicas.
     fn split(&mut self, group: GroupId) -> CompletedStep {
         let range = self.shards[&group].descriptor.range.clone();
         let end = range.end.clone().expect("all ranges end");

@@ -36,7 +36,7 @@ pub fn hgrm(latencies: &Latencies) -> String {
     let max = ms(histogram.max() as f64);
     let _ = writeln!(out, "#[Max     = {max:12.6}, Total count    = {:12}]", latencies.count());
     let (buckets, length) = (histogram.buckets(), histogram.distinct_values());
-    // All buckets except the first share half of their values with the previous one.
+    // Each histogram bucket except the first shares half of its values with the previous bucket.
     let sub_buckets = 2 * length / (usize::from(buckets) + 1);
     let _ = writeln!(out, "#[Buckets = {buckets:12}, SubBuckets     = {sub_buckets:12}]");
     out

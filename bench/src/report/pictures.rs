@@ -46,8 +46,8 @@ pub fn pictures(document: &Document) -> Vec<Picture> {
         groups(&all, |one| {
             let settings = &one.first().settings;
             let mut keys = vec![settings.workload.clone()];
-            // Group by these settings only for `peers`; other kinds of documents vary them within a
-            // chart.
+            // Group by clients, pipeline depth and key count only for `peers`; other kinds of
+            // documents vary these settings within a chart.
             if document.kind == Kind::Peers {
                 let (clients, pipeline) = (settings.clients, settings.pipeline);
                 keys.push(format!("{clients} clients with {pipeline} in flight"));

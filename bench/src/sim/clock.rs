@@ -99,7 +99,7 @@ impl ClockReading {
         ClockReading { shared: Arc::new(shared) }
     }
 
-    /// Sets the reading to what `clock` shows at true time `now`.
+    /// Sets the reading to the local and wall time of `clock` at true time `now`.
     pub fn set(&self, clock: &NodeClock, now: Nanos) {
         self.shared.local.store(clock.local(now), Relaxed);
         self.shared.wall_ms.store(clock.wall_ms(now), Relaxed);

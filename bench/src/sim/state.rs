@@ -38,7 +38,7 @@ pub enum Phase {
     Quiet,
     /// Every key is read once more.
     Reading,
-    /// Most nodes are permanently lost, and the others are recovered by force.
+    /// Most nodes are permanently lost, and the surviving nodes go through forced recovery.
     QuorumLoss,
     /// The end.
     Done,
@@ -47,9 +47,9 @@ pub enum Phase {
 /// The end of a fault.
 #[derive(Clone, Debug)]
 pub enum FaultEnd {
-    /// These directions deliver messages again.
+    /// The links in these directions, each a pair of node indexes, deliver messages again.
     Directions(Vec<(usize, usize)>),
-    /// This direction has its normal latency again.
+    /// The link in this direction, a pair of node indexes, has its normal latency again.
     Speed(usize, usize),
     /// The disk of this node has free space again.
     Space(usize),
@@ -107,11 +107,11 @@ pub enum SimEvent {
     Rollout,
     /// The next step of the client that watches the counters.
     Watch,
-    /// The planner checks whether replicas are where they should be.
+    /// The planner checks whether the replicas are on their planned nodes.
     Plan,
     /// A node that is down starts again.
     Reopen(usize),
-    /// Both ends check the state of their connection.
+    /// Two nodes check the state of the connection between them.
     Connection(usize, usize),
     /// A backup begins.
     BackUp,
@@ -174,8 +174,8 @@ impl SimState {
     /// The state at the beginning.
     pub fn new(options: Options, trace: Trace) -> SimState {
         SimState {
-            // A separate sequence from the one that drew the options, so that a new option does not
-            // change everything else.
+            // Use a different random sequence than the options were drawn from, so that a new
+            // option does not change the whole run.
             random: Random::new(!options.seed),
             options,
             now: 0,

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::model::{Kind, Message, Node, Role};
 
-/// One line.
+/// One line of the trace.
 #[derive(Clone, Debug, Serialize)]
 pub struct Line {
     level: &'static str,
@@ -68,7 +68,7 @@ pub struct Msg {
     pub index: u64,
     /// The leader's commit index.
     pub commit: u64,
-    /// Not used by any of these messages: `"0"`.
+    /// Always `"0"`: none of the traced messages uses this field.
     pub vote: String,
     /// True for a rejection.
     pub reject: bool,

@@ -40,7 +40,8 @@ struct SentMessage {
     message: Message,
     /// The terms of the sender's log entries when the message was sent.
     log: Vec<u64>,
-    /// The match index that the sender had for the receiver, and its commit index.
+    /// The sender's match index for the receiver, and the sender's commit index, when the message
+    /// was sent.
     matched: u64,
     commit: u64,
 }
@@ -205,7 +206,8 @@ impl Tracer {
         self.say(name, id, Some(&message));
         let (term, role) = (self.nodes[&id].term, self.nodes[&id].role);
         let reply = self.node(id).receive(&message)?;
-        // etcd also writes a `BecomeFollower` line here, although it changes no state.
+        // etcd also writes a `BecomeFollower` line when an append turns a candidate into a
+        // follower, although the line changes no state.
         let returns = role == Role::Candidate
             && message.kind == Kind::Append
             && self.nodes[&id].role == Role::Follower;

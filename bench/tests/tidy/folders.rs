@@ -23,7 +23,7 @@ const USES_SHOWN: usize = 6;
 const ASPECTS: [(&str, &[&str]); 3] = [
     // The methods of a Raft node, by the chapters of the Raft thesis.
     ("shard/raft/src/", &["log", "quorum", "replication", "role"]),
-    // The store's file, and the work that replaces it while it is open.
+    // The store's file, and the maintenance that replaces the file while the store is open.
     ("shard/storage/src/store/", &["file", "maintenance"]),
     // The checkpoint thread, which also runs the steps of an import.
     ("shard/storage/src/store/", &["checkpoint", "transfer"]),

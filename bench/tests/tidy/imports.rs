@@ -36,7 +36,7 @@ fn folder(source: &Source) -> &str {
 
 type Path = Vec<String>;
 
-/// What a path resolves to.
+/// The item or module that a path resolves to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Target {
     /// An item that this module defines.
@@ -126,7 +126,7 @@ impl<'a> Crate<'a> {
         let module = *self.by_path.get(&place)?;
         let target = self.look_up(module, rest, seen);
         // If the name is not found in the module that the path names, assume that a macro defined
-        // it there.
+        // the name in that module.
         target.or((rest.len() < path.len()).then_some(Target::Item(module)))
     }
 
@@ -223,7 +223,7 @@ impl Code {
         code
     }
 
-    /// Reads one import, or one of a group, up to its comma, brace or semicolon.
+    /// Reads one import, or one member of an import group, up to its comma, brace or semicolon.
     fn read_use(&mut self, tokens: &[&str], at: &mut usize, prefix: &[String], is_public: bool) {
         let mut path = prefix.to_vec();
         let mut name = None;
@@ -260,7 +260,7 @@ fn is_word(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
 }
 
-/// Words, `::`, and all other characters one by one.
+/// Splits `text` into tokens: words, `::`, and all other characters individually.
 fn tokens(text: &str) -> Vec<&str> {
     let (mut tokens, mut rest) = (Vec::new(), text.trim_start());
     while let Some(first) = rest.chars().next() {

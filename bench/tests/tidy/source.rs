@@ -12,7 +12,7 @@ pub struct Source {
     pub path: String,
     /// The file by line.
     pub raw: Vec<String>,
-    /// The same lines with comments and the contents of literals replaced by spaces.
+    /// The lines of `raw`, with comments and the contents of literals replaced by spaces.
     pub code: Vec<String>,
     /// For each line: true if it belongs to an item that only tests compile.
     pub test: Vec<bool>,

@@ -94,7 +94,8 @@ const IO_FREE: [&str; 12] = [
     "shard/src/throttle/",
 ];
 
-/// What must not occur in IO-free code. Paths of `std` are found inside `use std::{…}` too.
+/// Paths and names that must not occur in IO-free code. Paths of `std` are found inside
+/// `use std::{…}` too.
 const NOT_IO_FREE: [&str; 15] = [
     "std::fs",
     "std::net",
@@ -113,7 +114,8 @@ const NOT_IO_FREE: [&str; 15] = [
     "println",
 ];
 
-/// What must not occur in the router: it touches no disk and reads no configuration.
+/// Paths and names that must not occur in the router, which touches no disk and reads no
+/// configuration.
 const NOT_IN_ROUTER: [&str; 6] =
     ["std::fs", "std::env", "std::path", "tokio::fs", "File", "OpenOptions"];
 

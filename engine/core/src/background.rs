@@ -38,7 +38,7 @@ where
         let _ = done.send(output);
     });
     if let Err(error) = &started {
-        // Logged here, since the caller may not wait for the result.
+        // Log the error here, since the caller may not wait for the result.
         tracing::error!(name, %error, "cannot start a thread");
     }
     async move {

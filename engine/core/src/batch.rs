@@ -150,7 +150,7 @@ impl WriteBatch {
         self.push(Step::Add(copy(key), number))
     }
 
-    /// Adds a write that lets the value of `key` expire after `ttl`, if it has one.
+    /// Adds a write that lets the value of `key` expire after `ttl`, if the key has a value.
     pub fn expire(&mut self, key: impl AsRef<[u8]>, ttl: Duration) -> &mut WriteBatch {
         self.push(Step::Expire(copy(key), PutExpiry::In(ttl).to_shard()))
     }

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 /// Timeout for reading the newest node list. After it, the node's own copy is shown.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The nodes of a cluster with their replicas, as one of them sees it. See
+/// The nodes of a cluster with their replicas, as the queried node sees them. See
 /// [`Engine::nodes`](crate::Engine::nodes).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -64,7 +64,8 @@ pub struct ClusterNode {
     /// The number of replicas that still have to move to or from the node before it reaches its
     /// target state. Includes the replica of the meta group, which is not a shard.
     pub left_to_move: usize,
-    /// Why some replicas cannot move now, and what to do; `None` if all can.
+    /// Why some replicas cannot move now, and what the operator should do; `None` if all replicas
+    /// can move.
     pub waits_for: Option<String>,
 }
 
@@ -76,8 +77,8 @@ pub enum NodeOrder {
     Drain(NodeId),
     /// End the drain of this node, which gets its share of the replicas again.
     Undrain(NodeId),
-    /// Give up the data of this node, whose machine or disk is lost for good, and replace its replicas on
-    /// other nodes.
+    /// Give up the data of this node, whose machine or disk is permanently lost, and replace its
+    /// replicas on other nodes.
     Replace {
         /// The lost node.
         node: NodeId,
@@ -190,7 +191,7 @@ impl ClusterNodes {
         )
     }
 
-    /// The nodes as a client without data knows them.
+    /// The cluster's nodes, as known to a client that stores no data.
     pub(crate) fn of_client(client: &Client) -> Result<ClusterNodes, Error> {
         let cluster = client.router.cluster();
         let missing = || Error::Cluster("no node has sent the list of nodes yet".to_owned());

@@ -68,8 +68,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the timeout of calls that have none of their own. It also limits how long connecting
-    /// waits for nodes that are still starting. Default: 5 seconds.
+    /// Sets the timeout of calls that do not set their own timeout. This also limits how long
+    /// connecting waits for nodes that are still starting. Default: 5 seconds.
     pub fn request_timeout(mut self, timeout: Duration) -> ClientBuilder {
         self.request_timeout = timeout;
         self

@@ -41,7 +41,7 @@ pub enum Error {
     CrossShard,
     /// A write over several shards took effect in some of them, and not or perhaps not in others.
     Partial {
-        /// The error of one of the other shards.
+        /// The error of a shard in which the write did not, or may not have, taken effect.
         cause: Box<Error>,
     },
     /// The key is empty or too long. Without effect.
@@ -62,7 +62,7 @@ pub enum Error {
     EmptyBatch,
     /// A condition of the batch does not hold. Without effect.
     Unmet {
-        /// The key of the first such condition.
+        /// The key of the first condition that does not hold.
         key: bytes::Bytes,
     },
     /// The value of a counter is not a decimal 64-bit integer. Without effect.
@@ -101,7 +101,7 @@ pub enum Error {
     /// The shard no longer has the session, or the result of this write. The call had no effect,
     /// but an earlier call with the same request id may have had one.
     Forgotten {
-        /// What is missing.
+        /// Describes what the shard no longer has: the session, or the write's result.
         why: String,
     },
     /// The sequence number of a session write is invalid. Without effect.
@@ -158,12 +158,12 @@ pub enum Error {
     Connect {
         /// Why the client could not connect.
         cause: ConnectFailure,
-        /// What has happened at each address, and what to do.
+        /// The connection error at each address, and advice for the operator.
         problem: String,
     },
     /// The call needs a node, and the engine is a [client without data](crate::Engine::connect). Without effect.
     NeedsNode {
-        /// The command of `flotilla` that does the same, if there is one.
+        /// The `flotilla` command that is equivalent to the refused call, if any.
         command: Option<&'static str>,
     },
 }
@@ -408,8 +408,8 @@ impl Error {
                 let bytes_max = ATOMIC_BYTES_MAX;
                 Error::TooLarge { bytes: bytes_max + 1, bytes_max }
             }
-            // Writes that can fail with `WrongType` handle it before this, so this is the stored
-            // result of another write with the same request id.
+            // Writes that can fail with `WrongType` handle that failure earlier, so here it is the
+            // stored result of another write with the same request id.
             CommandFailure::WrongType => Error::NameTaken,
             // The engine sends no writes with other failures.
             other => panic!("unexpected failure of a write: {other}"),

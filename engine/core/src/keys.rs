@@ -1,4 +1,4 @@
-//! Ranges of keys, as programs write them.
+//! Key ranges, as callers of the API specify them.
 
 use bytes::Bytes;
 use flotilla_shard::KeyRange;

@@ -11,7 +11,7 @@ use flotilla_shard::{GroupId, KeyRange, NodeId, Role, ShardStatus};
 pub struct Status {
     /// The node's id.
     pub node_id: NodeId,
-    /// The name of its cluster.
+    /// The name of the node's cluster.
     pub cluster_name: String,
     /// Whether the node runs. Once it has stopped, `shards` keeps the last state.
     pub state: NodeState,
@@ -87,7 +87,7 @@ impl Status {
         }
     }
 
-    /// True if the two differ at most in numbers, such as log positions.
+    /// True if this status and `other` differ at most in numbers, such as log positions.
     pub(crate) fn is_alike(&self, other: &Status) -> bool {
         let alike = |a: &ShardStatus, b: &ShardStatus| {
             a.group == b.group

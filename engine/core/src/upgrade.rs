@@ -33,7 +33,7 @@ pub struct UpgradeStatus {
     pub is_new: bool,
     /// The other members with the highest format that each reads; `None`: not connected since the start.
     pub members: Vec<(NodeId, Option<u8>)>,
-    /// What the next step waits for, as text; `None`: the node has the newest format.
+    /// What the next upgrade step waits for, as text; `None`: the node has the newest format.
     pub waiting_for: Option<String>,
     /// Until when users may have shared their sessions, in milliseconds since the Unix epoch; 0: never.
     pub(crate) shared_sessions_until_ms: u64,
@@ -51,7 +51,7 @@ pub enum UpgradeOrder {
     Back,
 }
 
-/// Describes what the next step waits for.
+/// Describes what the next upgrade step waits for.
 pub(crate) fn words(waiting: &Waiting) -> Option<String> {
     Some(match waiting {
         Waiting::Nothing => return None,

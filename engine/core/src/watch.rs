@@ -16,7 +16,7 @@ use std::task::{Context, Poll, ready};
 /// The version of a position's encoding, stored as its first byte.
 const POSITION_VERSION: u8 = 1;
 
-/// What has happened to watched keys.
+/// A change of watched keys.
 ///
 /// The expiry of a value is not reported as a change: its [`KeyValue::expires_at`] says when it
 /// ends.
@@ -28,7 +28,7 @@ pub enum Change {
     /// The key was deleted. A batch or a transaction may also report this for a key that was
     /// already absent.
     Delete(Bytes),
-    /// All these keys are absent now.
+    /// All keys in this range are now absent.
     DeleteRange(KeyRange),
 }
 
@@ -152,7 +152,7 @@ impl WatchPosition {
         bytes.freeze()
     }
 
-    /// Reads what [`WatchPosition::to_bytes`] has returned.
+    /// Decodes a position from the output of [`WatchPosition::to_bytes`].
     ///
     /// # Errors
     ///

@@ -208,7 +208,7 @@ fn failed(protocol: Protocol, text: &[u8]) -> CallEnd {
 fn may_write_on_retry(part: &CallPart) -> bool {
     match part {
         CallPart::Script(script) => !script.is_read_only,
-        // An attempt may have discarded its writes.
+        // An attempt at a blocking command may have discarded its writes.
         CallPart::Attempt(_) => true,
         CallPart::Command { .. } | CallPart::Pipeline(_) | CallPart::Reply(_) => false,
     }

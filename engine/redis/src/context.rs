@@ -1,4 +1,4 @@
-//! What all connections of a server share.
+//! The state shared by all connections of a Redis server.
 
 use crate::acl::AccessControl;
 use crate::clients::Clients;
@@ -34,7 +34,7 @@ pub struct ServerState {
     pub options: RespOptions,
     /// The password and TLS settings that clients must satisfy.
     pub protection: Protection,
-    /// The users, and what they may do.
+    /// The ACL users and their permissions.
     pub access: AccessControl,
     /// Rate limit for log lines about refused logins.
     pub refused_logins: LogLimit,

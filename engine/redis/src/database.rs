@@ -160,7 +160,7 @@ impl KeyRanges {
         if reverse { self.0.pop_back() } else { self.0.pop_front() }
     }
 
-    /// Puts back what is left of the range that was taken.
+    /// Puts back `rest`, the unread part of the range that `take` returned.
     pub fn put_back(&mut self, rest: Option<KeyRange>, reverse: bool) {
         match rest {
             Some(rest) if reverse => self.0.push_back(rest),

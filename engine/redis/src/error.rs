@@ -78,10 +78,10 @@ impl CommandError {
     );
     /// Redis's reply to an argument that must be a number and is not.
     pub const NOT_A_FLOAT: CommandError = CommandError::fixed("ERR value is not a valid float");
-    /// Redis's reply if a value would exceed its own limit of 512 MiB.
+    /// Redis's reply if a value would exceed Redis's limit of 512 MiB.
     pub const VALUE_TOO_LARGE: CommandError =
         CommandError::fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
-    /// Redis's reply if it does not count accesses.
+    /// Redis's reply when it does not track access frequencies (no LFU eviction policy).
     pub const NO_FREQUENCIES: CommandError = CommandError::fixed(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note \
          that when switching between policies at runtime LRU and LFU data will take some time to \

@@ -50,7 +50,7 @@ struct DatabaseCount {
     left_ms: u128,
 }
 
-/// The last count, and the running one.
+/// The last completed key count, and the count in progress.
 #[derive(Debug)]
 pub struct KeyCounter {
     /// When the last count ended, how long it took, and its result.

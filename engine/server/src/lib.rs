@@ -1,4 +1,5 @@
-//! A node of Flotilla as a process of its own: settings, start and end, and the port for operators.
+//! Runs a Flotilla node as a standalone process: settings, startup and shutdown, and the admin
+//! port.
 //!
 //! * [`settings`] reads files, the environment and flags.
 //! * [`process`] binds the ports, starts the node with its servers, and stops them.

@@ -238,7 +238,7 @@ fn an_interrupted_restore_is_never_served_in_part() {
     assert_eq!(nodes[2].redis("DBSIZE"), ":0\r\n");
     assert!(restore(&["--cancel"]).stdout.contains("no backup"));
 
-    // A new restore takes over from the interrupted one.
+    // A new restore takes over from the interrupted restore.
     let Begun::Closed(number) = killed.begin(1, &Bytes::new()).unwrap() else {
         panic!("it is new")
     };

@@ -84,7 +84,7 @@ fn a_cluster_grows_replaces_a_lost_node_and_shrinks() {
     let status = run_with(&["status", "--wait", "1m", "--admin-addr", &admins]);
     assert!(status.stdout.starts_with("Healthy: survives the loss of 1 node"), "{status:?}");
 
-    // The first machine is swapped for a new one.
+    // Replace node 1 with a new machine.
     let too_few = order(&second, &["drain", "1"]);
     assert!(too_few.stderr.contains("let another node join first"), "{too_few:?}");
     let fifth = cluster.serve(5);
@@ -125,7 +125,7 @@ fn a_cluster_grows_replaces_a_lost_node_and_shrinks() {
     assert!(old.stderr.contains("node 1 was removed from the cluster: start it"), "{old:?}");
 }
 
-/// A service starts the first node again by its old command, which has no `--join`.
+/// A service manager restarts the first node with its original command line, which has no `--join`.
 #[test]
 fn a_first_node_that_lost_its_directory_is_not_ready() {
     let cluster = TestCluster::new(1);

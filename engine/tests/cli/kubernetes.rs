@@ -72,7 +72,8 @@ impl StatefulSet {
         command
     }
 
-    /// The states of the nodes in the order of their ids, and the replicas that nodes which were given up still have.
+    /// The states of the nodes in the order of their ids, and the number of replicas that lost
+    /// nodes still have.
     fn nodes(&self, ordinal: u64) -> Option<(Vec<String>, u64)> {
         let ended = run(&mut self.exec(ordinal, &["node", "list", "-o", "json"]));
         let list: Value = serde_json::from_str(&ended.stdout).ok()?;

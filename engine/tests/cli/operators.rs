@@ -38,8 +38,8 @@ fn so_does_one_that_waits_for_the_others_to_bootstrap() {
     assert_eq!(ended.code, Some(0), "{ended:?}");
 }
 
-/// Without these metrics, no alert could fire for a node that never gets as far as opening its
-/// data.
+/// Without metrics during startup, no alert could fire for a node that never gets as far as opening
+/// its data.
 #[test]
 fn a_node_that_waits_for_others_serves_the_metrics_of_its_alerts() {
     // The first of two founders, and a joiner whose member does not run.

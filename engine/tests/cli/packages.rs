@@ -104,7 +104,8 @@ fn check_cluster(containers: &[Container], root: &Path, live: &str, ready: &str)
         serve.args(&container.arguments).arg("--data-dir").arg(root.join(&container.host));
         serve.args(["--peer-addr", peer, "--resp-addr", resp, "--admin-addr", admin]);
         nodes.push(Process::start(&mut serve));
-        // A node that waits for the others must not be restarted.
+        // The liveness probe must succeed while a node waits for its peers, or the node would be
+        // restarted.
         await_code(admin, live, 200);
         if nodes.len() == 1 {
             await_code(admin, ready, 503);

@@ -250,8 +250,8 @@ fn one_address_stands_for_a_whole_redis_cluster() {
     let alone = call(&node, &["import", "--redis", &two, "--redis-only"]);
     assert_eq!(alone.stdout, "imported 1 key\n", "{alone:?}");
 
-    // A member is listed with an address that is unreachable from here, so its keys would be
-    // missing.
+    // A member of the Redis cluster is listed with an unreachable address, so its keys would be
+    // missing from the import.
     let list = format!(
         "a 127.0.0.1:1@1 myself,master - 0 0 1 connected 0\nb {gone}@1 master - 0 0 1 connected 1\n"
     );
@@ -310,7 +310,8 @@ fn what_a_redis_refuses_is_explained() {
     }
 }
 
-/// What a server replies to the commands that begin with these words, instead of what [`strings`] would.
+/// Canned replies of a mock server, by the first words of the command. They override the replies of
+/// [`strings`].
 type Replies = Vec<(&'static str, String)>;
 
 fn serve_with(replies: Replies) -> String {

@@ -133,8 +133,8 @@ fn a_shard_that_was_merged_away_is_no_loss() {
     assert_eq!(node.redis("EXISTS a b"), ":2\r\n");
 }
 
-/// This must hold whether or not the new shard already has its other replicas when the node is
-/// lost.
+/// No keys may be lost and no shard may stay empty, whether or not the split's new shard already
+/// has its other replicas when the node is lost.
 #[test]
 fn a_node_that_is_lost_as_it_begins_a_split_leaves_no_shard_without_keys() {
     let (cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();

@@ -1,4 +1,4 @@
-//! What the tests of this program share: clusters, processes, clients, ports and waits.
+//! Shared helpers of the integration tests: clusters, processes, clients, ports and waits.
 //!
 //! * Several nodes are started by [`TestCluster`], as engines in this process or as `flotilla serve`.
 //! * A port is either chosen by the server that listens on it, or reserved by [`free_addresses`].
@@ -28,7 +28,8 @@ pub use {process::*, resp::*, served::*};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Sets up what all tests of the process share. Everything in the kit that starts a node calls it.
+/// Initializes the process-wide state that all tests share. Every helper that starts a node calls
+/// this.
 fn prepare_process() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {

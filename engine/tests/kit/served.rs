@@ -76,7 +76,7 @@ impl ServedCluster {
         ServedCluster::start_with(split_at, |node, listener| RespServer::start(node, listener, 100))
     }
 
-    /// As [`ServedCluster::start`], with these servers.
+    /// Like [`ServedCluster::start`], but starts each Redis server with `serve`.
     pub fn start_with(
         split_at: &[&'static str],
         serve: impl Fn(Engine, TcpListener) -> Result<RespServer, StartError>,

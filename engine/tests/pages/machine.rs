@@ -21,7 +21,7 @@ const FOLDERS: [&str; 3] = ["/etc/flotilla", "/var/lib/flotilla", "/mnt"];
 /// Absolute paths that scripts may use unchanged.
 const REAL_PATHS: [&str; 3] = ["/dev/null", "/dev/urandom", "/run/systemd/system"];
 
-/// What scripts and `shell.sh` may run besides `flotilla`.
+/// The programs that scripts and `shell.sh` may run besides `flotilla`.
 const PROGRAMS: &str = "bash cat chmod chown cp curl flock grep head id mkdir mv openssl redis-cli rm sed setpriv setsid \
                         sh sleep stat true";
 
@@ -32,7 +32,8 @@ const PORTS: [(&str, &str); 3] = [
     ("7201", "FLOTILLA_ADMIN_ADDR"),
 ];
 
-/// The names that the manual has for this machine, and for a second one. There is no other cluster to copy from or to.
+/// The host names that the manual uses for this machine, and for a second machine. No second
+/// cluster exists to copy from or to.
 const HOSTS: [&[&str]; 2] =
     [&["127.0.0.1", "10.0.0.1", "db-1.example.com", "db-1", "other"], &["10.0.0.2", "db-2"]];
 

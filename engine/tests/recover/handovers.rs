@@ -40,7 +40,8 @@ fn order(node: &Node, words: &[&str]) -> bool {
     run_with(&[words, &["--admin-addr", &node.admin]].concat()).code == Some(0)
 }
 
-/// Four nodes, of which one misses what `change` does and then has the last copy of the shard `group`.
+/// A cluster of four nodes, one of which misses a `change` to the shards and then holds the last
+/// replica of the shard `group`.
 struct Loss {
     cluster: TestCluster,
     /// The node that has missed the change.

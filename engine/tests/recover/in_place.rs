@@ -214,7 +214,7 @@ fn shards_without_a_copy_begin_empty_on_request() {
     assert!(applied.stdout.contains("--begin-empty") && applied.stderr.contains("waiting until"));
     let closed = status(&nodes[0]);
     assert!(closed.stderr.contains("--lost 3`") && closed.stderr.contains("--begin-empty"));
-    // After a restart no node knows where these shards were.
+    // After a restart, no node remembers which nodes held the lost shards.
     nodes.pop().unwrap().process.end_by(Signal::KILL);
     nodes.push(cluster.serve(2));
     nodes[1].await_ready();
@@ -287,7 +287,7 @@ fn a_backup_into_the_old_folder_has_what_the_recovered_cluster_has() {
         let saved = run_with(&words);
         assert_eq!(saved.code, Some(0), "{saved:?}");
     };
-    // Without the third node, the first one has every write that is acknowledged.
+    // With the third node down, the first node has every acknowledged write.
     nodes.pop().unwrap().process.end_by(Signal::KILL);
     await_done(&nodes[0], "MSET changed old deleted old");
     nodes.remove(0).process.end_by(Signal::KILL);
@@ -317,7 +317,7 @@ fn a_backup_into_the_old_folder_has_what_the_recovered_cluster_has() {
 fn a_shard_whose_copy_is_unusable_begins_empty_on_request_and_gets_new_copies() {
     let (cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
-    // Without the third node, the first one has every write that is acknowledged.
+    // With the third node down, the first node has every acknowledged write.
     nodes.pop().unwrap().process.end_by(Signal::KILL);
     for number in 0..100 {
         nodes[0].await_reply(&format!("SET key value{number}"), "+OK\r\n");

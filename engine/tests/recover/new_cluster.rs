@@ -36,7 +36,7 @@ fn kill_recovery_at(step: &Path, data: &Path, new: &Path) {
 fn the_last_of_three_nodes_becomes_a_new_cluster() {
     let (cluster, mut nodes) = TestCluster::serve_three();
     nodes[0].redis("ACL SETUSER keeper on >secret ~* +@all");
-    // Without the third node, the first one has every write that is acknowledged.
+    // With the third node down, the first node has every acknowledged write.
     nodes.pop().unwrap().process.end_by(Signal::KILL);
     for number in 0..120 {
         let key = format!("\"\\x{:02x}key\"", number * 2);

@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Two of five nodes die, and with them the majorities of some shards.
+/// Two of five nodes are killed, so some shards lose their quorum.
 #[test]
 fn what_still_has_a_majority_is_backed_up() {
     let cluster = TestCluster::new(5)

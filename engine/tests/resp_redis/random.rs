@@ -64,7 +64,7 @@ pub fn run(servers: Servers, seed: u64, count: usize) -> Report {
 impl Run {
     fn step(&mut self) -> Verdict {
         self.step_start = self.recent.len();
-        // The other database lies in one shard, so visits are short.
+        // The second database lies in a single shard, so switch back from it sooner than to it.
         if self.draw.one_in(if self.is_in_other_database { 15 } else { 200 }) {
             self.select(!self.is_in_other_database);
         }
@@ -141,8 +141,8 @@ impl Run {
         let request = self.ordinary();
         let reply = self.servers.compare(&request)?;
         *if reply.is_error() { &mut self.report.refused } else { &mut self.report.succeeded } += 1;
-        // Delete such keys now and then. Otherwise keys of the wrong type, and streams that accept
-        // no more ids, would accumulate.
+        // Now and then delete a key that has the wrong type, or is a stream that accepts no more
+        // ids. Otherwise such keys would accumulate.
         let text = reply.bytes();
         let is_stuck = text.starts_with(b"WRONGTYPE") || text.ends_with(b"stream top item");
         match request.iter().find(|word| is_key(word)) {

@@ -21,7 +21,7 @@ const SCRIPT: &str = "local replies, at = {}, 1
 /// How far two servers may disagree about the seconds that a key has left.
 const SECONDS_APART_MAX: i64 = 60;
 
-/// Connections with their names. The first one leads to Redis.
+/// Named connections to the servers under comparison. The first connection is to the real Redis.
 pub struct Servers {
     connections: Vec<(&'static str, Client)>,
 }
@@ -153,7 +153,7 @@ impl Servers {
         Ok(())
     }
 
-    /// Compares what a whole scan returns.
+    /// Runs a scan to its end on each server, and compares the results.
     pub fn compare_scan(&mut self, scan: &Request) -> Verdict {
         let servers = 0..self.connections.len();
         let found = servers.map(|server| self.scan(server, scan.clone())).collect();

@@ -515,7 +515,8 @@ fn errors(error: Error) {
     }
 }
 
-/// A future that is missing here might not be `Send`: the functions above accept only such futures.
+/// Checks that `api.rs` and `embedding.rs` use every public future. Their helpers accept only
+/// `Send` futures, so a future that they omit might not be `Send`.
 #[test]
 fn every_future_is_polled_by_any_thread() {
     let used: Vec<&str> = concat!(include_str!("api.rs"), include_str!("embedding.rs"))

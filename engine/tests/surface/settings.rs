@@ -26,7 +26,8 @@ fn settings_stay() {
     hold("settings", &today);
 }
 
-/// Loads a line from a file that a variable names, and the same value from a variable of its own.
+/// Checks that a setting's `line` loads from the file that `FLOTILLA_CONFIG` names, and that the
+/// same value loads from the setting's own environment variable.
 fn try_line(path: &std::path::Path, line: &str) -> Result<(), String> {
     let (key, _) = line.split_once(" = ").unwrap();
     std::fs::write(path, line).unwrap();

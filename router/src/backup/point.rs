@@ -227,8 +227,8 @@ impl Router {
         if matches!(step, CutStep::Pin | CutStep::Confirm) {
             return self.start_all(shards.iter().map(operation).collect(), deadline);
         }
-        // The other steps are addressed to the shard itself, because they apply even if its
-        // boundaries have moved.
+        // Steps other than `Pin` and `Confirm` are addressed to the shard rather than to its keys,
+        // because they apply even if its boundaries have moved.
         shards
             .iter()
             .map(|it| Pending::to_shard(self.core.clone(), it, operation(it), deadline))

@@ -457,8 +457,8 @@ impl Router {
         }
     }
 
-    /// Sends the same operation to the shard of each range in `left`, and retries where that may
-    /// help.
+    /// Sends the same operation to the shard of each range in `left`, and retries the failures that
+    /// may be transient.
     async fn ask_all(
         &self,
         mut left: Vec<KeyRange>,

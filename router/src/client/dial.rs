@@ -110,7 +110,7 @@ fn judge(error: HandshakeError, has_tls: bool) -> (ConnectFailure, String) {
     }
 }
 
-/// What prevents a client from connecting to a cluster.
+/// The reason why a client cannot connect to a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConnectFailure {

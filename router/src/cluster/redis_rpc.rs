@@ -99,7 +99,7 @@ impl Router {
     }
 }
 
-/// The other nodes whose cursors have these bits; usually one.
+/// The other nodes whose cursors carry the issuer bits `bits`. Usually there is one.
 fn issuers(core: &RouterCore, bits: u64) -> BTreeSet<NodeId> {
     let map = core.map.load();
     let replicas = map.pieces().iter().flat_map(|piece| &piece.descriptor.replicas);

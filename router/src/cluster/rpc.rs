@@ -184,7 +184,7 @@ impl Responder<'_> {
     }
 }
 
-/// Matches a response to its calls.
+/// The id that matches an RPC response to the calls that wait for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum CallId {
     Cursor(u64),
@@ -378,7 +378,8 @@ fn send(
     let (id, message) = core.rpc.frame(rules.framing, request);
     core.rpc.open(node, id, OpenCall { deadline, response });
     core.alarm.ring();
-    // Checked after the call is registered, so that a concurrent shutdown ends it.
+    // Check `closed` only after the call is registered, so that a concurrent shutdown cannot miss
+    // the call.
     let is_sent = !core.closed.load(Ordering::Acquire)
         && core.transport.send(node, vec![message]).dropped == 0;
     if is_sent { Ok(receiver) } else { Err(RpcError::Unconnected) }

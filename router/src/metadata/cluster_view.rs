@@ -1,4 +1,5 @@
-//! What this node knows about the cluster: the newest lists of nodes and users, and the members of all shards.
+//! This node's cached view of the cluster: the newest lists of nodes and users, and the members of
+//! all shards.
 //!
 //! Invariant: only newer values replace older ones, so late and repeated messages do no harm.
 
@@ -16,7 +17,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 /// Why a feature that needs a newer data format cannot be used yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FormatMissing {
-    /// The upgrade is about to complete, or this node is about to learn that it has. Wait and retry.
+    /// The format upgrade is about to complete, or this node is about to be notified of its
+    /// completion. Wait and retry.
     Imminent,
     /// The upgrade waits for a node, an operator or a delay. Refuse with `until_upgraded!`.
     UntilUpgrade,
@@ -80,13 +82,14 @@ impl ClusterView {
         self.risen.load(Relaxed)
     }
 
-    /// Records whether the cluster is about to upgrade its format, or this node is about to learn
-    /// that it has.
+    /// Records whether the cluster is about to upgrade its format, or this node is about to be
+    /// notified of a completed upgrade.
     pub fn note_rising(&self, is_rising: bool) {
         self.is_rising.store(is_rising, Relaxed);
     }
 
-    /// True if a request that needs a newer format should wait for it.
+    /// True if a format upgrade is imminent, so that a request that needs the newer format should
+    /// wait.
     pub fn is_rising(&self) -> bool {
         self.is_rising.load(Relaxed)
     }

@@ -4,7 +4,7 @@
 
 use flotilla_shard::{DecodeError, Format, Reader, Writer};
 
-/// A node's state in the agreement, as sent to one peer.
+/// A node's state in the agreement on a format upgrade, as sent to one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// Increases with every change, across restarts too.

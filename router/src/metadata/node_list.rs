@@ -23,7 +23,7 @@ const COPIES_DEFAULT: usize = 3;
 /// All nodes of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeList {
-    /// Grows by one with each change. 1: as at the bootstrap.
+    /// Increases by one with each change of the list. The list at bootstrap has version 1.
     pub version: u64,
     /// The nodes, including removed nodes.
     pub nodes: BTreeMap<NodeId, ListedNode>,

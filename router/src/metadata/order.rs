@@ -11,7 +11,7 @@ pub struct Order {
     /// The version of the shard's range. At any other version the order has no effect, which makes
     /// it idempotent.
     pub version: u64,
-    /// What is to be done.
+    /// The action that the shard's leader is to perform.
     pub duty: OrderKind,
 }
 

@@ -83,7 +83,8 @@ pub struct Users {
     serial: AtomicU64,
     /// How often the node has skipped versions of the list.
     jumps: AtomicU64,
-    /// The list that the node knew before it started. Other nodes may have changed it since.
+    /// The user list that the node had before it started. Other nodes may have changed the list
+    /// since.
     former: Mutex<Option<Arc<UserList>>>,
     /// Callback that triggers persisting the list immediately. `None` if this node does not persist
     /// it.

@@ -53,7 +53,7 @@ struct Stripe {
 pub(crate) struct ForwardInfo {
     pub(crate) node: NodeId,
     pub(crate) group: GroupId,
-    /// The group's leader when it was sent, as known to this node.
+    /// The group's leader when the request was sent, as known to this node.
     pub(crate) leader: Option<NodeId>,
     pub(crate) is_write: bool,
     /// True for a call. If its reply is lost, the reply channel is dropped instead of getting a

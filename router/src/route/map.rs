@@ -67,7 +67,7 @@ impl RangeMap {
         &self.pieces
     }
 
-    /// True if there are no gaps.
+    /// True if the map's pieces cover the key space without gaps.
     pub fn covers_all_keys(&self) -> bool {
         let mut ranges = self.pieces.iter().map(|piece| &piece.range);
         ranges

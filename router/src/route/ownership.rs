@@ -31,7 +31,8 @@ impl Router {
         shards.into_values().collect()
     }
 
-    /// The key ranges that have left one shard, and that no other shard has reported as its own.
+    /// The key ranges that have left one shard, and that no other shard has reported as part of its
+    /// range.
     pub fn unowned_keys(&self) -> Vec<KeyRange> {
         let known = self.known_shards().into_iter().map(|shard| shard.descriptor);
         let mut versions: BTreeMap<GroupId, u64> = BTreeMap::new();

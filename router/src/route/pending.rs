@@ -111,9 +111,10 @@ pub struct Pending {
     /// True if the request is part of a transaction that was already admitted.
     is_admitted: bool,
     /// True if a call must run as a transaction, because it repeatedly ran into locks in its shard,
-    /// or the leader cannot run it.
+    /// or because the shard's leader cannot run the call.
     needs_locks: bool,
-    /// The first leader that was lost while it had this script, and when.
+    /// The first leader that was lost while this request's script was in flight to it, and the time
+    /// of the loss.
     lost_leader: Option<Box<(NodeId, Instant)>>,
     state: State,
 }
@@ -234,7 +235,7 @@ impl Pending {
         self
     }
 
-    /// Makes the next attempt and sends it.
+    /// Prepares and sends the request's next attempt.
     pub(crate) fn advance(&mut self) {
         match self.prepare() {
             Some(Attempt::Local(request)) => self.core.lanes.submit(request),

@@ -231,8 +231,8 @@ impl Router {
         self.read_whole(keys, operation, bytes_max, keys_only, deadline)
     }
 
-    /// Reads `keys` with `operation` if one shard has them all, and still has when it responds.
-    /// Otherwise falls back to [`Router::read_together`].
+    /// Reads `keys` with `operation` if they all lie in one shard, and still do when that shard
+    /// responds. Otherwise falls back to [`Router::read_together`].
     fn read_whole(
         &self,
         keys: Vec<Bytes>,

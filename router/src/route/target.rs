@@ -162,7 +162,7 @@ fn any_replica(core: &RouterCore, descriptor: &Descriptor, tries: &RetryState) -
     }
     let others = descriptor.replicas.iter().map(|replica| replica.node);
     let mut others = others.filter(|node| *node != me && core.transport.is_connected(*node));
-    // Each replica tried cost one pause, except the local one.
+    // Each replica that was tried took one retry pause, except the local replica.
     let tried = tries.attempt.saturating_sub(u32::from(has_own));
     others.nth(tried as usize).filter(|node| Some(*node) != tries.avoid)
 }
@@ -203,6 +203,6 @@ fn likely_leader(
     tries.is_guess = true;
     let count = others().count();
     let other = others().nth(tries.attempt as usize % count.max(1));
-    // The only replica is tried even if it does not lead: its refusal says why.
+    // A group's only replica is tried even if it does not lead: its refusal tells the router why.
     other.or_else(|| is_only_replica(core, group, me).then_some(me))
 }

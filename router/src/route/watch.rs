@@ -136,7 +136,8 @@ async fn retain_changes(
         ranges.iter().flat_map(|range| map.split(range)).map(start).collect()
     };
     let answers = gather(cut(&[range]), cut).await.map_err(|error| match error {
-        // These writes change no key, so report the cause instead of a partial write.
+        // The writes that register a watch change no key, so report the error's cause instead of a
+        // partial write.
         RouteError::Partial { cause } => *cause,
         error => error,
     })?;

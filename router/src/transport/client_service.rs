@@ -28,7 +28,7 @@ pub trait ClientService: fmt::Debug + Send + Sync {
     /// The refusal. If the client is already connected, its connection is closed.
     fn admit(&self, is_certified: bool) -> Result<(), HandshakeRefusal>;
 
-    /// What clients need to find their shards.
+    /// The routing information that clients need to find their shards.
     fn layout(&self) -> Layout;
 
     /// The node's memory budget, in which unread replies count.

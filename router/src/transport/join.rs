@@ -132,13 +132,13 @@ impl JoinError {
         match refusal.reason {
             RefusalReason::OtherCluster => JoinError::OtherCluster { address, reason },
             RefusalReason::NotReady => JoinError::NotReady { address, reason },
-            // Releases up to 0.2.1 report this as a final refusal, even while their members are
-            // only restarting.
+            // Releases up to 0.2.1 report an unreachable node list as a final refusal, even while
+            // their members are only restarting.
             RefusalReason::NotAdmitted if reason.contains("list of nodes cannot be reached") => {
                 let reason = "most members of the cluster do not respond".to_owned();
                 JoinError::NotReady { address, reason }
             }
-            // This is how all releases refuse a kind of greeting that they do not know.
+            // All releases refuse a handshake message of an unknown kind with this text.
             RefusalReason::Malformed if reason.contains("unknown kind") => {
                 JoinError::OlderRelease { address }
             }
@@ -338,7 +338,8 @@ fn with_address((member, mut answer): (NodeId, JoinAnswer), dialed: &str) -> Joi
     answer
 }
 
-/// The protocol of the other side if its first bytes are those of HTTP or Redis. They remain in the stream.
+/// The other side's protocol, if its first bytes are HTTP or Redis. The bytes are peeked, not
+/// consumed.
 async fn protocol(stream: &TcpStream) -> io::Result<Option<&'static str>> {
     let mut start = [0; 5];
     let count = stream.peek(&mut start).await?;

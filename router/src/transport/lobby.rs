@@ -164,7 +164,7 @@ impl Seats {
 }
 
 impl Seat {
-    /// Records that the connection has sent something, which sets it apart from idle ones.
+    /// Records that the connection has sent data, which sets it apart from idle connections.
     pub fn note_spoken(&mut self) {
         let mut seats = self.lobby.0.seats.lock();
         if let Some(occupant) = seats.remove(self.group, self.id) {

@@ -18,7 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Queue limit of a link while another thread delivers over it.
+/// Queue limit of a link, while another thread is delivering that link's messages.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 
 /// Connects the nodes of one process. Clones share the network.

@@ -144,7 +144,7 @@ pub trait Inbound: Send + Sync + 'static {
     fn panicked(&self, _what: &str) {}
 
     /// A peer of an earlier release has reported that this node runs on a stale copy of its data
-    /// directory. The node must not take part in anything.
+    /// directory. The node must stop participating in the cluster.
     fn is_old_copy(&self, _reason: &str) {}
 
     /// Another process with this node's id is alive, and no peer has admitted this process. It must

@@ -61,7 +61,7 @@ impl Port {
         }
     }
 
-    /// The address on which it listens.
+    /// The address on which the port listens.
     ///
     /// # Errors
     ///

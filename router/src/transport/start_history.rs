@@ -55,7 +55,7 @@ impl Start {
     }
 }
 
-/// What a data directory remembers about the starts of its own node.
+/// The history of its own node's starts, as stored in a data directory.
 pub trait OwnStartHistory: Send + Sync {
     /// Checks the starts of this node that other nodes have seen (`met`). True if the directory
     /// remembers all of them, or if nothing depends any longer on what it has lost. False while
@@ -74,7 +74,8 @@ pub type SaveStarts = Box<dyn Fn(&BTreeMap<NodeId, Start>) -> io::Result<()> + S
 
 /// The last known start of each peer.
 pub struct Starts {
-    /// Never locked during disk writes, since transport threads read it.
+    /// The last known start of each peer. Never locked during disk writes, since transport threads
+    /// read the map.
     known: Mutex<BTreeMap<NodeId, Start>>,
     /// Held while a new start is written.
     save: Mutex<SaveStarts>,

@@ -51,7 +51,8 @@ async fn a_peer_whose_clock_is_ahead_is_seen() {
     let [mut liveness, _data, _bulk] = peer.welcome_all().await;
     one.events.until(Event::Connected(TWO)).await;
     assert!(one.transport.clock_offsets().is_empty(), "no clock was compared yet");
-    // The node ignores a response that took more than a second, so one may not be enough.
+    // The node ignores a response that took more than a second, so a single response may not be
+    // enough.
     eventually_async("the offset is known", async || {
         answer(&mut liveness, 5_000_000).await;
         !one.transport.clock_offsets().is_empty()

@@ -210,7 +210,7 @@ async fn a_slow_decision_is_awaited() {
     }
 }
 
-/// A program that answers each connection once it has received `until`.
+/// Starts a fake server that replies with `answer` once a connection has sent the byte `until`.
 async fn program(until: u8, answer: &'static [u8]) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -210,7 +210,7 @@ async fn outboxes_are_counted_in_the_budget() {
     let mut one = start(counted, listener);
     let [_liveness, data, _bulk] = peer.welcome_all().await;
     one.events.until(Event::Connected(TWO)).await;
-    // Replies to reads are counted where they were read.
+    // Send writes, since read replies are charged where they were read, not in the outbox.
     let write = |id| put(1, id, LARGE);
     one.transport.send(TWO, (0..4).map(write).collect());
     let held = budget.part_bytes(Part::Outboxes);

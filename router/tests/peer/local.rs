@@ -27,7 +27,7 @@ async fn messages_arrive_and_replies_find_their_requests() {
     two.send(ONE, vec![PeerMessage::Reply { id: wire[0], result: Ok(Answer::Count(1)) }]);
     assert_eq!(ids(&one_events.received(TWO).await), [5]);
 
-    // A reply to an earlier run matches no request of the next one.
+    // A reply to a node's earlier process run matches no request of its next run.
     let (first, mut one_events) = recorder();
     let rejoined = network.join(ONE, first);
     two.send(ONE, vec![PeerMessage::Reply { id: wire[0], result: Ok(Answer::Count(1)) }]);

@@ -221,7 +221,7 @@ async fn nothing_starts_after_the_end() {
     within("the end again", one.transport.shutdown()).await;
 }
 
-/// The address of node 3 leads to a copy of it, whose cluster has removed node 1.
+/// The address of node 3 leads to a copy of node 3, whose cluster has removed node 1.
 #[tokio::test]
 async fn a_node_ends_when_most_others_say_that_it_was_removed() {
     let quick = |me: u64, peers: &[(u64, &str)]| {

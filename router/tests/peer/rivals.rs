@@ -17,8 +17,8 @@ use tokio::net::TcpSocket;
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
 
-/// A start history that reports a stale directory for several inquiries, until nothing depends on
-/// what it has lost.
+/// A start history that reports a stale directory for the first `questions_left` inquiries, and a
+/// valid directory afterwards.
 #[derive(Default)]
 struct Memory {
     questions_left: AtomicUsize,
@@ -64,7 +64,8 @@ async fn until_outranked(node: &mut Node) -> String {
     }
 }
 
-/// Nodes 1 and 2, connected in both directions, and the socket that reserves the port of node 2 beyond its end.
+/// Nodes 1 and 2, connected in both directions, and the socket that keeps node 2's port reserved
+/// after that node has stopped.
 async fn pair() -> (Node, Node, TcpSocket) {
     let ((first, first_address), (reserved, second_address)) = (listen(), reserve_port());
     let second = std::net::TcpListener::bind(&second_address).unwrap();
@@ -166,7 +167,7 @@ async fn a_silent_connection_is_no_sign_of_life() {
     assert_eq!(kind, 2);
     let mut again = start(quick(2, 2, &[(1, &one_address)]), listen().0);
     again.events.until(Event::Connected(ONE)).await;
-    // What the former start sends from now on is not accepted.
+    // Data that the node's former start sends from now on is not accepted.
     eventually_async("the former connection is closed", async || {
         lost.write_all(&[0; 64]).await.is_err()
     })
@@ -208,7 +209,7 @@ async fn numbers_decide_about_earlier_releases() {
     assert_eq!(greeted, [2, 3, 2]);
 }
 
-/// Earlier releases refuse a hello with anything more in it.
+/// Earlier releases refuse a hello message that has any additional bytes.
 #[tokio::test]
 async fn a_hello_is_readable_to_earlier_releases() {
     let peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -222,8 +223,8 @@ async fn a_hello_is_readable_to_earlier_releases() {
     assert_eq!(hello, good.payload());
 }
 
-/// One start of node 2 hangs while node 1 decides about it. Then another start connects to node 3,
-/// which asks node 1.
+/// One start of node 2 hangs while node 1 decides whether to admit it. Then another start connects
+/// to node 3, which sends node 1 an inquiry.
 #[tokio::test]
 async fn a_start_that_was_given_up_is_no_rival_of_the_next_one() {
     let (first, first_address) = listen();

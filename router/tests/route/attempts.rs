@@ -178,7 +178,8 @@ async fn an_overdue_forward_is_swept() {
     assert_eq!(error, RouteError::Timeout { maybe_committed: false });
 }
 
-/// For example, the leader's machine has lost its network, and the connection stays open.
+/// A deposed leader may never respond: for example, its machine has lost its network, and the
+/// connection stays open.
 #[tokio::test]
 async fn a_silent_deposed_leader_is_not_awaited() {
     let world = World::new(&[]);
@@ -212,7 +213,7 @@ async fn requests_without_room_wait_for_their_turn() {
     for pending in &mut waiting {
         assert!(futures_util::poll!(pending).is_pending());
     }
-    // The last request is abandoned, and must not block the others.
+    // The last request is abandoned, and must not block the other waiting requests.
     drop(waiting.pop());
     assert_eq!(world.targets(), [1], "they hold nothing of the shard");
     world.shared.lock().held.clear();
@@ -359,7 +360,7 @@ async fn shutdown_ends_everything() {
     world.router(2).shutdown();
     assert_eq!(forwarded.await, Err(IN_DOUBT));
     assert_eq!(world.router(2).start(get("a"), late()).await, Err(RouteError::Shutdown));
-    // If a leader is stopping, other nodes wait for the next one.
+    // If a leader is stopping, other nodes wait for the next leader.
     world.fault(1, Fault::Refuse(Refusal::Shutdown));
     assert_eq!(world.router(3).start(put("a", "1"), late()).await, Ok(written()));
     world.fault(1, Fault::Refuse(Refusal::Shutdown));

@@ -1,4 +1,5 @@
-//! Each write takes effect at most once, even if it is sent repeatedly, and errors are truthful about it.
+//! Each write takes effect at most once, even if it is sent repeatedly, and errors truthfully
+//! report whether it may have taken effect.
 
 use crate::route::world::{BUDGET_BYTES, Fault, World, late, put, soon};
 use flotilla_router::RouteError;
@@ -213,7 +214,8 @@ async fn an_unknown_outcome_is_reported_at_the_deadline() {
     let world = World::new(&[]);
     world.fault(1, Fault::Lose);
     let pending = world.router(1).start(put("a", "1"), soon());
-    // There is no leader any more, which alone would be an error without effect.
+    // Remove the leader. Without the lost reply, that would give an error which promises that the
+    // write had no effect.
     world.shared.lock().leaders.clear();
     assert_eq!(pending.await, Err(IN_DOUBT));
     assert_eq!(world.effects_of("1"), 1, "it took effect");
@@ -379,7 +381,8 @@ async fn storm(world: &World, seed: u64) -> usize {
         results.push(tokio::spawn(world.router(node).start(put(key, value), late())));
         disturb(world, &mut rng).await;
     }
-    // The nodes drop the requests that they hold back, which take effect late.
+    // Break and restore every link, so that senders stop waiting for the held requests. Those
+    // requests are then committed late.
     for from in 1..=3 {
         for to in from + 1..=3 {
             world.network.cut(NodeId(from), NodeId(to));

@@ -51,7 +51,8 @@ async fn requests_leave_a_silent_leader_when_its_successor_reports() {
     assert_eq!(world.effects_of("2"), 1);
 }
 
-/// An unresponsive follower causes no election, so nothing would end a request to it.
+/// An unresponsive follower causes no election, so nothing would end a request that was sent to
+/// that follower.
 #[tokio::test]
 async fn requests_go_to_the_reported_leader_and_not_to_a_follower() {
     for consistency in [Consistency::Linearizable, Consistency::Local] {

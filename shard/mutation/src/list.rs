@@ -61,13 +61,14 @@ mutations! {
     SnapshotWithoutFormat "forget the format in a snapshot",
     /// A release applies commands by the rules of its newest format, not by the shard's.
     RuleBeforeRaise "apply a new rule before the raise",
-    /// Shards are upgraded to a new format before every node has marked its data directory with it.
+    /// Shards are upgraded to a new format before every node has marked its data directory with
+    /// that format.
     RaiseBeforeMarks "raise before all have marked their directories",
     /// A snapshot is installed in two commits.
     InstallInTwoHalves "install a snapshot in two halves",
     /// The directory of a new file is not synced.
     ForgetDirectorySync "forget the directory sync",
-    /// Damaged batches after the last proven one count as lost content.
+    /// Damaged journal batches after the last batch that is proven durable count as lost content.
     TornTailIsCorruption "take a torn tail for corruption",
     /// Damage to data that was proven to be synced counts as the end of the log.
     CorruptionIsTornTail "take corruption for a torn tail",
@@ -126,8 +127,8 @@ mutations! {
     CountLearners "count learners as voters",
     /// A removed voter never campaigns, although the change may not be committed.
     RetireBeforeCommit "retire a voter before the change is committed",
-    /// A replica that should not lead never campaigns as a last resort, even if no other one can
-    /// win.
+    /// A replica that should not lead never campaigns as a last resort, even if no other replica
+    /// can win.
     NoLastResort "never let a replica lead as a last resort",
     /// A replica keeps using a configuration whose entry was truncated.
     KeepTruncatedConfiguration "keep the members of a truncated entry",
@@ -150,8 +151,8 @@ mutations! {
     ForgetLoggedMembers "restart with the members of the checkpoint",
     /// A prepared acknowledgement is sent although the replica has done something else since.
     KeepPreparedAnswer "send a prepared acknowledgement that may be outdated",
-    /// All writes of a log entry get the request id of the first, so the others are dropped as
-    /// duplicates.
+    /// All writes of a log entry get the first write's request id, so the later writes are dropped
+    /// as duplicates.
     ShareOrigin "take all writes of an entry for one",
     /// A watched key that is absent counts as unchanged, even if it was written meanwhile.
     TrustAbsence "take an absent key for one that was never written",
@@ -186,8 +187,8 @@ mutations! {
     TakeWithOldNumbers "take collections with their old numbers",
     /// The destination of a handover sweeps collection pages whose head rows have not arrived yet.
     SweepInHandover "sweep pages during a handover",
-    /// A destination shard that has withdrawn from a merge begins it again, although the source has
-    /// its keys back.
+    /// A destination shard that has withdrawn from a merge begins the merge again, although the
+    /// source shard has its keys back.
     ExpectAfterWithdrawal "expect keys again after a withdrawal",
     /// Renaming a collection leaves the old key in its owner page, which the sweep of orphaned
     /// pages relies on.

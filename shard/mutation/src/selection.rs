@@ -41,8 +41,8 @@ pub fn planted(mutation: Mutation) -> bool {
     is_planted
 }
 
-/// How often the code of the planted bug was reached since it was planted. Zero proves that the
-/// test does not cover it.
+/// How often the code of the planted bug was reached since the bug was planted. Zero proves that
+/// the test does not cover that code.
 pub fn reached() -> u64 {
     REACHED.load(Relaxed)
 }

@@ -42,7 +42,7 @@ pub enum ProposeError {
 }
 
 impl ProposeError {
-    /// True if the same call may succeed later, here or at the leader.
+    /// True if the same call may succeed later, at this replica or at the leader.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::NotLeader { .. } | Self::Busy => true,
@@ -73,7 +73,7 @@ pub enum ConfigurationError {
         /// The repeated id.
         id: ReplicaId,
     },
-    /// The step from the current configuration to this one is not allowed, or not yet.
+    /// The change from the current configuration to the proposed one is not allowed, or not yet.
     #[error("{problem}")]
     Step {
         /// The rule that the change violates.
@@ -124,7 +124,7 @@ pub enum DecodeError {
     Range {
         /// The field.
         what: &'static str,
-        /// Its value.
+        /// The value of the field that is out of range.
         value: u64,
     },
     /// A kind or flag byte unknown to this version.
@@ -132,7 +132,7 @@ pub enum DecodeError {
     Unknown {
         /// The field.
         what: &'static str,
-        /// Its value.
+        /// The value of the unknown kind or flag byte.
         value: u8,
     },
     /// There are bytes after the end of the message.
@@ -152,7 +152,7 @@ pub enum RecoveryError {
     LogTooShort {
         /// Name of that index.
         what: &'static str,
-        /// Its value.
+        /// The index that lies beyond the end of the log.
         index: Index,
         /// Last index of the log.
         last: Index,

@@ -90,17 +90,17 @@ pub enum Event {
         /// The follower.
         to: ReplicaId,
     },
-    /// A complete and verified snapshot that ends here is ready to be installed. Ignored unless
-    /// [`Raft::accepts_snapshot_at`](crate::Raft::accepts_snapshot_at) returns true;
-    /// [`Raft::installing`](crate::Raft::installing) shows whether it was accepted.
+    /// A complete and verified snapshot that ends at this position is ready to be installed.
+    /// Ignored unless [`Raft::accepts_snapshot_at`](crate::Raft::accepts_snapshot_at) returns true;
+    /// [`Raft::installing`](crate::Raft::installing) shows whether the snapshot was accepted.
     SnapshotReceived(Position),
     /// The snapshot named by [`Ready::install`](crate::Ready::install) has replaced the rows,
     /// durably. The log now begins after it, and applying continues from there.
     SnapshotInstalled {
         /// The last entry that the snapshot contains.
         position: Position,
-        /// The configuration as of that entry, with the index of its own entry; `None` if the
-        /// members had not changed by then.
+        /// The configuration as of the snapshot's last entry, with the index of the entry that set
+        /// it; `None` if the members had not changed by then.
         configuration: Option<(Index, Configuration)>,
     },
     /// The snapshot named by [`Ready::install`](crate::Ready::install) could not be installed. The

@@ -28,8 +28,8 @@ pub enum Message {
         term: Term,
         /// Pre-vote: asks whether the vote would be granted, and changes no term or vote.
         pre: bool,
-        /// The election is a leadership transfer, so voters must not reject it because they still
-        /// follow the leader.
+        /// The election is a leadership transfer, so voters must not reject the request on the
+        /// ground that they still follow the leader.
         transfer: bool,
         /// The candidate's last entry.
         last: Position,
@@ -85,8 +85,8 @@ pub enum Message {
         term: Term,
         /// The round of the heartbeat.
         round: Round,
-        /// The follower's log agrees with this leader's up to here, durably. Equivalent to an
-        /// accepted append, in case that response was lost.
+        /// The follower's log durably agrees with the leader's up to this index. Equivalent to an
+        /// accepted append, in case the append's response was lost.
         matched: Index,
         /// Like `matched`, but not necessarily durable. If it stays below what was sent, appends
         /// were lost.

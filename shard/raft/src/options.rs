@@ -118,7 +118,7 @@ impl Default for Limits {
 pub struct Recovered {
     /// Term, vote and a lower bound of the commit index.
     pub hard_state: HardState,
-    /// The log is compacted up to here; `(0, 0)` if nothing was compacted.
+    /// The log is compacted up to this position; `(0, 0)` if nothing was compacted.
     pub base: Position,
     /// First position of each run of entries with equal terms above the base. Indexes and terms
     /// ascend; the first run begins at `base.index + 1`. Empty if the log is empty above the base.

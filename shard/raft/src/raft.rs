@@ -145,8 +145,8 @@ impl Raft {
                         // gone.
                         node.role.deadline = node.core.draw_deadline(now);
                     }
-                    // The snapshot contains only committed entries, so the current leader has them
-                    // too.
+                    // The snapshot contains only committed entries, so the current leader's log
+                    // agrees with it.
                     node.role.received = node.role.received.max(position.index);
                 }
             }

@@ -40,7 +40,7 @@ pub struct Ready {
     /// Joint consensus can end: propose a command with this configuration. Repeated until it is
     /// proposed.
     pub leaves_joint: Option<Configuration>,
-    /// More entries can be applied than fit here: call `ready` again.
+    /// More entries can be applied than fit into this `Ready`: call `ready` again.
     pub more: bool,
 }
 

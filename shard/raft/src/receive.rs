@@ -71,7 +71,7 @@ impl Raft {
     }
 
     /// True if this replica knows a live leader of its term. Candidates are then ignored, since
-    /// they would only disrupt it.
+    /// they would only disrupt that leader.
     fn has_working_leader(&self, now: Time) -> bool {
         self.core().options.check_quorum
             && match &self.state {
@@ -81,8 +81,8 @@ impl Raft {
             }
     }
 
-    /// Responds to a message of an earlier term with the current term, so that its sender, a leader
-    /// or candidate, learns of it.
+    /// Responds to a message of an earlier term with the current term, so that the sender, a leader
+    /// or candidate, updates its term.
     fn answer_old_term(&mut self, from: ReplicaId, message: &Message) {
         let core = self.core_mut();
         let term = core.term();

@@ -33,7 +33,8 @@ pub struct Status {
     pub persisted: Index,
     /// Last compacted position: the log begins after it.
     pub base: Position,
-    /// The replica may have lost content of its journal and takes no part.
+    /// The replica may have lost content of its journal, so it neither votes, acknowledges nor
+    /// campaigns.
     pub suspect: bool,
     /// This replica may campaign and lead. Set by the caller.
     pub may_lead: bool,
@@ -46,7 +47,7 @@ pub struct Status {
     /// For a leader, the target of its leadership transfer.
     pub transferring: Option<ReplicaId>,
     /// For a leader that may read without a round of heartbeats, the end of its lease. May be in
-    /// the past; `Time::NEVER` in a group of one.
+    /// the past; `Time::NEVER` in a group with a single voter.
     pub lease_until: Option<Time>,
     /// Bytes of entries held in memory.
     pub cached_bytes: usize,

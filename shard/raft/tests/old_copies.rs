@@ -149,7 +149,8 @@ fn it_votes_in_no_term_that_it_may_have_forgotten() {
     }
 }
 
-/// A majority of old copies could lose what a single voter still has.
+/// A leader elected by a majority of old copies could lose entries that a single other voter still
+/// has.
 #[test]
 fn one_rejection_outweighs_a_majority() {
     for answers in [[Some(true), Some(false)], [Some(false), Some(true)]] {
@@ -172,8 +173,8 @@ fn a_rejection_by_a_voter_that_has_missed_terms_counts() {
     assert_eq!(old.campaigns_within(60_000), None);
 }
 
-/// The leader still counts what the replica acknowledged before its data was replaced by the old
-/// copy.
+/// The leader still counts the entries that the replica acknowledged before its data was replaced
+/// by the old copy.
 #[test]
 fn it_does_not_take_over_before_it_has_caught_up() {
     let term = CAMPAIGN_FROM;
@@ -245,7 +246,7 @@ fn elected(mut two: [Raft; 2]) -> Option<(u64, u64)> {
     None
 }
 
-/// The older copy cannot win, and must not keep the other one from winning.
+/// The older of two copies cannot win the election, and must not keep the newer copy from winning.
 #[test]
 fn the_newer_of_two_copies_leads_if_the_third_voter_is_lost() {
     for seed in 0..50 {

@@ -82,8 +82,8 @@ fn rows_that_are_trusted_must_meet_the_log() {
     assert_eq!(at(9), Ok(()));
 }
 
-/// If the rows end where the intent says, they were replaced. Only a log that lacks that entry
-/// restarts after them.
+/// If the rows end at the position of the snapshot's install intent, they were replaced. Only a log
+/// that lacks the entry at that position restarts after the rows.
 #[test]
 fn an_interrupted_install_is_completed() {
     let crashed = |intent: Option<Position>| {
@@ -108,14 +108,14 @@ fn an_interrupted_install_is_completed() {
         (Some(kept), kept),
         // The rows were not replaced.
         (Some(Position::new(20, 3)), Position::new(6, 1)),
-        // An intent justifies only rows that end where it says.
+        // An install intent justifies only rows that end exactly at its position.
         (Some(Position::new(20, 3)), Position::new(15, 3)),
         (Some(Position::new(20, 3)), Position::new(20, 2)),
         // The rows end below the log's base, and the log has acknowledged entries that must not be
         // dropped.
         (Some(Position::new(3, 1)), Position::new(3, 1)),
-        // Without an intent, a log that lacks what the rows contain has lost content, which must be
-        // detected.
+        // Without an install intent, a log that lacks entries applied to the rows has lost content,
+        // which must be detected.
         (None, Position::new(20, 3)),
     ] {
         let mut restored = crashed(intent);

@@ -65,8 +65,8 @@ fn a_group_elects_a_leader_whatever_disks_are_slow() {
             group.run(5_000);
             group.kill(group.leader().expect("there is a leader"));
             let took_ms = group.run_until(60_000, |group| group.leader().is_some());
-            // Allow for two consecutive writes, each queued behind one in flight, and for a second
-            // try after a split vote.
+            // Allow for two consecutive disk writes, each queued behind a write in flight, and for
+            // a second election after a split vote.
             assert!(took_ms <= 1000 + 10 * write_ms, "{disks:?}: no leader for {took_ms} ms");
             let commit = group.commit();
             group.run(10_000 + 4 * write_ms);

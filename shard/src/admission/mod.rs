@@ -116,7 +116,7 @@ pub enum Rule {
     Bytes,
     /// The requests admitted before take too long to finish.
     Time,
-    /// The group has used its share.
+    /// The request's group has used its share of the budget.
     Group,
 }
 
@@ -159,14 +159,14 @@ struct BudgetShared {
     forwarded_bytes: AtomicU64,
     refusals: [AtomicU64; Rule::ALL.len()],
     sampler: Mutex<Sampler>,
-    /// Number of requests in `queue`, to be read without its lock.
+    /// Number of requests in `queue`, readable without locking the queue.
     waiting: AtomicU64,
     /// Bytes of the requests in `queue`.
     waiting_bytes: AtomicU64,
     queue: Mutex<Queue>,
 }
 
-/// The counters of a group, or of several that share them.
+/// The admission counters of one group, or of several groups that share the counters.
 #[derive(Debug, Default)]
 struct GroupUsage {
     held_bytes: AtomicU64,
@@ -240,7 +240,7 @@ impl BudgetShared {
         if own != 0 && sum_bytes.saturating_add(bytes) > self.bytes_max {
             return Err(Rule::Bytes);
         }
-        // While there are few requests, they are always admitted.
+        // While few requests are in flight, the throughput-based limit does not apply.
         let requests_min = self.pace.map_or(u64::MAX, |pace| pace.requests_min);
         let free_in_time = match self.requests.load(Relaxed) < requests_min {
             true => u64::MAX,
@@ -251,7 +251,8 @@ impl BudgetShared {
         }
         let Some(group) = group else { return Ok(()) };
         let held = group.held_bytes.fetch_add(bytes, Relaxed);
-        // The bound applies to what the group already holds, not to its first request.
+        // The bound applies only if the group already holds bytes, so its first request always
+        // passes.
         let free = self.bytes_max.saturating_sub(sum_bytes);
         if held == 0 || held.saturating_add(bytes) <= free && held < free_in_time {
             return Ok(());
@@ -355,7 +356,7 @@ impl Budget {
         Permit { shared: self.shared.clone(), bytes, group, served: true }
     }
 
-    /// Measures what was finished since the last sample, if that was long enough ago. To be called
+    /// Measures the work finished since the last sample, if that sample is old enough. To be called
     /// many times a second, from any thread.
     pub fn sample(&self, now: Instant) {
         let shared = &self.shared;

@@ -157,7 +157,7 @@ fn a_stuck_group_holds_a_little_and_delays_no_other() {
     let stuck = fill(&budget, 1);
     assert_eq!(stuck.len(), 100);
     for _ in 0..2 * STUCK_WINDOWS {
-        // Other groups still finish a fifth of what both did.
+        // The other group still finishes a fifth of the earlier throughput.
         finish(&budget, 2, 20);
         pass();
     }

@@ -8,7 +8,7 @@ use super::tree::{Collection, Locator, Source, Tree, descend};
 use bytes::Bytes;
 use std::ops::Range;
 
-/// A node smaller than this is merged with a sibling if both fit into one.
+/// A node smaller than this is merged with a sibling if both fit into one node.
 const SHORT_BYTES: usize = NODE_BYTES_MAX / 4;
 
 /// Maximum size of a node that results from a merge or moves up into the head. The slack keeps the
@@ -202,8 +202,8 @@ fn only_child(node: &Node) -> Option<Link> {
     slots.next().filter(|_| node.level() > 0 && slots.next().is_none()).map(|slot| slot.link())
 }
 
-/// False if the linked child of `parent` is a leaf without room for `bytes` more. The link holds
-/// the size, so the child need not be read.
+/// False if the linked child of `parent` is a leaf without free space for `bytes` more. The link
+/// holds the size, so the child need not be read.
 fn may_fit(parent: &Node, link: Link, bytes: usize) -> bool {
     parent.level() > 1 || link.bytes as usize + bytes <= JOINED_BYTES_MAX
 }

@@ -107,7 +107,7 @@ impl Node {
         (end == node.0.len() && (node.level() == 0 || !node.is_empty())).then_some(node)
     }
 
-    /// A node with these encoded slots. The first key of an inner one is dropped.
+    /// A node with these encoded slots. An inner node's first key is dropped.
     pub(super) fn of(level: u8, slots: &[&[u8]]) -> Node {
         let mut bytes = Vec::with_capacity(1 + slots.iter().map(|it| it.len()).sum::<usize>());
         bytes.push(level);

@@ -7,7 +7,7 @@ use flotilla_storage::pages::{self, OWNER};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Where a collection finds its pages.
+/// The storage from which a collection reads its pages.
 pub trait Source {
     /// Why a page cannot be read.
     type Error;
@@ -40,7 +40,7 @@ pub struct Item {
     pub value: Bytes,
 }
 
-/// What saving a collection writes.
+/// The data that is written when a collection is saved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CollectionWrite {
     /// The collection's key.

@@ -15,14 +15,15 @@ use crate::collection::Kind;
 use bytes::Bytes;
 use flotilla_storage::pages;
 
-/// A client program with its arguments, such as a script or a command on a collection.
+/// A call: a script or a command on a collection, with its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// The keys that the call declares, or one that it was found to need. They determine the shard.
+    /// The keys that the call declares, or one key that it was found to need. These keys determine
+    /// the shard.
     pub keys: Vec<Bytes>,
     /// Conditions on keys. If one does not hold, the call is not run.
     pub guards: Vec<Guard>,
-    /// The program and its arguments, opaque to all but the interpreter.
+    /// The script or command and its arguments, opaque to all but the interpreter.
     pub body: Bytes,
 }
 

@@ -28,7 +28,8 @@ impl Write {
             }
             Write::Conditional { rows, .. } => rows,
             Write::Transaction { step, .. } => match &mut **step {
-                // The rows of other shards are converted when they are sent there.
+                // The expiries of rows owed to other shards are converted when the rows are
+                // released in those shards.
                 TransactionStep::Release { decision, .. } => &mut decision.rows,
                 TransactionStep::Commit { rows, .. } => rows,
                 _ => return,

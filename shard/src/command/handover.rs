@@ -58,7 +58,8 @@ pub struct HandedPiece {
     pub latest_restore: u64,
     /// The source's clock, by which the rows expire, when the rows were read.
     pub clock_ms: u64,
-    /// The offset of `clock_ms` from the wall clocks at that time.
+    /// The offset of the source shard's clock (`clock_ms`) from the nodes' wall clocks when the
+    /// rows were read.
     pub ahead_ms: i64,
 }
 

@@ -66,7 +66,8 @@ impl Entry {
     }
 }
 
-/// One tag says whether there is an entry, and which of its times follow.
+/// A tag byte says whether there is an entry, and whether its expiry time and its remaining time to
+/// live follow.
 impl Codec for Option<Entry> {
     fn encode(&self, out: &mut Writer<'_>) {
         match self {

@@ -33,8 +33,8 @@ pub enum CommandFailure {
     /// The source key of [`Write::Rename`](super::Write::Rename) is absent.
     #[error("no such key")]
     NoSuchKey,
-    /// A row that the command needs fails its checksum, and no other replica has it. A write that
-    /// does not read the old value repairs the key.
+    /// A row that the command needs fails its checksum, and no other replica has the row. A write
+    /// that does not read the old value repairs the key.
     #[error(
         "a row that this command needs is damaged, and no other replica has it; store a new value there"
     )]
@@ -54,7 +54,7 @@ pub enum CommandFailure {
     /// A backup is being restored into these keys: see [`RestoreStep`](super::RestoreStep).
     #[error("{RESTORING_MESSAGE}")]
     Restoring,
-    /// A step of a restore that has ended, or that another one has replaced.
+    /// The step belongs to a restore that has ended, or that another restore has replaced.
     #[error("the restore has ended: it was cancelled, or another one has begun in its place")]
     RestoreOver,
     /// A transaction has locked a key. This outcome is not stored in the session table, so the
@@ -124,9 +124,9 @@ pub enum WriteOutcome {
     Length(u64),
     /// Of [`Write::Batch`](super::Write::Batch).
     Batch {
-        /// The version of all its changes.
+        /// The version of all changes of the batch.
         version: u64,
-        /// Whether its condition held.
+        /// Whether the batch's condition held.
         written: bool,
     },
     /// Of [`Write::DeleteRange`](super::Write::DeleteRange).
@@ -153,7 +153,7 @@ pub enum WriteOutcome {
     Renamed {
         /// The version of the change; the shard's last one if nothing changed.
         version: u64,
-        /// False if the new key existed and the rename was only for an absent one.
+        /// False if the rename required the new key to be absent, and that key existed.
         renamed: bool,
     },
     /// Of [`Write::Copy`](super::Write::Copy).
@@ -166,9 +166,10 @@ pub enum WriteOutcome {
     },
     /// Of [`Write::Atomic`](super::Write::Atomic).
     Atomic {
-        /// The version of all its changes; the shard's last one if there were none.
+        /// The version of all changes of the atomic write; the shard's last version if it changed
+        /// nothing.
         version: u64,
-        /// One for each step; `None` if a guard did not hold and nothing was done.
+        /// The outcome of each step; `None` if a guard did not hold and nothing was done.
         outcomes: Option<Vec<StepOutcome>>,
     },
     /// Of [`Write::Reap`](super::Write::Reap).

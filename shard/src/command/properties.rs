@@ -48,8 +48,8 @@ impl Write {
         matches!(self, Write::Transaction { .. }) && self.as_lock().is_none()
     }
 
-    /// The format to which a shard must be upgraded before it accepts this write, for the writes
-    /// that wait for that.
+    /// The format to which a shard must be upgraded before it accepts this write; `FORMAT_OLDEST`
+    /// for writes that do not wait for an upgrade.
     pub fn format(&self) -> Format {
         match self {
             Write::Called(called) if called.has_collections() => FORMAT_19,
@@ -144,8 +144,8 @@ impl Write {
             Write::Conditional { rows, .. } => rows.iter().all(|row| row.value.is_none()),
             // The lock step has checked for the disk space that the later steps need.
             Write::Transaction { .. } => self.as_lock().is_none_or(|lock| !lock.stores),
-            // The destination had space when the piece was given, and no shard serves the piece's
-            // keys until it is taken.
+            // The destination shard had disk space when the source gave the piece away, and no
+            // shard serves the piece's keys until the destination has taken it.
             Write::Handover(_) => true,
             Write::Restore { step, .. } => !matches!(**step, RestoreStep::Rows(_)),
             Write::Batch { changes, .. } => {
@@ -314,8 +314,8 @@ impl Write {
             Write::Conditional { rows, .. } => {
                 rows.iter().filter(|row| row.value.is_some()).for_each(|row| visit(&row.key));
             }
-            // These writes hold only the final row of each key: a key that they delete may have had
-            // a value in between.
+            // Transactions and calls hold only the final row of each key: a key that they delete
+            // may have had a value in between.
             Write::Transaction { step, .. } => step.rows().iter().for_each(|row| visit(&row.key)),
             Write::Called(called) => called.rows.iter().for_each(|(key, _)| visit(key)),
             Write::Put { key, .. }

@@ -37,7 +37,7 @@ pub enum RestoreStep {
         /// refused unless the shard knows them. Milliseconds since the Unix epoch.
         refuse_until_ms: u64,
     },
-    /// Deletes what was restored, and opens the range.
+    /// Deletes the rows restored so far, and opens the range.
     Cancel,
 }
 

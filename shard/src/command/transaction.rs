@@ -33,7 +33,7 @@ pub struct TransactionId {
 
 codec! { struct TransactionId { session, sequence } }
 
-/// What is needed to end a transaction without its router.
+/// The information needed to resolve a transaction without its coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
     /// The transaction's request id. Shards record it like that of a write, so that a delayed
@@ -41,7 +41,8 @@ pub struct Transaction {
     pub name: Origin,
     /// The anchor key. Its shard holds the commit decision.
     pub anchor: Bytes,
-    /// A leader that has seen the transaction for this long asks for it to be resolved.
+    /// A leader that has seen the transaction for this long asks for the transaction to be
+    /// resolved.
     pub lifetime_ms: u32,
 }
 
@@ -74,7 +75,7 @@ codec! { struct Lock { transaction, keys, reads, guards, ranges, waits, stores }
 /// One step of a transaction in one shard. Every step may be retried after it has taken effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransactionStep {
-    /// Locks keys, unless the transaction has ended here.
+    /// Locks keys, unless the transaction has already ended in this shard.
     Lock(Lock),
     /// Commits, if the transaction still holds the lock on its anchor key and the command is no
     /// duplicate. Releases the locks in any case.

@@ -6,7 +6,7 @@ use crate::codec::{Codec, DecodeError, Reader, Writer, option_as_list};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
-/// What one command has done to a key, or to a range of keys.
+/// The change that one command made to a key, or to a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyChange {
     /// The version of the shard after the command. A transaction's row may have a lower one.
@@ -74,7 +74,7 @@ impl Codec for Happened {
 /// The answer to a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Changes {
-    /// The next changes, by version, and those of one version by key.
+    /// The next changes, ordered by version, and within a version by key.
     Next {
         /// The changes.
         changes: Vec<KeyChange>,

@@ -211,7 +211,7 @@ pub enum Write {
         /// The writes and reads.
         steps: Vec<Step>,
     },
-    /// Removes those of the keys that have expired. No visible change for readers.
+    /// Removes the listed keys that have expired. No visible change for readers.
     Reap {
         /// The keys to check.
         keys: Vec<Bytes>,

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 const LOGGED_MAX: u32 = 100;
 const LOGGED_PERIOD: Duration = Duration::from_secs(10);
 
-/// What an event is about.
+/// The subject of a node event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
     /// A shard has another leader, or a node gives up leading.

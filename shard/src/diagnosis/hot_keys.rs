@@ -75,7 +75,8 @@ impl KeySample {
         match request.operation.target() {
             Target::Keys(keys) => keys.iter().for_each(add),
             Target::Write(write) => write.for_each_key(add),
-            // A range has no key of its own, but a transaction names its keys when it locks them.
+            // A range request has no key to sample, but a transaction's lock step lists the keys
+            // that it locks.
             Target::Range(_) => {
                 if let Operation::Write(Write::Transaction { step, .. }) = &request.operation
                     && let TransactionStep::Lock(lock) = &**step
@@ -117,7 +118,8 @@ fn shortened(key: &[u8]) -> Bytes {
 mod tests {
     use super::*;
 
-    /// The first keys of a sample must not decide it: a pipeline sends thousands of one kind.
+    /// The earliest keys must not dominate a sample: a pipeline sends thousands of similar requests
+    /// in a row.
     #[test]
     fn a_key_that_is_hot_at_the_end_only_gets_its_share() {
         let sample = KeySample::default();

@@ -50,7 +50,7 @@ pub struct Diagnosis {
     pub spikes: Spikes,
     /// The time that writes spend in each step.
     pub times: StepTimes,
-    /// The keys that are requested from the replicas here.
+    /// A sample of the keys that are requested from this node's replicas.
     pub keys: KeySample,
     /// The snapshots that this node is sending.
     pub snapshots: Mutex<Vec<SnapshotProgress>>,
@@ -71,7 +71,7 @@ pub struct SnapshotProgress {
     pub bytes: u64,
 }
 
-/// The space of a disk, and how long it lasts.
+/// A disk's size and free space, and the time until it is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
     /// Free space for this process.

@@ -104,7 +104,7 @@ pub struct WriteTiming {
     pub proposed: Instant,
     /// When the leader knew that a quorum has the write.
     pub committed: Instant,
-    /// When the write had its result.
+    /// When the write was applied and its result was known.
     pub applied: Instant,
 }
 
@@ -128,7 +128,8 @@ impl WriteTiming {
 #[derive(Debug)]
 pub struct StepTimes {
     family: HistogramVec,
-    /// One histogram for each step before [`Step::Reply`], which no node can measure alone.
+    /// One histogram for each step before [`Step::Reply`]. No node can measure the reply step
+    /// alone.
     steps: Vec<Histogram>,
     total: Histogram,
     /// Number of active observers. While there are any, all writes are timed.

@@ -1,4 +1,5 @@
-//! A lane's own generation, and the departures that have led to it.
+//! A lane's own heartbeat generation, and the replica departures that ended its earlier
+//! generations.
 //!
 //! Invariants:
 //!
@@ -38,7 +39,8 @@ impl GenerationLog {
         self.present
     }
 
-    /// True for the present generation and those that are listed.
+    /// True for the lane's present generation, and for the ended generations that the log still
+    /// lists.
     pub(super) fn includes(&self, generation: LaneGeneration) -> bool {
         self.present == generation || self.ended.iter().any(|(_, it)| it.generation == generation)
     }

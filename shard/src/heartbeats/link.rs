@@ -1,4 +1,5 @@
-//! What a lane knows of one lane of another node, and the replicas that rely on it.
+//! A lane's heartbeat state for one lane of another node, and the replicas that rely on those
+//! heartbeats.
 //!
 //! Invariants:
 //!
@@ -20,16 +21,18 @@ use std::rc::Rc;
 /// The latest exchange between two lanes, by this node's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Contact {
-    /// When this lane sent its part: the heartbeat that was replied to, or the reply.
+    /// When this lane sent its message of the exchange: the heartbeat that was replied to, or the
+    /// reply.
     pub sent_at: Time,
-    /// When the other lane's part arrived.
+    /// When the other lane's heartbeat or reply arrived.
     pub received_at: Time,
 }
 
-/// What a link and a [`Cover`] share.
+/// The state that a link and a [`Cover`] share.
 #[derive(Debug, Default)]
 struct CoverState {
-    /// Set when the cover ends, to the last contact that counts for it.
+    /// Set when the cover ends, to the last contact between the lanes that counts for the covered
+    /// replica.
     ended: Cell<Option<Contact>>,
     busy_until: Cell<Time>,
 }
@@ -44,7 +47,8 @@ pub(super) struct Link {
     pub(super) own: Option<RefCell<GenerationLog>>,
     pub(super) contact: Cell<Contact>,
     pub(super) is_silent: Cell<bool>,
-    /// The other lane lists its departures.
+    /// True if the remote lane's messages list the replicas that have departed from its
+    /// generations.
     lists: Cell<bool>,
     covered: RefCell<BTreeMap<GroupId, Rc<CoverState>>>,
     /// Groups that are still to be woken because the link is silent.
@@ -139,8 +143,8 @@ impl Link {
     }
 }
 
-/// One replica's reliance on the heartbeats between its lane and another one. A follower departs by
-/// dropping it.
+/// One replica's reliance on the heartbeats between its lane and a remote lane. A follower departs
+/// by dropping its `Cover`.
 #[derive(Debug)]
 pub struct Cover {
     link: Rc<Link>,

@@ -94,8 +94,8 @@ impl LaneHeartbeat {
         self.payload_len()
     }
 
-    /// The groups that have departed since the sender's lane had the generation `known`, which is
-    /// not its present one. `None` if the message does not show that.
+    /// The groups that have departed since the sender's lane had the earlier generation `known`.
+    /// `None` if the message does not list that generation.
     pub(super) fn departed_since(
         &self,
         known: LaneGeneration,

@@ -59,8 +59,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Heartbeats to a node stop when no leader has offered it a generation for this long, unless a
-/// leader relies on the node or waits for its return.
+/// Lane heartbeats to a node stop when no leader has offered that node a generation for this long,
+/// unless a leader relies on the node or waits for its return.
 const OFFER_MAX: Duration = Duration::from_secs(3);
 
 /// Number of sent heartbeats whose send times are remembered.
@@ -98,7 +98,8 @@ impl LivenessOptions {
     }
 }
 
-/// A leader's announcement that its lane sends heartbeats for it. The leader departs by dropping it.
+/// A leader's announcement that its lane sends heartbeats on its behalf. The leader departs by
+/// dropping its `Offer`.
 #[derive(Debug)]
 pub struct Offer {
     leading: Rc<RefCell<GenerationLog>>,

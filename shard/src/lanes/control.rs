@@ -30,7 +30,7 @@ const STOPPING: &str = "it is stopping";
 pub struct Leadership {
     /// The shard.
     pub group: GroupId,
-    /// The node that should lead the shard if it can; every node computes the same one.
+    /// The node that should lead the shard if it can; every node computes the same preferred node.
     pub preferred: NodeId,
     /// The node that leads the shard, if known.
     pub leader: Option<NodeId>,
@@ -69,7 +69,7 @@ pub(crate) struct Reasons {
 }
 
 impl Reasons {
-    /// True if there is a reason.
+    /// True if the set contains at least one reason.
     pub(crate) fn is_any(&self) -> bool {
         self.is_any.load(Acquire)
     }
@@ -181,8 +181,8 @@ impl Lanes {
         self.inner.shared.mark_old_copy(reason);
     }
 
-    /// Upgrades to `format` every shard that is led here and has a lower format. Repeat the call
-    /// until [`Lanes::formats`] shows that all shards are upgraded.
+    /// Upgrades to `format` every shard that this node leads and that has a lower format. Repeat
+    /// the call until [`Lanes::formats`] shows that all shards are upgraded.
     pub fn raise_format(&self, format: Format) {
         let statuses = self.inner.shared.statuses.load();
         let lower = statuses.iter().filter(|(_, entry)| entry.status.format() < format);
@@ -239,8 +239,8 @@ impl Lanes {
         }
     }
 
-    /// The number of groups with other replicas that are led here, and whether any proposal has no
-    /// outcome yet.
+    /// The number of groups with several replicas that this node leads, and whether any proposal
+    /// has no outcome yet.
     fn unfinished(&self) -> (usize, bool) {
         let statuses = self.inner.shared.statuses.load();
         let leads = |entry: &&SharedStatus| {

@@ -261,8 +261,8 @@ impl Lanes {
         std::mem::take(&mut self.inner.shared.handovers.lock())
     }
 
-    /// Starts the first replica of a new group, unless this node has ever had a replica of it.
-    /// Idempotent.
+    /// Starts the first replica of a new group, unless this node has ever had a replica of that
+    /// group. Idempotent.
     pub fn found(&self, descriptor: Descriptor) {
         self.inner.shared.lifecycle_events().inspect(|events| events.founded(descriptor));
     }
@@ -283,7 +283,7 @@ impl Lanes {
         }
     }
 
-    /// The groups that are led here, with the epochs of their descriptors.
+    /// The groups that this node leads, with the epochs of their descriptors.
     pub fn led(&self) -> BTreeMap<GroupId, Epoch> {
         let statuses = self.inner.shared.statuses.load();
         let led = statuses.values().filter(|entry| entry.status.role() == Role::Leader);
@@ -304,21 +304,21 @@ impl Lanes {
         suspects.map(|(group, entry)| (*group, entry.status.replica())).collect()
     }
 
-    /// Reports for other nodes about the shards that are led here.
+    /// Reports for other nodes about the shards that this node leads.
     pub fn reports(&self) -> Vec<ShardReport> {
         let statuses = self.inner.shared.statuses.load();
         let led = statuses.values().filter(|entry| entry.status.role() == Role::Leader);
         led.map(SharedStatus::report).collect()
     }
 
-    /// The report for one shard; `None` unless it is led here.
+    /// The report for one shard; `None` unless this node leads the shard.
     pub fn report(&self, group: GroupId) -> Option<ShardReport> {
         let statuses = self.inner.shared.statuses.load();
         let led = statuses.get(&group).filter(|entry| entry.status.role() == Role::Leader);
         led.map(SharedStatus::report)
     }
 
-    /// Delivers heartbeats of another node's lanes to all lanes here.
+    /// Delivers heartbeats of another node's lanes to all lanes of this node.
     pub fn receive_heartbeats(&self, from: NodeId, heartbeats: &[LaneHeartbeat]) {
         self.inner
             .inboxes
@@ -351,8 +351,8 @@ impl Lanes {
         self.inner.shared.statuses.load().get(&group)?.status.leader_node()
     }
 
-    /// The status of every shard with keys and a replica here, ordered by group. Excludes the meta
-    /// group: see [`Lanes::meta_status`].
+    /// The status of every shard that has keys and a replica on this node, ordered by group.
+    /// Excludes the meta group: see [`Lanes::meta_status`].
     pub fn statuses(&self) -> Vec<ShardStatus> {
         let statuses = self.inner.shared.statuses.load();
         let shards = statuses.values().filter(|entry| entry.has_keys());
@@ -379,14 +379,15 @@ impl Lanes {
         restoring.map(|entry| entry.descriptor.group).collect()
     }
 
-    /// The shard with the oldest lock among those that are led here, and the age of that lock.
+    /// The shard with the oldest lock among the shards that this node leads, and the age of that
+    /// lock.
     pub fn oldest_lock(&self) -> Option<(GroupId, std::time::Duration)> {
         let (now, statuses) = (clock::now(), self.inner.shared.statuses.load());
         let ages = statuses.values().map(|it| (it.descriptor.group, it.status.oldest_lock(now)));
         ages.filter_map(|(group, age)| Some((group, age?))).max_by_key(|(_, age)| *age)
     }
 
-    /// The shards whose writes wait here until the store has merged earlier ones.
+    /// The shards whose writes are stalled on this node until the store has merged earlier writes.
     pub fn stalled(&self) -> Vec<GroupId> {
         let statuses = self.inner.shared.statuses.load();
         let stalled = statuses.values().filter(|entry| entry.status.is_stalled());
@@ -466,7 +467,7 @@ impl Lanes {
         self.inner.shared.journal()
     }
 
-    /// The counters of the shards that are led here, ordered by group.
+    /// The counters of the shards that this node leads, ordered by group.
     pub fn readings(&self) -> Vec<ShardCounters> {
         let reading = |entry: &SharedStatus| {
             let (read, written) = entry.status.requests.counts();
@@ -480,7 +481,8 @@ impl Lanes {
         led.filter(|entry| entry.is_shard()).map(reading).collect()
     }
 
-    /// Returns the keys of requests to `group` that were sampled since the last call, and samples the `next` ones.
+    /// Returns the keys of requests to `group` that were sampled since the last call, and starts a
+    /// new sample of `next` keys.
     pub fn sample_keys(&self, group: GroupId, next: u32) -> Vec<Bytes> {
         let statuses = self.inner.shared.statuses.load();
         statuses.get(&group).map_or_else(Vec::new, |entry| entry.status.requests.sample(next))

@@ -125,7 +125,8 @@ pub(crate) struct LanesShared {
     log_keep_bytes: AtomicU64,
     log_cache_bytes_max: AtomicU64,
     is_cache_over: AtomicBool,
-    /// This node runs on an old copy of its data and must not take part.
+    /// True if this node runs on an old copy of its data, so that its replicas must not participate
+    /// in their groups.
     is_old_copy: AtomicBool,
     /// Offsets in milliseconds from this node's monotonic clock to the two median wall clocks of
     /// the nodes.
@@ -439,7 +440,8 @@ impl LanesShared {
         let is_merging = checkpoints.is_some_and(|checkpoints| checkpoints.is_merging());
         let bytes_max = self.options.memtable_bytes_max;
         if total >= if is_merging { bytes_max.saturating_mul(2) } else { bytes_max } {
-            // Lanes count again once they have frozen their largest memtables.
+            // Reset the pressure: lanes report theirs again once they have frozen their largest
+            // memtables.
             self.pressure_bytes.iter().for_each(|bytes| bytes.store(0, Relaxed));
             self.freeze_round.fetch_add(1, AcqRel);
         }

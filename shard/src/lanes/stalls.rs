@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 const REASON: &str = "more is written than the disk or the processor can merge";
 
-/// A warning is logged once writes have stalled for this long in total since the last one.
+/// A warning is logged once writes have stalled for this long in total since the last warning.
 const REPORTED_MIN: Duration = Duration::from_secs(1);
 
 /// The least time between two warnings about write stalls.

@@ -1,4 +1,5 @@
-//! The replicas that have ever existed in a data directory, and which ones may be created there.
+//! The replicas that have ever existed in a data directory, and which replicas may be created in
+//! it.
 //!
 //! A directory creates only replicas whose ids are above all that it has had in that group. An
 //! order to create one may arrive long after the replica was removed, and a replica that started
@@ -38,22 +39,23 @@ pub struct LatestReplica {
 
 codec! { struct LatestReplica { replica, is_dead } }
 
-/// What a directory knows about a replica that another node has addressed.
+/// The state, in a data directory, of a replica that another node has addressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// The replica exists here.
+    /// The replica exists in this data directory.
     Present,
-    /// The replica has never existed here, and the group has no replica here now: it may be
-    /// created.
+    /// The replica has never existed in this data directory, which now has no replica of the group:
+    /// the replica may be created.
     Unborn,
-    /// The replica existed here, or must have, and its state is lost.
+    /// The replica existed in this data directory, or must have, and its state is lost.
     Lost,
-    /// An earlier replica of the group still exists here, and must be removed first.
+    /// An earlier replica of the group still exists in this data directory, and must be removed
+    /// first.
     Occupied,
 }
 
 impl Inventory {
-    /// What is known about `replica` of `group`.
+    /// The state of `replica` of `group` in this data directory.
     pub fn presence(&self, group: GroupId, replica: ReplicaId) -> Presence {
         match self.replicas.get(&group) {
             Some(known) if known.replica == replica && !known.is_dead => Presence::Present,
@@ -66,7 +68,7 @@ impl Inventory {
         }
     }
 
-    /// The latest replica of `group` here.
+    /// The latest replica of `group` in this data directory.
     pub fn get(&self, group: GroupId) -> Option<LatestReplica> {
         self.replicas.get(&group).copied()
     }
@@ -99,8 +101,8 @@ impl Inventory {
         }
     }
 
-    /// True if a founding replica of the meta group exists here. Only founders have the id of their
-    /// `node` as replica id.
+    /// True if a founding replica of the meta group exists in this data directory. Only founders
+    /// have the id of their `node` as replica id.
     fn is_founder_alive(&self, node: NodeId) -> bool {
         self.get(META_GROUP).is_some_and(|it| it.replica.0 == node.0 && !it.is_dead)
     }
@@ -116,7 +118,7 @@ impl Inventory {
 /// The groups with data in a directory, divided into those to start and those to delete.
 #[derive(Debug, Default)]
 pub struct StoredGroups {
-    /// The replicas that exist here, ordered by group.
+    /// The replicas that exist in the data directory, ordered by group.
     pub present: Vec<LocalReplica>,
     /// Groups whose data are to be deleted: their replicas were removed, or nothing is left of them.
     pub ended: Vec<GroupId>,

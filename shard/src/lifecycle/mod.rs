@@ -34,7 +34,7 @@ use flotilla_raft::ReplicaId;
 use flotilla_storage::GroupId;
 use std::collections::BTreeMap;
 
-/// What to do about a replica.
+/// An action that the node must take about a replica: send a note, start the replica, or remove it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LifecycleStep {
     /// Send a note to a node.
@@ -86,7 +86,7 @@ impl Lifecycle {
         &self.inventory
     }
 
-    /// Handles a message from the node `from` to a replica that is not running here.
+    /// Handles a message from the node `from` to a replica that is not running on this node.
     pub fn addressed(
         &self,
         from: NodeId,
@@ -102,8 +102,8 @@ impl Lifecycle {
         Some(LifecycleStep::Send(from, ReplicaNote { group, replica, news }))
     }
 
-    /// Handles a note about a group that has no replica here. An order to create a replica is
-    /// followed if the inventory allows it.
+    /// Handles a note about a group that has no replica on this node. An order to create a replica
+    /// is followed if the inventory allows it.
     pub fn noted(&mut self, note: ReplicaNote) -> Option<LifecycleStep> {
         let ReplicaNote { group, replica, news: ReplicaNews::Birth { meta } } = note else {
             return None;
@@ -127,7 +127,7 @@ impl Lifecycle {
         Some(LifecycleStep::Begin { replica, meta: Box::new(meta) })
     }
 
-    /// Starts removing `replica`, which runs here and which its group has removed.
+    /// Starts removing `replica`, which runs on this node and which its group has removed.
     pub fn removed(&mut self, group: GroupId, replica: ReplicaId) -> Option<LifecycleStep> {
         if self.ending.contains_key(&group) {
             return None;

@@ -120,8 +120,8 @@ pub fn new_learner(
     let shard = store.create_shard(meta.descriptor.group, KeyRange::whole(), meta.encode());
     let mut raft = options.raft(replica, &meta, seed, Term(0));
     if !raft.voters.contains(&replica) {
-        // The leader that ordered its creation knows that it is new. A higher term would depose
-        // that leader.
+        // The leader that ordered this replica's creation knows that the replica is new. A higher
+        // term would depose that leader.
         raft.campaign_from = Term(0);
     }
     ReplicaStart {
@@ -166,7 +166,8 @@ pub fn bootstrap_groups(
     journal_now(journal, &writes)
 }
 
-/// Journals the removal of groups that no longer have a replica here, and deletes their data.
+/// Journals the removal of groups that no longer have a replica on this node, and deletes their
+/// data.
 ///
 /// # Errors
 ///
@@ -250,7 +251,7 @@ pub struct StoredReplica {
     is_damaged: bool,
     /// The members come from the last checkpoint, not from the creation record.
     knows_members: bool,
-    /// Why the rows are lost, if they are.
+    /// Why the replica's rows are lost; `None` if they are not.
     rows_lost: Option<String>,
     restored: Recovered,
     /// The log must be emptied and start behind the rows before the replica sends any message.
@@ -329,8 +330,8 @@ impl StoredReplica {
         &self.group
     }
 
-    /// True if other replicas of the shard vote, so that they have its data; `None` if that cannot be
-    /// known here.
+    /// True if the shard has other voters, which have its data; `None` if this replica's stored
+    /// state cannot tell.
     pub fn has_others(&self) -> Option<bool> {
         let changes_later = self.restored.hard_state.configured > self.restored.applied;
         let voters = self.meta.current_members().voters.len();
@@ -378,7 +379,8 @@ impl StoredReplica {
             let change = Change::Compact { index: index.0, term: term.0 };
             journal_now(journal, &[Write { group: id, ticket: 0, change }])?;
         }
-        // The state machine knows the range, which changes.
+        // Give the store the whole key space: the shard's actual range changes, and the state
+        // machine tracks it.
         let range = KeyRange::whole();
         let shard = match &state {
             Some(state) => store.open_shard(state, range),
@@ -503,7 +505,7 @@ fn configurations(meta: &ShardMeta, later: &[MembersChange]) -> Vec<(Index, Conf
 enum LogMatch {
     /// The log continues where the rows end.
     Fits,
-    /// A snapshot replaced the rows, and the log starts behind it.
+    /// A snapshot replaced the rows, and the log restarts after the snapshot's position.
     Restarts,
     /// The rows lack entries that the log no longer holds.
     RowsMissing,
@@ -543,8 +545,8 @@ fn restored(
         let fit = if restored.needs_snapshot { LogMatch::RowsMissing } else { LogMatch::Fits };
         return Ok((restored, fit));
     }
-    // The log differs from the one that the replica once acknowledged. It restarts behind its rows,
-    // and the replica takes part in nothing.
+    // The log differs from the log that the replica once acknowledged. Restart the log after the
+    // rows, and mark the replica as suspect.
     let base = if restored.needs_snapshot { restored.base } else { applied };
     let suspect = Recovered {
         hard_state: HardState { commit: base.index, installing: None, ..restored.hard_state },
@@ -704,7 +706,7 @@ mod tests {
             RecoveredGroup { state: Some(state.encode()), ..group.clone() }
         };
         let group = group(9, &[(1, 1)], 3);
-        // The swap took place, and the log ends before it.
+        // The snapshot has replaced the rows, and the log ends before the snapshot's position.
         let swapped = installing(&group, at(20, 3));
         let (begun, fit) = restored(&swapped, at(20, 3), false).expect("rows and log match");
         assert_eq!((fit, begun.base, begun.last_index), (LogMatch::Restarts, at(20, 3), Index(20)));

@@ -223,7 +223,7 @@ impl LifecycleEvents for Queue {
     }
 
     fn journal_done(&self, group: GroupId) {
-        // This is reported only once, so it must not be dropped.
+        // The journal's completion is reported only once, so the message must not be dropped.
         self.send(Message::JournalDone(group));
     }
 

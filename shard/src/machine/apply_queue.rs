@@ -57,7 +57,7 @@ pub enum ApplyStep {
     Idle,
 }
 
-/// A committed entry, or a write of one that contains several.
+/// A committed log entry, or one write of an entry that contains several writes.
 struct QueuedCommand {
     position: Position,
     part: u32,
@@ -137,8 +137,8 @@ impl ApplyQueue {
         self.read_before.clear();
     }
 
-    /// Rows that were read before the commands that need them were proposed. They are kept until they are
-    /// needed, or everything is frozen.
+    /// Rows that were prefetched before the commands that need them were proposed. They are kept
+    /// until a command uses them, or the memtable is frozen for a checkpoint.
     pub(crate) fn read_before(&mut self) -> &mut Fetched {
         &mut self.read_before
     }

@@ -30,7 +30,7 @@ pub(crate) fn lost_row() -> Row {
     Row { version: LOST, flags: 0, expires_at_ms: None, value: Bytes::from_static(b"0") }
 }
 
-/// True for what [`lost_row`] returns.
+/// True for the placeholder row that [`lost_row`] returns.
 pub(crate) fn is_lost(row: &Row) -> bool {
     row.version == LOST
 }
@@ -67,7 +67,8 @@ impl Execution<'_> {
         }
         self.takes_version = true;
         if !self.present(key)?.is_some_and(|own| own.is_lost()) {
-            // The damaged value was moved or copied to this key, and no replica knows it any more.
+            // The damaged value was moved or copied to this key, and no replica has that value any
+            // more.
             self.delete(key);
         }
         Ok(())

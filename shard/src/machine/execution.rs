@@ -92,8 +92,8 @@ pub(super) struct Execution<'a> {
     pub(super) takes_version: bool,
     /// A row was needed that is damaged: see `damaged_rows`.
     has_read_damaged_row: Cell<bool>,
-    /// For each key the position of its last change in `changes`; kept only while several steps
-    /// share the run.
+    /// For each key, the position of its last change in `changes`; kept only while a write with
+    /// several steps runs.
     latest: Option<BTreeMap<Bytes, usize>>,
     expiring_until_ms: u64,
     /// Bytes of values gathered so far, including superseded ones: the cost of running the write.
@@ -387,7 +387,8 @@ impl<'a> Execution<'a> {
                 Step::Get { key } => StepOutcome::Value(self.present(key)?),
             };
             answer_bytes += outcome.payload_bytes();
-            // Redis has no such limit, so the later steps assume that this step succeeded.
+            // Redis has no such size limit, so the later steps assume that an oversized step
+            // succeeded. Fail the whole write instead.
             let fails_all = self.has_whole_steps
                 && matches!(
                     outcome,

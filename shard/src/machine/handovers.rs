@@ -146,8 +146,8 @@ impl Machine {
         else {
             return Refused;
         };
-        // Shard records of earlier formats cannot store the history, so watchers then have to read
-        // again.
+        // Shard records of earlier formats cannot store the change history, so in those formats
+        // watchers have to read their keys again.
         if self.format >= FORMAT_19 {
             self.history.absorb(history, &piece.range);
         }

@@ -172,7 +172,7 @@ impl History {
 
     /// Records the watched changes of the command with `version`.
     pub(super) fn record(&mut self, version: u64, watched: Vec<Happened>) {
-        // Backwards, so that the last change of a key is the one that stays.
+        // Iterate in reverse, so that deduplication keeps the last change of each key.
         let mut changes: Vec<_> =
             watched.into_iter().rev().map(|what| KeyChange { version, what }).collect();
         changes.sort_by(|one, other| one.start().cmp(other.start()));
@@ -227,7 +227,7 @@ impl History {
         spans.filter_map(|span| Some(Span { range: span.range.clip(range)?, ..*span }))
     }
 
-    /// Keeps only what concerns `ranges`, which are in key order.
+    /// Keeps only the watched spans and the changes within `ranges`, which are in key order.
     pub(super) fn keep(&mut self, ranges: &[KeyRange]) {
         self.spans = ranges.iter().flat_map(|range| self.spans_in(range)).collect();
         let parts = |change: KeyChange| ranges.iter().filter_map(move |range| change.clip(range));
@@ -236,8 +236,8 @@ impl History {
         self.free_if_empty();
     }
 
-    /// Merges in another shard's history of `range`, whose keys are moving here. This history must
-    /// contain nothing about them yet.
+    /// Merges in another shard's history of `range`, whose keys are moving to this shard. This
+    /// history must contain nothing about those keys yet.
     pub(super) fn absorb(&mut self, mut other: History, range: &KeyRange) {
         other.keep(std::slice::from_ref(range));
         if other.is_empty() {
@@ -287,7 +287,7 @@ impl History {
         Changes::Next { changes, through: Some(version) }
     }
 
-    /// True if all changes of `range` after `version` are there.
+    /// True if the history contains all changes of `range` after `version`.
     fn has_all(&self, range: &KeyRange, version: u64) -> bool {
         let mut spans = self.spans_in(range);
         let kept = spans.try_fold(KeyRange::empty(), |kept, span| {

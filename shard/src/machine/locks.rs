@@ -47,22 +47,22 @@ impl Locks {
         self.held.is_empty()
     }
 
-    /// True if the transaction has locks here.
+    /// True if the transaction has locks in this shard.
     pub fn has(&self, id: TransactionId) -> bool {
         self.held.contains_key(&id)
     }
 
-    /// The transactions that have locks here.
+    /// The transactions that have locks in this shard.
     pub fn transactions(&self) -> impl Iterator<Item = &Transaction> {
         self.held.values().map(|held| &held.transaction)
     }
 
-    /// The transaction `id`, if it has locks here.
+    /// The transaction `id`, if it has locks in this shard.
     pub(crate) fn transaction(&self, id: TransactionId) -> Option<&Transaction> {
         self.held.get(&id).map(|held| &held.transaction)
     }
 
-    /// True if the transaction has the lock of its anchor key here.
+    /// True if the transaction has the lock of its anchor key in this shard.
     pub(crate) fn has_anchor(&self, id: TransactionId) -> bool {
         let holder = |it: &Transaction| self.holder(Claim::Key(&it.anchor), |other| other == id);
         self.transaction(id).and_then(holder).is_some()
@@ -82,7 +82,7 @@ impl Locks {
         within
     }
 
-    /// True if the transaction has no lock here outside of `range`.
+    /// True if all of the transaction's locks in this shard lie within `range`.
     pub(crate) fn lie_in(&self, id: TransactionId, range: &KeyRange) -> bool {
         self.held.get(&id).is_none_or(|held| held.keys.iter().all(|key| range.contains(key)))
             && self.ranges.get(&id).is_none_or(|own| own.iter().all(|it| range.covers(it)))

@@ -51,7 +51,8 @@ pub struct ShardMeta {
 const META_VERSION: u8 = 3;
 const META_VERSION_WITHOUT_FORMAT: u8 = 2;
 
-// The format numbers from which a record has these tables. All three came with format 19.
+// The format numbers from which a shard record has its transaction, handover and history tables.
+// All three were released with format 19.
 const RECORD_WITH_TRANSACTIONS: Format = 15;
 const RECORD_WITH_HANDOVERS: Format = 16;
 const RECORD_WITH_HISTORY: Format = 17;
@@ -61,7 +62,8 @@ const RECORD_WITH_HISTORY: Format = 17;
 pub struct Handovers {
     /// The shard's current role in a handover.
     pub role: HandoverRole,
-    /// The range and its version at the beginning of the log; `None` if they have never changed.
+    /// The shard's range and range version at the beginning of its log; `None` if they have never
+    /// changed.
     pub(super) first: Option<(KeyRange, u64)>,
     /// The ranges of handovers from which the shard has withdrawn as the destination, each with the
     /// source's range version. From format 20 on.
@@ -71,8 +73,8 @@ pub struct Handovers {
 impl Handovers {
     fn encode(&self, out: &mut Writer<'_>) {
         self.role.encode(out);
-        // Both share one list. A shard that has withdrawn always has `first`, so the last item is
-        // unambiguous.
+        // `withdrawn` and `first` are encoded as one list. A shard that has withdrawn always has
+        // `first`, so the last item is unambiguous.
         let ranges: Vec<_> = self.withdrawn.iter().chain(&self.first).collect();
         out.list(&ranges, |range, out| out.put(*range));
     }
@@ -103,7 +105,7 @@ impl ShardMeta {
         }
     }
 
-    /// The members, whether they have ever changed or not.
+    /// The shard's current members, whether they have ever changed or not.
     pub fn current_members(&self) -> Members {
         match &self.members {
             Some((_, members)) => members.clone(),

@@ -252,7 +252,7 @@ impl Machine {
         self.history.trim(bytes_max);
     }
 
-    /// The keys that have changed while clients wait here.
+    /// The keys that have changed while clients wait on this replica.
     pub(crate) fn changed_keys(&mut self) -> &mut ChangedKeys {
         &mut self.changed_keys
     }
@@ -291,7 +291,7 @@ impl Machine {
         self.expiring_until_ms > 0
     }
 
-    /// True if there may be pages of collections, so that a search for dead ones is needed.
+    /// True if there may be pages of collections, so that a search for orphaned pages is needed.
     pub fn may_have_pages(&self) -> bool {
         self.may_have_pages
     }

@@ -88,7 +88,7 @@ pub struct LockedRows {
     pub rows: BTreeMap<Bytes, Option<Entry>>,
     /// The locked ranges, each with all its keys.
     pub ranges: Vec<(KeyRange, BTreeSet<Bytes>)>,
-    /// The version of what the transaction writes.
+    /// The version of the rows that the transaction writes.
     pub version: u64,
     /// The clock of the transaction's anchor shard, in milliseconds since the Unix epoch.
     pub now_ms: u64,
@@ -96,8 +96,8 @@ pub struct LockedRows {
     pub value_bytes_max: u64,
 }
 
-/// What an overlay has read beyond its [`LockedRows`]. It treated these keys as absent, to discover
-/// more keys to lock, so its result must be discarded.
+/// The keys and ranges that an overlay has read beyond its [`LockedRows`]. The overlay treated them
+/// as absent, to discover more keys to lock, so its result must be discarded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnlockedReads {
     /// Single keys.
@@ -205,7 +205,7 @@ pub struct Overlay {
     own_bytes: usize,
     kept_pages: PageWrites,
     own_pages: PageWrites,
-    /// Something was written that needs room on the disk.
+    /// True if the overlay's writes need disk space.
     stores: bool,
     /// Distinguishes this overlay from the shard's others when generating page ids; `draws` counts
     /// the numbers generated.
@@ -408,7 +408,7 @@ impl Overlay {
         }
     }
 
-    /// Bytes of what was written and read.
+    /// Bytes of the rows that the overlay has written and read.
     pub(crate) fn bytes(&self) -> usize {
         self.kept_bytes + self.own_bytes + self.read_bytes.get()
     }
@@ -484,7 +484,7 @@ impl Overlay {
         (self.kept.into_iter().map(new_row).collect(), unlocked)
     }
 
-    /// True if what was written may need more room than it frees.
+    /// True if the overlay's writes may need more disk space than they free.
     pub fn stores(&self) -> bool {
         self.stores
     }
@@ -719,7 +719,7 @@ impl Overlay {
             }
         }
         if known >= MANY_PAGES {
-            // Choose the pages nearest to the needed one, in tree order.
+            // Choose the pages nearest to the needed page, in tree order.
             let count = lacking.len().min(known * GROWTH);
             let at = lacking.iter().position(|it| it == name).unwrap_or(0);
             let start = at.saturating_sub(count / 2).min(lacking.len() - count);

@@ -84,7 +84,7 @@ impl Machine {
         WriteOutcome::Restored
     }
 
-    /// Applies a step of a restore that is not in progress here.
+    /// Applies a step of a restore that is not in progress in this shard.
     fn other_restore(&mut self, restore: u64, step: &RestoreStep) -> WriteOutcome {
         let Restores { latest, current, .. } = &mut self.restores;
         let closes = |range: &KeyRange| {
@@ -137,7 +137,8 @@ impl Machine {
         }
     }
 
-    /// The changes that store `rows` with their versions. Notes that they may expire.
+    /// The changes that store `rows` with their versions. Also records the latest expiry time among
+    /// the rows.
     pub(super) fn restoring_changes(
         &mut self,
         rows: &[(Bytes, Row)],

@@ -52,7 +52,8 @@ pub struct SessionTable {
 struct Session {
     /// The timestamp of the session's last command.
     used_ms: u64,
-    /// The caller has the replies to all writes below this, or they are no longer kept.
+    /// The replies to all writes below this sequence number have reached the caller, or are no
+    /// longer kept.
     lowest: u64,
     /// The size of the replies.
     bytes: u64,
@@ -136,7 +137,8 @@ impl SessionTable {
         }
     }
 
-    /// Refreshes the session of a retried write, and drops the replies that it has acknowledged.
+    /// Refreshes the session of a retried write, and drops the replies that the caller has
+    /// acknowledged.
     pub fn touch(&mut self, origin: &Origin, stamp_ms: u64) {
         if let Some(session) = self.sessions.get_mut(&key(origin)) {
             session.used_ms = stamp_ms;

@@ -1,4 +1,5 @@
-//! What a shard keeps about transactions: their locks, the rows that it owes to other shards, and when they wrote here.
+//! A shard's state for transactions: their locks, the rows that the shard owes to other shards, and
+//! when transactions last wrote to it.
 //!
 //! What is absent: the steps that change it (`transactions`).
 
@@ -22,18 +23,19 @@ const ROW_OVERHEAD_BYTES: usize = 24;
 /// keys of its slot were written meanwhile.
 const SLOTS: usize = 512;
 
-/// What a shard keeps about transactions.
+/// A shard's state for transactions: their locks, and the rows owed to other shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transactions {
     /// The lock table, shared copy-on-write with running calls.
     locks: Arc<Locks>,
     owed: BTreeMap<TransactionId, OwedRows>,
     owed_bytes: usize,
-    /// The shard's version when a transaction last wrote here; 0: none has.
+    /// The shard's version when a transaction last wrote to it; 0 if no transaction has.
     written_at: u64,
 }
 
-/// The rows that other shards get from a transaction that was decided here.
+/// The rows that other shards must receive from a transaction that committed in this shard, its
+/// anchor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct OwedRows {
     transaction: Transaction,
@@ -71,12 +73,13 @@ impl Transactions {
         &self.locks
     }
 
-    /// True if no transaction is unfinished here.
+    /// True if no transaction is unfinished in this shard.
     pub fn is_empty(&self) -> bool {
         self.locks.is_empty() && self.owed.is_empty()
     }
 
-    /// The transactions that hold locks here, or whose rows this shard owes to other shards.
+    /// The transactions that hold locks in this shard, or whose rows this shard owes to other
+    /// shards.
     pub fn unfinished(&self) -> impl Iterator<Item = &Transaction> {
         self.locks.transactions().chain(self.owed.values().map(|owed| &owed.transaction))
     }

@@ -144,8 +144,8 @@ impl Machine {
         }
     }
 
-    /// True if the transaction has locks here outside the step's range. The sender then took this
-    /// shard for several, and the step lacks the rows for those locks.
+    /// True if the transaction has locks in this shard outside the step's range. The sender then
+    /// mistook this shard for several shards, and the step lacks the rows for those locks.
     fn has_locks_outside_step(&self, write: &Write, name: &Origin) -> bool {
         let Write::Transaction { range, .. } = write else { return false };
         self.has_changed_range()
@@ -248,7 +248,7 @@ impl Machine {
 }
 
 impl Execution<'_> {
-    /// Reads what a transaction needs of the keys that it locks.
+    /// Checks the guards of `lock` and reads the rows that it requests.
     pub(super) fn read_locked(&self, lock: &Lock) -> Result<WriteOutcome, MissingRows> {
         let guards_hold = self.hold(&lock.guards)?;
         let rows = self.all_present(&lock.reads)?;

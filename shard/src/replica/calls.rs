@@ -64,8 +64,8 @@ const BATCH_MAX: Duration = Duration::from_secs(1);
 /// and is abandoned.
 const RUN_MAX: Duration = Duration::from_secs(10);
 
-/// While the shard's format does not support calls, a waiting call is refused once its deadline is
-/// nearer than this.
+/// While the shard's format does not support calls, a waiting call is refused once less than this
+/// time is left until its deadline.
 const UPGRADE_WAIT_MARGIN: Duration = Duration::from_secs(2);
 
 /// Width of the counter in a batch's serial; the bits above hold the replica's id. A script may
@@ -161,7 +161,7 @@ struct ProposedBatch {
 }
 
 impl Calls {
-    /// True if a request waits for its reply.
+    /// True if any call request is still waiting for its reply.
     pub(super) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
             || !self.long.is_empty()
@@ -169,7 +169,8 @@ impl Calls {
             || !self.proposed.is_empty()
     }
 
-    /// True if the next batch has to wait for the last one, or until it is certain which calls took effect.
+    /// True if the next batch of calls has to wait for the previous batch, or until it is certain
+    /// which calls took effect.
     fn is_busy(&self, term: Term) -> bool {
         self.running.values().any(|batch| !batch.is_long)
             || self.proposed.keys().any(|(_, of)| *of == term)
@@ -527,8 +528,8 @@ impl Replica {
             ran;
         let was_alone = batch.was_all_applied && self.raft.last().index == batch.last;
         let stores = stores && called.rows.iter().any(|(_, row)| *row != CalledRow::Deleted);
-        // If a call's keys have moved, its retries go to another shard, which would not know what
-        // it did here.
+        // If a call's keys have moved, its retries go to another shard, which could not deduplicate
+        // them against an execution in this shard.
         let has_moved = |(it, _): &(Request, Bytes)| self.out_of_range(&it.operation).is_some();
         if called.rows.is_empty() && batch.had_lease && !meets_unlogged {
             for (request, reply) in answers {

@@ -41,7 +41,7 @@ use flotilla_storage::journal::{Change, ReadError, Write as JournalWrite};
 use flotilla_storage::store::Shard;
 use std::collections::BTreeSet;
 
-/// A follower keeps its share of log divided by this, in case it leads next.
+/// A follower keeps 1/`FOLLOWER_SHARE` of its share of the log budget, in case it becomes leader.
 const FOLLOWER_SHARE: u64 = 4;
 
 /// Compacting this many bytes is worth a journal record, however few entries they are.
@@ -60,10 +60,11 @@ struct AcceptedSnapshot {
 pub(super) struct SnapshotTransfers {
     /// Followers to which a snapshot is being sent.
     sending: BTreeSet<ReplicaId>,
-    /// The log after this position must stay while an export that ends here is being sent.
+    /// The position of the snapshot export that is being sent. The log after this position must be
+    /// kept.
     pinned: Option<Position>,
-    /// Like `pinned`, from the request for an export until its position is known, which is this one
-    /// or later.
+    /// Protects the log like `pinned` from the request for an export until the export's position is
+    /// known, which is at or after this position.
     ordered_at: Option<Position>,
     incoming: Option<AcceptedSnapshot>,
 }
@@ -223,7 +224,7 @@ impl Replica {
         shard: Shard,
         effects: &mut Effects,
     ) {
-        // The journal must hold the log as Raft knows it before the base moves.
+        // The journal must hold Raft's current log before the log's base moves to the snapshot.
         let ready = self.raft.ready(now.time);
         // A follower proposes nothing.
         let _ = self.handle_ready(now, ready, effects);
@@ -328,7 +329,7 @@ impl Replica {
         self.raft.step(now.time, raft::Event::RowsLost);
     }
 
-    /// Freezes the memtable if it holds anything that the last checkpoint does not. A memtable that
+    /// Freezes the memtable if it has changes that the last checkpoint lacks. A memtable that
     /// cannot be frozen now keeps growing: applying is never delayed.
     pub(super) fn freeze(&mut self) {
         let applied = self.apply_queue.applied();
@@ -351,8 +352,8 @@ impl Replica {
         self.frozen = Some((applied.index, frozen));
     }
 
-    /// Freezes the memtable for a snapshot, unless an earlier one is being merged: that checkpoint
-    /// serves the next attempt.
+    /// Freezes the memtable for a snapshot, unless an earlier memtable is being merged: its
+    /// checkpoint serves the next attempt.
     fn freeze_for_snapshot(&mut self) {
         if !self.is_merging() {
             self.freeze();
@@ -376,7 +377,7 @@ impl Replica {
         self.apply_queue.applied().index != self.frozen_through || self.leads() && is_long
     }
 
-    /// True while a frozen memtable is on its way to the store.
+    /// True while a frozen memtable is not yet merged into the store.
     pub fn is_merging(&self) -> bool {
         let shard = self.machine.shard();
         shard.frozen_count() > 0 && !shard.is_damaged()

@@ -197,8 +197,8 @@ impl Replica {
             Message::Append { .. } | Message::Heartbeat { .. } => {
                 self.quiescence.note_leader_message(now.time)
             }
-            // The sender's node may be back, and it must not wait for the rate-limited wake-up of
-            // this leader.
+            // The node of the vote request's sender may be reachable again, and must not wait for
+            // this leader's rate-limited wake-up.
             Message::RequestVote { .. } => self.note_absent(now.time),
             Message::TimeoutNow { term } => self.events.transfer_requested(term),
             _ => {}
@@ -228,7 +228,8 @@ impl Replica {
             Message::Heartbeat { .. } | Message::Append { .. } if self.leads_settled() => {
                 self.raft.acknowledged_by(to)?
             }
-            // A new leader that was restarted learns the time from its voters.
+            // Votes carry the shard's clock, so that a new leader that was restarted gets the time
+            // from its voters.
             Message::Vote { .. } if self.expiry.knows_time() => Index(0),
             _ => return None,
         };

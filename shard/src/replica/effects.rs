@@ -36,7 +36,7 @@ use std::time::Instant;
 pub struct Now {
     /// Monotonic, for Raft: read after the event, and before any of its effects is performed.
     pub time: Time,
-    /// The same moment, for deadlines.
+    /// The time of the event as an `Instant`, for deadlines.
     pub instant: Instant,
     /// This node's wall clock, milliseconds since the Unix epoch.
     pub wall_ms: u64,
@@ -188,7 +188,8 @@ pub enum Event {
     },
     /// Transfer the leadership to the replica on this node; `None`: to the most up-to-date one.
     Transfer(Option<NodeId>),
-    /// Transfer the leadership to the replica on this node, if it can take over at once.
+    /// Transfer the leadership to the replica on the given node, if that replica can take over at
+    /// once.
     TransferIfReady(NodeId),
     /// Whether replicas of this node may lead.
     MayLead(bool),
@@ -247,7 +248,8 @@ pub enum SnapshotOrder {
         /// Whether the replica accepts the snapshot.
         wanted: bool,
     },
-    /// Replace the rows with the received ones: the intent is durable.
+    /// Replace the shard's rows with the rows of the received snapshot. The intent to install is
+    /// already durable.
     Install {
         /// The group.
         group: GroupId,
@@ -306,7 +308,7 @@ pub struct ExpiredScan {
 pub struct PageScan {
     /// The group.
     pub group: GroupId,
-    /// The rows at one version, without those that have expired by the log.
+    /// The shard's rows at one version, without the rows that have expired by the log's time.
     pub view: View,
     /// The locks at that version.
     pub locks: std::sync::Arc<crate::machine::Locks>,
@@ -320,7 +322,7 @@ pub struct PageScan {
     pub first: u128,
 }
 
-/// What a [`PageScan`] has found.
+/// The result of a [`PageScan`].
 #[derive(Debug)]
 pub struct DeadPages {
     /// The stored keys of the orphaned pages.
@@ -394,7 +396,7 @@ pub struct OperatorEvent {
 }
 
 impl Effects {
-    /// The most items of a kind for which capacity is kept from one flush to the next.
+    /// The most effects of one kind for which buffer capacity is kept from one flush to the next.
     const ROOM_MAX: usize = 4096;
 
     /// Takes all effects, and leaves buffers of about the same capacity: buffers that grow from

@@ -107,7 +107,8 @@ impl ReportedEvents {
         );
     }
 
-    /// Sets whether the replica has damage that no other one can repair, and reports when that begins.
+    /// Sets whether the replica has damage that no other replica can repair, and reports an event
+    /// when such damage first appears.
     pub(super) fn set_unrepairable(&mut self, has_damage: bool, effects: &mut Effects) {
         if !std::mem::replace(&mut self.has_damage, has_damage) && has_damage {
             let text =

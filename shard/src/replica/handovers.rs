@@ -40,7 +40,7 @@ const SAME_CLOCK_MS: u64 = 2;
 /// `SAME_CLOCK_MS`.
 const TRANSIT_MAX_MS: i64 = 1_000;
 
-/// What a replica keeps in memory about a handover, besides the state that is in its log.
+/// A replica's in-memory state of a handover, in addition to the state in its log.
 #[derive(Default)]
 pub(super) struct HandoverProgress {
     /// Keys that are about to move to another shard, and the time until which they get no new
@@ -81,8 +81,8 @@ impl Replica {
     /// Prepares a handover step for the log, where it will have the timestamp `stamp_ms`.
     pub(super) fn prepare_handover(&mut self, now: &Now, stamp_ms: u64, step: &mut HandoverStep) {
         match step {
-            // Keys may move back that another shard has written meanwhile, so forget what is known
-            // about absent keys.
+            // Keys that another shard has written meanwhile may move back, so reset the tracking of
+            // absent keys.
             HandoverStep::Expect(_) => self.absent_keys = AbsentKeys::default(),
             HandoverStep::Give(_, keys) if self.leads() => {
                 self.handover.leaving = Some((keys.clone(), now.time + LEAVING_MAX));
@@ -99,7 +99,8 @@ impl Replica {
         }
     }
 
-    /// True while this leader has proposed a step that gives keys away, and it is not applied yet.
+    /// True while a handover step that gives keys away is proposed by this leader but not applied
+    /// yet.
     pub(super) fn is_giving_keys(&self) -> bool {
         self.handover.given_at > self.apply_queue.applied().index
     }

@@ -111,7 +111,8 @@ impl ColdRead {
                 Some(Event::ReadDamaged { generation: view.generation(), reply, error })
             }
             result => {
-                // Released before the reply is sent, so that a client can use the memory for its next request.
+                // Release the memory permit before the reply is sent, so that a client can use the
+                // memory for its next request.
                 drop(permit);
                 answer(reply, result, effects);
                 None

@@ -131,7 +131,7 @@ impl BlockedRequest {
 }
 
 impl LeaderLocks {
-    /// True if a request waits for its reply.
+    /// True if any request is still waiting for its reply.
     pub(super) fn has_waiting(&self) -> bool {
         !self.ends.is_empty() || !self.waiting.is_empty()
     }
@@ -194,7 +194,8 @@ pub struct OverdueTransaction {
 }
 
 impl Replica {
-    /// True while transactions have locks here, or the shard owes rows to others.
+    /// True while transactions hold locks in this shard, or the shard still has to deliver
+    /// committed rows to other shards.
     pub fn has_transactions(&self) -> bool {
         !self.machine.transactions().is_empty()
     }
@@ -254,7 +255,7 @@ impl Replica {
         effects: &mut Effects,
     ) {
         if now.instant >= request.entered + CALL_WAITS_MAX {
-            // The router then runs the call as a transaction, under the same request id.
+            // On `Locked`, the router runs the call as a transaction, under the same request id.
             answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
         } else if self.machine.transactions().locks().has(holder) {
             self.locks.wait_for_lock(holder, BlockedRequest::Write(request), effects);

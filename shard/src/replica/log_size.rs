@@ -1,4 +1,4 @@
-//! The size of a replica's log, and the index to compact to for a smaller one.
+//! The size of a replica's log, and the index to compact to in order to reach a smaller size.
 //!
 //! Sizes are counted in steps of a few hundred kilobytes, so that appending costs next to nothing.
 //! The log that the replica started with is one step: only its total is known.

@@ -323,7 +323,8 @@ impl Replica {
         self.share = WriteShare::of(account);
     }
 
-    /// True if events since the last turn need another one. Reads that were served at once do not.
+    /// True if events since the last turn require another turn. Reads that were served at once
+    /// require none.
     pub fn needs_turn(&self) -> bool {
         self.needs_turn
     }
@@ -361,7 +362,7 @@ impl Replica {
                 self.needs_turn |= request.operation.is_write();
                 self.note_request(now.time);
             }
-            // Raft reports whether it needs a turn.
+            // For Raft's own events, Raft reports whether it needs a turn.
             Event::Message(..) | Event::Tick => {}
             Event::Raft(raft::Event::Persisted(_) | raft::Event::Answered(_)) => {}
             _ => (self.needs_turn, self.recount) = (true, true),
@@ -524,7 +525,7 @@ impl Replica {
         self.check_invariants();
     }
 
-    /// What must hold at the end of every turn.
+    /// Asserts the invariants that must hold at the end of every turn.
     fn check_invariants(&self) {
         debug_assert!(
             self.frozen_through <= self.apply_queue.applied().index,
@@ -540,7 +541,8 @@ impl Replica {
         );
     }
 
-    /// Handles Raft's output, and proposes the writes that waited for it, until there is no more.
+    /// Handles Raft's output and proposes the queued writes that it unblocks, until Raft has no
+    /// more output.
     fn process_ready(&mut self, now: &Now, effects: &mut Effects) {
         loop {
             self.holds_apply = self.must_hold_apply(now);
@@ -672,8 +674,8 @@ impl Replica {
             || self.waiting_until(now.instant).is_some_and(|until| until <= now.instant)
     }
 
-    /// When a tick is needed because of requests that wait here; `None` if there are none. It may be in the
-    /// past: then each tick is needed.
+    /// The time at which this replica's waiting requests need a tick; `None` if no request waits. A
+    /// time in the past means that every tick is needed.
     pub fn waiting_until(&self, now: Instant) -> Option<Instant> {
         let needs_ticks = !self.reads.is_empty()
             || !self.queued_writes.is_empty()

@@ -36,10 +36,11 @@ const EXPIRING_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A group is busy for this long after a sign of use: longer than the pauses of a leader that is awake.
 const BUSY_FOR: Duration = Duration::from_secs(3);
 
-/// A series of messages from the leader counts as a sign of use once it has lasted this long.
+/// A series of messages from the leader marks the group as busy once the series has lasted this
+/// long.
 const BUSY_AFTER: Duration = Duration::from_millis(1500);
 
-/// The leader whose contact with this follower goes through its lane.
+/// A follower's leader, while lane heartbeats replace the Raft heartbeats between the two.
 struct CoveredLeader {
     id: ReplicaId,
     term: Term,
@@ -164,8 +165,8 @@ impl Replica {
         );
     }
 
-    /// This follower departs from its lane's generation and exchanges heartbeats with its leader
-    /// directly.
+    /// Stops this follower's reliance on lane heartbeats: it exchanges heartbeats with its leader
+    /// directly again.
     pub(super) fn end_quiescence(&mut self) {
         if let Some(leader) = self.quiescence.leader.take() {
             // The lane may have replied for this replica since the last event, and the leader
@@ -202,7 +203,8 @@ impl Replica {
         self.raft.set_pause(pause);
     }
 
-    /// Lets this leader do without the followers whose nodes are silent, until these are back.
+    /// Marks this leader's unresponsive followers as absent while their nodes are silent, so that
+    /// they do not keep the leader awake.
     pub(super) fn note_absent(&mut self, now: Time) {
         let Some(liveness) = &self.quiescence.liveness else { return };
         for id in self.raft.unresponsive_followers(now) {

@@ -1,4 +1,4 @@
-//! What a replica starts from: its options, and what is on the disk.
+//! The inputs for starting a replica: its options, and its state on disk.
 
 use crate::command::MembersChange;
 use crate::format::{FORMAT_NEWEST, Format};

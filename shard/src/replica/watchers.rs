@@ -20,11 +20,12 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The bytes of changes that one replica keeps, and that those of a lane share.
+/// The most bytes of changes that one replica keeps, and that all replicas of a lane keep together.
 const KEPT_BYTES_MAX: usize = 16 << 20;
 const LANE_BYTES_MAX: usize = 64 << 20;
 
-/// The longest wait, the largest answer, and the most watchers that wait, whatever they ask for.
+/// Limits on the wait time, the answer size and the number of waiting watchers, regardless of the
+/// values in requests.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const WAITING_MAX: usize = 65_536;
@@ -43,14 +44,15 @@ pub(super) struct Watchers {
     share: HistoryShare,
 }
 
-/// How many replicas of a lane keep changes for watchers, and the memory that these take.
+/// The number of a lane's replicas that keep changes for watchers, and the memory that the changes
+/// take.
 #[derive(Default)]
 pub(crate) struct HistoryUsage {
     replicas: Cell<usize>,
     bytes: Cell<usize>,
 }
 
-/// What one replica adds to the [`HistoryUsage`], until it is dropped.
+/// One replica's contribution to the [`HistoryUsage`], subtracted again on drop.
 #[derive(Default)]
 struct HistoryShare {
     history_usage: Rc<HistoryUsage>,
@@ -115,7 +117,7 @@ impl Replica {
         self.watchers.share = HistoryShare::of(history_usage.clone());
     }
 
-    /// Serves a confirmed request for changes, or lets it wait for some.
+    /// Serves a confirmed request for changes, or lets it wait until there are changes.
     pub(super) fn serve_changes(&mut self, now: &Now, read: ReadRequest, effects: &mut Effects) {
         let Operation::Changes { seen, bytes_max, wait_ms } = read.operation else {
             unreachable!("only watchers come here")
@@ -146,7 +148,7 @@ impl Replica {
         let version = self.version();
         let mut changes = self.machine.history().next(&watcher.seen, version, watcher.bytes_max);
         if changes != Changes::Gone && changes.list().is_empty() && now.time < watcher.until {
-            // Advance the watcher's position, so that the next check starts here.
+            // Advance the watcher's position, so that the next check starts at the current version.
             let range = watcher.seen.range().clone();
             watcher.seen.raise(&range, version);
             self.watchers.due = Some(watcher.until.min(self.watchers.next_tick()));

@@ -88,7 +88,7 @@ pub struct Marks {
     pub group: GroupId,
     /// The shard's version at the read.
     pub version: u64,
-    /// No transaction has written one of the keys since the shard had this version.
+    /// No transaction has written any of the keys that were read since the shard had this version.
     pub written_at: u64,
 }
 
@@ -228,7 +228,7 @@ impl Refusal {
         matches!(self, Refusal::Timeout { maybe_committed: true })
     }
 
-    /// True if the same request, here or at another node, may succeed later: it had no effect.
+    /// True if the request had no effect and a retry, on this node or another, may succeed later.
     pub fn is_retryable(&self) -> bool {
         match self {
             Refusal::NotLeader { .. }
@@ -250,7 +250,7 @@ impl Refusal {
     }
 }
 
-/// There is no tag for `Ok` or `Err`: those of answers and refusals do not overlap.
+/// There is no tag for `Ok` or `Err`: the tags of answers and of refusals do not overlap.
 impl Codec for Result<Answer, Refusal> {
     fn encode(&self, out: &mut Writer<'_>) {
         match self {

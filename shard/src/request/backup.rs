@@ -42,7 +42,7 @@ pub enum CutStep {
     Confirm,
     /// Read the shard's record at the backup point, as checkpoints store it.
     Record,
-    /// Read the rows after a key, or from the first one: see
+    /// Read the rows after a key, or from the first row: see
     /// [`PinnedRows::chunk`](flotilla_storage::store::PinnedRows::chunk).
     Chunk {
         /// The last key of the previous chunk.
@@ -102,7 +102,7 @@ pub struct PinnedShard {
     pub node: NodeId,
     /// The shard's version counter.
     pub version: u64,
-    /// About how many keys there are.
+    /// Approximate number of keys in the shard.
     pub keys_estimate: u64,
 }
 

@@ -75,7 +75,7 @@ pub struct HandoverState {
     pub keys_estimate: u64,
     /// The shard's version counter.
     pub rows_version: u64,
-    /// The leader has room for more rows, on its disk and in memory.
+    /// The leader has capacity for more rows, on its disk and in memory.
     pub has_room: bool,
     /// The leader has rows pinned for a backup.
     pub is_pinned: bool,

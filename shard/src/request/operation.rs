@@ -18,7 +18,7 @@ use flotilla_storage::KeyRange;
 pub enum Operation {
     /// A change.
     Write(Write),
-    /// One value.
+    /// Reads the value of one key.
     Get {
         /// The key.
         key: Bytes,
@@ -112,7 +112,7 @@ pub enum Operation {
         /// How long to wait while there are no changes.
         wait_ms: u32,
     },
-    /// A client waits until its keys may have something for it. From format 19 on.
+    /// Blocks a client until one of its keys may have an element to take. From format 19 on.
     Wait(Box<Wait>),
 }
 
@@ -139,7 +139,7 @@ codec! {
 /// The keys that an operation addresses.
 #[derive(Clone, Copy, Debug)]
 pub enum Target<'a> {
-    /// These keys.
+    /// The individual keys that the operation addresses.
     Keys(&'a [Bytes]),
     /// The part of a range that lies in the shard: its sender must know the shard's present range.
     Range(&'a KeyRange),
@@ -327,8 +327,8 @@ impl Operation {
         }
     }
 
-    /// True for requests that bypass admission control, because the requests that hold the memory
-    /// may be waiting for them.
+    /// True for requests that bypass admission control, because admitted requests that hold the
+    /// memory budget may be waiting for them.
     pub fn passes_admission(&self) -> bool {
         match self {
             Operation::Handover(_) | Operation::Write(Write::Handover(_)) => true,
@@ -340,8 +340,8 @@ impl Operation {
     /// True if the operation reads keys of `range`.
     pub fn reads_in(&self, range: &KeyRange) -> bool {
         match (self, self.target()) {
-            // `HasKeys` and `Restoring` report the progress of a restore, so it must not block
-            // them.
+            // `HasKeys` and `Restoring` report the progress of a restore, so the restore must not
+            // block them.
             (Operation::HasKeys { .. } | Operation::Restoring { .. } | Operation::Write(_), _) => {
                 false
             }

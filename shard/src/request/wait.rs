@@ -1,5 +1,5 @@
-//! Blocking on keys at a shard's leader until they may have something to take: the request, its
-//! answer, and their encoding.
+//! Blocking at a shard's leader until keys may have elements to take: the request, its answer, and
+//! their encoding.
 //!
 //! A waiter has a place in one queue of each of its keys. A *turn* is a hint to try a key with an
 //! ordinary write or read; it hands out no data. So every request is idempotent, and a lost one
@@ -30,12 +30,12 @@ pub struct Wait {
 
 codec! { struct Wait { waiter, keys, queue, takes, step } }
 
-/// What a waiter does.
+/// The action of a waiter's request on the wait queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitStep {
-    /// Joins the queues only if one of them has other waiters.
+    /// The waiter joins the queues of its keys only if one of these queues has other waiters.
     Arrive,
-    /// Joins the queues, or stays in them.
+    /// The waiter joins the queues of its keys, or stays in them.
     Stay {
         /// The ticket from an earlier answer, even of another leader; 0 if there is none.
         ticket: u64,

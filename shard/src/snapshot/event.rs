@@ -85,7 +85,7 @@ pub enum SnapshotEvent {
         /// The new rows. Replaces the replica's shard.
         shard: Shard,
     },
-    /// The snapshot to install is not there, or could not be installed. The rows are unchanged.
+    /// The snapshot is missing, or could not be installed. The shard's rows are unchanged.
     InstallFailed {
         /// The group.
         group: GroupId,

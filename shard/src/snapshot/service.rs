@@ -133,7 +133,7 @@ struct Worker {
     checkpoints: CheckpointHandle,
     outbox: Arc<dyn Outbox>,
     sink: Arc<dyn SnapshotSink>,
-    /// Where the checkpoint thread sends its reports.
+    /// The channel on which the checkpoint thread sends its reports.
     inbox: Sender<Input>,
     exports: BTreeMap<TransferId, (GroupId, Export)>,
     imports: BTreeMap<IncomingId, Import>,
@@ -219,7 +219,7 @@ impl Worker {
         self.sink.snapshots_sent(self.exchange.sent());
     }
 
-    /// Performs actions and those that follow from them, in order.
+    /// Performs `actions` and their follow-up actions, in order.
     fn perform(&mut self, actions: Vec<Action>) {
         let mut queue = VecDeque::from(actions);
         while let Some(action) = queue.pop_front() {

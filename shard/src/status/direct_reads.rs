@@ -15,7 +15,7 @@ use flotilla_storage::store::{Lookup, PageOptions, Row, ShardReader};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A leader's permission to read its rows directly.
+/// A leader's permission for other threads to read its rows directly.
 pub(crate) struct ReadGrant {
     pub(crate) rows: ShardReader,
     pub(crate) range: KeyRange,

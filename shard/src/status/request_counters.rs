@@ -53,7 +53,8 @@ impl RequestCounters {
         (self.read.load(Relaxed), self.written.load(Relaxed))
     }
 
-    /// Returns the keys that were sampled since the last call, and samples the `next` ones.
+    /// Returns the keys that were sampled since the last call, and starts a new sample of `next`
+    /// keys.
     pub(crate) fn sample(&self, next: u32) -> Vec<Bytes> {
         let mut sample = self.sample.lock();
         self.wanted.store(next, Relaxed);

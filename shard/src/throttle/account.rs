@@ -36,7 +36,7 @@ impl WriteAccount {
         let bytes = bytes.map_or(0, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX / 64));
         let bytes = bytes.min(i64::MAX / 64);
         self.part.store(bytes / writers, Relaxed);
-        // Add at least one, so that shards notice that a new tick has begun.
+        // Add at least one byte, so that shards notice that a new tick has begun.
         self.parts_total.fetch_add((bytes / writers).max(1), Relaxed);
         let balance = self.balance.load(Relaxed) + bytes;
         self.balance.store(balance.clamp(-DEBT_TICKS_MAX * bytes, bytes), Relaxed);
@@ -48,8 +48,8 @@ impl WriteAccount {
 pub(crate) struct WriteShare {
     account: Arc<WriteAccount>,
     parts_seen: i64,
-    /// What is left of the shard's two allowances: one for all writes, and one for deletes and
-    /// calls only.
+    /// The remaining bytes of the shard's two allowances: one for all writes, and one for deletes
+    /// and calls only.
     left: [i64; 2],
 }
 

@@ -69,7 +69,8 @@ impl Throttle {
         let most_bytes = most_bytes(limit_bytes);
         let unwritten = held_bytes.saturating_sub(fill.commit_written_bytes);
         let unwritten = unwritten.max(fill.pressure_bytes);
-        // This factor is 1 where the remaining room equals the excess over the limit.
+        // `by_level` is 1 when the unwritten bytes are halfway between the memtable limit and the
+        // maximum.
         let by_level =
             ratio(most_bytes.saturating_sub(unwritten), unwritten.saturating_sub(limit_bytes));
         let by_commit = ratio(most_bytes.saturating_sub(held_bytes), commit_left_bytes);

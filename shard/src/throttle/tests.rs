@@ -93,7 +93,7 @@ impl Node {
         }
     }
 
-    /// Returns the bytes of the running commit that are written, and those that are not.
+    /// Returns the written and the unwritten bytes of the running commit.
     fn merge(&mut self) -> (u64, u64) {
         let Some(commit) = self.frozen.front().copied() else { return (0, 0) };
         let before = self.commit_counted(commit);
@@ -167,7 +167,8 @@ fn writes_slow_down_as_memtables_fill() {
     let balanced = rate_mib(fill(187, 0, 10)).expect("paced");
     assert!((balanced - 50.0).abs() < 5.0, "as much as the store writes: {balanced}");
     assert!(rate_mib(fill(275, 0, 10)) <= Some(3.0), "the reserve");
-    // What is written counts as freed, but is not free yet.
+    // Bytes that the running commit has written raise the write rate as if freed, but their memory
+    // is still held, so the rate stays low near the maximum.
     assert!(rate_mib(fill(230, 60, 20)) > Some(50.0));
     assert!(rate_mib(fill(275, 200, 20)) <= Some(3.0));
     assert_eq!(rate_mib(fill(300, 0, 0)), Some(0.0));
@@ -235,7 +236,7 @@ fn memory_is_bounded_and_no_shard_starves() {
             // Clients give up: the queues stay short.
             node.shards.iter_mut().for_each(|shard| shard.waiting.truncate(1000));
         }
-        // Each busy shard may overdraw its part by one value.
+        // Each busy shard may exceed its share of the write allowance by one value.
         let held = node.held_max / MIB;
         assert!(held <= 768 + 8 * busy, "seed {seed}: {held} MiB");
         let longest = node.quiet().map(|shard| shard.longest_wait).max();

@@ -21,12 +21,13 @@ pub const DEADLINE: Duration = Duration::from_secs(120);
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// What a condition returns: `true`, `Some` and `Ok` end the wait. The last `Err` is shown if the wait fails.
+/// The return value of a polled condition: `true`, `Some` and `Ok` end the wait. The last `Err` is
+/// shown if the wait fails.
 pub trait Observation {
-    /// What the wait returns.
+    /// The value that a successful wait returns.
     type Value;
 
-    /// The value if the condition holds, else a description of what was seen instead.
+    /// The value if the condition holds, else a description of the state that was observed instead.
     fn into_result(self) -> Result<Self::Value, String>;
 }
 

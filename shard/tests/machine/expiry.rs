@@ -135,7 +135,8 @@ fn sums_and_parts_keep_the_expiry() {
 #[test]
 fn conditions_compare_with_the_current_expiry() {
     use ExpireCondition::*;
-    // (condition, without expiry, later than the current one, the same, earlier)
+    // Columns: the condition, then whether it holds if the key has no expiry, and if the new expiry
+    // is later than, equal to or earlier than the current expiry.
     let table = [
         (Always, [true, true, true, true]),
         (IfNone, [true, false, false, false]),
@@ -227,7 +228,7 @@ fn rename_carries_the_expiry_and_copy_copies_it() {
 }
 
 /// Replicas drop expired rows from their stores at different times: the outcome of a removal must
-/// not depend on it.
+/// not depend on whether the row is still stored.
 #[test]
 fn reaping_does_the_same_whether_or_not_the_row_is_still_stored() {
     let (mut kept, mut dropped) = (Fixture::new(), Fixture::new());

@@ -48,7 +48,7 @@ struct Client {
     lowest: u64,
 }
 
-/// What has happened to one write so far.
+/// The outcomes of one write's attempts so far.
 #[derive(Default)]
 struct WriteHistory {
     first: Option<WriteOutcome>,

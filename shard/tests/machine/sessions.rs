@@ -57,7 +57,8 @@ fn without_a_session_every_copy_counts() {
     assert!(table(&fixture).is_empty());
 }
 
-/// The same write, sent again to the shard that holds its key now, must take effect there.
+/// A refused write that is sent again to the shard that now holds its key must take effect in that
+/// shard.
 #[test]
 fn a_routing_refusal_is_never_recorded() {
     let mut fixture = Fixture::with_range(KeyRange { start: bytes("g"), end: None });
@@ -69,8 +70,8 @@ fn a_routing_refusal_is_never_recorded() {
     assert_eq!(fixture.write_as(origin(5, 2, 1), add("h")), WriteOutcome::Number(2));
 }
 
-/// A retry of a write that took effect here gets its reply here, even if the shard's range has
-/// changed since.
+/// A retry of a write that took effect in a shard gets its reply from that shard, even if the
+/// shard's range has changed since.
 #[test]
 fn a_repeat_is_answered_before_its_key_is_looked_at() {
     let mut fixture = Fixture::with_range(KeyRange { start: bytes("g"), end: None });
@@ -138,7 +139,7 @@ fn sessions_are_bounded_by_count() {
     }
     let watermark_ms = table(&fixture).watermark_ms();
     assert!((START_MS + 1..START_MS + total).contains(&watermark_ms));
-    // Every session gets its earlier reply, or an error that it is unknown.
+    // Every session gets its earlier reply, or an error that the session has expired.
     for session in 1..=total {
         let answer = fixture.write_as(born(session, START_MS + session, 1), add("n"));
         if START_MS + session <= watermark_ms {

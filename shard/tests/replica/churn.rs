@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The most nodes that ever have replicas.
 const NODES: usize = 5;
 
-/// What clients know about a counter that only grows.
+/// The clients' observations of a counter that only grows.
 #[derive(Default)]
 struct Clients {
     writes: Vec<Waiter>,

@@ -76,7 +76,7 @@ fn what_was_committed_is_applied_first() {
     group.checkpoint(leader);
     group.settle();
     group.pass(A_HEARTBEAT);
-    // The row of the next command is on disk, so that its committed entry has to wait for it.
+    // The row of the next command is on disk, so the committed entry has to wait for the row read.
     group.member(leader).reads_held = true;
     let mut written = group.request(leader, add("n", 1), Duration::from_secs(5));
     group.settle();

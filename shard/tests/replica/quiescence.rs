@@ -214,8 +214,8 @@ fn a_leader_whose_rows_expire_rests_as_long_as_others() {
     assert!(longest(&mut group) > MS * 900, "once a second it compares clocks");
 }
 
-/// A heartbeat may overtake the append with the entry that it commits: a follower that lacked the
-/// entry then has not committed it.
+/// A heartbeat may overtake the append with the entry that the heartbeat commits. A follower that
+/// lacked the entry when the heartbeat arrived has not committed it.
 #[test]
 fn a_commit_index_that_arrived_too_early_is_repeated() {
     let (mut group, leader) = quiescent_group();
@@ -304,7 +304,7 @@ fn assert_no_stale_read(offset_ms: u32, away_ms: u32) {
     let leader = group.elect();
     let other = 3 - leader;
     assert!(group.answer(leader, Operation::Write(put("a", "1"))).is_ok());
-    // Lanes send their heartbeats at this offset from those of leaders.
+    // Lanes send their heartbeats `offset_ms` after the leader's heartbeats.
     while group.member(leader).replica.next_tick() > group.now().time {
         group.pass(MS * 10);
     }

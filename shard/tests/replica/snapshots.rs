@@ -14,8 +14,8 @@ pub const FIRST: u64 = 0;
 pub const SESSION: Origin =
     Origin { session: 9, session_born_ms: 999_000, sequence: 1, lowest_unacknowledged: 1 };
 
-/// Disconnects a follower of three while its leader compacts the entries that it needs. Returns the
-/// nodes of leader and follower.
+/// Disconnects one follower in a group of three while the leader compacts the entries that this
+/// follower needs. Returns the nodes of leader and follower.
 pub fn beyond_the_log(group: &mut Group) -> (u64, u64) {
     let leader = group.elect();
     let absent = leader % 3 + 1;
@@ -167,7 +167,8 @@ fn entries_that_come_while_rows_are_replaced_are_applied_after() {
     assert_whole(&mut group, leader, absent);
 }
 
-/// Otherwise the follower would need another snapshot as soon as it has installed this one.
+/// If the leader compacted the log after a snapshot in flight, the follower would need another
+/// snapshot right after installing the first.
 #[test]
 fn the_log_behind_a_snapshot_that_is_being_sent_is_kept() {
     let mut group = Group::new(3);
@@ -256,8 +257,8 @@ fn an_idle_group_makes_a_checkpoint_that_its_follower_can_take() {
     assert_whole(&mut group, leader, damaged);
 }
 
-/// A snapshot may be much older than the rows that it replaces, so their freshness does not carry
-/// over.
+/// A snapshot may be much older than the rows that it replaces, so the freshness of the replaced
+/// rows does not carry over.
 #[test]
 fn rows_of_an_older_snapshot_are_not_taken_for_current() {
     let mut group = Group::new(3);
@@ -335,8 +336,8 @@ fn a_refused_install_leaves_no_gap_in_the_rows() {
     group.orders_held = true;
     let mut position = Position::default();
     for _ in 0..20 {
-        // Offer the snapshot as soon as the follower knows the commit index, before the leader
-        // repeats it.
+        // Offer the snapshot as soon as the follower has the commit index, before the leader
+        // repeats that index.
         group.pass(Duration::from_millis(10));
         let received = received(&mut group, leader);
         if let SnapshotEvent::Received { position: end, .. } = received {

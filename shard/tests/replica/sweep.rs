@@ -64,7 +64,8 @@ fn sweep(group: &mut Group) -> u64 {
 #[test]
 fn a_giver_sweeps_all_but_the_keys_that_it_has_given() {
     let mut group = after_split();
-    // The heads of these pages may have expired here and still be in transit to the destination.
+    // The head rows of these pages may have expired in the source shard and still be in transit to
+    // the destination.
     store_first_page(&mut group, "k", 2);
     store_first_page(&mut group, "e", 3);
     let giver = group.member(1).replica.descriptor().clone();

@@ -131,7 +131,7 @@ fn no_key_expires_early_or_returns() {
         let mut group = Group::new(3);
         group.conditions.wall_behind_ms = Some([0; 2]);
         let leader = group.elect();
-        // Perhaps one clock is behind or ahead of the others.
+        // In some runs, one node's wall clock is behind or ahead of the other two.
         match random.below(3) {
             0 => group.member(1).behind_ms = 900_000,
             1 => (2..=3).for_each(|n| group.member(n).behind_ms = 900_000),

@@ -102,7 +102,7 @@ impl Schedule {
         let size = if random.one_in(4) { 5 } else { 3 };
         let mut group = Group::new(size);
         group.attach_liveness();
-        // With many replicas on their nodes, idle groups sleep.
+        // With many replicas on their nodes, idle groups become quiescent.
         group.lanes.iter().for_each(|lane| lane.set_replicas(seed as usize % 2 * 10_000));
         group.network_held = true;
         for n in 1..=size {

@@ -9,7 +9,7 @@ use crate::report::result::{Document, Machine, Measurement, RunSettings};
 pub struct MeasurementPairs<'a> {
     /// Measurements that are in both.
     pub pairs: Vec<(Measurement<'a>, Measurement<'a>)>,
-    /// Names of measurements that are in only one document.
+    /// Names of measurements that are in only one of the two compared documents.
     pub alone: Vec<String>,
 }
 
@@ -17,7 +17,7 @@ pub struct MeasurementPairs<'a> {
 #[derive(Debug, thiserror::Error)]
 #[error("{}\n--force compares them nevertheless", .reasons.join("\n"))]
 pub struct NotComparable {
-    /// One sentence for each difference.
+    /// One sentence for each difference that makes the results incomparable.
     pub reasons: Vec<String>,
 }
 

@@ -45,7 +45,8 @@ fn slow_clients(result: &mut RunResult) {
 
 #[test]
 fn two_runs_of_the_same_build_are_rarely_reported() {
-    // A single round does not show whether other load slowed it.
+    // Allow more false alarms with fewer rounds: a single round does not show whether other load on
+    // the machine slowed the run.
     for (rounds, most) in [(1, 0.10), (3, 0.05), (5, 0.03), (9, 0.02)] {
         let share = reported_share(rounds, |_| {});
         println!("{rounds} rounds: {:.1} % false alarms", share * 100.0);

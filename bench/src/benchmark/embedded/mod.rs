@@ -16,7 +16,7 @@ use self::stores::Kind;
 /// Arguments of `embedded`.
 #[derive(Clone, Debug, Args)]
 pub struct EmbeddedArgs {
-    /// What to measure.
+    /// The scenario to measure.
     scenario: Scenario,
     /// Number of rows, or of changes to watch.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]

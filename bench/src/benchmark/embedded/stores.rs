@@ -15,7 +15,7 @@ const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
 /// The stores that are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
-    /// One replica.
+    /// Flotilla with one replica.
     Flotilla,
     /// Three replicas in the process.
     Flotilla3,

@@ -56,7 +56,7 @@ impl Daemon {
         let mut command = Command::new(program);
         command.args(arguments).current_dir(directory).stdin(Stdio::null());
         command.stdout(output.try_clone()?).stderr(output);
-        // These programs read settings from environment variables, which must not affect a run.
+        // etcd and NATS read settings from environment variables, which must not affect a run.
         let foreign = |name: &str| ["ETCD_", "GO", "NATS_"].iter().any(|own| name.starts_with(own));
         for (variable, _) in std::env::vars_os() {
             if variable.to_str().is_none_or(foreign) {

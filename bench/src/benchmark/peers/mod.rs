@@ -180,7 +180,7 @@ struct Comparison<'a> {
 impl<'a> Comparison<'a> {
     async fn new(args: &'a PeersArgs, home: &'a Path) -> anyhow::Result<Comparison<'a>> {
         let probed = home.to_owned();
-        // Probe the machine before the stores start, because the disk must be idle for it.
+        // Probe the machine before the stores start, because the disk probe needs an idle disk.
         let machine = tokio::task::spawn_blocking(move || describe_machine(Some(&probed)));
         let machine = machine.await.context("the probe of the machine failed")??;
         Ok(Comparison { args, home, machine, revision: revision(), peers: Vec::new(), drives: 0 })

@@ -104,7 +104,7 @@ fn grid(stores: &[Measurement<'_>]) -> Grid {
     Grid { head: head.map(str::to_owned).to_vec(), rows, words: 2 }
 }
 
-/// One latency for each kind of operation.
+/// The store's latency at `quantile`, for each kind of operation.
 fn latencies(store: &Measurement<'_>, quantile: fn(&OperationResult) -> f64) -> String {
     let kinds = store.first().operations.keys();
     let figures =

@@ -110,8 +110,8 @@ pub(super) async fn check(
         sessions.push(target.connect(client).await?);
     }
     for node in 0..nodes {
-        // This key has the length of the workload's keys, but differs from all of them, since they
-        // begin with a hash.
+        // The self-check key has the length of the workload's keys, but differs from all of them,
+        // since they begin with a hash.
         let key = Bytes::from(format!("self-check-{node:05}"));
         let value = Bytes::from(vec![b'a' + (node % 26) as u8; value_bytes]);
         let get = Operation::Get { key: key.clone() };

@@ -155,7 +155,7 @@ pub fn settings(workload: &Workload, options: &DriveOptions, shards: Option<u32>
     }
 }
 
-/// Updates the progress line until it is aborted.
+/// A future that updates the progress line until its task is aborted.
 fn live(
     name: String,
     options: &DriveOptions,

@@ -101,7 +101,7 @@ impl TargetSetup {
         }
     }
 
-    /// Stops everything that was started here.
+    /// Shuts down the target, and stops the cluster if the benchmark started one.
     ///
     /// # Errors
     ///

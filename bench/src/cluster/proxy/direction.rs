@@ -1,4 +1,4 @@
-//! One direction between two nodes: forwards, delays and drops its traffic.
+//! One direction of the link between two nodes: forwards, delays and drops traffic.
 //!
 //! Data passes through a short queue: one task reads, another writes each chunk when it is due. A
 //! delay therefore adds latency without reducing throughput, and chunks are never reordered.
@@ -38,7 +38,7 @@ const CHUNK_BYTES: usize = 32 << 10;
 /// Maximum number of queued chunks per connection: bounds the data in flight of a delayed link.
 const CHUNKS_MAX: usize = 64;
 
-/// The quality of one direction between two nodes.
+/// The quality of one direction of the link between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkQuality {
     /// No data passes, and connections stay open.
@@ -61,7 +61,7 @@ impl LinkQuality {
     };
 }
 
-/// One direction between two nodes.
+/// One direction of the link between two nodes.
 pub(super) struct Direction {
     quality: watch::Sender<LinkQuality>,
     /// Number of upcoming frames to drop.
@@ -106,7 +106,7 @@ impl Direction {
     /// Waits until the link is no longer held (blocked).
     pub(super) async fn pass(&self) {
         let mut quality = self.quality.subscribe();
-        // The sender lives as long as `self`.
+        // The wait cannot fail: the channel's sender lives as long as `self`.
         let _ = quality.wait_for(|quality| !quality.held).await;
     }
 

@@ -46,7 +46,7 @@ pub struct FaultCounts {
 /// because a node refuses to announce another port than its own.
 pub const BEHIND: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
-/// One direction between two nodes: the ids of sender and receiver.
+/// One direction of the link between two nodes: the ids of sender and receiver.
 pub type Link = (u64, u64);
 
 /// The proxies of all links of a cluster. Dropping this value closes them.
@@ -162,7 +162,8 @@ async fn forward(
     let (greeting, from) = read_greeting(&mut dialer).await?;
     match from.and_then(|from| links.get(&(from, node))) {
         Some(link) => link.forward_connection(dialer, port, greeting).await,
-        // No faults are injected into other connections, such as those of cluster bootstrap.
+        // No faults are injected into connections that belong to no known link, such as those of
+        // cluster bootstrap.
         None => {
             let mut acceptor = TcpStream::connect((BEHIND, port)).await?;
             acceptor.write_all(&greeting).await?;
@@ -295,7 +296,7 @@ mod tests {
         acceptor.read_exact(&mut vec![0; greeting().len()]).await.unwrap();
         proxies.set_quality((1, 2), LinkQuality { held: true, ..LinkQuality::PERFECT });
         dialer.write_all(&frame(b"late")).await.unwrap();
-        // The other direction is open, also for replies on this connection.
+        // Only one direction is held, so replies on the same connection still pass.
         acceptor.write_all(b"reply!").await.unwrap();
         let mut reply = [0; 6];
         dialer.read_exact(&mut reply).await.unwrap();

@@ -75,7 +75,7 @@ pub struct LoadSettings {
     pub period: Duration,
 }
 
-/// One client.
+/// One client of a chaos run.
 pub struct Client {
     id: u64,
     load: Arc<LoadSettings>,
@@ -202,7 +202,7 @@ impl Client {
     fn value(&mut self) -> Vec<u8> {
         self.values += 1;
         let bytes = match self.random.random_range(0..200) {
-            // Longer than a frame, so that it is sent in parts.
+            // A value longer than a frame, so that it is sent in parts.
             0 => 100 << 10,
             1..20 => 4_000,
             _ => self.random.random_range(24..300),
@@ -323,7 +323,8 @@ impl Client {
         }
         self.report.increments.entry(retried.key).or_default().unknown += 1;
         self.report.outcomes.entry("once incr").or_default()[2] += 1;
-        // A new session, so that the next increment does not count as a retry of this one.
+        // Start a new session, so that the next increment does not count as a retry of the
+        // abandoned increment.
         self.session = CounterSession::new(&mut rand::make_rng());
     }
 

@@ -13,26 +13,26 @@ use crate::cluster::proxy::LinkQuality;
 /// The kinds of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Kind {
-    /// Kill a node (SIGKILL), and start it again at the end.
+    /// Kill a node (SIGKILL), and restart it when the fault ends.
     Kill,
     /// Pause a node (SIGSTOP), then resume it (SIGCONT).
     Stop,
-    /// Stop a node (SIGTERM), and start it again at the end.
+    /// Stop a node (SIGTERM), and restart it when the fault ends.
     Restart,
     /// Kill a node, and start it with an empty data directory, which it must refuse. Then restore
     /// its original directory.
     Wipe,
-    /// Separate some nodes from the others in both directions.
+    /// Separate some nodes from the rest of the cluster in both directions.
     Partition,
     /// Block one direction of all links of a node.
     OneWay,
-    /// Drop some messages between a node and the others.
+    /// Drop some messages between a node and its peers.
     Loss,
     /// Delay all messages between all nodes.
     Delay,
-    /// Limit the bandwidth between a node and the others.
+    /// Limit the bandwidth between a node and its peers.
     Narrow,
-    /// Close the connections between a node and the others repeatedly.
+    /// Close the connections between a node and its peers repeatedly.
     Cut,
     /// Make a node's fsyncs fail with EIO.
     SyncError,
@@ -40,11 +40,13 @@ pub enum Kind {
     SyncDelay,
     /// Fill the disk of a node.
     FullDisk,
-    /// Add a node and drain an old one. The old node is removed at the end.
+    /// Add a node and drain an old one. The old node is removed when the fault ends.
     Exchange,
-    /// Add a node and drain an old one, then cancel the drain. The new node is removed at the end.
+    /// Add a node and drain an old one, then cancel the drain. The new node is removed when the
+    /// fault ends.
     Undrain,
-    /// Kill a node and delete its data for good. At the end a new node joins and replaces it.
+    /// Kill a node and delete its data permanently. When the fault ends, a new node joins as its
+    /// replacement.
     Replace,
     /// Kill a majority.
     KillMajority,
@@ -108,7 +110,7 @@ impl Kind {
 /// The affected nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Victims {
-    /// These nodes.
+    /// The fault hits the nodes with these ids.
     Nodes(BTreeSet<u64>),
     /// The node that leads the most shards when the fault begins.
     Busiest,
@@ -160,14 +162,14 @@ impl fmt::Display for Severity {
     }
 }
 
-/// One fault.
+/// A fault to inject: its kind, victims and severity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// Its kind.
+    /// The kind of the fault.
     pub kind: Kind,
     /// The affected nodes.
     pub victims: Victims,
-    /// Its severity.
+    /// The severity of the fault.
     pub severity: Severity,
 }
 

@@ -65,7 +65,8 @@ impl Network {
         }
     }
 
-    /// Closes all connections between `victims` and the others, if supported.
+    /// Closes all connections between `victims` and the remaining nodes, if this kind of network
+    /// supports that.
     pub fn cut(&self, cluster: &Cluster, victims: &BTreeSet<u64>) {
         match self {
             Network::Proxies => {

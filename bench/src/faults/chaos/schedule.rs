@@ -63,7 +63,7 @@ pub struct Plan {
     pub kinds: BTreeSet<Kind>,
 }
 
-/// A fault with its time.
+/// A fault with its start time and duration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedFault {
     /// The start of the fault, relative to the start of the load.
@@ -211,7 +211,8 @@ impl ScheduleBuilder<'_> {
             Kind::Replace => (500, 5_000),
             Kind::KillMajority | Kind::StopMajority | Kind::Scatter => (2_500, 5_000),
             Kind::FullDisk => (4_000, 7_000),
-            // Sometimes long enough that the other nodes must truncate their logs.
+            // Sometimes keep the killed node down so long that the other nodes must truncate their
+            // logs.
             Kind::Kill if self.random.random_bool(0.2) => (10_000, 20_000),
             // Idle connections time out after five seconds, so draw durations below and above that.
             Kind::Partition | Kind::OneWay | Kind::Stop => (700, 8_000),

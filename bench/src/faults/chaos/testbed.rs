@@ -113,7 +113,8 @@ pub async fn prepare(args: &ChaosArgs, schedule: &Schedule) -> anyhow::Result<Te
     }
     let mut args = args.cluster.clone();
     if matches!(network, Network::Namespaces(_)) {
-        // The addresses are not loopback addresses, but no other process can reach them.
+        // The namespaces' addresses are not loopback addresses, but no other process can reach
+        // them, so `--insecure` is safe.
         args.server_args.push("--insecure".to_owned());
     }
     let cluster = Cluster::start_at(&args, placement).await.context("starting the cluster")?;

@@ -47,7 +47,7 @@ pub struct Round {
 }
 
 impl Round {
-    /// Runs the load for `load`, with the kill after a third of it.
+    /// Runs the clients for the duration `load`, and kills a node after a third of that duration.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! One client of the open loop.
+//! One client of the open-loop overload test.
 //!
 //! Requests are due at fixed times, independent of replies. Requests that the server does not read
 //! are queued here up to a limit; those beyond it are counted as held back and never sent.
@@ -87,7 +87,7 @@ impl Client {
         if self.drive(server, per_second, &stop).await.is_err() {
             counters.lost.fetch_add(1, Ordering::Relaxed);
         }
-        // The connection is closed with these requests in flight.
+        // Count the requests that are still in flight when the connection closes as abandoned.
         counters.abandoned.fetch_add(self.due_at.len() as u64, Ordering::Relaxed);
         self.refusals
     }

@@ -19,7 +19,7 @@ use clap::{Args, ValueEnum};
 
 use crate::cluster::ClusterArgs;
 
-/// What happens to the cluster.
+/// The scenario to run against the cluster.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Scenario {
     /// All keys are written as fast as possible, again and again. Use --shards 1.

@@ -19,7 +19,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Starts a cluster whose nodes have these settings of the section `placement`.
+/// Starts a cluster whose nodes have `settings` in the configuration section `placement`.
 pub(super) async fn start_with(args: &ClusterArgs, settings: &[String]) -> anyhow::Result<Cluster> {
     let mut placement = Placement::loopback(args.nodes)?;
     let settings = settings.iter().map(|setting| format!("FLOTILLA_PLACEMENT__{setting}"));

@@ -74,7 +74,7 @@ pub struct Plan {
     pub duration: Duration,
     /// Seed of accounts and amounts.
     pub seed: u64,
-    /// The other arguments.
+    /// The remaining command-line arguments of the transfer workload.
     pub args: TransferArgs,
 }
 

@@ -21,7 +21,7 @@ const ORDER: [Fault; 4] = [Fault::Stop, Fault::Kill, Fault::Partition, Fault::Ki
 const METRIC: &str = "flotilla_router_transactions_total";
 const ENDS: [&str; 4] = ["committed", "conflict", "slow", "overdue"];
 
-/// What happens to a node.
+/// A kind of fault that is injected into a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// SIGKILL for the node that leads the most shards, then a restart.
@@ -35,7 +35,7 @@ pub enum Fault {
 /// Injects the faults, and records them and the transactions' outcomes during the measurement.
 #[derive(Default)]
 pub struct Nemesis {
-    /// The faults with their starts.
+    /// The injected faults with their start times.
     pub faults: Vec<(Fault, Instant)>,
     /// Number of transactions for each outcome in [`ENDS`].
     ends: [f64; 4],
@@ -59,7 +59,7 @@ impl Nemesis {
             (0..).map(|step| INTERVAL * step).take_while(|at| with_faults && *at < duration);
         for (step, start) in starts.enumerate() {
             sleep_until((begin + start).into()).await;
-            // The other nodes must be up, so that a majority remains.
+            // Before the next fault, wait until all nodes are up, so that a majority remains.
             cluster.wait_ready(READY_TIMEOUT).await?;
             self.inject(cluster, ORDER[step % ORDER.len()], nodes[step / 2 % nodes.len()]).await?;
         }

@@ -13,7 +13,8 @@ use crate::report::format::{count, duration, number};
 /// Maximum number of accounts with wrong counts that are reported.
 const SHOWN_MAX: usize = 8;
 
-/// Prints throughput and latencies of what was answered in the `measured` time, and the failures.
+/// Prints throughput and latencies of the requests answered in the `measured` period, and the
+/// failures.
 pub fn print_load(bank: &Bank, record: &Record, measured: &Range<Instant>) {
     let seconds = (measured.end - measured.start).as_secs_f64();
     let row = |[name, answered, rate, p50, p99, max]: [&str; 6]| {

@@ -47,7 +47,7 @@ pub enum Invocation<'a> {
         /// The new value.
         new: &'a [u8],
     },
-    /// Reads the old value and writes this one atomically.
+    /// Atomically reads the old value and writes the given value.
     ReadModifyWrite(&'a [u8]),
     /// Adds this number.
     Add(i64),

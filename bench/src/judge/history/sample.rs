@@ -3,7 +3,7 @@
 /// A share of all keys, chosen by a hash of the key: the same keys in every process and run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
-    /// A key is sampled if its hash is at most this; `None`: no key is.
+    /// A key is sampled if its hash is at most this value. `None` samples no keys.
     hash_max: Option<u64>,
 }
 

@@ -13,7 +13,7 @@ use crate::load::workload::ValueName;
 
 use super::sample::hash;
 
-/// Longer values are represented by their beginning and a hash.
+/// Values longer than this many bytes are represented by their prefix and a hash.
 const WHOLE_BYTES_MAX: usize = 48;
 
 /// Number of leading bytes kept of a long value: enough for the name of the writer.

@@ -16,7 +16,7 @@ use std::collections::HashMap;
 pub struct Expiry<'a> {
     /// The value.
     pub value: &'a String,
-    /// Earliest time of its expiry.
+    /// The earliest time at which the value may expire.
     pub from: u64,
     /// The client of the operation that set the time to live.
     pub client: u64,

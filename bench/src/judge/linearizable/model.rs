@@ -32,13 +32,13 @@ pub const NEVER: u64 = u64::MAX;
 /// The effect of one operation on the key's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transition {
-    /// Requires this content and keeps it.
+    /// Requires the key to have the given content, and leaves the key unchanged.
     Find(Content),
-    /// Requires any other content and keeps it.
+    /// Requires the key to have any content except the given one, and leaves the key unchanged.
     Miss(Content),
     /// Sets this content.
     Leave(Content),
-    /// Requires any value and removes it.
+    /// Requires the key to have a value, and removes the value.
     Remove,
     /// Requires the first content and sets the second.
     Replace(Content, Content),
@@ -47,8 +47,8 @@ pub enum Transition {
 }
 
 impl Transition {
-    /// The content after this operation if it was `content` before; `None` if the operation is
-    /// impossible then.
+    /// The key's content after this operation, given the previous `content`; `None` if the
+    /// operation is impossible with that content.
     pub fn step(self, content: Content) -> Option<Content> {
         match self {
             Transition::Find(found) => (found == content).then_some(content),
@@ -226,7 +226,7 @@ impl KeyHistory {
         }
     }
 
-    /// The same key with other calls.
+    /// A copy of this key's history with its operations replaced by `calls`.
     pub fn with(&self, calls: Vec<Call>) -> KeyHistory {
         KeyHistory { calls, ..self.clone() }
     }

@@ -126,7 +126,7 @@ fn is_replaced(lines: &[(usize, Line)], key: &[usize], value: &str) -> bool {
     })
 }
 
-/// Makes the median addition of a key count twice for all later ones.
+/// Makes a key's median increment count twice in the results of all later increments.
 fn count_twice(lines: &mut [(usize, Line)], key: &[usize]) -> Option<usize> {
     let mut sums = Vec::new();
     for at in key {

@@ -80,7 +80,7 @@ struct Search<'a> {
     has_sums: bool,
     /// An order-independent hash of the taken calls.
     taken: u128,
-    /// Taken calls with the content before each of them.
+    /// The calls linearized so far, each with the key's content before the call.
     trail: Vec<(u32, Content)>,
     forks: Vec<Fork>,
     forks_bytes: usize,
@@ -149,7 +149,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Takes all calls that match the content and do not change it.
+    /// Linearizes all calls that match the key's current content without changing it.
     fn settle(&mut self) {
         let mut entry = self.timeline.first();
         while let Some(at) = self.timeline.call_at(entry) {
@@ -178,7 +178,7 @@ impl<'a> Search<'a> {
             entry = self.timeline.next(entry);
             let call = &self.calls[at as usize];
             let Some(after) = call.transition.step(self.content) else { continue };
-            // The last call that requires the content may change it.
+            // The last remaining call that requires the current content may change that content.
             let is_last_finder = call.is_certain()
                 && call.transition.needs() == Some(self.content)
                 && here.needed_certainly == 1;

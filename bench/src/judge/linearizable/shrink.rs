@@ -95,8 +95,8 @@ impl Excerpt {
         }
     }
 
-    /// Restores the writes of contents that no call of the excerpt sets, if it remains a
-    /// contradiction.
+    /// Adds back the write of each content that the excerpt requires but never sets, provided that
+    /// the excerpt remains a contradiction.
     fn restore_writes(&mut self, whole: &KeyHistory) {
         let needed: BTreeSet<Content> =
             self.history.calls.iter().filter_map(|call| call.transition.needs()).collect();

@@ -23,7 +23,7 @@ const TICK: Duration = Duration::from_micros(200);
 #[derive(Default)]
 pub(super) struct DueQueue {
     moments: Mutex<VecDeque<Instant>>,
-    /// Notified when an operation becomes due and after the last one.
+    /// Notified when an operation becomes due, and when no more operations will follow.
     pub(super) changed: Notify,
     ended: AtomicBool,
 }

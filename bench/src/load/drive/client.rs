@@ -13,7 +13,7 @@ use super::{End, Recorder, Token};
 use crate::load::target::{Completion, OperationKind, Outcome, Session};
 use crate::load::workload::{Generator, InsertCounter, NextOperation};
 
-/// Replies that a client processes before it yields to others on its thread.
+/// Number of replies that a client processes before it yields to the other clients on its thread.
 const REPLIES_PER_TURN: usize = 1_024;
 
 /// State shared by all clients of all threads.

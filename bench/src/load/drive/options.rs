@@ -88,7 +88,7 @@ pub enum End {
     After(Duration),
     /// After this many operations, not counting the warm-up.
     Operations(u64),
-    /// After one put of every key, in order; the mix does not apply.
+    /// The run ends after one put of every key, in order; the workload's mix does not apply.
     EachKeyOnce,
 }
 

@@ -18,7 +18,7 @@ pub enum Operation {
     Put {
         /// The key.
         key: Bytes,
-        /// Its new value.
+        /// The key's new value.
         value: Bytes,
     },
     /// Writes several keys with one request, if the target supports it.
@@ -43,7 +43,7 @@ pub enum Operation {
     ReadModifyWrite {
         /// The key.
         key: Bytes,
-        /// Its new value.
+        /// The key's new value.
         value: Bytes,
     },
     /// Writes `new` if the key holds `old`.

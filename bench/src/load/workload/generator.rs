@@ -180,7 +180,7 @@ impl Generators {
 
 /// The endless sequence of operations of one client.
 pub struct Generator {
-    /// Kinds with their cumulative shares.
+    /// The kinds of operations with their cumulative shares.
     mix: Vec<(OperationKind, f64)>,
     chooser: KeyChooser,
     random: SmallRng,

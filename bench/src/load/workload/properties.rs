@@ -14,8 +14,8 @@ use super::{Distribution, Workload};
 use crate::load::keys::KeyFormat;
 use crate::load::target::OperationKind;
 
-/// Properties that do not affect the load here. Properties with a dot in their name, which
-/// configure drivers and measurements, are ignored too.
+/// YCSB properties that do not affect this benchmark's load. Properties with a dot in their name,
+/// which configure drivers and measurements, are ignored too.
 const IGNORED: [&str; 23] = [
     "columnfamily",
     "core_workload_insertion_retry_interval",

@@ -40,7 +40,7 @@ impl Zipfian {
         Zipfian { items, zeta: sum, eta }
     }
 
-    /// Extends the ranks to `items`, if they are fewer.
+    /// Raises the number of ranks to `items`, if there are fewer ranks.
     pub(super) fn grow(&mut self, items: u64) {
         if items > self.items {
             *self = Zipfian::with_zeta(items, zeta(self.items, items, self.zeta));

@@ -17,7 +17,7 @@ pub enum Scale {
     Quantile,
 }
 
-/// One axis.
+/// One axis of a chart.
 #[derive(Clone, Debug)]
 pub struct Axis {
     scale: Scale,

@@ -1,4 +1,4 @@
-//! Horizontal bars with labels above them, which may be long on any screen.
+//! Horizontal bar charts. Each label is above its bar, so that long labels fit on any screen.
 
 use super::Size;
 use super::svg::{Anchor, Svg, colour, shortened, text_width};
@@ -9,7 +9,7 @@ const GAP: f64 = 6.0;
 /// Margin at the right edge.
 const MARGIN: f64 = 4.0;
 
-/// One bar.
+/// One bar of a bar chart.
 #[derive(Clone, Debug)]
 pub struct Bar {
     /// The label.

@@ -7,7 +7,7 @@ use super::svg::{Anchor, Svg, colour, shortened, text_width};
 /// Minimum distance of labels.
 const LABEL_HEIGHT: f64 = 15.0;
 
-/// One line.
+/// One line of a line chart.
 #[derive(Clone, Debug)]
 pub struct Series {
     /// The label next to the end of the line.
@@ -153,7 +153,7 @@ impl LineChart {
         }
     }
 
-    /// A legend above the chart, for labels that are too long to fit beside it.
+    /// Draws a legend above the chart, for labels that are too long to fit beside the chart.
     fn keys(&self, svg: &mut Svg) {
         for (row, series) in self.series.iter().enumerate() {
             let y = row as f64 * 17.0 + 9.0;

@@ -36,7 +36,7 @@ pub fn colour(index: usize) -> String {
     format!("c{}{dash}", index % COLOURS)
 }
 
-/// The alignment of text to its point.
+/// The alignment of a text relative to its anchor point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Anchor {
     /// The text starts at the point.

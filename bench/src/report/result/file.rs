@@ -72,7 +72,7 @@ impl Document {
 
     fn parse(path: &Path, bytes: &[u8]) -> Result<Document, ReadError> {
         let format = |source| ReadError::Format { path: path.to_owned(), source };
-        // Invalid text is invalid JSON too, and the parser reports it.
+        // Text that cannot be decoded is invalid JSON too, so let the JSON parser report the error.
         let value: Value = match typed::decode(bytes) {
             Ok(text) => serde_json::from_str(&text),
             Err(_) => serde_json::from_slice(bytes),
@@ -117,7 +117,7 @@ mod tests {
         let path = written.write(&directory.path().join("new")).unwrap();
         assert_eq!(Document::read(&path).unwrap(), written);
         assert_eq!(Document::read(path.parent().unwrap()).unwrap(), written);
-        // As an editor on Windows saves it.
+        // Add a byte order mark and CRLF line endings, as an editor on Windows does.
         let text = format!("\u{feff}{}", fs::read_to_string(&path).unwrap().replace('\n', "\r\n"));
         assert_eq!(Document::parse(&path, text.as_bytes()).unwrap(), written);
     }

@@ -36,7 +36,7 @@ pub const SCHEMA: u32 = 1;
 /// The results of one command: the content of `result.json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Document {
-    /// [`SCHEMA`] of the program that wrote it.
+    /// [`SCHEMA`] of the program that wrote this document.
     pub schema: u32,
     /// The relation between the results.
     pub kind: Kind,
@@ -70,16 +70,16 @@ pub enum Kind {
 /// A measurement that was not possible.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Skipped {
-    /// The name that its result would have had.
+    /// The name that the skipped measurement's result would have had.
     pub name: String,
     /// The reason, and a remedy.
     pub reason: String,
 }
 
-/// One measurement.
+/// The result of one round of a measurement.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunResult {
-    /// [`SCHEMA`] of the program that wrote it.
+    /// [`SCHEMA`] of the program that wrote this result.
     pub schema: u32,
     /// The name, unique among different measurements of one document: `ycsb-a`, `etcd put`.
     pub name: String,
@@ -169,7 +169,7 @@ pub struct RunSettings {
     pub clients: u32,
     /// Requests in flight on each connection.
     pub pipeline: u32,
-    /// Keys of one put.
+    /// Number of keys that each put writes.
     #[serde(default = "one")]
     pub batch: u32,
     /// Operations offered per second; `None`: a closed loop.

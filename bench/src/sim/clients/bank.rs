@@ -20,7 +20,7 @@ pub struct Bank {
     keys: Vec<Bytes>,
 }
 
-/// What an operation does with accounts.
+/// A transfer between bank accounts, or a read of accounts.
 #[derive(Clone, Debug)]
 pub struct BankOperation {
     /// The numbers of the accounts, in the order in which the operation uses them.
@@ -56,7 +56,7 @@ impl Bank {
         let turn = random.below(accounts.len() as u64);
         accounts.rotate_left(turn as usize);
         let keys: Vec<Bytes> = accounts.iter().map(|account| self.keys[*account].clone()).collect();
-        // The first account pays the others.
+        // The first account pays `amount` to each of the remaining accounts.
         let amount = random.between(1, 99) as i64;
         let amount = |at: usize| if at == 0 { amount * (1 - keys.len() as i64) } else { amount };
         let changes = (0..keys.len()).map(|at| ledger::change(amount(at)));

@@ -15,7 +15,7 @@ use flotilla_shard::{Call, Kind, Step, Write};
 
 use super::bank::number;
 
-/// The reply for a list that is not as it was written.
+/// The reply for a list whose content differs from the written items.
 const BROKEN: i64 = -1;
 
 /// The prefix of the body of a call that only pushes items.

@@ -89,7 +89,7 @@ pub struct Call {
     pub origin: Option<Origin>,
     /// The key of the counter that the operation increments.
     pub counter: Option<Bytes>,
-    /// What the operation does with bank accounts.
+    /// The transfer or read of bank accounts that the operation performs, if any.
     pub business: Option<BankOperation>,
     /// True if an earlier attempt may have taken effect.
     pub in_doubt: bool,
@@ -340,8 +340,8 @@ impl Client {
         (Operation::Write(renew), vec![line])
     }
 
-    /// Writes two keys in one batch, in two shards once all shards are upgraded. The history judges
-    /// each key by itself.
+    /// Writes two keys in one batch. Once all shards are upgraded, the keys lie in different
+    /// shards. The history check treats each key separately.
     fn batch(&mut self, keys: &Keys, number: u64, options: &Options) -> (Operation, Vec<Line>) {
         let other = (number + if keys.keep_time { 1 } else { keys.groups }) % keys.keys;
         let mut numbers = vec![number];
@@ -440,7 +440,7 @@ impl Client {
                 call.in_doubt = true;
                 if call.origin.is_some() { Outcome::Again } else { Outcome::Unknown }
             }
-            // This attempt had no effect, but an earlier one may have had one.
+            // This attempt had no effect, but an earlier attempt may have taken effect.
             Err(_) if is_write && call.in_doubt => Outcome::Again,
             Err(_) => Outcome::NoEffect,
         }

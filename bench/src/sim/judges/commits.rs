@@ -110,7 +110,8 @@ impl GroupRecord {
             return Ok(());
         }
         let holds = |member| {
-            // A suspect replica counts with what it held before the damage.
+            // A suspect replica counts towards the quorum with the entries that it held before its
+            // disk was damaged.
             self.books.get(&member).is_some_and(|book| {
                 book.held >= at.index && (book.suspect || book.has(at.index, at.term))
             })
@@ -198,7 +199,8 @@ impl GroupRecord {
         }
     }
 
-    /// The rows of `replica` are those at `at`, after a snapshot or a restart.
+    /// Records and checks that a snapshot or a restart has set the rows of `replica` to their state
+    /// at log position `at`.
     pub(super) fn restored(&mut self, replica: Replica, at: Position) -> Result<(), Violation> {
         let (end, link) = (self.chain.end(), self.chain.at(at.index));
         let book = self.book(replica);

@@ -18,7 +18,8 @@ pub struct ReopenedState<'a> {
     pub base: Position,
     /// Term and hash of each entry after `base`.
     pub entries: &'a [(u64, u64)],
-    /// The replica reports that it may have lost data, and does not take part.
+    /// True if the replica reports that it may have lost data, and does not take part in its Raft
+    /// group.
     pub suspect: bool,
     /// True if the simulation damaged or removed synced data on this disk.
     pub damaged: bool,
@@ -130,7 +131,7 @@ impl GroupRecord {
         Err(self.broken(Rule::LogMatching, replica, &text))
     }
 
-    /// Checks what `replica` found on its disk after a restart.
+    /// Checks the state that `replica` found on its disk after a restart.
     pub(super) fn reopened(
         &mut self,
         replica: Replica,
@@ -160,7 +161,8 @@ impl GroupRecord {
         if is_watched && !excused {
             self.must_be_found(replica, durable, &kept)?;
         }
-        // Entries read from the disk are compared with all other logs, like those written to it.
+        // Entries read from the disk are compared with all other logs, just like newly written
+        // entries.
         let (base, mut index) = (found.base, found.base.index);
         self.book(replica).reopen(base, &[]);
         for &(term, hash) in found.entries {

@@ -200,7 +200,7 @@ impl GroupRecord {
         Ok(())
     }
 
-    /// Drops what every replica has compacted.
+    /// Drops the records of log entries that every replica has compacted.
     pub(super) fn prune(&mut self) {
         let present = self.books.values().filter(|book| !book.is_ending);
         let floor = present.map(|book| book.base.index).min().unwrap_or(0);

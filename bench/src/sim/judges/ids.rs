@@ -15,7 +15,7 @@ pub struct Replica(pub u64);
 pub struct Position {
     /// Index of the entry, from 1.
     pub index: u64,
-    /// The term of the leader that appended it.
+    /// The term of the leader that appended the entry.
     pub term: u64,
 }
 

@@ -8,7 +8,7 @@ use super::group_record::GroupRecord;
 use super::{Replica, Rule, Violation};
 
 impl GroupRecord {
-    /// Records that the list of replicas on its node's disk contains `replica`, and checks that a
+    /// Records that the on-disk replica list of a node contains `replica`, and checks that a
     /// removed replica is not listed as alive again.
     pub(super) fn listed(&mut self, replica: Replica, is_dead: bool) -> Result<(), Violation> {
         let was_dead = self.lifetimes.listed.insert(replica, is_dead);
@@ -129,14 +129,14 @@ impl GroupRecord {
     }
 }
 
-/// What is known about the replicas of a group on one node.
+/// The observed state of a group's replicas on one node.
 #[derive(Debug, Default)]
 pub(super) struct NodeReplicas {
     /// True if data of the latest replica may still be in the journal.
     pub(super) journal_busy: bool,
     /// True if data of the latest replica may still be in the store.
     pub(super) store_busy: bool,
-    /// The latest replica that was created on the node while it ran.
+    /// The latest replica that was created on the node while the node was running.
     pub(super) latest: Option<Replica>,
 }
 

@@ -217,7 +217,7 @@ impl Judges {
     }
 
     /// `replica` submitted its current log to its disk under `ticket`; tickets count up from each
-    /// restart. Without this, rules about durability are not checked.
+    /// restart. Unless writes are reported here, the durability rules are not checked.
     pub fn wrote(&mut self, group: Group, replica: Replica, ticket: u64) {
         self.note(group, |case| {
             case.book(replica).wrote(ticket);
@@ -244,7 +244,7 @@ impl Judges {
     }
 
     /// `replica` reports to the leader of its term that its log differs from the leader's at
-    /// `prev`, and that it has entry `hint` at or before it.
+    /// `prev`, and that it has entry `hint` at or before `prev`.
     pub fn refused(&mut self, group: Group, replica: Replica, prev: u64, hint: u64) {
         self.note(group, |case| case.refused(replica, prev, hint));
     }
@@ -259,8 +259,8 @@ impl Judges {
         self.note(group, |case| case.applied(replica, Position { index, term }, hash));
     }
 
-    /// The rows of `replica` are those after entry `index` of `term`, by a snapshot or after a
-    /// restart. `(0, 0)`: no rows.
+    /// A snapshot or a restart has set the rows of `replica` to their state after entry `index` of
+    /// `term`. `(0, 0)` means no rows.
     pub fn restored(&mut self, group: Group, replica: Replica, index: u64, term: u64) {
         self.note(group, |case| case.restored(replica, Position { index, term }));
     }
@@ -300,7 +300,8 @@ impl Judges {
         self.keep(locks::must_lie_in(group, index, range, locks));
     }
 
-    /// Entry `index` of `group` has committed a transaction with this `anchor`, which had these `locks` there.
+    /// Entry `index` of `group` has committed a transaction with this `anchor`. The transaction
+    /// held `locks` in that group.
     pub fn commit_took_effect(&mut self, group: Group, index: u64, anchor: &[u8], locks: &[Keys]) {
         self.keep(locks::must_include_anchor(group, index, anchor, locks));
     }
@@ -376,29 +377,32 @@ impl Judges {
         self.counters.forget_watched();
     }
 
-    /// The increment that returned this value was called and ended at these times of the history.
+    /// Records the history times at which the increment of `key` that returned `value` was called
+    /// and ended.
     pub fn increment_lasted(&mut self, key: &[u8], value: u64, called: u64, ended: u64) {
         self.moments.increment_lasted(key, value, called, ended);
     }
 
-    /// A backup that began and ended at these times of the history shows these values of counters.
+    /// Checks a backup that ran from the history time `began` to `ended`, and contains the counter
+    /// values in `shown`.
     pub fn backed_up(&mut self, began: u64, ended: u64, shown: &BTreeMap<Vec<u8>, u64>) {
         let outcome = self.moments.backed_up(began, ended, shown);
         self.keep_unless_history_is_lost(outcome);
     }
 
-    /// A restore of these rows begins.
+    /// Records the start of a restore of the rows that `parts` summarize.
     pub fn restore_begins(&mut self, parts: impl Iterator<Item = ShardDigest>) {
         self.restores.begins(parts);
     }
 
-    /// The restore has ended, and these rows were seen after it.
+    /// Checks `seen`, the digests of the rows that were read after the restore ended.
     pub fn restore_ended(&mut self, seen: &[ShardDigest]) {
         let outcome = self.restores.ended(seen);
         self.keep_unless_history_is_lost(outcome);
     }
 
-    /// A reader saw these rows in the key range into which backups are restored.
+    /// Checks `seen`, the digests of the rows that a reader found in the key range into which
+    /// backups are restored.
     pub fn looked(&mut self, seen: &[ShardDigest]) {
         let outcome = self.restores.looked(seen);
         self.keep_unless_history_is_lost(outcome);
@@ -455,8 +459,8 @@ impl Judges {
         self.lasting.lose_history();
     }
 
-    /// The forced recovery after a loss of history is complete, and has left the groups with these
-    /// versions and ranges.
+    /// The forced recovery after a loss of history is complete, and has left the groups with the
+    /// versions and ranges in `owners`.
     pub fn ranges_are_mended(&mut self, owners: BTreeMap<Group, (u64, Keys)>) {
         self.has_stale_ranges = false;
         self.ended.retain(|group| owners.get(group).is_none_or(|(_, keys)| keys.is_empty()));

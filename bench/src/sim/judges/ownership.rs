@@ -63,8 +63,8 @@ pub(super) struct Ownership {
 }
 
 impl Ownership {
-    /// Restarts the check from these versions and ranges after a forced recovery. Other groups are
-    /// not judged, because they are about to end.
+    /// Restarts the check from the versions and ranges in `owners` after a forced recovery. Groups
+    /// missing from `owners` are not judged, because they are about to end.
     pub(super) fn mended(&mut self, owners: BTreeMap<Group, (u64, Keys)>) -> Result<(), Violation> {
         let versions = owners.iter().map(|(group, (version, _))| (*group, *version));
         *self = Ownership { mended_at: Some(versions.collect()), ..Ownership::default() };

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::{Group, Rule, Violation};
 
-/// What is known about the permanent keys.
+/// The observed state of the permanent keys, which no client deletes.
 #[derive(Debug, Default)]
 pub(super) struct PermanentKeys {
     acknowledged: BTreeSet<Bytes>,

@@ -1,5 +1,5 @@
-//! The observed state of one replica: its log, the durable part of it, and what the replica has
-//! promised.
+//! The observed state of one replica: its log, the log's durable prefix, and the replica's
+//! promises.
 //!
 //! The log is built from observations alone. An entry replaces everything from its index on.
 //! Indexes up to `base` were compacted, or replaced by a snapshot.
@@ -23,7 +23,7 @@ pub(super) struct ReplicaRecord {
     entries: VecDeque<ObservedEntry>,
     /// Writes in flight: ticket, and the index up to which the log is durable once the write is.
     writes: VecDeque<(u64, u64)>,
-    /// The disk holds the current log up to this index, provided that it keeps what it synced.
+    /// The disk holds the current log up to this index, provided that no synced data is lost.
     pub(super) durable: u64,
     /// As `durable`, but not lowered by damage: the part that other replicas could rely on.
     pub(super) held: u64,
@@ -122,7 +122,7 @@ impl ReplicaRecord {
         self.acknowledged = self.acknowledged.min(position.index);
     }
 
-    /// Rows up to `index` are durable, and so is the log after them.
+    /// Records that the rows up to `index` are durable, and so is the log after that index.
     pub(super) fn rows_are_durable(&mut self, index: u64) {
         self.durable = self.durable.max(index);
         self.held = self.held.max(index);
@@ -138,7 +138,7 @@ impl ReplicaRecord {
         self.writes.push_back((ticket, last));
     }
 
-    /// This write and those before it are durable.
+    /// Records that the write `ticket` and all earlier writes are durable.
     pub(super) fn synced(&mut self, ticket: u64) {
         while let Some(&(first, proves)) = self.writes.front()
             && first <= ticket
@@ -149,7 +149,7 @@ impl ReplicaRecord {
         }
     }
 
-    /// The process restarted, and found this log on its disk.
+    /// Records that the process restarted, and found `base` and `entries` as the log on its disk.
     pub(super) fn reopen(&mut self, base: Position, entries: &[(u64, u64)]) {
         self.base = base;
         self.entries = entries.iter().map(|&(term, hash)| ObservedEntry { term, hash }).collect();

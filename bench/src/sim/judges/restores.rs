@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Rule, Violation};
 
-/// What a reader found in one shard: the first key of the part that it read, the number of rows, and a hash over
-/// them.
+/// A digest of the rows that a reader found in one shard: the first key of the part read, the
+/// number of rows, and a hash of the rows.
 pub type ShardDigest = (Vec<u8>, usize, u64);
 
 /// For each part of the range, by its first key: the rows of each restore, as their number and hash.
@@ -17,7 +17,7 @@ pub(super) struct Restores {
 }
 
 impl Restores {
-    /// A restore with these rows begins.
+    /// Records the start of a restore of the rows that `parts` summarize.
     pub(super) fn begins(&mut self, parts: impl Iterator<Item = ShardDigest>) {
         for (start, count, hash) in parts {
             self.begun.entry(start.clone()).or_default().insert((count, hash));

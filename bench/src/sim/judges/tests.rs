@@ -119,7 +119,7 @@ fn a_group_that_keeps_the_rules_passes() {
         observer.judges.contents(GROUP, replica, 3, 99);
         observer.judges.compacted(GROUP, replica, 2, 1);
     }
-    // C restarts with what it had synced, and gets the rest by a snapshot.
+    // Replica C restarts with the entries that it had synced, and catches up by a snapshot.
     observer.judges.hard_state(GROUP, C, 2, Some(2));
     let entries = [(1, Observer::hash(1, 1)), (1, Observer::hash(2, 1)), (2, Observer::hash(3, 2))];
     let found = ReopenedState {
@@ -596,7 +596,7 @@ fn increments_count_once() {
 fn a_backup_is_of_one_moment() {
     let judged = |a: u64, b: u64| {
         let mut observer = Observer::new();
-        // `a` reaches 1 and 2, then `b` reaches 1.
+        // Counter `a` is incremented to 1 and then to 2, before counter `b` is incremented to 1.
         observer.judges.increment_lasted(b"a", 1, 10, 20);
         observer.judges.increment_lasted(b"a", 2, 30, 40);
         observer.judges.increment_lasted(b"b", 1, 50, 60);
@@ -637,7 +637,7 @@ fn everything_ends() {
     observer.breaks(Rule::Liveness, "has applied 2 of 3");
 }
 
-/// Memory grows only with what the replicas of a group have not compacted.
+/// The judges' memory grows only with the log entries that a group's replicas have not compacted.
 #[test]
 fn what_all_have_compacted_is_forgotten() {
     let mut observer = Observer::new();

@@ -11,8 +11,8 @@ pub enum Rule {
     OneLeader,
     /// Two logs that share a position agree on everything up to it, and have no gaps.
     LogMatching,
-    /// A leader counts replicas only for entries of its own term; earlier ones are committed with
-    /// them.
+    /// A leader counts replicas only for entries of its own term; entries of earlier terms are
+    /// committed along with those entries.
     OwnTerm,
     /// A leader has every entry that was committed in earlier terms.
     LeaderCompleteness,
@@ -32,8 +32,8 @@ pub enum Rule {
     Removal,
     /// Term and vote on a disk never go back, and a vote never changes in its term.
     HardState,
-    /// What a message promises is on disk before it leaves, and its sender was entitled to promise
-    /// it.
+    /// A message is sent only after the state that it promises is on disk, and only by a replica
+    /// that is entitled to make the promise.
     Promises,
     /// A disk that was not damaged returns everything that it had synced.
     DurableLog,
@@ -52,13 +52,14 @@ pub enum Rule {
     /// An increment counts once if it was acknowledged, at most once if its outcome is unknown, and
     /// not at all if it was refused.
     ExactlyOnce,
-    /// A backup shows what existed at one time.
+    /// A backup shows the data as of one point in time.
     OneMoment,
     /// The keys of a restored backup are seen all at once, or not at all.
     WholeRestores,
     /// One order of operations explains all responses.
     Linearizability,
-    /// One order of whole transactions explains what they and their readers saw.
+    /// One serial order of whole transactions explains the values that all transactions and readers
+    /// saw.
     Serializability,
     /// Every request ends, and every replica catches up.
     Liveness,

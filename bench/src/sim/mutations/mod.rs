@@ -115,8 +115,8 @@ fn look_for(mutation: Mutation, search: &Search) -> Outcome {
     look_in_scene(mutation, scene, life.map_or(0, |_| search.seeds_max), reached)
 }
 
-/// Plays the scene of a mutation that `lives` simulated runs have missed, although they executed
-/// its code `reached` times.
+/// Plays the scene of a mutation that simulated runs have missed. `lives` is the number of those
+/// runs, and `reached` is how often they executed the mutated code.
 fn look_in_scene(mutation: Mutation, scene: Scene, lives: u64, reached: u64) -> Outcome {
     let (found, reached_now) = with(Some(mutation), || play(scene));
     let Some(found) = found else {

@@ -1,4 +1,4 @@
-//! The result for each mutation, and the table of all of them.
+//! The result for each mutation, and the table of all results.
 
 use std::fmt;
 

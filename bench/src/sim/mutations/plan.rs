@@ -221,7 +221,7 @@ fn slow_programs(options: &mut Options) {
     options.save_merges();
 }
 
-/// Shards split and merge while a node is away, and then others are lost.
+/// Shards split and merge while a node is down, and then other nodes are lost.
 fn losses_during_faults(options: &mut Options) {
     options.life = Duration::from_secs(10);
     let combined = combined(options);
@@ -238,7 +238,7 @@ fn losses_on_full_disks(options: &mut Options) {
     options.combined = options.combined.map(|combined| CombinedOptions { ballast, ..combined });
 }
 
-/// Leaders change often, but most of the time there is one.
+/// Leaders change often, but groups have a leader most of the time.
 fn elections(options: &mut Options) {
     busy(options);
     let faults = &mut options.faults;

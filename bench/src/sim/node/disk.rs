@@ -152,7 +152,7 @@ impl StoreFile for SimStoreFile {
     }
 
     fn replace(&self, _keep: bool) -> io::Result<()> {
-        // Damaged files are not examined here, so none is kept.
+        // The simulation does not examine damaged files, so `_keep` is ignored.
         self.fs.open(Path::new(STORE_FILE_BESIDE))?.sync_data()?;
         let is_first = self.is_missing()?;
         self.is_name_in_doubt.store(true, Relaxed);

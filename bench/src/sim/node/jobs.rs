@@ -28,8 +28,8 @@ const SCANNED_ROWS_MAX: usize = 64;
 /// a second.
 const SLOW: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1200)];
 
-/// The probability, in thousandths, that the execution after a slow one is slow too. It is mostly
-/// the same call again, with further keys.
+/// The probability, in thousandths, that the execution after a slow execution is slow too. That
+/// next execution is mostly the same call again, with further keys.
 const SLOW_AGAIN: u64 = 600;
 
 /// A job in progress.

@@ -33,7 +33,7 @@ const EAGER_INTERVAL: Nanos = 50_000_000;
 /// Writes wait while memtables hold more than this many times their intended size.
 const MEMTABLES_MAX: u64 = 3;
 
-/// Number of log entries with several writes among those for the journal.
+/// Number of log entries in `effects.journal` that bundle several writes.
 fn bundles_in(effects: &Effects) -> u64 {
     let entries = effects.journal.iter().flat_map(|write| match &write.change {
         Change::Append { entries, .. } => &entries[..],
@@ -159,7 +159,7 @@ impl Incarnation {
         let Some(mut hosted) = self.replicas.remove(&group) else { return true };
         let mut effects = Effects::default();
         hosted.replica.close(&mut effects);
-        // Everything that the replica still had to write precedes the record of its removal.
+        // All pending journal writes of the replica precede the record of its removal.
         effects.journal.push(Write { group, ticket: DEATH, change: Change::Death });
         effects.removed.push(group);
         sim.trace.describe(

@@ -36,13 +36,13 @@ pub const DEATH: u64 = u64::MAX;
 
 /// A notice for the replica lifecycle, which starts and removes replicas.
 pub enum Notice {
-    /// A node has addressed a replica that does not run here.
+    /// A node has addressed a replica that does not run on this node.
     Addressed(NodeId, GroupId, ReplicaId),
-    /// A note about a group without a replica here.
+    /// A note about a group that has no replica on this node.
     Noted(ReplicaNote),
     /// A new group is created with its only replica on this node.
     Founded(Descriptor),
-    /// The group has removed its replica here.
+    /// The group has removed its replica on this node.
     Removed(GroupId, ReplicaId),
     /// The journal has recorded the removal of the group's replica.
     JournalDone(GroupId),
@@ -159,7 +159,8 @@ impl Mailbox {
         self.lock().events.push((group, event));
     }
 
-    /// The journal reports everything up to these tickets as durable.
+    /// Delivers the journal's report that each group's writes up to its ticket in `tickets` are
+    /// durable.
     pub fn durable(&self, tickets: Vec<(GroupId, u64)>) {
         let mut inner = self.lock();
         // Ticket 0 belongs to records without a waiting replica.

@@ -118,7 +118,7 @@ pub struct HostedReplica {
 pub struct Incarnation {
     /// The node's index.
     pub at: usize,
-    /// The incarnation's number among those of its node.
+    /// The sequence number of this process run among all runs of its node.
     pub number: u64,
     /// The queues between the node's parts.
     pub mailbox: Mailbox,
@@ -283,7 +283,7 @@ impl Node {
         Ok(())
     }
 
-    /// Restores the replicas that exist on the disk, and deletes what is left of removed ones.
+    /// Restores the replicas that exist on the disk, and deletes leftover data of removed replicas.
     fn restore(
         &mut self,
         sim: &mut SimState,
@@ -409,7 +409,7 @@ struct OpenedData<'a> {
     states: Vec<ShardState>,
 }
 
-/// What the parts of a running node are made from.
+/// The components from which a running node is assembled.
 struct Components {
     mailbox: Mailbox,
     reading: ClockReading,
@@ -448,7 +448,8 @@ fn first_marks(options: &Options) -> Marks {
 /// introduced collections.
 const EARLIER_RELEASES: [Format; 2] = [FORMAT_OLDEST, 10];
 
-/// How long all nodes must have read a newer format before it is used.
+/// How long all nodes must have supported a newer data format before the cluster is upgraded to
+/// that format.
 const UPGRADE_AFTER: Duration = Duration::from_secs(5);
 
 fn count_recovery(sim: &mut SimState, recovery: &Recovery) {

@@ -133,7 +133,7 @@ impl ReplicaLifecycle {
     }
 
     /// Makes each replica that a newer configuration of its group omits ask the voters whether it
-    /// was removed. It may have missed its removal.
+    /// was removed. Such a replica may have missed its removal.
     pub fn ask_about_removals(&self, mailbox: &Mailbox, shards: &BTreeMap<GroupId, ShardReport>) {
         for (group, latest) in self.lifecycle.inventory().iter() {
             let Some(report) = shards.get(&group) else { continue };

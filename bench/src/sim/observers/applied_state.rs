@@ -24,7 +24,7 @@ use crate::sim::judges::{Collection, Group, Judges, Keys};
 
 const COMMITTED: WriteOutcome = WriteOutcome::Transaction(TransactionOutcome::Committed);
 
-/// What the inspectors of all replicas have seen; clones share it.
+/// The observations of the inspectors of all replicas, shared between clones.
 #[derive(Clone, Default)]
 pub struct Inspections(Rc<RefCell<InspectionState>>);
 

@@ -1,5 +1,5 @@
-//! Reports messages between replicas to the judges when they leave a node: their promises must be
-//! true by then.
+//! Reports each message between replicas to the judges as it leaves a node: the message's promises
+//! must be true by then.
 //!
 //! What is absent: the delivery of messages.
 

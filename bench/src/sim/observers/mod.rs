@@ -1,4 +1,5 @@
-//! Translates what the product does into observations for the [judges](super::judges), which know none of its types.
+//! Translates the product's actions into observations for the [judges](super::judges), which know
+//! none of the product's types.
 //!
 //! * [`replica`]: the journal writes of a replica, and its published state after each turn.
 //! * [`applied_state`]: a replica's range, locks and collections after each applied entry.

@@ -209,7 +209,7 @@ impl LogObserver {
         self.members.drain(..excess);
     }
 
-    /// Takes over the members of `replica` after a snapshot has replaced its rows.
+    /// Copies the group membership from `replica` after a snapshot has replaced the replica's rows.
     pub fn has_members_of(&mut self, replica: &Replica) {
         let applied = self.applied;
         self.members.retain(|(index, _)| *index > applied);

@@ -22,13 +22,14 @@ const SHARE: u64 = 300;
 pub struct CombinedOptions {
     /// The format in which the cluster begins.
     pub first_format: Format,
-    /// From this time on, an operator upgrades the nodes with earlier releases, one after another.
+    /// The time from which an operator upgrades the nodes that run earlier releases, one after
+    /// another.
     pub upgrade_at: Duration,
     /// The share of calls over several shards, in thousandths, that take about as long as their
     /// locks last.
     pub slow_programs: u64,
-    /// Shards merge only while a transaction is in progress, so that no earlier handover keeps them
-    /// busy when that chance comes.
+    /// If true, shards merge only while a transaction is in progress, so that no earlier handover
+    /// keeps the shards busy when a transaction begins.
     pub saves_merges: bool,
     /// If set, the disks are small, and a client fills them.
     pub ballast: Option<Ballast>,
@@ -81,7 +82,8 @@ impl Options {
         let (mut random, ms) = (Random::new(self.seed.rotate_left(48)), Duration::from_millis);
         let chosen = Duration::from_secs(random.between(20, 50));
         self.life = life.unwrap_or(chosen);
-        // With more nodes than copies a shard can split while a node is away, and outlive its neighbour.
+        // With more nodes than replicas per shard, a shard can split while a node is down, and
+        // outlive its neighbour.
         (self.nodes, self.replicas) = (random.pick(&[3, 4, 4, 4, 5, 5]), 3);
         self.groups = random.between(3, 5);
         self.keys = self.keys.min(24);
@@ -95,7 +97,7 @@ impl Options {
         self.faults.pause = random.between(50, 300);
         self.faults.bit_rot = 0;
         self.checkpoint_age = self.checkpoint_age.min(ms(3000));
-        // The data of the other clients must fit on the small disks.
+        // The data of the regular clients must fit on the small disks.
         self.value_bytes_max = self.value_bytes_max.min(400);
         self.chunk_bytes = 16 << 10;
         let before = FORMAT_19;
@@ -123,8 +125,8 @@ impl Options {
     pub(crate) fn save_merges(&mut self) {
         let (Some(combined), ms) = (&mut self.combined, Duration::from_millis) else { return };
         (combined.saves_merges, combined.slow_programs) = (true, 500);
-        // Use one client, because the locks of others would hold up the merge. A call needs time to
-        // run twice.
+        // Use one client, because the locks of other clients would hold up the merge. A call needs
+        // time to run twice.
         (self.clients, self.transactions, self.groups) = (1, 800, 5);
         (self.patience, self.think_max) = (ms(5000), ms(20));
         (self.fault_interval_max, self.lost) = (ms(8000), self.lost.min(5));

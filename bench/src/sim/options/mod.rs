@@ -37,7 +37,7 @@ pub struct FaultRates {
     pub isolation: u64,
     /// The nodes are split into two sides.
     pub partition: u64,
-    /// One direction between two nodes is dead.
+    /// One direction of the link between two nodes delivers no messages.
     pub one_way: u64,
     /// A link becomes slow.
     pub slow_link: u64,
@@ -54,7 +54,7 @@ pub struct FaultRates {
 pub struct Changes {
     /// The longest time between two changes; zero: there are none.
     pub interval_max: Duration,
-    /// The most nodes that join in addition to the first ones.
+    /// Maximum number of nodes that join in addition to the initial nodes.
     pub joins_max: u64,
     /// Maximum number of disks that are permanently lost. Another node takes the place of each.
     pub losses_max: u64,
@@ -218,8 +218,8 @@ impl Options {
             changes: Changes::of(&mut random),
             transactions: random.pick(&[0, 200, 400, 700]),
             backup_interval_max: ms(random.pick(&[1000, 10_000, 30_000])),
-            // Separate random sequences, so that these options do not change the other options of a
-            // seed.
+            // Use separate random sequences for the handover and quorum loss options, so that they
+            // do not change the other options of a seed.
             handover_interval_max: ms(handing.pick(&[0, 0, 0, 500, 3000, 10_000])),
             piece_bytes: handing.pick(&[1, 200, 100_000]),
             has_worst_day: Random::new(seed.rotate_left(16)).permille(500),
@@ -256,7 +256,7 @@ impl Options {
         self.patience + self.election_timeout * 20 + Duration::from_secs(60)
     }
 
-    /// Interval of the node's ticks, as in a real one.
+    /// Interval of a simulated node's ticks, the same as in a real node.
     pub fn tick_interval(&self) -> Duration {
         let range = (Duration::from_millis(2), Duration::from_millis(20));
         (self.heartbeat_interval / 5).clamp(range.0, range.1)

@@ -43,7 +43,7 @@ impl World {
         let happened = match kind {
             "kill" if is_up => self.die(at, Death::Kill),
             "power_loss" if is_up && random.is_multiple_of(2) => self.die(at, Death::PowerLoss),
-            // This power loss strikes when there is unsynced data to lose.
+            // Defer the power loss until the node has unsynced data to lose.
             "power_loss" => match &mut node.life {
                 Some(life) => {
                     life.dies_unsynced = true;
@@ -85,7 +85,7 @@ impl World {
                 // A few pauses last for minutes.
                 let factor = if random.is_multiple_of(10) { 10 } else { 1 };
                 let until = now + lasts.as_nanos() as u64 / 4 * factor;
-                // A shorter pause does not shorten a longer one.
+                // A new pause must not shorten a longer pause that is in progress.
                 node.paused_until = node.paused_until.max(until);
                 true
             }
@@ -97,8 +97,8 @@ impl World {
                 true
             }
             "jump" => {
-                // Only one wall clock is wrong at a time: if most were, no node could know the
-                // time.
+                // Only one wall clock is wrong at a time: if most clocks were wrong, no node could
+                // know the time.
                 self.nodes.iter_mut().for_each(|node| node.clock.set_wall(0));
                 let offset_ms = (random % 7_200_000) as i64 - 3_600_000;
                 self.nodes[at].clock.set_wall(offset_ms);

@@ -17,7 +17,7 @@ use crate::sim::state::{SimEvent, SimState};
 /// The longest time until a connection is established again.
 const RECONNECT_MAX: Duration = Duration::from_millis(200);
 
-/// One direction between two nodes.
+/// One direction of the link between two nodes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Direction {
     /// The number of faults that currently cut this direction.
@@ -50,7 +50,7 @@ impl Network {
         network
     }
 
-    /// Adds the node with the index `at`, which must be the next one.
+    /// Adds the node with the index `at`, which must be the next unused index.
     pub fn add(&mut self, at: usize) {
         for other in 0..at {
             self.directions.insert((at, other), Direction::default());
@@ -93,8 +93,8 @@ impl Network {
         self.connected.get(&pair(a, b)).copied()
     }
 
-    /// Records the connection between these incarnations of two nodes, or its end if `lives` is
-    /// `None`.
+    /// Records that nodes `a` and `b` are connected in the process runs numbered `lives`, or
+    /// disconnected if `lives` is `None`.
     pub fn set_connection(&mut self, a: usize, b: usize, lives: Option<(u64, u64)>) {
         match lives {
             Some(lives) => self.connected.insert(pair(a, b), lives),

@@ -142,8 +142,8 @@ impl World {
         self.sim.after(REVIEW_INTERVAL, SimEvent::Review);
     }
 
-    /// Handles a check that found `what` not recovered yet. That is a violation once the time for
-    /// recovery is over.
+    /// Handles a check that found the cluster not yet recovered, as `what` describes. That is a
+    /// violation once the time limit for recovery has passed.
     fn await_recovery(&mut self, what: &str) {
         self.sim.trace.describe(self.sim.now, format_args!("not well: {what}"));
         self.end_interrupted_restore();
@@ -159,7 +159,8 @@ impl World {
         }
     }
 
-    /// Describes what has not recovered yet; `None` if everything has.
+    /// Describes a part of the cluster that has not recovered yet; `None` if the recovery is
+    /// complete.
     pub(super) fn unrecovered(&self) -> Option<String> {
         if let Some(lack) = self.lack_of_room() {
             return Some(lack);

@@ -61,7 +61,8 @@ impl World {
         self.ask(number);
     }
 
-    /// Sends the request through the client's node, or through another one if that is down.
+    /// Sends the request through the client's node, or through another node if the client's node is
+    /// down.
     fn ask(&mut self, number: usize) {
         let nodes = self.nodes.len();
         let is_up = |at: &usize| {
@@ -121,7 +122,8 @@ impl World {
         if self.clients[number].asked.is_none() {
             return;
         }
-        // The router retries while its future is polled, by the clock of its node.
+        // The router retries while its future is polled, and reads its node's clock, so update that
+        // clock first.
         let mut result = None;
         let client = &mut self.clients[number];
         let node = &mut self.nodes[at];

@@ -17,7 +17,7 @@ impl World {
         let Some(life) = node.life.take() else { return false };
         node.is_armed = false;
         self.sim.trace.describe(self.sim.now, format_args!("node {} dies: {how:?}", name(at)));
-        // The disk fails first, so that nothing the process still does reaches it.
+        // Fail the disk first, so that no further write of the process reaches the disk.
         match how {
             Death::Kill => node.fs.kill(),
             Death::PowerLoss => node.fs.crash(),
@@ -81,9 +81,9 @@ impl World {
         self.settle(at);
     }
 
-    /// Both ends check the state of their connection.
+    /// Makes nodes `a` and `b` check the state of the connection between them.
     pub(super) fn connection(&mut self, a: usize, b: usize) {
-        // A node that does not read the other's format is refused.
+        // Refuse the connection if either node's release cannot read the other node's data format.
         let release = |at: usize| self.nodes[at].life.as_ref().map_or(0, |life| life.release);
         let fits =
             release(a) >= self.nodes[b].marks.risen && release(b) >= self.nodes[a].marks.risen;

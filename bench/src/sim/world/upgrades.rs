@@ -28,7 +28,8 @@ const ORDERS: u64 = 30;
 const DEATHS: u64 = 150;
 
 impl World {
-    /// An operator restarts the next node that runs an earlier release, and finishes the upgrade after the last one.
+    /// Makes an operator restart the next node that runs an earlier release, and finish the upgrade
+    /// after the last such node.
     pub(super) fn roll_out(&mut self) {
         if self.phase != Phase::Faults {
             return;

@@ -135,7 +135,8 @@ impl NewDirectory {
         if self.chunk.len() >= CHUNK_BYTES { self.write_chunk() } else { Ok(()) }
     }
 
-    /// Ends the backup's shard with this `range`, and completes the new shards that end within it.
+    /// Ends the backup's shard with this `range`, and completes the new shards that end within the
+    /// range.
     pub(super) fn end_source(&mut self, range: &KeyRange) -> Result<(), BackupError> {
         let is_through = |shard: &Descriptor| match (&shard.range.end, &range.end) {
             (_, None) => true,

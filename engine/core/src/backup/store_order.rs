@@ -44,7 +44,7 @@ impl PageReorderer {
         }
     }
 
-    /// Takes the next row of the backup, and returns it if the store can take it now.
+    /// Takes the next row of the backup, and returns the row if it can be written to the store now.
     pub(super) fn place(
         &mut self,
         key: &Bytes,

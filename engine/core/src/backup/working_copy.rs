@@ -27,8 +27,8 @@ impl WorkingCopy {
         WorkingCopy::copy_to(directory, place(directory, target)?)
     }
 
-    /// Copies the directory into a subfolder of itself, so that its rows are written nowhere else.
-    /// Deletes a copy that an interrupted attempt left beside `target`.
+    /// Copies the data directory into a subfolder of itself, so that its rows are written nowhere
+    /// else. Deletes a copy that an interrupted attempt left beside `target`.
     pub(super) fn copy_within(directory: &Path, target: &Path) -> Result<WorkingCopy, BackupError> {
         let beside = place(directory, target)?;
         if is_copy(&beside) {
@@ -85,7 +85,7 @@ impl Drop for WorkingCopy {
     }
 }
 
-/// Deletes a copy, unless a process reads it.
+/// Deletes a working copy, unless a process is reading the copy.
 fn remove_unused(path: &Path) -> Result<(), BackupError> {
     let _unused = lock(path)?;
     remove(path).map_err(|error| BackupError::from(error).at(path))
@@ -130,8 +130,8 @@ fn is_within(folder: &Path, original: &Path) -> bool {
         || links.into_iter().flatten().any(|linked| folder.starts_with(linked))
 }
 
-/// Locks a directory without creating anything in it. Returns `None` if no node can be running
-/// there.
+/// Locks a directory without creating anything in it. Returns `None` if no node can be running in
+/// the directory.
 fn lock(directory: &Path) -> Result<Option<DirectoryLock>, BackupError> {
     if !directory.join(LOCK_FILE).exists() {
         return Ok(None);

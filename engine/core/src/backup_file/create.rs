@@ -26,7 +26,7 @@ const WRITE_BYTES: usize = 1 << 20;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupOptions {
-    /// Write all keys, even if the folder has a backup on which this one could be based.
+    /// Write all keys, even if the folder has a backup on which the new backup could be based.
     pub is_full: bool,
     /// Replace a file of the same name.
     pub is_replacing: bool,
@@ -144,7 +144,7 @@ fn write_file(
     Ok(info)
 }
 
-/// Where a backup goes, and what it is based on.
+/// The path of a new backup, and the base backup if it is incremental.
 struct Destination {
     path: PathBuf,
     /// The backup's timestamp. In a folder it is later than that of every other backup, even if a
@@ -192,7 +192,7 @@ impl Destination {
     }
 }
 
-/// The newest backup in the folder, if the new one can be based on it.
+/// The newest backup in the folder, if it can be the base of the new backup.
 fn base(
     folder: &Path,
     source: &dyn Source,
@@ -217,7 +217,7 @@ fn base(
     Ok((is_short && is_same_cluster_and_shards(&layers, source)).then_some(chain))
 }
 
-/// True if the backup is one of the same cluster, with the same shards.
+/// True if the backup in `layers` has the same cluster and the same shards as `source`.
 fn is_same_cluster_and_shards(layers: &Layers, source: &dyn Source) -> bool {
     let begin = layers.begin();
     let ranges = source.shards().iter().map(|shard| &shard.range);
@@ -261,7 +261,8 @@ fn claim(partial: &Path, interrupted: &Path) -> Result<File, BackupError> {
         ErrorKind::AlreadyExists => BackupError::Busy,
         _ => error.into(),
     })?;
-    // Without locks, as on some network disks, two backups at once are only noticed if they begin together.
+    // Where file locks are unsupported, as on some network disks, two concurrent backups are
+    // detected only if they begin at the same time.
     let _ = file.try_lock();
     Ok(file)
 }

@@ -18,7 +18,8 @@ pub enum BackupError {
     /// The running cluster refused or failed the restore.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The restore failed, and what it had restored could not be removed. Requests for these keys are refused.
+    /// The restore failed, and the keys that it had already restored could not be removed. Requests
+    /// for these keys are refused.
     #[error(
         "{error}. What was restored could not be removed either: {cancel}. Requests for these keys are refused until \
          the restore is repeated or cancelled"
@@ -26,7 +27,7 @@ pub enum BackupError {
     Closed {
         /// Why the restore failed.
         error: Box<BackupError>,
-        /// Why it could not be cancelled.
+        /// Why the restore could not be cancelled.
         cancel: Box<BackupError>,
     },
     /// The node that reads the rows for the backup failed temporarily. A retry may succeed.

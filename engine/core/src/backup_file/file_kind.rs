@@ -1,5 +1,5 @@
-//! Recognizes by its first bytes a file that was passed as a backup or an export, and tells the
-//! user what to do with it.
+//! Recognizes a file that was passed as a backup or an export by its first bytes, and tells the
+//! user how to use such a file.
 
 use std::fmt;
 use std::path::Path;
@@ -39,7 +39,7 @@ pub enum FileKind {
     Export,
     /// A dump of a Redis, such as `dump.rdb`.
     RedisDump,
-    /// An append-only file of a Redis, its beginning, or its manifest.
+    /// A Redis append-only file, the beginning of such a file, or its manifest.
     RedisLog,
     /// Commands for `redis-cli --pipe`.
     RedisCommands,
@@ -77,7 +77,7 @@ impl FileKind {
         })
     }
 
-    /// Recognizes a folder by what is in it.
+    /// Recognizes a folder by the names of its entries.
     pub fn of_folder(folder: &Path) -> Option<FileKind> {
         let has = |name: &str| folder.join(name).exists();
         if has("appendonlydir") || has("appendonly.aof") || has("appendonly.aof.manifest") {

@@ -26,7 +26,7 @@ pub(crate) const EXTENSION: &str = "backup";
 
 const READ_BYTES: usize = 256 << 10;
 
-/// Wraps the reader of a file that may be encrypted in one that yields the plain content.
+/// Wraps the reader of a possibly encrypted file in a reader that yields the plaintext.
 type Decrypt = fn(Box<dyn Read>) -> std::io::Result<Box<dyn Read>>;
 
 /// A file with a backup.
@@ -68,7 +68,7 @@ impl BackupFile {
     }
 }
 
-/// Lists the backups in a folder, from the oldest to the newest, or the one in a file.
+/// Lists the backups in a folder, from the oldest to the newest, or the single backup in a file.
 ///
 /// # Errors
 ///
@@ -231,7 +231,7 @@ pub(crate) fn read_all(mut layers: Layers) -> Result<BackupInfo, BackupError> {
     Ok(layers.info())
 }
 
-/// Opens the backup of a file, of a pipe or device, or the newest one of a folder.
+/// Opens the backup in a file, pipe or device, or the newest backup in a folder.
 pub(crate) fn open_whole(path: &Path) -> Result<Layers, BackupError> {
     match is_stream(path) {
         true => Layers::open(vec![Input::file(path, open(path)?)]),

@@ -108,7 +108,7 @@ pub(crate) struct BackupHeader {
     pub(crate) cluster_name: String,
     /// The ranges of the shards, in key order.
     pub(crate) shards: Vec<KeyRange>,
-    /// The list of users, if there are any. It has a block of its own.
+    /// The list of users, if there are any. The list is stored in a block of its own.
     pub(crate) users: Option<Bytes>,
     /// The ranges of the shards that had no replica left. They have a block of their own.
     pub(crate) missing: Vec<KeyRange>,

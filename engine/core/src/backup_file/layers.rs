@@ -136,7 +136,7 @@ impl Layers {
         self.end_if_truncated(result)
     }
 
-    /// Treats a read error in an unfinished backup as its end.
+    /// Treats a read error in an unfinished backup as the end of that backup.
     fn end_if_truncated<T>(
         &mut self,
         result: Result<Option<T>, BackupError>,

@@ -123,8 +123,8 @@ fn fill(
     prefix: &Bytes,
     on_progress: &mut dyn FnMut(&Progress),
 ) -> Result<BackupInfo, BackupError> {
-    // With a prefix the keys differ from the original ones, so retries of earlier session writes
-    // cannot affect them.
+    // With a prefix the restored keys differ from the original keys, so retries of earlier session
+    // writes cannot affect the restored keys.
     let mut sessions_ms = if prefix.is_empty() { layers.begin().created_ms } else { 0 };
     let (mut progress, mut piece, mut piece_bytes) = (Progress::default(), Vec::new(), 0);
     let mut rows = 0;

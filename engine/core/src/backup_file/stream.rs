@@ -27,8 +27,8 @@ impl BackupStream {
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
             let mut out = ChannelWriter { sender: sender.clone() };
             if let Err(error) = write_to(&mut source, &mut out, &mut |_| {}) {
-                // The send fails if the stream was dropped, which is then also the cause of
-                // `error`.
+                // The send fails only if the stream was dropped, and in that case the drop also
+                // caused `error`.
                 let _ = sender.blocking_send(Err(error));
             }
         })?;

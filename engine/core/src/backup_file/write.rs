@@ -187,7 +187,7 @@ struct Merge<'a, 'b> {
     blocks: &'a mut BlockSink<'b>,
     check: &'a mut RowsCheck,
     range: &'a KeyRange,
-    /// The source has returned all rows, not only the newer ones.
+    /// True if the source returns all rows, not only the rows that are newer than the older backup.
     is_complete: bool,
 }
 

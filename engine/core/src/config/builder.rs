@@ -47,7 +47,7 @@ use std::time::Duration;
 /// ```
 #[must_use = "nothing happens before start()"]
 pub struct Builder {
-    /// The node options that have no field of their own here. Their setters are in
+    /// The node options that have no field of their own in `Builder`. Their setters are in
     /// [`super::node_options`].
     pub(crate) options: NodeOptions,
     pub(crate) replicas: Option<u64>,
@@ -111,8 +111,8 @@ impl Builder {
         self
     }
 
-    /// Sets the id of this node in its cluster, from 1. Default: that of the directory, and 1 for a new
-    /// cluster.
+    /// Sets the id of this node in its cluster, from 1. Default: the id stored in the data
+    /// directory, and 1 for a new cluster.
     pub fn node_id(mut self, node_id: u64) -> Builder {
         self.node_id = Some(node_id);
         self
@@ -215,7 +215,7 @@ impl Builder {
         self
     }
 
-    /// Sets the timeout of calls that have none of their own. Default: 5 seconds.
+    /// Sets the timeout of calls that do not set their own timeout. Default: 5 seconds.
     pub fn request_timeout(mut self, timeout: Duration) -> Builder {
         self.request_timeout = timeout;
         self

@@ -1,4 +1,4 @@
-//! Refuses options that contradict each other, with texts that say what to do.
+//! Refuses options that contradict each other, with error messages that say how to fix them.
 //!
 //! What is absent: checks of the options against the data directory and against other nodes.
 
@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 /// Maximum number of nodes of [`Builder::replicas`].
 const REPLICAS_MAX: u64 = 9;
 
-/// What makes a list of founders unusable. The builder and the settings of a server each word it in their own terms.
+/// The reason why a list of founding nodes is unusable. The builder and the server's settings each
+/// have their own message for the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FoundersFault<'a> {
     /// A single founder that has lost its directory would found a second cluster.

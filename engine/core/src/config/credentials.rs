@@ -86,7 +86,7 @@ fn read_certs(folder: &Path, file: &'static str) -> Result<Vec<u8>, CertsError> 
     read(&folder.join(file)).map_err(failed)
 }
 
-/// The passwords in `file`, one in each line.
+/// Reads the passwords in `file`, one per line.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! What a program can set before an engine starts: the [`Builder`](builder::Builder), its defaults and its checks.
+//! The settings that a program can choose before an engine starts: the
+//! [`Builder`](builder::Builder), its defaults and its checks.
 //!
 //! | file | subject |
 //! | --- | --- |

@@ -26,7 +26,7 @@ pub const LOAD_PERIODS: [Duration; 2] = [Duration::from_secs(1), Duration::from_
 /// Maximum length of a zone name.
 pub const ZONE_BYTES_MAX: usize = 64;
 
-/// The connection of a node to the others of its cluster.
+/// How a node connects to the other nodes of its cluster.
 pub enum Network {
     /// A single node: one replica per shard, no sockets.
     Alone,
@@ -34,15 +34,15 @@ pub enum Network {
     Local(LocalNetwork),
     /// The nodes are connected over TCP.
     Tcp {
-        /// The listener for the other nodes.
+        /// The socket that accepts connections from other nodes.
         listener: TcpListener,
-        /// All nodes with their addresses, this one included.
+        /// All nodes with their addresses, including the local node.
         peers: BTreeMap<NodeId, String>,
     },
     /// The node has a peer port, but no list of peers: a single node that others can join, or one that has
     /// joined a cluster, or will.
     Open {
-        /// The listener for the other nodes.
+        /// The socket that accepts connections from other nodes.
         listener: TcpListener,
         /// Members of the cluster to join, each `host:port`. Empty: none.
         join: Vec<String>,
@@ -116,7 +116,8 @@ pub struct NodeOptions {
     pub reads: ReadMode,
     /// Maximum deviation of the clocks' speed from true time.
     pub clock_drift_max: ClockDrift,
-    /// Transfers shards back to the nodes that should lead them once those have returned.
+    /// Transfers the leadership of shards back to their preferred nodes once those nodes are up
+    /// again.
     pub balance_leaders: bool,
     /// When shards split, merge and move by themselves.
     pub placement: Policy,
@@ -127,19 +128,19 @@ pub struct NodeOptions {
     pub upgrade_after: Duration,
     /// Starts without rows that cannot be read and that no other replica has.
     pub accept_data_loss: bool,
-    /// Trusts an old copy of the data directory, and those of other nodes.
+    /// Trusts stale copies of data directories, on this node and on other nodes.
     pub accept_old_copies: bool,
     /// Set if the other nodes are lost and the directory is a private copy: each replica then
     /// continues as the only voter of its group. The start stores here what data it found.
     pub alone: Option<Arc<Mutex<Remaining>>>,
-    /// The directory that is removed once all nodes in it have stopped.
+    /// A temporary directory, which is removed once all nodes that use it have stopped.
     pub temporary: Option<Arc<TemporaryDirectory>>,
 }
 
 /// The data that a node started with `NodeOptions::alone` has of its lost cluster.
 #[derive(Debug, Default)]
 pub struct Remaining {
-    /// The shards with rows here.
+    /// The shards that have rows on this node.
     pub shards: BTreeSet<GroupId>,
     /// The time of the newest write, in milliseconds since the Unix epoch.
     pub newest_write_ms: u64,

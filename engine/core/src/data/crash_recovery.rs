@@ -52,7 +52,7 @@ pub(crate) fn open_store(
     metrics: &StoreMetrics,
 ) -> Result<(Store, Vec<ShardState>), Error> {
     let failed = |error: StoreError| Error::Storage(error.to_string());
-    // The store is created before the groups' first records, so that an existing node must have one.
+    // The store is created before the groups' first records, so an existing node must have a store.
     let store_options = StoreOptions { must_exist: directory.is_bootstrapped(), ..store_options };
     let dir = directory.path().join(STORE);
     let error = match Store::open(&dir, store_options, metrics.clone()) {
@@ -76,7 +76,7 @@ pub(crate) fn open_store(
     Ok((Store::open_fresh(&dir, store_options, metrics.clone()).map_err(failed)?, Vec::new()))
 }
 
-/// Creates the shards of a new node, or restores those of an existing one.
+/// Creates the shards of a new node, or restores the shards of an existing node.
 pub(crate) fn recover(
     options: &NodeOptions,
     directory: &mut Directory,
@@ -206,7 +206,7 @@ fn remove_orphaned_rows<'g>(
 }
 
 /// Flags the inventory as untrusted if its file is damaged or the directory is a stale copy, and
-/// persists a loss of the meta group's replica.
+/// records on disk if the meta group's replica was lost.
 fn correct(
     options: &NodeOptions,
     directory: &Directory,

@@ -175,7 +175,7 @@ impl Directory {
             return Err(Error::Directory { directory: self.path, problem: problem.to_owned() });
         }
         // Remove the file `node` last, so that after a crash the next start sees the same state and
-        // repeats this.
+        // discards the directory again.
         for name in [NEW_FILE, FILE] {
             let file = self.path.join(name);
             match self.fs.remove(&file).and_then(|()| self.fs.sync_dir(&self.path)) {
@@ -215,12 +215,12 @@ impl Directory {
         self.record.incarnation
     }
 
-    /// The number of starts with this directory, this one included.
+    /// The number of process starts with this directory, including the current start.
     pub(crate) fn boot(&self) -> u64 {
         self.record.boot
     }
 
-    /// The history of the directory's starts, this one included.
+    /// The history of process starts with this directory, including the current start.
     pub(crate) fn start_history(&self) -> &StartHistory {
         &self.start_history
     }

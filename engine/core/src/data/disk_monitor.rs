@@ -91,7 +91,7 @@ pub(crate) struct DiskReading {
 pub(crate) enum DiskEvent {
     /// There is no space for new data.
     Full,
-    /// There is space again.
+    /// The disk has space for new data again.
     Free,
     /// Free space has fallen below twice the reserve (true), or is above that again (false).
     Scarce(bool),
@@ -174,8 +174,8 @@ impl DiskJudge {
             self.is_full = is_full;
             events.push(if is_full { DiskEvent::Full } else { DiskEvent::Free });
         }
-        // The journal gives up its reserve only if the store needs it, and until there is space for
-        // both.
+        // The journal releases its reserved disk space only if the store is full, and until the
+        // disk has space for both journal and store.
         let give_up = reading.store_is_full || (self.is_reserve_given_up && is_full);
         if give_up != self.is_reserve_given_up {
             self.is_reserve_given_up = give_up;

@@ -22,8 +22,8 @@ const FILE: &str = "losses";
 pub(crate) struct LossReport {
     path: PathBuf,
     is_accepting: bool,
-    /// The cluster has grown since its bootstrap: other nodes have replicas, although a shard was created
-    /// with one.
+    /// True if the node list has several nodes, so that even a shard created with a single replica
+    /// may have replicas on other nodes.
     has_grown: bool,
     accepted: BTreeSet<GroupId>,
     /// Losses that are not accepted, with a description.
@@ -90,7 +90,8 @@ impl LossReport {
         self.save().map_err(|error| failed(&self.path, &error))
     }
 
-    /// True if the shard may be opened without what it lost.
+    /// True if the data loss of shard `group` was accepted, so that the shard may be opened without
+    /// the lost data.
     pub(crate) fn is_accepted(&self, group: GroupId) -> bool {
         self.accepted.contains(&group)
     }

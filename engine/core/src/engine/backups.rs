@@ -96,7 +96,7 @@ impl Engine {
         self.take_cut_of(Some(&answering), BACKUP_POINT_TIMEOUT).await
     }
 
-    /// As [`Engine::take_cut`], without the shards that are not among the `remaining` ones.
+    /// As [`Engine::take_cut`], but if `remaining` is set, the backup point omits all other shards.
     pub(crate) async fn take_cut_of(
         &self,
         remaining: Option<&BTreeSet<GroupId>>,

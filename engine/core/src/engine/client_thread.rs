@@ -1,4 +1,5 @@
-//! What an engine without data has instead of a node: one thread with its connections to a cluster.
+//! The runtime of a client without data: one thread that holds the connections to a cluster, in
+//! place of a node.
 //!
 //! What is absent: the connections themselves ([`flotilla_router::client`]), and the options (`connect`).
 
@@ -29,7 +30,7 @@ pub(crate) struct RunningClient {
 }
 
 struct ClientThread {
-    /// Dropping it stops the thread.
+    /// Dropping this sender stops the client's thread.
     stop: oneshot::Sender<()>,
     ended: BoxFuture<'static, Result<(), Error>>,
 }
@@ -37,7 +38,7 @@ struct ClientThread {
 type ConnectResult = Result<(Client, Handle), ConnectError>;
 
 impl RunningClient {
-    /// Starts the thread, and waits until it has found the cluster.
+    /// Starts the client's thread, and waits until the client has connected to the cluster.
     pub(crate) async fn start(options: ClientOptions) -> Result<RunningClient, Error> {
         let registry = Registry::new();
         let metrics = RouterMetrics::register(&registry).expect("the registry is new");

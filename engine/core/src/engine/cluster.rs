@@ -45,7 +45,8 @@ pub struct ClusterShard {
     pub takes_from: Option<GroupId>,
 }
 
-/// What the cluster does next to its shards. See [`Engine::placement_plan`](crate::Engine::placement_plan).
+/// The next steps that the placement planner has planned for the cluster's shards. See
+/// [`Engine::placement_plan`](crate::Engine::placement_plan).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PlacementPlan {
@@ -77,8 +78,8 @@ pub struct PlacementStep {
 }
 
 impl Engine {
-    /// Lists the nodes of the cluster, with their replicas and what is left to move. With several nodes in
-    /// one process: as the first one sees them.
+    /// Lists the nodes of the cluster, with their replicas and the moves still pending. With
+    /// several nodes in one process, this is the first node's view.
     ///
     /// # Errors
     ///

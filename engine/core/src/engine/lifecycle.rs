@@ -18,7 +18,8 @@ const END_AWAITED_MAX: Duration = Duration::from_secs(3);
 const END_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Engine {
-    /// The present status of the node and its shards. With several nodes in one process: of the first.
+    /// The current status of the node and its shards. With several nodes in one process, this is
+    /// the first node's status.
     pub fn status(&self) -> Status {
         self.shared.nodes.status()
     }

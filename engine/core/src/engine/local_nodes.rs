@@ -1,4 +1,4 @@
-//! The nodes of an engine, or the client that it has instead, and their shutdown.
+//! The nodes of an engine, or its client if the engine has no data, and their shutdown.
 //!
 //! A call of `shutdown`, or the drop of the last handle, starts one thread that stops all nodes. It
 //! continues if the call is dropped.
@@ -52,7 +52,7 @@ impl LocalNodes {
         self.client.as_ref()
     }
 
-    /// The status of what serves the engine's calls: the first node, or the client.
+    /// The status of the engine's first node, or of its client if the engine has no data.
     pub(super) fn status(&self) -> Status {
         match &self.client {
             Some(client) => client.status(self.state_of(client.failure())),

@@ -67,7 +67,7 @@ struct Attempt {
 }
 
 impl Transaction {
-    /// The value of `key`, or what this run has written there; `None` if it is absent.
+    /// The value of `key`, including this run's buffered writes; `None` if the key is absent.
     ///
     /// # Errors
     ///
@@ -374,7 +374,7 @@ impl Attempt {
             None => self.value(key).is_some(),
             Some(Expect::Absent) => self.value(key).is_none(),
             Some(Expect::Value(value)) => self.string(key) == Ok(Some(value)),
-            // What this run has written has no version yet.
+            // A key that this run of the transaction has written has no version yet.
             Some(Expect::Version(version)) => {
                 !self.written.contains_key(key)
                     && self.stored(key).is_some_and(|it| it.version == *version)

@@ -91,8 +91,8 @@ impl Link<'_> {
         self.chain.lock().basis()
     }
 
-    /// Starts the chain with the entry that was read, unless another update has already started it.
-    /// Returns the chain's end, and whether that is `stored`.
+    /// Starts the key's update chain with the `stored` entry, unless another update has already
+    /// started the chain. Returns the chain's end, and whether that end is `stored`.
     pub(super) fn offer(&self, stored: Option<Entry>) -> (Basis, bool) {
         let mut chain = self.chain.lock();
         let is_taken = chain.end.is_none();

@@ -24,8 +24,8 @@ use std::time::{Duration, Instant, SystemTime};
 /// Failed compare-and-swap attempts of an update before it locks its key.
 const MISMATCHES_MAX: u32 = 3;
 
-/// An update also locks its key after other updates have extended the chain this many times while
-/// its closure ran.
+/// An update locks its key once other updates have extended the key's update chain this many times
+/// while its closure ran.
 const OVERTAKEN_MAX: u32 = 16;
 
 impl Engine {
@@ -479,8 +479,8 @@ impl Engine {
         Ok(self.update_locked(&key, deadline, change).await?.0)
     }
 
-    /// The value at the end of the key's update chain, which is read if unknown, and whether it was
-    /// just read.
+    /// Returns the value at the end of the key's update chain, and true if that value was unknown
+    /// and has just been read from the shard.
     async fn basis(
         &self,
         link: &Link<'_>,

@@ -77,8 +77,8 @@ impl ServerInfo for Engine {
             let since_ms = nodes.iter().map(|node| node.shared_sessions_until_ms).max();
             return UserScoping::On { since_ms: since_ms.unwrap_or(0) };
         }
-        // No member is upgraded before all are marked with the new format, but a node that has just
-        // joined was not among them.
+        // No member is upgraded before all members are marked with the new format, but a node that
+        // has just joined was not yet a member at that check.
         let has_joined =
             |node: &UpgradeStatus| !node.is_informed && node.marked < FORMAT_WITH_USERS;
         match nodes.iter().any(|node| node.marked >= FORMAT_20 || node.is_new || has_joined(node)) {

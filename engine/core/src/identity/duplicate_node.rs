@@ -28,7 +28,7 @@ const RESTART: Duration = Duration::from_secs(2);
 
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What a data directory has stored about its node's place in a cluster.
+/// A node's cluster membership, as stored in its data directory.
 pub(crate) struct StoredMembership {
     pub(crate) incarnation: u64,
     pub(crate) record: BootstrapRecord,

@@ -25,7 +25,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 pub(crate) struct StaleDirectoryCheck {
     directory: PathBuf,
     lanes: Lanes,
-    /// The operator has accepted what a stale directory has forgotten (`--accept-old-copies`).
+    /// The operator has accepted the loss of the data that a stale copy of the directory lacks
+    /// (`--accept-old-copies`).
     accepts_old_copy: bool,
     /// True once all replicas of the node have been started.
     is_open: AtomicBool,
@@ -36,7 +37,7 @@ pub(crate) struct StaleDirectoryCheck {
 
 struct State {
     start_history: StartHistory,
-    /// The replicas that were here when the directory was found to be an old copy.
+    /// The replicas that were on this node when its directory was found to be a stale copy.
     marked: Option<Vec<(GroupId, ReplicaId)>>,
 }
 
@@ -72,8 +73,8 @@ impl StaleDirectoryCheck {
         self.is_old_copy.load(Relaxed)
     }
 
-    /// Excludes the replicas that were here when the directory was found to be an old copy. True once none of
-    /// them takes part any more.
+    /// Fences the replicas that were on this node when its directory was found to be a stale copy.
+    /// Returns true once each of them is suspect or removed.
     fn exclude(&self, state: &mut State, met: Start) -> bool {
         if !self.is_open.load(Relaxed) {
             return false;

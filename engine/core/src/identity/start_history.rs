@@ -33,7 +33,8 @@ impl StartHistory {
     /// Records a new current start with the number `boot`.
     pub(crate) fn begin(&mut self, boot: u64) {
         let start = Start::draw(boot);
-        // An entry with this number belongs to an attempt that was interrupted before it was counted.
+        // An existing entry with the new start's number belongs to a start that was interrupted
+        // before it was counted.
         self.own.retain(|known| known.number < start.number);
         push(&mut self.own, start);
         debug_assert_eq!(self.present(), Some(start), "the last start is the present one");

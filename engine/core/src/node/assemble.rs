@@ -347,7 +347,7 @@ fn watch_clock(
     registry: &Registry,
 ) -> Result<ClockWatch, Error> {
     if others.get().is_empty() {
-        // There are no other clocks to compare with.
+        // A node without peers has no other clocks to compare its own with.
         lanes.set_wall_clocks([0; 2]);
     }
     let transport = Arc::new(slot.clone()) as Arc<dyn Transport>;

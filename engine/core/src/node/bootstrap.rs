@@ -184,7 +184,7 @@ fn check_record(
 mod tests {
     use super::*;
 
-    /// The other nodes may have committed the record that this one has only prepared.
+    /// The other nodes may have committed the bootstrap record that this node has only prepared.
     #[test]
     fn an_agreement_with_others_is_not_replaced_by_a_cluster_of_one() {
         let dir = tempfile::tempdir().unwrap();

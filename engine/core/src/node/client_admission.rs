@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// The groups that are led here, as of a value of [`Lanes::changes`].
+/// The reports of the groups that this node leads, as of a value of [`Lanes::changes`].
 type LedGroups = (u64, Arc<BTreeMap<GroupId, ShardReport>>);
 
 /// Admits clients without data on the peer port, and gives them the cluster's layout.
@@ -20,7 +20,7 @@ pub(super) struct NodeForClients {
     router: Router,
     lanes: Lanes,
     has_password: bool,
-    /// The reports of the shards that are led here, cached for all clients.
+    /// The reports of the shards that this node leads, cached for all clients.
     led: Mutex<Option<LedGroups>>,
 }
 

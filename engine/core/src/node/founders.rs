@@ -57,8 +57,8 @@ pub(super) async fn enter_cluster(
     let others = options.founders.iter().chain(seeds).filter(|address| !is_own(address));
     let others: Vec<String> = others.cloned().collect();
     let mut running = run_on(lanes, running_members(&options.tls, &others)).await;
-    // A founder that has prepared the bootstrap record must go through with it: others may have
-    // committed it.
+    // A founder that has prepared the bootstrap record must complete the bootstrap: other founders
+    // may have committed the record.
     let has_promised = matches!(known, Some((_, BootstrapState::Prepared(_))));
     let may_found = has_promised || (running.is_empty() && !join::has_asked(&options.directory));
 
@@ -98,7 +98,7 @@ pub(super) async fn enter_cluster(
     Ok(None)
 }
 
-/// As [`running_members`], but waits a while for the first one.
+/// As [`running_members`], but retries for a while until at least one member is running.
 async fn await_members(tls: &Tls, addresses: &[String]) -> Vec<String> {
     let until = Instant::now() + MEMBER_AWAITED;
     loop {

@@ -67,8 +67,8 @@ pub(super) async fn join_cluster(
     let (mut pause, mut said) = (PAUSE_MIN, String::new());
     let answer = loop {
         run_on(lanes, shared_settings::check_joining(options, members)).await?;
-        // Replace a node only if the announced address leads here. Otherwise a node with copied
-        // settings could have the original given up while that restarts.
+        // Replace a node only if the announced address reaches this process. Otherwise a node with
+        // copied settings could get the original node given up while the original restarts.
         let has_founders = !options.founders.is_empty();
         let takes_place = has_founders && run_on(lanes, leads_to(&request.address, listener)).await;
         let answer = match takes_place {

@@ -134,7 +134,7 @@ pub(super) struct Balancer {
     last: GroupId,
 }
 
-/// Result of one check.
+/// Result of one check of the leader balancer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Step {
     /// The shard to transfer now, and to which node.
@@ -318,8 +318,8 @@ mod tests {
             Cluster { balancers, shards, now, away, unfit, damaged, transfers: vec![] }
         }
 
-        /// Every node checks once a second, all with the same state: they see each other's transfers at the
-        /// next check.
+        /// Simulates `seconds` seconds. Each node's balancer checks once a second on the same
+        /// cluster state, and sees other nodes' transfers only at its next check.
         fn run(&mut self, seconds: u64) {
             for _ in 0..seconds {
                 let seen = self.shards.clone();

@@ -101,7 +101,7 @@ pub(crate) struct Node {
     pub(crate) disk_reserve_bytes: u64,
 }
 
-/// Handles to parts of a running node, for its operators.
+/// Handles to the parts of a running node that serve operator commands.
 #[derive(Clone)]
 struct NodeHandles {
     upgrade: UpgradeHandle,

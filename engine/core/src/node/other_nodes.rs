@@ -6,7 +6,7 @@ use flotilla_shard::{GroupId, NodeId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Lists the other nodes. Clones share the source.
+/// Lists the other nodes of the cluster. Clones share the same cluster view.
 #[derive(Clone)]
 pub(super) struct OtherNodes {
     me: NodeId,

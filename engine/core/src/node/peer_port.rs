@@ -48,8 +48,8 @@ impl PortOpener {
         }
     }
 
-    /// Accepts other nodes on `listener`, and connects to those of the cluster. `addresses` are those that
-    /// the operator has configured.
+    /// Accepts other nodes on `listener`, and connects to the cluster's members. `addresses` are
+    /// the peer addresses that the operator has configured.
     ///
     /// # Errors
     ///

@@ -5,7 +5,8 @@ use flotilla_router::Router;
 use flotilla_shard::calls::RunCalls;
 use std::sync::Arc;
 
-/// Runs scripts for the shards that a node leads, and those of its clients that need several shards.
+/// Runs scripts for the shards that a node leads, and the multi-shard scripts of the node's own
+/// clients.
 #[cfg(feature = "redis")]
 pub struct Scripts(pub(crate) Arc<flotilla_redis::CallRunner>);
 

@@ -101,7 +101,8 @@ impl CommandSet {
         rules
     }
 
-    /// The category that describes the most of the set, or of what it lacks, with the fewest exceptions.
+    /// The `unused` ACL category that describes the set's commands (or, if `starts_whole`, the
+    /// commands it lacks) with the fewest exceptions.
     fn best_category(&self, unused: &[usize], starts_whole: bool) -> Option<usize> {
         let score = |category: &usize| {
             let (mut same, mut different) = (0_usize, 0_usize);

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-/// Redis's categories, in its order.
+/// Redis's ACL categories, in Redis's order.
 pub const CATEGORIES: [&str; 21] = [
     "keyspace",
     "read",
@@ -43,7 +43,7 @@ pub struct Name {
     pub keys: &'static [u8],
     /// The command's ACL categories, one bit each.
     categories: u32,
-    /// The number of its subcommands, which follow it.
+    /// The number of the command's subcommands, which follow the command in the list of names.
     subcommands: u16,
 }
 
@@ -53,7 +53,7 @@ impl Name {
         self.categories & 1 << category != 0
     }
 
-    /// The names of its categories, in the order of [`CATEGORIES`].
+    /// The names of the command's ACL categories, in the order of [`CATEGORIES`].
     pub fn categories(&self) -> impl Iterator<Item = &'static str> {
         (0..CATEGORIES.len()).filter(|at| self.is_in(*at)).map(|at| CATEGORIES[at])
     }

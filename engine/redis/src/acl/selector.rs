@@ -246,7 +246,7 @@ impl Selector {
         rules.collect::<Vec<_>>().join(&b' ')
     }
 
-    /// All rules, as they can be applied again.
+    /// The selector's ACL rules, as text from which the selector can be recreated.
     pub fn describe(&self) -> Vec<u8> {
         let reset = if self.channels.is_some() { b"resetchannels".to_vec() } else { Vec::new() };
         let commands = self.describe_commands().into_bytes();

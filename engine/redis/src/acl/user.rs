@@ -217,7 +217,8 @@ impl User {
         self.selectors.iter().any(|it| has_command(it) && it.permits_channel(channel, is_pattern))
     }
 
-    /// True if both may use the same channels. Kept for programs of earlier releases.
+    /// True if this user and `other` may use the same channels. Kept for programs of earlier
+    /// releases.
     #[doc(hidden)]
     pub fn has_same_channels(&self, other: &User) -> bool {
         self.selectors.len() == other.selectors.len()

@@ -19,7 +19,7 @@ const NO_REPLY: u8 = b'?';
 /// A blocking command, to be run once without waiting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// The database of its keys.
+    /// The database of the blocking command's keys.
     pub database: Database,
     /// The name and the arguments of the command.
     pub arguments: Vec<Bytes>,

@@ -21,7 +21,7 @@ const BYTES_MAX: usize = 2 << 20;
 /// A change of a key, as keyspace notifications name it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// The letter of `notify-keyspace-events` that selects it.
+    /// The letter of `notify-keyspace-events` that enables this event.
     pub class: u8,
     pub name: &'static str,
     /// The key in its stored form.

@@ -17,7 +17,7 @@ use std::time::Instant;
 /// Looks a command up and executes it. The command table is built on this module, so the function is passed in.
 pub type Dispatch = fn(&mut Execution<'_>, &Arguments, Protocol, &mut BytesMut) -> RunResult;
 
-/// What the commands and scripts of one call share.
+/// The state shared by the commands and scripts of one call.
 pub struct Execution<'a> {
     dispatch: Dispatch,
     pub options: &'a RespOptions,

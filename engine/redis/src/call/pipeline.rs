@@ -46,7 +46,8 @@ pub fn execute_pipeline(
     out: &mut BytesMut,
 ) -> Result<(), Abort> {
     let (until, mut result) = (Instant::now() + TIME_MAX, BytesMut::new());
-    // Each request has at least the time that it would have alone.
+    // Extend the deadline, so that each request of the pipeline has at least the time that it would
+    // have alone.
     execution.until += TIME_MAX;
     out.extend_from_slice(&[RESULTS]);
     for (at, request) in requests.iter().enumerate() {
@@ -63,8 +64,8 @@ pub fn execute_pipeline(
             break;
         }
     }
-    // Log the call, so that it is deduplicated: a delayed duplicate could execute more requests,
-    // while the client's node resends those too.
+    // Log the call, so that it is deduplicated: a delayed duplicate could execute more of the
+    // pipeline's requests, which the client's node resends too.
     if may_write {
         execution.may_have_effect = true;
         execution.insist_on_log();

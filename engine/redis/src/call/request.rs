@@ -41,7 +41,7 @@ const WITH_EVENTS: u8 = 4;
 pub enum CallPart {
     /// A command.
     Command {
-        /// The database of its keys.
+        /// The database of the command's keys.
         database: Database,
         /// The command's name and arguments.
         arguments: Vec<Bytes>,

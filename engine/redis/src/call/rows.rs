@@ -32,7 +32,7 @@ pub enum Abort {
     Overlay(OverlayError),
     /// A command that Redis would have executed is refused with this error.
     Refused(CommandError),
-    /// A script was ended by `SCRIPT KILL` or for its memory. This is the reply.
+    /// A script was ended by `SCRIPT KILL` or for using too much memory. Holds the error reply.
     Killed(&'static str),
     /// A command has panicked, and may have done half of its work.
     Panicked,

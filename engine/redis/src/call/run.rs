@@ -185,6 +185,7 @@ impl<'a> Run<'a> {
 pub struct Blocking {
     /// How long the client waits; `None`: forever.
     pub timeout: Option<Duration>,
-    /// The request for later attempts, if it differs.
+    /// The arguments for later attempts of the blocking command, if they differ from the original
+    /// ones.
     pub arguments: Option<Vec<Bytes>>,
 }

@@ -19,8 +19,8 @@ pub const SLOW_COMMANDS_MAX: usize = 128;
 /// How many bytes of a key the slow log keeps. Every request in flight has a buffer of this size.
 const KEY_BYTES: usize = 46;
 
-/// What the slow log needs of a running command. The key is copied, since a slice would keep the
-/// whole request in memory.
+/// The data that the slow log needs about a running command. The key is copied, since a slice would
+/// keep the whole request in memory.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandSummary {
     pub command: CommandId,

@@ -26,7 +26,8 @@ pub struct ConnectionState {
     pub protocol: Protocol,
     /// The selected database. `None` after a refused `SELECT`: commands on data are then refused.
     pub database: Option<Database>,
-    /// The database before a transaction with `SELECT`, while it is unknown whether that took effect.
+    /// The database that was selected before a transaction containing `SELECT`, kept until the
+    /// transaction's outcome is known.
     before_exec: Option<Option<Database>>,
     /// Set by `QUIT`: no further request is accepted.
     pub quit: bool,

@@ -256,7 +256,7 @@ impl Decoder {
         };
         let count = parse_integer(&input[1..line]).ok_or(ProtocolError::InvalidArrayLength)?;
         if count <= 0 {
-            // Redis treats it as an empty request and skips it.
+            // Redis treats an array length of zero or less as an empty request, and skips it.
             input.advance(line + 2);
             return Ok(true);
         }

@@ -25,14 +25,16 @@ use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// A call that is ready to be sent, and what this node needs to know to order and to finish it.
+/// A call that is ready to be sent, with the data that this node needs to order the call among
+/// other requests and to complete its reply.
 #[derive(Clone, Debug)]
 pub struct CallPlan {
     /// The request that is sent to the leader.
     pub request: CallRequest,
     /// The keys that are watched, read or written, as far as they are known. They select the shard.
     pub keys: Vec<Bytes>,
-    /// The watched keys with their versions: if one has changed, nothing is done.
+    /// The watched keys with their versions. If any of these keys has changed, the call is not
+    /// executed.
     pub guards: Vec<Guard>,
     /// The database in which the call begins.
     pub database: Database,

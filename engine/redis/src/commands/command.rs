@@ -96,7 +96,7 @@ pub struct Command {
     works_while_loading: bool,
 }
 
-/// What `COMMAND DOCS` reports.
+/// A command's documentation, as `COMMAND DOCS` reports it.
 #[derive(Clone, Copy)]
 pub struct Docs {
     /// The group in Redis's documentation.
@@ -119,7 +119,7 @@ pub enum Planner {
     Call(fn(&mut Run<'_>) -> RunResult),
 }
 
-/// What happens to a command after `MULTI`.
+/// How a command is handled after `MULTI`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum InTransactions {
     /// The command is queued, and planned by `EXEC`.
@@ -132,7 +132,7 @@ pub enum InTransactions {
     OfAllShards,
 }
 
-/// What happens to a command that a script sends.
+/// How a command is handled when a script calls it.
 #[derive(Clone, Copy)]
 pub enum InScripts {
     /// The command's normal plan is executed on the script's overlay.

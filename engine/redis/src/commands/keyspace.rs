@@ -425,8 +425,8 @@ pub async fn random_visible_key<B: Backend>(
     Ok(CompoundAnswer::Key(None))
 }
 
-/// A split point between `first` and `last`, which share their first `shared` bytes, at a random
-/// next byte.
+/// A random split point between the keys `first` and `last`: their common prefix of `shared` bytes,
+/// followed by a random byte.
 fn border(first: &[u8], last: &[u8], shared: usize) -> Vec<u8> {
     let at = |key: &[u8]| key.get(shared).copied().unwrap_or(0);
     let byte = rand::random_range(at(first)..=at(last).max(at(first)));

@@ -163,7 +163,7 @@ pub struct InfoText {
     pub text: String,
     /// Estimated number of keys.
     pub keys_estimate: u64,
-    /// The lines to use if there is no time to count the keys.
+    /// The key count lines of `INFO` to use if there is no time to count the keys.
     pub lines_now: String,
 }
 
@@ -231,7 +231,7 @@ impl Compound {
     }
 }
 
-/// What the leader has to do for a command of a call that has no [`Run`](crate::call::Run) handler.
+/// The leader's action for a command of a call that has no [`Run`](crate::call::Run) handler.
 pub enum CallAction {
     /// Nothing: this is the reply.
     Reply(Bytes),

@@ -242,7 +242,7 @@ fn pubsub(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     Ok(Plan::Compound(Compound::Pubsub(question, request.scope().viewer.cloned())))
 }
 
-/// Asks all nodes about their subscriptions.
+/// Sends all nodes an RPC that queries their Pub/Sub subscriptions.
 pub async fn ask<B: Backend>(
     context: Arc<ServerContext<B>>,
     question: Question,

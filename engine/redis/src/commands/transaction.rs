@@ -60,7 +60,8 @@ pub const COMMANDS: &[Command] = commands! {
 /// A transaction whose commands are the steps of one atomic write.
 #[derive(Debug)]
 pub struct TransactionPlan {
-    /// The watched keys with their versions: if one has changed, nothing is done.
+    /// The watched keys with their versions. If any of these keys has changed, the transaction is
+    /// not executed.
     pub guards: Vec<Guard>,
     /// All keys that are watched, read or written.
     pub keys: Vec<Bytes>,
@@ -178,8 +179,8 @@ fn exec(request: &mut Request<'_>) -> Result<Plan, CommandError> {
 fn needs_call(server: &ServerState, queued: &[(&Command, Arguments)]) -> Result<bool, Limit> {
     let has = |is_such: &dyn Fn(&Command) -> bool| queued.iter().any(|(it, _)| is_such(it));
     let info = &server.info;
-    // While a shard's format has no collections, the first release that supports them refuses only
-    // the command that creates one.
+    // While a shard's data format has no collections, the first release with collections refuses
+    // only the command that creates a collection.
     if has(&|it| matches!(it.planner, Planner::Call(_)))
         && !info.leaders_read(FORMAT_20)
         && (!info.leaders_read(FORMAT_19)

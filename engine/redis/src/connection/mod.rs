@@ -117,11 +117,12 @@ const LARGE_REPLY_BYTES: usize = 64 * 1024;
 /// work for small requests.
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// Bytes that a client may have sent before it began to read: the capacity of the socket buffers on
-/// both sides.
+/// Bytes that a client may have sent before it began to read its replies: the capacity of the
+/// socket buffers on both sides.
 const IN_TRANSIT_BYTES_MAX: usize = 16 << 20;
 
-/// Number of replies to dropped requests that count as one request of a turn.
+/// Number of replies to dropped requests that count as one request towards a connection's limit per
+/// turn.
 const REPLIES_PER_REQUEST: u64 = 64;
 
 /// The Pub/Sub channel on which RESP2 clients get tracking invalidations.
@@ -148,7 +149,7 @@ pub struct Connection<B: Backend, S> {
     /// The next request, if it is planned but must wait for earlier ones before it enters the
     /// pipeline.
     stalled: Option<PlannedRequest>,
-    /// If set, no further request is accepted until the last one has its reply.
+    /// If set, no further request is accepted until the most recent request has its reply.
     barrier: Barrier,
     /// The arguments of the blocking command in progress, kept to recheck its permissions when the
     /// users change.
@@ -366,8 +367,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let requests = if may_take { share } else { 0 };
         self.turn = Turn { requests, bytes: TURN_BYTES };
         loop {
-            // Check for changed users here: the wake-up that announces the change may arrive after
-            // a message or an element that followed the change.
+            // Check for user list changes first: the wake-up for such a change may arrive later
+            // than a Pub/Sub message or popped element that followed the change.
             if self.is_listening() {
                 self.take_users();
             }
@@ -1028,8 +1029,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             && unsent < self.unread_bytes_max()
     }
 
-    /// Polls unanswered requests so that they make progress. While requests wait for admission, all
-    /// are polled, since any may be among them.
+    /// Polls unanswered requests so that they make progress. While any request on the node waits
+    /// for admission, the whole pipeline is polled, since that request may be in it.
     fn poll_behind(&mut self, context: &mut Context<'_>) {
         let is_crowded = self.context.server.budget.is_crowded();
         match is_crowded {

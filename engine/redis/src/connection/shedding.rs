@@ -95,8 +95,8 @@ impl DroppedRequests {
         self.kept -= 1;
     }
 
-    /// Counts the requests that end in `piece`, the bytes after the `searched` ones; an empty piece
-    /// ends the search.
+    /// Counts the requests that end in `piece`, which follows the `searched` bytes already scanned.
+    /// An empty piece ends the search.
     pub(super) fn search(&mut self, searched: usize, piece: &[u8]) {
         self.buffer.extend_from_slice(piece);
         while self.next().is_some() {

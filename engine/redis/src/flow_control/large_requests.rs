@@ -23,16 +23,16 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 
-/// A request is large while at least this many of its bytes are missing.
+/// A request counts as large while at least this many of its bytes have yet to be received.
 const MISSING_BYTES_MIN: usize = 16 << 10;
 
-/// Large requests that have their turn may together hold the node's budget divided by this.
+/// Large requests that hold permits may together use the node's memory budget divided by this.
 const BUDGET_PART: u64 = 8;
 
-/// How long a large request keeps its turn while it is still arriving.
+/// How long a large request keeps its memory permits while it is still arriving.
 const ARRIVES_WITHIN: Duration = Duration::from_millis(250);
 
-/// How long a large request keeps its turn in total, including the wait for admission.
+/// How long a large request keeps its memory permits in total, including the wait for admission.
 const ADMITTED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The memory permits for large requests, shared by all connections of a server.
@@ -58,7 +58,8 @@ pub struct LargeRequestGate {
     /// True if the connection has asked for a turn since the last [`LargeRequestGate::poll_end`].
     is_asking: bool,
     turn: Option<Turn>,
-    /// Missing bytes of a large request that has had its turn and is still arriving; else 0.
+    /// Bytes still to be received of a large request that was already granted its permits;
+    /// otherwise 0.
     missing_bytes: usize,
 }
 

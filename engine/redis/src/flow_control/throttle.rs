@@ -47,7 +47,8 @@ impl RefusedConnections {
         RefusedConnections { resting: AtomicUsize::new(0), threads: threads.max(1) }
     }
 
-    /// The pause after `worked`, assuming that all pausing connections do the same work in turn.
+    /// A connection's pause after it has worked for `worked`, assuming that all throttled
+    /// connections take turns doing the same work.
     fn rest(&self, worked: Duration) -> Duration {
         let sharing = 1 + self.resting.load(Relaxed) / self.threads;
         let rests = PAUSE_TO_WORK_RATIO.saturating_mul(u32::try_from(sharing).unwrap_or(u32::MAX));

@@ -112,8 +112,8 @@ impl Interpreter {
             }
             (StopReason::No, Ok(Some(raised))) => raised_text(script, &raised),
             (StopReason::No, Err(error @ mlua::Error::SyntaxError { .. })) => error_text(&error),
-            // A script's own errors are returned as values, so this one is treated as lack of
-            // memory.
+            // A script's own errors are returned as values, so any other Lua error is treated as
+            // lack of memory.
             (StopReason::No, Err(_)) => return Err(Abort::Killed(TOO_MUCH_MEMORY)),
         };
         Replies::new(out, protocol).error(text.as_bytes());

@@ -44,8 +44,8 @@ pub enum StopReason {
 }
 
 thread_local! {
-    /// The running script's deadline, the count of kills at its start, and the shared counter to
-    /// compare that with.
+    /// The running script's deadline, the `SCRIPT KILL` count at its start, and the shared state
+    /// with the current count.
     static LIMIT: RefCell<Option<(Instant, u64, Arc<RunningScripts>)>> = const { RefCell::new(None) };
     static STOPPED: Cell<StopReason> = const { Cell::new(StopReason::No) };
     static COUNT: Cell<u32> = const { Cell::new(0) };
@@ -95,7 +95,8 @@ pub fn check() -> mlua::Result<()> {
     }
 }
 
-/// Stops the script at `limit`, unless it is stopped already. Returns the error for it.
+/// Stops the script because it has hit `limit`, unless it is stopped already. Returns the Lua error
+/// to raise.
 pub fn exceed(limit: Limit) -> mlua::Error {
     if STOPPED.get() == StopReason::No {
         STOPPED.set(StopReason::Exceeded(limit));

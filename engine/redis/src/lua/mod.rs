@@ -58,7 +58,7 @@ pub struct ScriptRunner<'a> {
 }
 
 impl ScriptRunner<'_> {
-    /// Adds a call to those that are `running`.
+    /// Creates the runner of one call, and counts the call in `running`.
     pub fn new(running: &Arc<RunningScripts>) -> ScriptRunner<'_> {
         running.count.fetch_add(1, Relaxed);
         ScriptRunner { running, kills: running.kills.load(Relaxed) }

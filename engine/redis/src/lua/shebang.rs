@@ -9,7 +9,8 @@ pub struct Shebang {
     pub has_no_writes: bool,
 }
 
-/// Flags without a meaning here: nothing is stale or out of memory, and any node runs any script.
+/// Shebang flags that have no effect in Flotilla: nothing is stale or out of memory, and any node
+/// runs any script.
 const IGNORED: [&[u8]; 4] = [b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"];
 
 /// Splits `source` into its shebang and the code after it. The code begins with the line end, so

@@ -7,7 +7,7 @@ use mlua::{Function, Lua, LuaOptions, StdLib, Value};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What Lua raises when it gets no memory.
+/// The error text that Lua raises when an allocation fails.
 pub const NO_MEMORY: &str = "not enough memory";
 
 /// Longer code is fed to the Lua compiler in pieces of this size, between which it can be stopped.

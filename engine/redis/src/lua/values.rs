@@ -8,7 +8,7 @@ use mlua::{Lua, Result, Table, Value};
 /// Maximum nesting depth of tables in a script's reply; deeper ones end the script.
 const DEPTH_MAX: usize = 64;
 
-/// Writes what a script has returned as the reply of the client.
+/// Writes a script's return value as the reply to the client.
 ///
 /// # Errors
 ///

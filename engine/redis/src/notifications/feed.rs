@@ -33,7 +33,8 @@ const TICK: Duration = Duration::from_secs(1);
 /// scan.
 const LINGER: Duration = Duration::from_secs(60);
 
-/// The pause between checks of keys, each of which may cost their shards an entry in the log.
+/// The pause between checks of keys whose expiry timers are due. Each check may cost the keys'
+/// shards a Raft log entry.
 const CHECK_PAUSE: Duration = Duration::from_millis(10);
 
 /// A scan for expiry times begins at least this long before the horizon of the timers.

@@ -1,4 +1,4 @@
-//! What the connections of a node share with its feed of changes.
+//! The state that a node's connections share with its feed of key changes.
 
 use super::setting::Setting;
 use crate::tracking::table::Table;

@@ -18,7 +18,7 @@ const ROW: Bytes = Bytes::from_static(b"config/notify-keyspace-events");
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(2)];
 
-/// The setting as of a version of its row.
+/// The value of `notify-keyspace-events`, with the version of its row in the meta group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Versioned {
     /// The version of the row in the meta group; 0 if there is no row.

@@ -426,8 +426,8 @@ impl<B: Backend> Acceptor<B> {
         if *stopping.borrow() != Shutdown::Soon {
             return;
         }
-        // The kernel has accepted some clients already, and closing the listener would reset them.
-        // It refuses new ones from now on.
+        // Drain the clients that the kernel has already accepted, since closing the listener would
+        // reset them. Once the listener is closed, the kernel refuses new clients.
         let Ok(listener) = port.into_std() else { return };
         while let Ok((stream, address)) = listener.accept() {
             match self.is_full() {
@@ -559,7 +559,8 @@ impl<B: Backend> Acceptor<B> {
         stream.set_nonblocking(true)?;
         stream.set_nodelay(true)?;
         SockRef::from(&stream).set_tcp_keepalive(&keepalive())?;
-        // Added here, so that the limit on connections counts it for the next client.
+        // Register the client before spawning its task, so that it counts towards the connection
+        // limit when the next client is accepted.
         let client = server.clients.enter(address, stream.local_addr()?);
         let mut lobby_seat = server.access.needs_login().then(|| {
             let client = client.clone();

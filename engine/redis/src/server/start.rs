@@ -56,7 +56,7 @@ pub enum StartError {
     /// The listener cannot be used.
     #[error("cannot use the listener for Redis clients: {0}")]
     Listener(#[from] io::Error),
-    /// The engine already has such a server.
+    /// The engine already has a Redis server.
     #[error("cannot register the metrics of a RESP server, is there one already? {0}")]
     Metrics(#[from] prometheus::Error),
     /// The engine is a client without data.

@@ -3,8 +3,8 @@
 use super::*;
 use std::time::Duration;
 
-/// Slow requests run one at a time. One whose client reads no replies must not keep the permit from
-/// the others.
+/// Slow requests run one at a time. A slow request whose client reads no replies must not keep the
+/// permit from other slow requests.
 #[test]
 fn a_client_that_reads_nothing_keeps_no_slow_requests_waiting() {
     block_on(async {
@@ -42,7 +42,8 @@ fn requests_in_flight_are_bounded() {
         assert_eq!(client.fake.started(), 4);
         client.fake.release(2);
         settle().await;
-        // The reply to this request waits for two others, so it still counts.
+        // The reply to the completed third request waits for two earlier requests, so the third
+        // still counts as in flight.
         assert_eq!(client.fake.started(), 4);
         client.fake.release(0);
         settle().await;
@@ -95,7 +96,7 @@ fn a_client_that_reads_no_replies_is_not_served_further() {
         fake.put("k", value.clone());
         let options = RespOptions { pipeline_bytes_max: 64 * 1024, ..RespOptions::default() };
         let mut client = Client::connect(fake, options, 16 * 1024);
-        // The first reply determines the expected size of the others.
+        // The first reply determines the expected size of later replies.
         client.send("GET k\r\n").await;
         let reply = format!("$10000\r\n{value}\r\n");
         client.expect(&reply).await;

@@ -212,7 +212,8 @@ fn requests_on_all_keys_wait_for_all_and_are_waited_for() {
     block_on(async {
         let mut client = Client::new(Fake::holding());
         client.send("SET a 1\r\nDBSIZE\r\nSET b 1\r\nPING\r\nFLUSHALL\r\nGET a\r\n").await;
-        // Keys are counted in three ranges, around those of other databases and the pages.
+        // `DBSIZE` counts keys in three ranges, which skip the keys of other databases and of
+        // collection pages.
         let replies = [
             (1, "+OK\r\n"),
             (3, ":1\r\n"),

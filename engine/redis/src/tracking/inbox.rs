@@ -77,7 +77,7 @@ impl Inbox {
         self.waker.register(waker);
     }
 
-    /// False if there is nothing to take.
+    /// False if the inbox has no pending invalidations.
     pub fn is_filled(&self) -> bool {
         self.is_filled.load(Ordering::Acquire)
     }

@@ -12,7 +12,7 @@ use std::time::SystemTime;
 
 /// The interface through which the admin server uses its node.
 pub trait AdminNode: Send + Sync + 'static {
-    /// The replicas on the node, and the cluster as it sees it.
+    /// The node's replicas, and the node's view of the cluster.
     fn view(&self) -> NodeView;
 
     /// The node's problems; `None` if unknown.

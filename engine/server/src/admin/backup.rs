@@ -110,7 +110,7 @@ pub struct BackupView {
     /// The list of users in base64; `null` if there are none, or from earlier releases.
     #[serde(default)]
     pub users: Option<String>,
-    /// The positions of shards without a majority, which are empty here.
+    /// The indexes in `shards` of the shards without a quorum, which are empty in this backup.
     #[serde(default)]
     pub missing: Vec<usize>,
 }

@@ -40,7 +40,7 @@ pub fn get(address: &str, path: &str, timeout: Duration) -> io::Result<Response>
     ask(address, &format!("GET {path}"), &Body::Json(""), timeout)
 }
 
-/// What is sent with a request.
+/// The body of a request to the admin port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Body<'a> {
     /// JSON text; may be empty.

@@ -71,7 +71,7 @@ pub struct SilentNode {
     pub is_earlier_release: bool,
 }
 
-/// What a node is asked about.
+/// The subject of an RPC between admin servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Topic {
     Status,
@@ -118,7 +118,7 @@ impl AdminRpc {
         router.serve_rpc(rpc::Topic::Admin, Arc::new(self.clone()));
     }
 
-    /// Asks all nodes, this one too.
+    /// Sends the RPC for `topic` to all nodes, including this node, and collects the responses.
     pub(super) async fn gather<T>(&self, topic: Topic) -> Result<Gathered<T>, NotOpen>
     where
         T: DeserializeOwned + Send + 'static,

@@ -28,7 +28,7 @@ const ELECTION_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeReport {
-    /// Replicas on this node, and the cluster as it sees it.
+    /// The replicas on this node, and the node's view of the cluster.
     #[serde(flatten)]
     pub view: NodeView,
     /// Problems of the node; `None` before it has opened its data.
@@ -42,7 +42,7 @@ impl NodeReport {
         NodeReport { view, health }
     }
 
-    /// What the node waits for before it serves; `None` once it does.
+    /// The startup phase that the node is in; `None` once the node serves.
     pub(crate) fn awaits(&self) -> Option<StartupPhase> {
         let health = self.health.as_ref()?;
         // A node of a large cluster may have no replicas, and serves clients all the same.
@@ -57,7 +57,7 @@ impl NodeReport {
     }
 }
 
-/// What a node waits for before it serves.
+/// The phase of a starting node that does not serve yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StartupPhase {
     /// The node is opening its data.
@@ -111,7 +111,7 @@ pub struct HealthView {
     pub opening: bool,
     /// The node was started with an empty directory, and waits for its admission to a cluster.
     pub joining: bool,
-    /// The node has opened its data. Nodes of earlier releases do not report it.
+    /// The node has opened its data. Nodes of earlier releases do not report this field.
     pub open: bool,
     /// The node is shutting down.
     pub stopping: bool,
@@ -120,9 +120,9 @@ pub struct HealthView {
     /// The oldest lock of a transaction in the shards that this node leads, if it is a second old or more.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oldest_lock: Option<LockView>,
-    /// The node refuses new data because its disk has no room.
+    /// The node refuses new data because its disk is full.
     pub disk_full: bool,
-    /// The node's disk is so slow that writes which need this node wait for it.
+    /// The node's disk is so slow that it delays the writes which need this node.
     pub disk_slow: bool,
     /// Why the node leads no shard.
     pub leads_nothing: Vec<String>,
@@ -465,8 +465,8 @@ mod tests {
         assert!(Readiness::judge(&report, None, &[Check::Lag]).ready);
     }
 
-    /// Such a replica exists only because shards are moving, and the other replicas cover for a
-    /// stopped node meanwhile.
+    /// A non-voting replica exists only because shards are moving, and the other replicas cover for
+    /// a stopped node meanwhile.
     #[test]
     fn a_replica_that_does_not_vote_yet_does_not_take_the_node_from_its_clients() {
         let mut report = report();

@@ -72,7 +72,7 @@ pub struct AsideView {
     pub file: Option<String>,
 }
 
-/// What survives of a shard, and the plan for it.
+/// The surviving replicas of a shard, and the recovery plan for the shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LeftView {

@@ -29,7 +29,7 @@ pub struct UpgradeView {
     pub shards: u8,
     /// An operator holds the upgrade.
     pub held: bool,
-    /// The other members.
+    /// The cluster's members other than the reporting node.
     pub members: Vec<MemberView>,
     /// The condition for the next step; `null` if there is none.
     pub waiting_for: Option<String>,

@@ -82,7 +82,7 @@ pub struct ShardView {
     pub last_index: u64,
     /// The last entry known to be committed.
     pub commit_index: u64,
-    /// The last entry applied here.
+    /// The index of the last log entry that this replica has applied.
     pub applied_index: u64,
     /// Estimated number of keys in the shard.
     pub keys_estimate: u64,
@@ -97,12 +97,13 @@ pub struct EpochView {
     pub conf_version: u64,
 }
 
-/// Another node, or this one.
+/// One node of the cluster, as seen by the reporting node. It may be the reporting node itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerView {
     /// The node.
     pub node_id: u64,
-    /// True if it is this node, or this node is connected to it.
+    /// True if this entry is the reporting node itself, or a node to which the reporting node is
+    /// connected.
     pub connected: bool,
     /// `joining`, `draining`, `lost` or `removed`; `None` for a member that is to stay.
     #[serde(default, skip_serializing_if = "Option::is_none")]

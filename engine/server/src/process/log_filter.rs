@@ -26,7 +26,7 @@ pub fn log_filter(filter: &str) -> Result<EnvFilter, Failure> {
 
 /// One directive of a filter in the form that `tracing-subscriber` understands.
 fn plain(directive: &str) -> Result<String, String> {
-    // Spans and their fields have a grammar of their own.
+    // Pass span directives through unchanged: spans and their fields have a separate grammar.
     if directive.contains('[') {
         return Ok(directive.to_owned());
     }

@@ -31,7 +31,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 const LINES_MAX: usize = 16_384;
 const BYTES_MAX: usize = 16 << 20;
 
-/// How long the end of the process waits for its last lines to be written.
+/// How long an exiting process waits for its last log lines to be written.
 const LAST_LINES_WAIT: Duration = Duration::from_secs(3);
 
 /// How long a panicking thread waits for its message to be written, in case the process ends next.

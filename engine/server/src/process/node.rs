@@ -41,8 +41,8 @@ use flotilla_shard::diagnosis::EventKind;
 pub struct Listeners {
     /// The listener for other nodes.
     peer: Option<TcpListener>,
-    /// Why there is no port for other nodes, and how to give the node one; `None` if it has one, or is
-    /// meant to have none.
+    /// Why the peer port is not open, and how to open it. `None` if the port is open, or the node
+    /// is meant to have none.
     closed: Option<String>,
     resp: Vec<TcpListener>,
     admin: Vec<TcpListener>,
@@ -123,7 +123,7 @@ fn explain<T>(key: &str, address: &str, bound: io::Result<T>) -> Result<T, Failu
 
 /// The node as the admin server sees it: starting, and then with its engine.
 struct NodeAccess {
-    /// 0 while the node joins a cluster, which gives it an id.
+    /// The node's id, or 0 while the node is joining a cluster that will assign it an id.
     node_id: u64,
     /// The id of a founder that has no cluster yet, and its directory.
     founder: Option<(u64, PathBuf)>,
@@ -150,7 +150,7 @@ struct NodeAccess {
     zone: String,
 }
 
-/// Numbers of commands by the kind of their error.
+/// The number of refused Redis commands for each kind of error.
 type Refusals = Vec<(&'static str, u64)>;
 
 impl NodeAccess {

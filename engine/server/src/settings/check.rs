@@ -33,7 +33,8 @@ impl std::error::Error for Invalid {}
 
 /// Upper limits for the configurable limits on keys and values, set by formats and buffers.
 const KEY_BYTES_MAX: Size = Size::kib(64);
-/// An entry with the largest value must fit into one frame between peers, which has 64 MiB.
+/// Upper bound for the configurable value size. A log entry with the largest value must fit into
+/// one frame between peers, which holds 64 MiB.
 const VALUE_BYTES_MAX: Size = Size::bytes(VALUE_BYTES_LIMIT);
 const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(60);
@@ -72,8 +73,8 @@ impl Settings {
         .collect()
     }
 
-    /// Those of [`Settings::exposed_addresses`] that are unprotected: anyone would be served there,
-    /// or could eavesdrop.
+    /// The [`Settings::exposed_addresses`] that are unprotected: anyone could use them, or
+    /// eavesdrop on them.
     pub fn open_addresses(&self) -> Vec<(&'static str, &str)> {
         let has_certs = !self.certs.as_os_str().is_empty() && !self.insecure;
         let has_password = !self.password_file.as_os_str().is_empty();

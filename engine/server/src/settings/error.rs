@@ -41,7 +41,7 @@ pub enum SettingsError {
         path: PathBuf,
         /// The key with the section in which it was found.
         key: String,
-        /// The section to which it belongs.
+        /// The section to which the key belongs.
         place: String,
     },
     /// An environment variable has an invalid value.
@@ -49,7 +49,7 @@ pub enum SettingsError {
     Variable {
         /// The variable.
         variable: String,
-        /// Its value.
+        /// The value of the environment variable.
         value: String,
         /// The problem.
         message: String,
@@ -59,7 +59,7 @@ pub enum SettingsError {
     Flag {
         /// The flag.
         flag: String,
-        /// Its value.
+        /// The value that was given for the flag.
         value: String,
         /// The problem.
         message: String,

@@ -48,9 +48,9 @@ pub enum PeersError {
     Repeated {
         /// The node.
         id: u64,
-        /// Its first address.
+        /// The first address that is listed for the repeated node id.
         first: String,
-        /// Its second address.
+        /// The second address that is listed for the repeated node id.
         second: String,
     },
     /// Two nodes have the same address.

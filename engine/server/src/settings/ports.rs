@@ -1,10 +1,10 @@
-//! The ports of a node, for addresses without one.
+//! A node's default ports, used when an address has no port.
 
-/// Port for Redis clients, for addresses without one.
+/// Default port for Redis clients, used when an address has no port.
 pub const RESP_PORT: u16 = 7001;
-/// Admin port, for addresses without one.
+/// Default admin port, used when an address has no port.
 pub const ADMIN_PORT: u16 = 7201;
-/// Peer port, for addresses without one.
+/// Default peer port, used when an address has no port.
 pub(super) const PEER_PORT: u16 = 7101;
 
 /// Address for peers if neither `peer_addr` nor `peers` defines one.

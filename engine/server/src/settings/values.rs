@@ -115,7 +115,7 @@ pub struct Settings {
     pub placement: PlacementSettings,
     /// Limits for clients.
     pub limits: LimitSettings,
-    /// What is recorded for operators.
+    /// Settings for the diagnostic data that is recorded for operators.
     pub diagnosis: DiagnosisSettings,
 }
 
@@ -214,7 +214,7 @@ pub struct PlacementSettings {
     pub replace_after: Duration,
 }
 
-/// What is recorded for operators: `[diagnosis]`.
+/// Settings for the diagnostic data that is recorded for operators: `[diagnosis]`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]

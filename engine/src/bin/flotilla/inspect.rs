@@ -90,7 +90,8 @@ fn find(dir: &Path, part: &str) -> Result<(PathBuf, Option<DirectoryLock>), Fail
             dir.display()
         )));
     };
-    // Without a lock file no node ever ran here, and this command creates none.
+    // A directory without a lock file was never used by a node. Do not create the lock file just to
+    // inspect it.
     if !node.join(LOCK_FILE).exists() {
         return Ok((folder, None));
     }

@@ -29,7 +29,7 @@ const INCREMENTAL: &str = "incremental";
 /// The secret with which the backups of all releases are encrypted. It must never change.
 const SECRET: &[u8] = b"the secret of released backups";
 
-/// Adds a backup to both folders, and stores what they must contain.
+/// Adds a backup to the plain folder and to the encrypted folder, and saves the expected contents.
 async fn back_up(writer: &Writer, release: &Path, name: &str) {
     for (folder, magic) in [(PLAIN, b"FLOTILLA BACKUP\n"), (ENCRYPTED, b"FLOTILLA SECRET\n")] {
         let options = BackupOptions::default().encrypted(folder == ENCRYPTED);

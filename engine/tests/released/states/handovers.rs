@@ -37,7 +37,7 @@ const KEYS: u32 = 40;
 /// The number of the key whose lock holds the second piece back.
 const LOCKED: u32 = 20;
 
-/// One split or merge. The keys below `PREFIX/moves` stay.
+/// One split or merge. Keys that sort before `PREFIX/moves` stay in their shard.
 struct Move {
     prefix: String,
     is_merge: bool,
@@ -93,8 +93,8 @@ impl Move {
         }
     }
 
-    /// Makes the source shard give up the keys around the one that was locked, and asserts that the
-    /// keys are then in three parts.
+    /// Makes the source shard give up the keys around the `LOCKED` key. Asserts that the handover's
+    /// range is then in three parts: the source's, the destination's, and one in transit.
     async fn give_next_piece(&self, node: &Node, handover: &Handover) {
         let KeyRange { start, end } = handover.range.clone();
         let given = match handover.is_downward {

@@ -76,7 +76,8 @@ async fn write(name: &Path) {
     let before = Stored::of(directory.path());
     writer.node = Node::start(builder(directory.path())).await;
     write_levels(&mut writer).await;
-    // The journal brings a deleted row back, and deletes one of the older level.
+    // Writes that only the journal has restore a deleted row, and delete a row of the older LSM
+    // level.
     writer.write([put(key(DELETED.start), "journal"), delete(OVERWRITTEN.start)]).await;
 
     let Expected { content, change, undo } = &mut writer.written.expected;

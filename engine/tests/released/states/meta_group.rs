@@ -30,7 +30,8 @@ fn no_permission(to: &str) -> String {
     format!("-NOPERM this user has no permissions to {to}\r\n")
 }
 
-/// Creates the user `name` with two passwords, who may read and write some keys, and a disabled one.
+/// Creates the user `name`, who has two passwords and may read and write some keys, and a second,
+/// disabled user.
 pub async fn write_users(writer: &mut Writer, name: &str) {
     writer
         .write([put(format!("{name}/own"), "own"), put(format!("{name}-shared"), "shared")])

@@ -98,7 +98,7 @@ struct Keys {
     /// Keys in the anchor's shard.
     anchor: String,
     hash: String,
-    /// Keys in the other shard.
+    /// Keys in the transaction's second shard, which is not the anchor.
     absent: String,
     deleted: String,
     overwritten: String,
@@ -210,7 +210,8 @@ async fn write(name: &Path) {
             writer.node.checkpoint().await;
         }
     }
-    // All locks are still held when the node stops, also those that only the journal has.
+    // All locks are still held when the node stops, including the locks that are only in the
+    // journal.
     for [undecided, committed] in &places {
         for key in [&undecided.anchor, &undecided.absent, &undecided.in_range, &committed.absent] {
             let rival = Steps::new(&writer.node, 30, key, LIFETIME_MS);

@@ -1,4 +1,5 @@
-//! Writes to a new node and records what must be there afterwards. Only the versions of rows are read back.
+//! Writes to a new node and records the data that the node must contain afterwards. Only the
+//! versions of rows are read back.
 
 use super::expected::{Expected, OK, Script, integer};
 use super::model::Collection;
@@ -18,7 +19,7 @@ pub struct Writer {
     pub written: Written,
 }
 
-/// What a node has acknowledged.
+/// The writes that a node has acknowledged.
 #[derive(Default)]
 pub struct Written {
     /// The writes of strings, in order.

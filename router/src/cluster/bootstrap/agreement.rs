@@ -33,7 +33,8 @@ pub(super) enum ViewOutcome {
     Nothing,
     /// This node's state changed; the other nodes should learn of it now.
     Advanced,
-    /// Another process at the node's listed address has its id.
+    /// The sender of the view uses a node id that belongs to another process: this node, or the
+    /// process at the id's listed address.
     Duplicate,
 }
 
@@ -53,10 +54,10 @@ pub(super) struct Agreement<'a> {
     others: BTreeMap<NodeId, OtherNode>,
 }
 
-/// The state of another node, as known here.
+/// This node's record of another node's bootstrap state.
 #[derive(Default)]
 struct OtherNode {
-    /// The incarnation that responded at its listed address.
+    /// The incarnation that responded at the other node's listed address.
     incarnation: Option<u64>,
     /// The incarnation of a caller that used this node id, if it differs from `incarnation`.
     doubt: Option<u64>,
@@ -262,7 +263,7 @@ impl<'a> Agreement<'a> {
         })
     }
 
-    /// True if this node gives up when it and the sender of `view` contradict each other.
+    /// True if this node must back down when its state contradicts that of the sender of `view`.
     fn yields_to(&self, view: &View) -> bool {
         let (mine, theirs) = (self.state.rank(), view.state.rank());
         mine < theirs || (mine == theirs && self.options.me >= view.from)

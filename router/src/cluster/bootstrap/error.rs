@@ -16,14 +16,14 @@ pub enum BootstrapError {
          correct --cluster-name, or the address of that peer"
     )]
     OtherCluster {
-        /// The name configured here.
+        /// The cluster name that is configured on this node.
         mine: String,
         /// The name found.
         theirs: String,
-        /// The node or directory that has the other name.
+        /// The node or directory that has the conflicting cluster name.
         who: String,
     },
-    /// The same cluster name, but another cluster.
+    /// Another node has the same cluster name, but a different cluster id.
     #[error(
         "{who} belongs to another cluster of the same name (id {theirs:032x}, not {mine:032x}): \
          two clusters cannot be joined; correct --peers, or start this node on its own directory"
@@ -42,7 +42,7 @@ pub enum BootstrapError {
          give all nodes the same --peers"
     )]
     OtherPeers {
-        /// The nodes listed here.
+        /// The peers that are configured on this node.
         mine: String,
         /// The nodes that the other node lists.
         theirs: String,
@@ -55,11 +55,11 @@ pub enum BootstrapError {
          same --shards or --split-at as at the cluster's bootstrap (shards are chosen once)"
     )]
     OtherShards {
-        /// The shards configured here.
+        /// The shards that are configured on this node.
         mine: String,
         /// The shards found.
         theirs: String,
-        /// The node or directory that has the other shards.
+        /// The node or directory that has the conflicting shards.
         who: String,
     },
     /// The cluster was bootstrapped with another data directory of this node.
@@ -122,9 +122,9 @@ pub enum BootstrapError {
          --peers"
     )]
     WrongAddress {
-        /// The address, as configured here.
+        /// The peer address, as configured on this node.
         address: String,
-        /// The node for which it is listed.
+        /// The node for which `address` is listed.
         listed: NodeId,
         /// The node that responded.
         found: String,

@@ -19,7 +19,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct NodeIncarnation {
     /// The node's id.
     pub node: NodeId,
-    /// The incarnation of its data directory.
+    /// The incarnation of the node's data directory.
     pub incarnation: u64,
 }
 

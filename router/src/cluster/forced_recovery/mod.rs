@@ -76,7 +76,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct RecoveryAssessment {
     /// All surviving nodes have stored at least this version of the node list.
     pub list_version: u64,
-    /// What becomes of each shard.
+    /// The recovery plan for each shard.
     pub plan: Plan,
     /// Each node's preparation token. Orders carry it, so that a node can reject them after a later
     /// preparation.
@@ -184,7 +184,8 @@ impl Router {
         *self.core.recovery.shown.lock() = Some(plan.clone());
     }
 
-    /// The last plan that an operator was shown here, if it is for these `lost` nodes.
+    /// The last plan that this node showed to an operator, if that plan is for the same `lost`
+    /// nodes.
     pub fn shown(&self, lost: &BTreeSet<NodeId>) -> Option<Plan> {
         self.core.recovery.shown.lock().clone().filter(|plan| plan.lost == *lost)
     }
@@ -235,7 +236,7 @@ impl Router {
         self.order(remains, orders, deadline).await
     }
 
-    /// Gives the orders, and waits until their shards have leaders.
+    /// Sends the forced reconfigurations in `orders`, and waits until their shards have leaders.
     async fn order(
         &self,
         remains: &RecoveryAssessment,

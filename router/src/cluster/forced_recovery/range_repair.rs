@@ -31,7 +31,7 @@ use std::time::Instant;
 /// The result of a forced recovery.
 #[derive(Clone, Debug)]
 pub struct RecoveryOutcome {
-    /// What became of each shard. If shards were to restart empty, the keys that the plan lists as
+    /// The outcome for each shard. If shards were to restart empty, the keys that the plan lists as
     /// missing are served again.
     pub plan: Plan,
     /// The rows that replicas had to give up, and where they were saved.
@@ -151,7 +151,7 @@ impl RangeRepair<'_> {
         loop {
             let plan = router.look_at_remains(self.lost, false, deadline).await?.plan;
             let Some(skipped_to) = self.begin(&plan).await? else { return Ok(plan) };
-            // An ended group has become the only one with some rows, and has to be revived.
+            // A group that has ended now holds the only copy of some rows, and has to be revived.
             if plan.stored().any(|shard| router.cluster().has_ended(shard.group)) {
                 return Err(ForcedRecoveryError::Changed);
             }

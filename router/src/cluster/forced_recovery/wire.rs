@@ -64,7 +64,7 @@ pub(super) enum RecoveryRequest {
         /// As for [`RecoveryRequest::GoOn`].
         token: u64,
     },
-    /// Distributes what is known about the shards just before they are recovered.
+    /// Distributes the group list and the shard descriptors just before the shards are recovered.
     Learn {
         /// The meta group's current group list.
         groups: GroupList,
@@ -83,7 +83,7 @@ pub(super) enum RecoveryRequest {
     ResumeHandovers,
 }
 
-/// A surviving node's replicas, and what it knows about the cluster.
+/// A surviving node's replicas, and its metadata about the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeInventory {
     /// Identifies this preparation in later requests. 0 if the request prepared nothing.
@@ -102,8 +102,8 @@ pub struct NodeInventory {
     pub(super) reports: Vec<ShardReport>,
     /// The node's replicas.
     pub(super) survivors: Vec<Survivor>,
-    /// The next unused group id, as far as the node knows. `None` unless the request set
-    /// `with_handovers`. In that case the replicas also omit their state [before
+    /// The next unused group id, as far as the node knows. `None` if the request did not set
+    /// `with_handovers`; the replicas then also omit their state [before
     /// giving](Survivor::before_giving).
     pub(super) next_group: Option<u64>,
 }

@@ -78,10 +78,10 @@ pub enum HandoverError {
     /// The shard has fewer than two keys.
     #[error("shard {} has fewer than two keys, so it has no middle: name a key", .0.0)]
     TooSmall(GroupId),
-    /// The key is the shard's first one, or another shard has it.
+    /// The split key is the shard's first key, or belongs to another shard.
     #[error("the key does not lie inside of shard {}: name one after its first key, and before its end", .0.0)]
     Outside(GroupId),
-    /// Other shards lie between the two, or they are the same.
+    /// The two shards to merge are not adjacent, or are the same shard.
     #[error("shards {} and {} are no neighbours: `flotilla shard list` shows their order", .0.0, .1.0)]
     Apart(GroupId, GroupId),
     /// Too few nodes respond for the new shard to get as many replicas as the old shard.

@@ -10,7 +10,7 @@ pub const COPIES_MAX: u8 = 7;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeRefused {
-    /// The list has no such node.
+    /// The node list has no node with the given id.
     #[error("there is no node {node}; the nodes are {known}")]
     UnknownNode {
         /// The id that was given.
@@ -47,7 +47,7 @@ pub enum ChangeRefused {
     AddressTaken {
         /// The address that was given.
         address: String,
-        /// The node that has it.
+        /// The node that already uses the address.
         node: NodeId,
     },
     /// A node already has the greatest id.

@@ -1,4 +1,4 @@
-//! What each change of a node list permits and refuses.
+//! Tests of which changes to a node list are permitted and which are refused.
 
 use super::*;
 use bytes::Bytes;
@@ -71,7 +71,7 @@ fn a_new_node_gets_an_id_that_was_never_given() {
     assert_eq!((next.version, node), (6, NodeId(4)));
     let listed = &next.nodes[&node];
     assert_eq!((listed.state, listed.is_founder), (Joining, false));
-    // The directory keeps its id, also under another address.
+    // A data directory that asks for admission again keeps its node id, even under another address.
     assert_eq!(next.admit(7, "new:1"), Ok((next.clone(), node)));
     let (moved, same) = next.admit(7, "new:2").expect("admitted");
     assert_eq!((moved.version, same), (7, node));
@@ -170,7 +170,8 @@ fn only_a_silent_node_is_given_up_and_only_if_the_shards_survive_it() {
     assert_eq!(list.replace(NodeId(4), &ChangeContext::default()), Ok(None));
     assert!(list.replace(NodeId(5), &ChangeContext::default()).is_err());
 
-    // Shard 1 has lost node 4, so it needs both others; shard 2 has a single copy.
+    // Shard 1 has lost node 4, so its quorum needs both nodes 1 and 3. Shard 2 has a single
+    // replica.
     let few = [
         report(0, "", None, &[1, 2, 3]),
         report(1, "", Some("m"), &[1, 3, 4]),

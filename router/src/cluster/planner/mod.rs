@@ -56,7 +56,7 @@ const META_VOTERS_MAX: usize = 5;
 /// The cluster cannot change without the meta group.
 const META_COPIES_MIN: usize = 3;
 
-/// What a plan depends on.
+/// The cluster state from which a plan is computed.
 #[derive(Clone, Copy, Debug)]
 pub struct PlanView<'v> {
     /// The newest node list.

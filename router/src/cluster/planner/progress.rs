@@ -43,16 +43,16 @@ pub struct RemainingMoves {
 pub enum WaitReason {
     /// Every node that responds and may hold replicas already has a replica of the shard.
     ForNode {
-        /// The number of such shards.
+        /// The number of shards that wait for a node to move to.
         shards: usize,
-        /// Nodes that could take these shards if they responded.
+        /// Unreachable nodes that could take the waiting shards if they responded.
         down: BTreeSet<NodeId>,
     },
     /// Most voters of the shard do not respond.
     ForMajority {
-        /// The number of such shards.
+        /// The number of shards whose voters have no reachable majority.
         shards: usize,
-        /// The nodes of these shards that do not respond, but may return.
+        /// The nodes of the waiting shards that do not respond, but may return.
         down: BTreeSet<NodeId>,
     },
     /// The joining node itself does not respond.

@@ -24,7 +24,7 @@ use super::{META_GROUP, Planner, mix};
 use flotilla_shard::{GroupId, NodeId, Placement, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a replica adds to its node: writes, bytes, and one replica.
+/// The weight that a replica adds to its node: writes, bytes, and a replica count of one.
 type Weights = [u64; 3];
 const WRITES: usize = 0;
 const BYTES: usize = 1;

@@ -4,7 +4,7 @@ use crate::metadata::order::{Order, OrderKind};
 use flotilla_shard::{GroupId, NodeId, Placement, ShardReport};
 use std::fmt;
 
-/// What should happen to one shard.
+/// A planned action for one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     /// The shard.

@@ -53,8 +53,8 @@ const LOCK_TIMEOUTS: [Duration; 2] = [Duration::from_millis(250), Duration::from
 /// that its coordinator is gone.
 const LIFETIME_FACTOR: u32 = 4;
 
-/// A write's remaining time divided by this is reserved for its transaction. The write waits for
-/// its latch only until then.
+/// A write reserves its remaining time divided by this for its transaction. It waits for its latch
+/// only until that reserve begins.
 const SERVICE_TIME_DIVISOR: u32 = 5;
 
 /// Coordinates the transactions of one write: locks its keys, and commits. Dropping it releases the
@@ -308,8 +308,8 @@ impl Coordinator {
             }
         };
         match outcome {
-            // A retry of this step may get `Committed` as its recorded reply. Its rows are the
-            // same.
+            // A retried commit step may get `Committed` as its recorded reply. The retry carries
+            // the same rows as the first attempt.
             WriteOutcome::Transaction(TransactionOutcome::Committed) => {
                 let OpenTransaction { transaction, shards, .. } =
                     self.current.take().expect("it was just there");
@@ -323,7 +323,8 @@ impl Coordinator {
                 self.abort();
                 return Ok(None);
             }
-            // This transaction or another one has done the write.
+            // The write was already applied, by this transaction or by another with the same
+            // request id.
             _ => self.abort(),
         }
         Ok(Some(outcome))

@@ -112,8 +112,8 @@ impl Queues {
 }
 
 impl Waiter {
-    /// Records that the waiter has reached the front of one more queue, and wakes it if that was
-    /// the last.
+    /// Records that the waiter has reached the front of one more queue, and wakes the waiter once
+    /// it heads all its queues.
     fn advance(&mut self) {
         self.behind -= 1;
         if let Some(wake) = self.wake.take_if(|_| self.behind == 0) {

@@ -32,7 +32,7 @@ use tokio::sync::oneshot;
 /// committed".
 const KEPT_REPLY_BYTES_MAX: u64 = 1 << 20;
 
-/// What makes a write idempotent.
+/// The request id that makes a write idempotent.
 #[derive(Clone, Copy)]
 pub(crate) struct WriteId {
     /// The write's session and sequence number.

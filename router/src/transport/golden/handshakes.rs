@@ -50,7 +50,7 @@ fn pin_envelopes(file: &mut Golden) {
             join_in_place = JoinInPlace,
         ]
     );
-    // The reader decodes the payload of a refusal, so this is a valid one.
+    // Reading a refusal also decodes its payload, so the sample payload must be a valid refusal.
     const PAYLOAD: &[u8] = b"\x09\x02\0\0\0no";
     let decode = |bytes| match greeting(bytes) {
         Ok(Greeting { kind, reads: READS, payload }) if payload == PAYLOAD => Ok(kind),

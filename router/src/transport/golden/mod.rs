@@ -34,7 +34,7 @@ pub(crate) fn node_list() -> NodeList {
     NodeList { version: NUMBER, nodes: nodes.into(), copies: Some(3) }
 }
 
-/// One list for each state of a node, without a number of copies.
+/// One sample node list for each member state, with `copies` unset.
 fn node_lists() -> golden::Samples<NodeList> {
     let states = unit_variants!(
         MemberState,

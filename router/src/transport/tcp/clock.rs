@@ -103,7 +103,8 @@ mod tests {
         assert_eq!(samples.add(1000, 2000, 6500, 1_007_000), Some(-1_000_000));
     }
 
-    /// Otherwise nodes on one machine would see large differences whenever its clock is set or it wakes up.
+    /// Nodes on one machine must not measure large clock offsets when the machine's clock is set,
+    /// or when it wakes from sleep.
     #[test]
     fn clocks_that_are_set_together_do_not_differ() {
         const HOUR_US: u64 = 3_600_000_000;

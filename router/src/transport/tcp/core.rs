@@ -32,7 +32,7 @@ pub(crate) struct TransportCore {
     /// Nodes that are not in the node list, and whose refusal was already logged since the list
     /// last changed.
     pub(crate) unlisted: Mutex<BTreeSet<NodeId>>,
-    /// Nodes of this cluster that are not known here yet, and when they last connected.
+    /// Nodes of this cluster that this node does not know yet, and when each last connected.
     pub(crate) unknown: Mutex<BTreeMap<NodeId, Instant>>,
     /// See [`TcpTransport::claim`](super::TcpTransport::claim).
     pub(crate) claim: Mutex<Option<(Instant, String)>>,
@@ -79,9 +79,10 @@ impl TaskScope {
 pub(crate) enum StartStanding {
     /// No peer has answered.
     NotYet,
-    /// All responses since this time were such refusals.
+    /// Since this time, every peer that responded has refused this process as a duplicate.
     Since(Instant),
-    /// The question is settled: a peer has welcomed this process, or it has given up.
+    /// Further refusals are ignored: a peer has welcomed this process, or the process has already
+    /// been declared the duplicate.
     Never,
 }
 
@@ -144,7 +145,7 @@ impl TransportCore {
             return;
         }
         let since = *removed_since.get_or_insert_with(Instant::now);
-        // After a start, the others may not have answered yet.
+        // Shortly after this node's start, the remaining peers may not have responded yet.
         let have_answered = since.elapsed() >= 2 * self.liveness_window();
         drop(removed_since);
         if 2 * refusing > peers.listed.len() || have_answered {

@@ -218,7 +218,8 @@ impl TransportCore {
         }
     }
 
-    /// True if `other` may know something about the starts of `node`: it is that node, or can probably be reached.
+    /// True if `other` may know something about the starts of `node`: `other` is that node, or is
+    /// probably reachable.
     fn may_know(&self, other: &Peer, node: NodeId) -> bool {
         let reads = other.reads();
         !other.address().is_empty()
@@ -285,7 +286,8 @@ impl TransportCore {
         tokio::task::spawn_blocking(move || lineage.continues(&met)).await.unwrap_or(false)
     }
 
-    /// Records that a peer has welcomed this process, which proves that it is not a duplicate.
+    /// Records that a peer has welcomed this process, which proves that the process is not a
+    /// duplicate.
     pub(super) fn was_welcomed(&self) {
         *self.outranked.lock() = StartStanding::Never;
     }
@@ -352,7 +354,7 @@ pub(super) struct LiveStarts {
 }
 
 impl LiveStarts {
-    /// The activity counter of `start`, for a connection with it.
+    /// The activity counter of `start`, for use by a connection with that start.
     pub(super) fn activity(&self, start: Start) -> Arc<ActivityCounter> {
         let mut counters = self.counters.lock();
         counters.retain(|activity| activity.strong_count() > 0);

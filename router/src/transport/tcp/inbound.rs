@@ -116,7 +116,7 @@ impl TransportCore {
     }
 }
 
-/// Accepts connections until it is cancelled.
+/// Accepts peer connections until the task is cancelled.
 pub(crate) async fn accept(shared: Arc<TransportCore>, port: Port, scope: TaskScope) {
     let greeting = Lobby::new(GREETING_MAX, GREETING_GRACE);
     let foreign = Arc::new(ForeignTraffic::default());
@@ -377,7 +377,7 @@ fn hand_over(
                 "a connection from a peer ended");
         }
         if class == Class::Data {
-            // Replies that were in flight on it are lost.
+            // Replies that were in flight on the closed connection are lost.
             shared.inbound.disconnected(peer.node);
         }
     }));

@@ -157,8 +157,8 @@ impl TcpTransport {
         self.tasks.lock().set_peers(&self.shared, &peers, left, has_recovered);
     }
 
-    /// Nodes of this cluster that have recently tried to connect but are not listed here, because
-    /// this node missed that they joined.
+    /// Nodes of this cluster that have recently tried to connect but are not in this node's list,
+    /// because this node missed that they joined.
     pub fn unknown(&self) -> Vec<NodeId> {
         let (peers, unknown) = (self.shared.peers.load(), self.shared.unknown.lock());
         let calls = unknown.iter().filter(|(_, at)| at.elapsed() < CLAIM_VALID);

@@ -179,7 +179,7 @@ async fn introduce(
     read_welcome(greeting, hello, shared.formats())
 }
 
-/// Limits unsent data in the kernel, since nothing can overtake it there.
+/// Limits the socket's unsent data in the kernel, where no later message can overtake it.
 fn limit_unsent_bytes(stream: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES)?;

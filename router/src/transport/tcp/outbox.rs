@@ -138,7 +138,8 @@ impl Outbox {
                     report.refuse(&message);
                 }
             }
-            // Within the lock, so that no writer can release bytes before they are added.
+            // Count the bytes while holding the lock, so that no writer can release bytes before
+            // they are added.
             self.count_added(added_bytes);
             Class::ALL.map(|class| {
                 let queue = &mut queues[class as usize];
@@ -365,8 +366,8 @@ mod tests {
         assert_eq!(taken, [reply(None)]);
     }
 
-    /// Large values of reads are counted where they were read. Counting them here again would take memory
-    /// from writes.
+    /// Large values in read replies are charged to the memory budget where they were read. Charging
+    /// them again in the outbox would take memory from writes.
     #[test]
     fn large_values_on_their_way_to_readers_cost_an_outbox_nothing() {
         let budget = Budget::new(1 << 30);

@@ -29,7 +29,7 @@ pub(crate) struct PeerSet {
 }
 
 impl PeerSet {
-    /// What the list says about `node`.
+    /// The standing of `node` according to this node's list of peers.
     pub(crate) fn standing(&self, node: NodeId) -> Standing {
         match self.listed.get(&node) {
             Some(peer) => Standing::Listed { incarnation: peer.incarnation },
@@ -59,8 +59,8 @@ pub(crate) struct Peer {
     pub(super) reads: AtomicU8,
     /// True if the peer's last response was that this node was removed from the cluster.
     pub(super) refuses_as_removed: AtomicBool,
-    /// True once the peer has responded or its port was found closed, so that it is known whether
-    /// it accepts this node.
+    /// True once the peer has responded or its port was found closed, so that this node knows
+    /// whether the peer accepts it.
     pub(super) was_heard: AtomicBool,
     pub(super) live_starts: LiveStarts,
     pub(super) status: Mutex<Status>,
@@ -86,7 +86,8 @@ impl Peer {
         self.reads.store(format, Relaxed);
     }
 
-    /// Ends the present reader of `class`, and returns the signal that ends the next one.
+    /// Stops the current reader of the peer's `class` connection, and returns the signal that stops
+    /// the new reader.
     pub(crate) fn replace_inbound(&self, class: Class, start: Start) -> Arc<Notify> {
         let next = Reader { start: Some(start), end: Arc::new(Notify::new()) };
         let end = next.end.clone();

@@ -17,7 +17,7 @@ pub struct PeerStatus {
     pub address: String,
     /// Whether this node's connections to the peer are open, in the order of [`Class::ALL`].
     pub connected: [bool; Class::COUNT],
-    /// Whether the peer's connections to this node are open, in the same order.
+    /// Whether the peer's connections to this node are open, in the order of `Class::ALL`.
     pub inbound: [bool; Class::COUNT],
     /// The peer's start number at the last handshake. `None` before the first.
     pub boot: Option<u64>,

@@ -25,7 +25,7 @@ pub const AUTHORITIES: &str = "ca.crt";
 pub struct CertsError {
     /// The name of the file.
     pub file: &'static str,
-    /// What is wrong with it.
+    /// What is wrong with the file.
     pub problem: String,
 }
 

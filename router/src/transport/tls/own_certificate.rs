@@ -175,7 +175,8 @@ impl OwnCertificate {
         Some(format!("{part} ends in {when}, and clients refuse this node then: {remedy}"))
     }
 
-    /// True if clients that connect to `host`, a name or an address, accept the certificate for it.
+    /// True if clients that connect to `host`, a name or an address, accept the certificate for
+    /// that host.
     pub(super) fn names_host(&self, host: &str) -> bool {
         let parsed = webpki::EndEntityCert::try_from(&self.chain[0]).ok();
         let both = parsed.zip(ServerName::try_from(host).ok());
@@ -247,7 +248,7 @@ fn first_expiry(certificates: &Certificates, provider: &Arc<CryptoProvider>) -> 
     first
 }
 
-/// True if `chain` is valid with no other authority than this one.
+/// True if `chain` is valid with `authority` as the only trusted root.
 fn has_signed(
     authority: &CertificateDer<'static>,
     chain: &[CertificateDer<'static>],

@@ -1,5 +1,5 @@
-//! What the table of messages needs beyond the encodings of `flotilla_shard`: [`Codec`] for the router's own
-//! types, and estimates of the length of lists and replies.
+//! Encoding support for peer messages beyond that of `flotilla_shard`: [`Codec`] for the router's
+//! own types, and estimates of the length of lists and replies.
 
 use super::handshake::Identity;
 use crate::metadata::format_report::Report;

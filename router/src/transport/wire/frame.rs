@@ -40,7 +40,8 @@ pub enum FrameError {
     /// The checksum does not match.
     #[error("a frame fails its checksum")]
     Checksum,
-    /// The count exceeds the limit, or the bytes are too few for it.
+    /// The frame's message count exceeds the limit, or the frame is too short for that many
+    /// messages.
     #[error("a frame claims {0} messages, more than its bytes can hold")]
     Count(usize),
     /// A message is invalid.
@@ -51,7 +52,7 @@ pub enum FrameError {
 /// Length limits of frames.
 #[derive(Clone, Copy, Debug)]
 pub struct FrameLimits {
-    /// A frame gets no further message if it would become longer than this.
+    /// No further message is added to a frame that would then exceed this many bytes.
     pub target_bytes: usize,
     /// Maximum length of a frame.
     pub frame_bytes_max: usize,
@@ -166,7 +167,7 @@ pub enum ParseResult {
 /// [`FrameError`] if the length or the checksum is wrong. The rest of the stream is then unusable.
 pub fn parse(buffer: &mut BytesMut, frame_bytes_max: usize) -> Result<ParseResult, FrameError> {
     if buffer.len() < PREFIX_BYTES {
-        // Checks the length as soon as its four bytes are there.
+        // Check the frame's length as soon as the four length bytes have arrived.
         if buffer.len() >= 4 {
             check_length(buffer, frame_bytes_max)?;
         }

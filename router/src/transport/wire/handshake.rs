@@ -312,8 +312,8 @@ pub(crate) async fn write_greeting(
     stream.flush().await
 }
 
-/// Sends a refusal and waits until the other side has closed the connection. Closing it first could discard
-/// the refusal.
+/// Sends a refusal and waits until the other side has closed the connection. Closing it from this
+/// side first could discard the refusal.
 pub(crate) async fn refuse(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     refusal: &HandshakeRefusal,
@@ -527,7 +527,7 @@ pub(crate) fn judge_format(
     })
 }
 
-/// What an acceptor's list of nodes says about a dialer.
+/// A dialing node's standing according to the accepting node's list of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
     /// The dialer is a peer.

@@ -19,7 +19,7 @@ const MET_MAX: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Inquiry {
     pub cluster_id: u128,
-    /// The node, with the new start that is in question.
+    /// The node that the inquiry is about, with its new start.
     pub who: Identity,
     /// Other starts of the node that were seen before.
     pub met: Vec<Start>,

@@ -401,7 +401,8 @@ mod raft_message {
 
     const PLAIN: u8 = 1;
     const WITH_GENERATIONS: u8 = 7;
-    /// A leader's additional fields, followed by one of the other two kinds. From format 10 on.
+    /// Kind of a Raft message with a leader's piggybacked fields, followed by a `PLAIN` or
+    /// `WITH_GENERATIONS` message. From format 10 on.
     const WITH_PIGGYBACK: u8 = 9;
 
     pub(super) fn encode(message: &GroupMessage, out: &mut Writer<'_>) {

@@ -21,7 +21,7 @@ pub(crate) enum Need {
 #[derive(Default)]
 pub(crate) struct Fetching {
     outstanding: Option<Fetch>,
-    /// No fetch before this time, because the last one failed.
+    /// No fetch starts before this time, because the last fetch failed.
     retry_at: Option<Time>,
     /// Purpose of the last fetch.
     served: Option<Need>,

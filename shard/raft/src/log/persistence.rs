@@ -25,7 +25,7 @@ use crate::{
     types::{Index, Ticket, Time},
 };
 
-/// What must be durable before a message may be sent.
+/// The state that must be durable before a message may be sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Needs {
     /// Term and vote.
@@ -39,7 +39,7 @@ const SLOW_WRITE_FADES: u32 = 4;
 
 struct Write {
     ticket: Ticket,
-    /// The log is durable up to here once this write and all earlier ones are complete.
+    /// The log is durable up to this index once this write and all earlier writes are complete.
     proves: Index,
     submitted_at: Time,
 }
@@ -250,8 +250,8 @@ impl Persistence {
     }
 }
 
-/// How many of the newest held messages are searched for one to replace. The few that wait for the
-/// current write are among them.
+/// How many of the newest held messages are searched for one that a new message supersedes. They
+/// include the few messages that wait for the current write.
 const HELD_SCAN_MAX: usize = 64;
 
 /// True if `older` contains no information that `newer` lacks.

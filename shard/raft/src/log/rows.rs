@@ -7,7 +7,8 @@ pub(crate) struct Rows {
     /// The rows are lost or unreadable.
     pub(crate) lost: bool,
     installing: Option<Installing>,
-    /// The log begins after this snapshot, but the journal does not reflect it yet.
+    /// The position of a snapshot after which the log now begins, while the journal does not
+    /// reflect that yet.
     pub(crate) reset: Option<Position>,
 }
 

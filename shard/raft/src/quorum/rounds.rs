@@ -56,7 +56,7 @@ impl AnsweredRounds {
         }
     }
 
-    /// A time, and an upper bound of the commit index that the leader of `term` had then.
+    /// A time, and an upper bound of the commit index that the leader of `term` had at that time.
     pub(crate) fn leader_commit(&self, term: Term) -> Option<(Time, Index)> {
         self.known.filter(|_| self.term == term)
     }

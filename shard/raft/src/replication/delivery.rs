@@ -59,7 +59,8 @@ impl Node<Leader> {
 }
 
 impl Raft {
-    /// Steps down because no entries arrive, and lets the others campaign first.
+    /// Steps down because this leader's entries do not reach its followers, and lets the other
+    /// voters campaign first.
     pub(crate) fn step_down_undelivered(&mut self, now: Time) {
         let core = self.core_mut();
         let shortest = core.options.election_timeout * UNDELIVERED_TIMEOUTS;

@@ -70,7 +70,8 @@ impl Raft {
             return;
         }
         if matches!(self.state, State::Candidate(_)) && !core.persistence.is_hard_state_durable() {
-            // The candidate's vote requests still wait for its own vote to be durable.
+            // Do not restart the election: the candidate's vote requests are held until its own
+            // vote is durable.
             return;
         }
         self.start_campaign(now);

@@ -102,7 +102,8 @@ impl Node<Follower> {
         self.note_leader_commit(commit);
         let core = &mut self.core;
         let last = Index(prev.index.0 + entries.len() as u64);
-        // Everything before the base is committed, so this leader has it too.
+        // Every entry before the log's base is committed, so the leader's log agrees with those
+        // entries.
         let is_below =
             prev.index < core.log.base().index && !planted(Mutation::CompactedPrevIsConflict);
         let agrees = is_below || core.log.term_at(prev.index) == Some(prev.term);
@@ -142,7 +143,8 @@ impl Node<Follower> {
 /// A conflict with a committed entry, which no correct leader sends.
 struct Contradiction;
 
-/// Makes the log agree with `entries`, whose predecessor it contains. Entries that match stay.
+/// Makes the log agree with `entries`. The log already contains their predecessor. Matching entries
+/// stay.
 fn take_entries(core: &mut Core, entries: Vec<Entry>) -> Result<(), Contradiction> {
     let base = core.log.base().index;
     let mut last = core.log.last().index;

@@ -314,8 +314,8 @@ impl Node<Leader> {
         }
     }
 
-    /// Commits what a quorum has durably, if it belongs to this term. This leader's own disk counts
-    /// as one voter.
+    /// Advances the commit index to the highest entry that is durable on a quorum, if that entry
+    /// belongs to this term. This leader's own disk counts as one voter.
     pub(crate) fn advance_commit(&mut self) {
         let core = &mut self.core;
         let own = std::iter::once((core.id(), core.persisted()));
@@ -484,8 +484,8 @@ fn agreement(core: &Core, prev: Index, hint: Position, first: Index) -> Index {
     let agreed = if found.term == hint.term && found.index >= first {
         found.index
     } else {
-        // From `first` to the hint, the follower has entries of a term that this log does not have
-        // there.
+        // From `first` to the hint, the follower has entries of a term that the leader's log does
+        // not have at those indexes.
         found.index.min(first.previous())
     };
     agreed.min(prev.previous())

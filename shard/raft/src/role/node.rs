@@ -32,7 +32,8 @@ pub(crate) struct Follower {
     /// When the last message of this term's leader arrived.
     pub(crate) contact_at: Option<Time>,
     pub(crate) deadline: Time,
-    /// The log agrees with this leader's log up to here, not necessarily durably.
+    /// The follower's log agrees with the current leader's up to this index, not necessarily
+    /// durably.
     pub(crate) received: Index,
     /// The leader's commit index, as of its latest message.
     pub(crate) leader_commit: Index,
@@ -152,8 +153,8 @@ impl Ballot {
 }
 
 impl<R: RoleState> Node<R> {
-    /// Becomes a follower in `term`, of `leader` if it is known. The vote survives within a term:
-    /// clearing it would allow a second one.
+    /// Becomes a follower in `term`, of `leader` if it is known. The vote is kept within a term:
+    /// clearing it would allow a second vote.
     pub(crate) fn into_follower(
         self,
         now: Time,

@@ -163,7 +163,7 @@ pub struct Machine {
     pub turn_due: bool,
     /// Pending reads, with the highest commit index of the group when they began.
     pub reads: BTreeMap<ReadId, Index>,
-    /// Proposals that wait to be applied here.
+    /// Proposals that wait to be applied on this machine.
     pub proposals: BTreeMap<u64, (Position, u64)>,
     pub fetching: bool,
     /// The last value of `Event::MayLead`.

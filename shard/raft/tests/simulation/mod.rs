@@ -62,7 +62,7 @@ fn five_voters() {
     run(5, Faults::All);
 }
 
-/// Isolated leaders serve no stale reads, however early the others elect a new one.
+/// Isolated leaders serve no stale reads, however early the other replicas elect a new leader.
 #[test]
 fn isolated_leaders_of_three() {
     run(3, Faults::IsolatedLeaders);

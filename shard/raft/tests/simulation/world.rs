@@ -205,8 +205,8 @@ impl World {
     pub fn run(&mut self) {
         self.storm();
         if self.faults == Faults::Members && !(self.pre_vote && self.check_quorum) {
-            // A replica that was removed without learning it campaigns forever. Without pre-vote
-            // and check-quorum it disrupts the others. That is safe, but liveness cannot be
+            // A replica that never hears of its removal campaigns forever. Without pre-vote and
+            // check-quorum it disrupts the remaining members. That is safe, but liveness cannot be
             // checked.
             return;
         }
@@ -495,7 +495,7 @@ impl World {
     }
 }
 
-/// Small limits, so that all of them are reached.
+/// Small limits, so that the simulation reaches every limit.
 fn limits() -> Limits {
     Limits {
         entry_bytes_max: 1024,

@@ -1,4 +1,4 @@
-//! Requests that wait until there is room for them.
+//! The queue of requests that wait for free capacity in the memory budget.
 //!
 //! A client that waits for its replies limits itself, so a request that finds no room waits for its
 //! turn. It is refused only if its turn does not come in time, or if too much waits already.
@@ -38,10 +38,10 @@ const LARGE_BYTES_MIN: u64 = 4 << 10;
 /// Backpressure on clients starts when waiting requests hold the memory budget divided by this.
 const BACKPRESSURE_DIVISOR: u64 = 8;
 
-/// A request whose turn has come loses its permit if it is not polled for this long.
+/// A queued request that was granted a permit loses the permit if it is not polled for this long.
 const FETCHED_WITHIN: Duration = Duration::from_millis(250);
 
-/// What admission decides about a request.
+/// The result of admission control for a request.
 #[derive(Debug)]
 pub enum Admission {
     /// The request may proceed.
@@ -67,7 +67,8 @@ pub struct Waiting {
 /// Identifies a FIFO line: the shard's counter index, and whether the line is for large requests.
 type LineKey = (u32, bool);
 
-/// The requests that wait, and those that have not fetched their permits.
+/// The requests that wait for admission, and the admitted requests that have not fetched their
+/// permits.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     next_id: u64,
@@ -291,7 +292,7 @@ impl Budget {
         }
     }
 
-    /// True while requests wait for room.
+    /// True while requests wait for free capacity.
     pub fn is_crowded(&self) -> bool {
         self.shared.waiting.load(SeqCst) != 0
     }
@@ -301,7 +302,7 @@ impl Budget {
         self.shared.waiting_bytes.load(Relaxed) >= self.shared.bytes_max / BACKPRESSURE_DIVISOR
     }
 
-    /// Number of requests that wait for room.
+    /// Number of requests that wait for free capacity.
     pub fn waiting(&self) -> u64 {
         self.shared.waiting.load(Relaxed)
     }

@@ -52,7 +52,8 @@ fn a_request_without_room_waits_and_no_later_one_passes_it() {
     assert!(matches!(admit(&budget, 1, 1), Admission::Admitted(_)));
 }
 
-/// One connection's pipeline fills the line of its shard; others ask later.
+/// One connection's pipeline fills the admission queue of its shard; a small request and a request
+/// for another shard arrive later.
 #[test]
 fn shards_take_turns_and_small_requests_pass_large_ones() {
     let budget = Budget::new(100_000);
@@ -161,7 +162,7 @@ fn no_request_is_forgotten_beside_free_bytes() {
         }
     }
     let (budget, admitted) = (Budget::new(100_000), AtomicUsize::new(0));
-    // There is room for one or two at a time.
+    // The remaining budget fits one or two requests at a time.
     let most = budget.acquire(85_000);
     thread::scope(|scope| {
         for number in 0..4_u64 {

@@ -26,7 +26,7 @@ use std::rc::Rc;
 pub(crate) trait LifecycleEvents: Send + Sync {
     /// `from` has sent a Raft message to a replica that this node does not host.
     fn addressed(&self, from: NodeId, group: GroupId, replica: ReplicaId);
-    /// `from` has sent a note about a group that has no replica here.
+    /// The node `from` has sent a note about a group that has no replica on this node.
     fn noted(&self, from: NodeId, note: ReplicaNote);
     /// A new group is to be created, with its only replica on this node.
     fn founded(&self, descriptor: Descriptor);

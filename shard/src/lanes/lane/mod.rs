@@ -306,7 +306,7 @@ impl Lane {
         }
     }
 
-    /// Holds `events` back if the replica does not need them yet. True if it did.
+    /// Holds `events` back if the replica does not need them yet. True if they were held back.
     fn postpone(&self, slot: &GroupSlot, events: &[Event], now: &Now) -> bool {
         let mut postponed = slot.postponed.borrow_mut();
         let mut is_postponed = false;
@@ -439,7 +439,8 @@ impl Lane {
     fn flush(&self) {
         let wiring = self.wiring.borrow();
         if wiring.is_none() && !self.is_halted() {
-            // Replies to requests that arrived before the lane was opened are sent once it is.
+            // Replies to requests that arrived before the lane was opened are kept until the lane
+            // is open.
             let early = &mut self.effects.borrow_mut().outbound;
             let excess = early.len().saturating_sub(EARLY_MESSAGES_MAX);
             early.drain(..excess);

@@ -52,7 +52,7 @@ pub struct Wiring {
     pub outbox: Arc<dyn Outbox>,
     /// Sends and receives snapshots.
     pub snapshots: SnapshotHandle,
-    /// The node's memory budget, which also counts what lanes hold.
+    /// The node's memory budget, which also counts the memory that lanes hold.
     pub budget: Budget,
     /// The node's metrics for shards.
     pub metrics: ShardMetrics,
@@ -246,7 +246,7 @@ fn spawn_cold(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<ColdRead>, were_de
             }
         }
         if were_deferred {
-            // Sent last, so that it arrives after the reads that were deferred again.
+            // This event is sent last, so that it arrives after the reads that were deferred again.
             inbox.put(LaneEvent::DeferredReadsTried);
         }
         for (node, outbound) in by_node(effects.outbound) {
@@ -258,7 +258,7 @@ fn spawn_cold(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<ColdRead>, were_de
 
 /// Groups messages by destination, in order.
 fn by_node(outbound: Vec<(NodeId, OutboundMessage)>) -> BTreeMap<NodeId, Vec<OutboundMessage>> {
-    // Groups with three replicas send about the same to two other nodes.
+    // Groups with three replicas send about the same number of messages to each of two other nodes.
     let room = outbound.len().div_ceil(2);
     let mut nodes: BTreeMap<NodeId, Vec<OutboundMessage>> = BTreeMap::new();
     for (node, message) in outbound {

@@ -1,4 +1,4 @@
-//! Events that a replica gets later, because they change nothing yet.
+//! Events whose delivery to a replica is postponed, because they would change nothing yet.
 //!
 //! Waking a replica costs more than most events: with a thousand groups its memory is in no CPU
 //! cache. So a leader is woken for acknowledgements only when they commit something, and gets the

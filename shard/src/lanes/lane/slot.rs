@@ -148,8 +148,8 @@ impl GroupSlot {
             is_stalled: self.status.is_stalled(),
         });
         if !self.wants_to_freeze.replace(replica.wants_to_freeze()) && self.wants_to_freeze.get() {
-            // As if the empty memtable had been frozen whenever it was old: shards that are rarely
-            // written to stay in step, and share their checkpoints.
+            // Set the memtable's age as if it had been frozen at every age limit while empty:
+            // shards that are rarely written to stay in step, and share their checkpoints.
             let (round, at) = self.freeze_by.get();
             let age = now.instant.duration_since(at).as_nanos() % age_max.as_nanos().max(1);
             let age = Duration::from_nanos(u64::try_from(age).unwrap_or(0));
@@ -218,7 +218,8 @@ impl GroupSlot {
         self.wants_to_freeze.get() || self.must_trim(conditions)
     }
 
-    /// Decides whether the replica freezes its memtable now, and notes it.
+    /// Decides whether the replica freezes its memtable now, and if so records the time of the
+    /// freeze.
     pub(super) fn must_freeze(&self, now: &Now, freeze: &FreezePlan) -> bool {
         let (latest_round, at) = self.freeze_by.get();
         let is_old =

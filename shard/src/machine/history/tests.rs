@@ -35,7 +35,8 @@ fn action(trims: bool) -> impl Strategy<Value = Action> {
     ]
 }
 
-/// For each key, the numbers of the commands that have put it; 0 for those that have deleted it.
+/// For each key, the numbers of the commands that have put the key, with 0 for each command that
+/// deleted it.
 type Lives = BTreeMap<u8, Vec<u64>>;
 
 struct World {

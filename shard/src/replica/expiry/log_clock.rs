@@ -18,8 +18,8 @@ use crate::replica::effects::Now;
 use flotilla_raft::Time;
 use std::time::Duration;
 
-/// A clock that is ahead of the median is slowed by one part in this many. Keys live longer by as
-/// much.
+/// A log clock that is ahead of the wall clocks' median is slowed by 1/`SLOWER`. Keys live longer
+/// by the same fraction.
 const SLOWER: u64 = 100;
 
 /// A clock that is behind is sped up by only one part in this many, which is within normal clock
@@ -190,7 +190,8 @@ mod tests {
         assert_eq!(10 * HOUR_MS + day * 1000 - shown, 100);
     }
 
-    /// A computer whose clock started in the year 9999, and the log that it left.
+    /// Covers a computer whose wall clock started in the year 9999, and a log with timestamps from
+    /// that year.
     #[test]
     fn it_goes_on_from_any_year() {
         const LATE_MS: u64 = 253_402_300_799_000;

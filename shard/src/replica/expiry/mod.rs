@@ -42,7 +42,8 @@ const CLOCK_COMPARISON_WAIT_MAX: Duration = Duration::from_secs(2);
 /// compared.
 const COMPARED_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The clock's offset from the wall clocks is logged when it has changed by this much.
+/// The offset of the shard's clock from the wall clocks is logged when it has changed by this many
+/// milliseconds.
 const AHEAD_CHANGE_MS: u64 = 100;
 
 /// How often a leader checks the offset while rows can expire.
@@ -102,8 +103,8 @@ impl Replica {
         self.expiry.clock.read(now, floor_ms).unwrap_or(floor_ms)
     }
 
-    /// Starts the clock of a leader that has not synchronized it since its start. Returns true if
-    /// it did.
+    /// Starts the shard's clock on a leader that has not synchronized the clock since the replica
+    /// started. Returns true if the clock was started.
     pub(super) fn start_clock(&mut self, now: &Now) -> bool {
         if self.expiry.knows_time() || !self.leads() || !self.has_applied_earlier_terms() {
             return false;
@@ -241,7 +242,8 @@ impl Replica {
         }
         let clock = match self.expiry.waiting_since {
             Some(waiting_since) if !self.expiry.knows_time() => waiting_since + COMPARED_INTERVAL,
-            // A quiescent leader checks the offset with its heartbeats instead.
+            // A quiescent leader needs no timer: it checks the clock's offset when it sends
+            // heartbeats.
             _ if self.tracks_offset() && !self.raft.is_asleep() => {
                 self.expiry.offset_checked_at + AHEAD_INTERVAL
             }
@@ -295,8 +297,8 @@ impl Replica {
         if !self.leads_settled() {
             return;
         }
-        // A key that looks like a page needs an alias. Before format 20 there are none, so such a
-        // row stays until a checkpoint drops it.
+        // A key that looks like a page name needs an alias. Before format 20 there are no aliases,
+        // so such a row stays until a checkpoint drops it.
         let is_addressable =
             |key: &Bytes| self.machine.format() >= FORMAT_20 || !pages::is_name(key);
         let keys: Vec<Bytes> = keys.into_iter().filter(is_addressable).map(pages::alias).collect();

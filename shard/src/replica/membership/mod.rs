@@ -66,10 +66,11 @@ const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// far above any that the lost voters may have seen.
 const RESTORES_SKIPPED: u64 = 1 << 48;
 
-/// The members that a replica knows, and a leader's plan for them.
+/// A replica's record of its group's members, and a leader's target placement for them.
 #[derive(Default)]
 pub(super) struct Membership {
-    /// The node of each replica that this one has ever heard of. A replica never moves.
+    /// The node of every replica of the group that this replica has ever seen. A replica never
+    /// moves.
     nodes: BTreeMap<ReplicaId, NodeId>,
     target: Option<TargetPlacement>,
     /// Members that have reported the loss of their state to this leader.
@@ -89,7 +90,8 @@ pub(super) struct Membership {
 }
 
 impl Membership {
-    /// What replica `id` knows of the members of `meta`, and of those in later entries of the log.
+    /// Builds the membership state of replica `id` from the members in `meta` and the membership
+    /// changes in later log entries.
     pub(super) fn new(id: ReplicaId, meta: &ShardMeta, later: &[MembersChange]) -> Membership {
         let members = meta.current_members();
         let mut membership =
@@ -176,7 +178,8 @@ impl Replica {
         ShardReport { descriptor: self.descriptor().clone(), members: self.members() }
     }
 
-    /// Takes a plan for this shard, unless it was made for other members.
+    /// Accepts a target placement for this shard, unless the placement was made for another
+    /// membership version.
     pub(super) fn set_placement(&mut self, placement: Placement) {
         let Placement { epoch, voters, learners, .. } = placement;
         // Compare only the membership version: the range version changes many times a second during
@@ -196,8 +199,8 @@ impl Replica {
         self.membership.target = (!target.is_reached_by(&self.members())).then_some(target);
     }
 
-    /// Takes the next step towards the planned members, if this replica leads and it is time. True
-    /// if it has proposed something.
+    /// Takes the next step towards the planned members, if this replica leads and a step is due.
+    /// Returns true if an entry was proposed.
     pub(super) fn change_members(&mut self, now: &Now) -> bool {
         if self.membership.next_tick() > now.time || !self.leads() || !self.is_settled() {
             return false;
@@ -328,7 +331,8 @@ impl Replica {
         if !self.may_lead {
             self.apply_may_lead(now);
         }
-        // A learner applies members from before its addition, too.
+        // A learner also applies configurations from before it was added, so being absent from one
+        // does not mean that it was removed.
         self.membership.is_removed = members.has_removed(self.id);
         if !self.leads() {
             return false;
@@ -380,7 +384,8 @@ impl Replica {
             && !self.is_replacing_rows()
     }
 
-    /// Tells the sender of a vote request that it was removed from the group, if that is certain.
+    /// Tells the sender of a vote request that the group has removed the sender, if the removal is
+    /// certain.
     pub(super) fn answer_removed(
         &mut self,
         node: NodeId,
@@ -566,7 +571,8 @@ impl Replica {
         let (at, previous) = (last.index.next().next(), self.raft.configuration_index());
         let change = MembersChange { at, previous, conf_version, members };
         let changes = [rise, Change::Members(Box::new(change))];
-        // An empty replica cannot know the writes of earlier sessions, so it must refuse them.
+        // An empty replica has no record of the writes of earlier sessions, so it must refuse these
+        // sessions.
         let refuse_until_ms = (last.index == Index(0)).then_some(now.wall_ms);
         let changes = changes.into_iter().chain(self.version_skipping_changes(
             format,

@@ -66,7 +66,7 @@ pub(super) fn next_members(
         let are_ready = voters.iter().all(|member| votes(member) || is_ready(member.replica));
         return (are_ready && is_majority(&voters, &is_whole)).then(|| {
             let mut next = joint(members, voters);
-            // Voters that the plan wants as learners go on receiving the log.
+            // Voters that the plan demotes to learners continue to receive the log.
             let demoted =
                 members.voters.iter().filter(|voter| target.learners.contains(&voter.node));
             next.learners.extend(demoted);
@@ -179,7 +179,7 @@ mod tests {
             (three(), target(&[1, 2, 4], &[]), &[], vec!["1 2 3/+4", "1 2 4/1 2 3+", "1 2 4/+"]),
             (three(), target(&[1], &[]), &[], vec!["1/1 2 3+", "1/+"]),
             (three(), target(&[1, 2], &[3]), &[], vec!["1 2/1 2 3+3", "1 2/+3"]),
-            // A lost voter leaves before its successor comes, on the same node or elsewhere.
+            // A lost voter is removed before its replacement is added, on the same node or another.
             (
                 three(),
                 target(&[1, 2, 3], &[]),

@@ -38,7 +38,7 @@ pub(super) fn read_piece(
             });
             break;
         }
-        // A head whose pages do not fit is the only row of its piece.
+        // A collection's head row whose pages do not fit is the only row of its handover piece.
         is_full = own.is_none();
         for (key, row) in [(key, row)].into_iter().chain(own.into_iter().flatten()) {
             bytes += key.len() + row.value.len();
@@ -52,7 +52,8 @@ pub(super) fn read_piece(
     Ok(HandedPiece { range, rows, ..piece.clone() })
 }
 
-/// All pages of a row, none unless it is a collection; `None` if they exceed `bytes_max`.
+/// All pages of a row, which has pages only if it is a collection; `None` if the pages exceed
+/// `bytes_max`.
 fn all_pages(
     view: &View,
     key: &Bytes,

@@ -55,7 +55,8 @@ use std::time::Duration;
 /// keeps the group awake.
 const GRANT_MAX: Duration = Duration::from_millis(500);
 
-/// The shard's clock advances by less than this during a grant, also when it is corrected.
+/// The shard's clock advances by less than this many milliseconds during a direct-read grant, even
+/// if the clock is corrected.
 const ADVANCE_MAX_MS: u64 = 1_000;
 
 /// The most commit indexes that are remembered while they are not applied.
@@ -71,7 +72,7 @@ pub(super) struct UnconfirmedRead {
 /// How current the rows of a follower are.
 #[derive(Default)]
 pub(super) struct Freshness {
-    /// Commit indexes of the leader with their times; not applied here yet.
+    /// The leader's commit indexes, with their times, that this replica has not applied yet.
     commits: VecDeque<(Time, Index)>,
     /// Everything that the leader had committed at this time is applied.
     as_of: Option<Time>,
@@ -289,8 +290,8 @@ impl Replica {
         }
     }
 
-    /// Grants direct reads to other threads if they have asked for it. Called while a read is
-    /// served under the lease, by `clock`.
+    /// Grants direct reads to other threads if they have requested a grant. Called while a read is
+    /// served under the lease; `clock` is that read's clock.
     fn grant_if_wanted(&mut self, now: &Now, clock: ReadClock) {
         debug_assert!(self.leads(), "only a leader has a lease");
         let (true, Some(clock_ms)) = (self.status.grant.is_wanted(), clock.clock_ms) else {
@@ -331,7 +332,8 @@ impl Replica {
         }
     }
 
-    /// Revokes the direct-read grant at the end of a turn if it no longer holds until its end.
+    /// Revokes the direct-read grant at the end of a turn if the grant is no longer safe for its
+    /// whole duration.
     pub(super) fn check_grant(&mut self) {
         if self.granted_until.is_some_and(|until| self.grantable_until() < until)
             && !planted(Mutation::KeepGrant)

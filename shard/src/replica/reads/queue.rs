@@ -37,17 +37,17 @@ pub struct ReadRequest {
     pub watched_at: Option<Index>,
     /// What the read does when it meets a lock.
     pub at_locks: LockPolicy,
-    /// For [`Operation::GetMarked`], once it is served.
+    /// The consistency marks for [`Operation::GetMarked`], set when the read is served.
     pub marks: Option<Marks>,
 }
 
-/// What a read does at a lock.
+/// How a read handles locked keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LockPolicy {
     /// Wait for the lock. A scan page first tries whether it ends before the locked keys.
     Wait,
-    /// A scan page that is only valid if it ends before these locked keys. If it is served again,
-    /// it waits.
+    /// The scan page is valid only if it ends before these locked keys. If the read is served
+    /// again, it waits for the locks.
     EndBefore(Box<KeyRange>),
     /// The read has waited already, and keeps waiting for all locks on its keys.
     WaitForAll,

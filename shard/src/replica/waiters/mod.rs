@@ -110,7 +110,7 @@ impl Waiter {
         (self.keys[at as usize].clone(), self.queue.clone())
     }
 
-    /// Builds the answer to the waiter's pending request, if it has one.
+    /// Builds the answer to the waiter's pending request, if a request is pending.
     fn answer(&mut self, now: Time) -> Option<(Reply, Result<Answer, Refusal>)> {
         let reply = self.reply.take()?;
         self.until = now + RETURN_MAX;

@@ -55,8 +55,8 @@ const LOG_MARKS: u64 = (1 << 17) - 2;
 /// Approximate size of a bundled write, without its key and value.
 const WRITE_OVERHEAD_BYTES: usize = 48;
 
-/// Writes larger than this get an entry of their own: memtables do not copy large values, so one of
-/// them would keep the whole bundle in memory.
+/// Writes larger than this get a log entry of their own: memtables do not copy large values, so one
+/// large value would keep the whole bundle in memory.
 const BUNDLED_WRITE_BYTES_MAX: u64 = 8 << 10;
 
 /// The most keys whose rows are read at the same time for queued writes.
@@ -101,7 +101,7 @@ pub(super) struct RowChecks {
     reads: u64,
     /// The reads in flight, by serial.
     reading: BTreeMap<u64, PendingRowRead>,
-    /// No read before this time, because the last one failed.
+    /// The earliest time for the next row read, after a read has failed.
     retry_at: Time,
     /// One of the rows is damaged, so rows are read one by one to find it.
     one_by_one: bool,
@@ -188,7 +188,7 @@ impl Replica {
         if request.deadline <= now.instant {
             return Some(Refusal::Timeout { maybe_committed: false });
         }
-        // Client and shard must agree on its range.
+        // For a range request, client and shard must agree on the version of the shard's range.
         let names_range = matches!(request.operation.target(), Target::Range(_));
         if names_range
             && !is_past_pin(&request.operation)
@@ -314,7 +314,8 @@ impl Replica {
         let Request { operation, origin, deadline, entered, sent, permit, reply, .. } = request;
         let Operation::Write(mut write) = operation else { unreachable!("reads are not proposed") };
         if self.machine.format() < write.format() && self.leads() {
-            // The router knows that the cluster is upgraded, so this shard is about to be.
+            // The router sends a write of a newer format only once the cluster is upgraded, so this
+            // shard is about to be upgraded too.
             refuse(reply, permit, Refusal::Busy { retry_after: self.options.retry_after }, effects);
             return false;
         }
@@ -334,8 +335,8 @@ impl Replica {
             refuse(reply, permit, Refusal::Storage(reason), effects);
             return false;
         }
-        // Give no keys away while a backup drains locks, since it needs each key in some shard, or
-        // while legacy keys still have to be renamed.
+        // Give no keys away while a backup drains locks, since the backup needs each key in some
+        // shard, or while legacy keys still have to be renamed.
         if let Write::Handover(step) = &write
             && let HandoverStep::Give(_, keys) = &**step
             && (self.backup_points.is_draining(now)
@@ -648,8 +649,8 @@ impl Replica {
             let Operation::Write(write) = &request.operation else { continue };
             let (mut waits, mut may_fail) = (false, false);
             write.for_each_read(&mut |key| {
-                // A write with many cold rows passes here once for each read, so stop looking up
-                // keys once a read is full.
+                // A write with many cold rows is checked again for each row read, so stop looking
+                // up keys once a read is full.
                 let has_enough = waits && needed.keys.len() >= CHECKED_KEYS_MAX;
                 if !has_enough && matches!(shard.lookup(key), Lookup::Below) {
                     match known.get(key) {
@@ -734,8 +735,8 @@ impl Replica {
         }
     }
 
-    /// Proposes `format` if this replica leads and its shard has a lower one. Call it again until
-    /// the shard is upgraded, since the leadership may change.
+    /// Proposes `format` if this replica leads and its shard has a lower format. Call this
+    /// repeatedly until the shard is upgraded, since the leadership may change.
     pub(super) fn raise_format(&mut self, now: &Now, format: Format) {
         let proposing = Some(FormatProposal { term: self.raft.term(), format });
         let is_needed = self.machine.format() < format && self.proposed_format != proposing;

@@ -148,8 +148,8 @@ impl IncomingTransfers {
                 || (offer.term == known.offer().term
                     && from == known.from()
                     && offer.transfer > known.offer().transfer);
-            // The known transfer was for a replica that has been removed, and will never ask to
-            // install it.
+            // The existing transfer was for a replica that has been removed and so will never
+            // request the installation.
             let is_left_over = offer.to > known.offer().to && !known.is_settling();
             if !is_left_over && (!is_newer || known.is_complete() || known.is_settling()) {
                 return Err(DeclineReason::Busy);

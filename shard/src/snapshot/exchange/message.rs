@@ -84,9 +84,9 @@ codec! {
 pub enum AbortReason {
     /// The sender no longer leads, or the snapshot is no longer needed.
     Cancelled,
-    /// A newer transfer for the same replica replaces it.
+    /// A newer transfer for the same replica replaces this transfer.
     Superseded,
-    /// The transfer is not known here: it started before a restart.
+    /// The node has no record of the transfer, which started before a restart.
     Unknown,
     /// The received data differs from the sent data.
     Corrupt,

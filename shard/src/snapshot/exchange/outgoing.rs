@@ -294,7 +294,7 @@ impl OutgoingTransfers {
         let transfer = message.transfer();
         let sender = self.running.get_mut(&transfer).and_then(|running| running.sender.as_mut());
         let Some(sender) = sender.filter(|sender| sender.to() == from) else {
-            // The receiver continues a transfer that has ended here, and must be informed.
+            // The receiver continues a transfer that has ended on this node, and must be informed.
             let goes_on = matches!(
                 message,
                 SnapshotMessage::Accept { .. } | SnapshotMessage::ChunkDone { .. }
@@ -402,8 +402,8 @@ impl OutgoingTransfers {
         self.read_next(now, out);
     }
 
-    /// Requests rows for the transfer that has waited longest, one read at a time: the size of each
-    /// is known, and counted in the rate, before the next.
+    /// Requests rows for the transfer that has waited longest. Only one read runs at a time, so
+    /// that its size counts against the rate limit before the next read starts.
     fn read_next(&mut self, now: Duration, out: &mut Vec<Action>) {
         let wants = |running: &ActiveTransfer| {
             running.sender.as_ref().is_some_and(|sender| sender.needs_rows())

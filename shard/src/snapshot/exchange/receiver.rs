@@ -80,7 +80,8 @@ pub(crate) struct Receiver {
 }
 
 impl Receiver {
-    /// A transfer for an offer that this node can take, if its replica needs it.
+    /// Creates the receiver for an offer that this node can accept, provided that the replica needs
+    /// the snapshot.
     pub(crate) fn new(offer: Offer, from: NodeId, bounds: Bounds, now: Duration) -> Receiver {
         Receiver {
             offer,
@@ -198,7 +199,7 @@ impl Receiver {
         }
     }
 
-    /// Sends the progress of this end to the sender, which may have missed it.
+    /// Sends the receiver's progress to the sender, which may have missed earlier reports.
     pub(crate) fn progress(&self) -> Vec<ReceiverAction> {
         match self.phase {
             Phase::Asked => Vec::new(),

@@ -291,7 +291,8 @@ impl TestNetwork {
             self.perform(at, out);
             let wanted: Vec<_> = self.nodes[&at].wanted.clone().into_iter().collect();
             for ((group, to), node) in wanted {
-                // Raft shows a leader the progress of its follower.
+                // Stop requesting a snapshot once the follower has the leader's rows, as Raft's
+                // progress tracking would.
                 if self.nodes[&node].shards.get(&group) == self.nodes[&at].shards.get(&group) {
                     self.nodes.get_mut(&at).expect("here").wanted.remove(&(group, to));
                     continue;

@@ -69,8 +69,8 @@ pub struct JournalStats {
     /// Bytes of live records, which replay would need. If they outgrow the disk, more checkpoints
     /// and log compaction are needed.
     pub live_bytes: u64,
-    /// [`JournalOptions::total_bytes_target`] while the files exceed it and rewriting cannot free
-    /// enough, because too much is live; else 0.
+    /// [`JournalOptions::total_bytes_target`] while the journal's files exceed that target and too
+    /// much data is live for rewriting to free enough; else 0.
     pub oversized: u64,
     /// Bytes of batches written.
     pub bytes_written: u64,

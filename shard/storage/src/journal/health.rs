@@ -39,7 +39,8 @@ pub struct JournalHealth {
     pending_since: AtomicU64,
     live_bytes: AtomicU64,
     total_bytes: AtomicU64,
-    /// Target size of the files, while they exceed it and little can be freed; else 0.
+    /// Target size of the journal's files, while they exceed the target and little can be freed;
+    /// else 0.
     oversized: AtomicU64,
     is_reserve_wanted: AtomicBool,
     rounds: Mutex<VecDeque<RoundTimes>>,

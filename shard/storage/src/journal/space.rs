@@ -105,7 +105,7 @@ impl Journal {
         let shared = self.shared.read();
         let usage = shared.space.usage(oldest.number);
         let log_bytes = self.segments.log_bytes();
-        // On a full disk, new segments can only come from freed ones.
+        // On a full disk, new segments can only come from freed segments.
         let is_many = self.segments.count() > self.options.rewrite_segments_min
             || self.segments.is_starved()
             || self.segments.should_shrink();
@@ -128,8 +128,8 @@ impl Journal {
         self.segments.count() > 1 && self.segments.log_bytes() >= self.room_for_batches()
     }
 
-    /// The target size of all files, while they are about to exceed it and too much is live to stay
-    /// within it by freeing segments; else 0.
+    /// The target size of all journal files, while they are about to exceed the target and too much
+    /// data is live to prevent that by freeing segments; else 0.
     pub(super) fn oversized(&self, live_bytes: u64) -> u64 {
         let dense = live_bytes * 3 >= self.room_for_batches() * 2;
         if dense && self.is_oversized() { self.options.total_bytes_target } else { 0 }

@@ -421,8 +421,8 @@ impl Worker {
         while !self.queue.is_empty() {
             self.commit_large()?;
         }
-        // A full disk is no error here: only copies of records that are already durable can still
-        // be queued.
+        // A full disk is no error at shutdown: only copies of records that are already durable can
+        // still be queued.
         match self.journal.sync() {
             Err(JournalError::Full { .. }) => return Ok(()),
             result => result?,

@@ -45,7 +45,7 @@ impl MemtableSource {
     }
 }
 
-/// redb in a scan, with its next row read ahead.
+/// The redb rows of a scan, with the next row read ahead.
 struct RedbSource {
     cursor: ShardRowsCursor,
     range: KeyRange,

@@ -20,7 +20,7 @@ pub enum StoreError {
         /// The error of the operating system.
         source: Arc<io::Error>,
     },
-    /// Another process (or another store of this one) has the file open.
+    /// Another process, or another store in this process, has the file open.
     #[error("store file is in use by another process; stop it, or choose another data directory")]
     InUse,
     /// The file is not a store in a format that this program can read.
@@ -40,7 +40,8 @@ pub enum StoreError {
         /// Description of the damage.
         what: String,
     },
-    /// Data of one shard differs from what was written. Other shards are not affected.
+    /// Data of one shard on disk differs from the data that was written. Other shards are not
+    /// affected.
     #[error("store is corrupt: shard {group}, table {table}: {what}; restore this replica")]
     Corrupt {
         /// The shard whose data is damaged.
@@ -79,7 +80,7 @@ pub enum StoreError {
     /// The store is closed: a reopening failed, or the store was shut down.
     #[error("the store is closed after a failure: {why}")]
     Closed {
-        /// The reason why it is closed.
+        /// The reason why the store is closed.
         why: String,
     },
     /// The rows of an import do not match the rows that were sent, or a disk failure interrupted

@@ -23,8 +23,8 @@ pub struct StoreOptions {
     pub piece_bytes: u64,
     /// Maximum number of levels above the base of a shard; more are merged with each other.
     pub levels_max: usize,
-    /// Set if a store is known to have existed here: a file that is missing or seems new then
-    /// counts as damaged.
+    /// Set if a store is known to have existed at this location: a file that is missing or seems
+    /// new then counts as damaged.
     pub must_exist: bool,
 }
 

@@ -57,7 +57,8 @@ pub(crate) fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     }
 }
 
-/// Installs this module's panic hook in front of the program's, unless it is there already.
+/// Installs this module's panic hook in front of the program's hook, unless it is already
+/// installed.
 pub(crate) fn shield_hook() {
     // A panicking thread cannot change the hook.
     if std::thread::panicking() {

@@ -245,7 +245,7 @@ mod tests {
         }
     }
 
-    /// Later writes, checkpoints and deletions of everything do not change what was pinned.
+    /// Later writes, checkpoints and deletions of all rows do not change the pinned rows.
     #[test]
     fn chunks_show_one_moment_whatever_happens_meanwhile() {
         let directory = tempfile::tempdir().unwrap();

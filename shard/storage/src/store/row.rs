@@ -39,7 +39,7 @@ impl Row {
     }
 }
 
-/// One change of a command.
+/// One change that a command makes to a shard's rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RowChange {
     /// Writes a row, whether or not the key existed.

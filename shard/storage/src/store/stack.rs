@@ -150,8 +150,8 @@ impl ShardShared {
         self.last_snapshot.read().clone().expect("it is kept before a newer one is published")
     }
 
-    /// Keeps `snapshot` for the readers of these handles: the rows are about to be replaced or
-    /// removed as a whole.
+    /// Keeps `snapshot` for the readers of this shard's handles, because the shard's rows are about
+    /// to be replaced or removed as a whole.
     pub(crate) fn keep_snapshot(&self, snapshot: Arc<ReadSnapshot>) {
         *self.last_snapshot.write() = Some(snapshot);
     }

@@ -178,7 +178,7 @@ impl View {
                 view = view.fixed();
             }
             if view.snapshot.opening() == opening || self.is_outdated() {
-                // An import has replaced the rows, or writes have changed those of a fixed view:
+                // An import has replaced the rows, or writes have changed the rows of a fixed view:
                 // the old rows no longer exist.
                 break;
             }

@@ -56,7 +56,7 @@ fn assert_right_or_suspect(found: &Model, model: &Model, place: &str) {
     }
 }
 
-/// Number of flipped bytes, and of those that lost data.
+/// Number of flipped bytes, and of the flips that lost data.
 #[derive(Debug, Default)]
 struct Counts {
     flips: usize,
@@ -82,7 +82,7 @@ fn check_damaged(
     assert_right_or_suspect(&found, model, &place);
     let is_harmed = found != *model;
     assert!(!is_harmed || recovery.corrupt.iter().any(|found| found.harmful), "{place}");
-    // The suspect mark is durable, and the other groups continue.
+    // The suspect mark is durable, and groups that are not suspect still accept writes.
     let mut expected = found.clone();
     for (id, group) in found.iter().filter(|(_, group)| !group.suspect) {
         let next = append(id.0, 9, group.last() + 1, group.last() + 1);

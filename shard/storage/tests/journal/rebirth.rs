@@ -159,8 +159,8 @@ fn the_report_of_a_death_proves_that_all_earlier_ones_were_sent() {
         }
     }
 
-    // The same with a large write before the removal, which waits in the separate queue for large
-    // writes.
+    // Repeat the test with a large write before the removal. That write waits in the separate queue
+    // for large writes.
     rounds = vec![
         vec![birth(1), birth(2)],
         vec![write(1, 1, append_in(1, 1, 20, 30_000))],
@@ -215,7 +215,8 @@ fn damage_turns_no_life_into_another() {
             fs.put(&path, &content);
             fs.flip(&path, offset, 0xff).unwrap();
             fs.flip(&path, offset + length - 1, 0xff).unwrap();
-            // The second opening reads what the first one has recorded.
+            // Open the journal twice: the second recovery reads the records that the first has
+            // written.
             for _ in 0..2 {
                 let (journal, recovery) = open(&fs);
                 let found = observed(&journal, &recovery);

@@ -53,8 +53,8 @@ fn everything_behind_a_hole_in_the_tail_is_truncated_too() {
     assert_eq!(recovery.groups.keys().collect::<Vec<_>>(), [&GroupId(1)]);
     assert_eq!(recovery.groups[&GroupId(1)].last_index, 3);
 
-    // The truncated tail stays truncated, although its sequence numbers are now below the synced
-    // one.
+    // The truncated tail stays truncated, although its sequence numbers are now below the last
+    // synced sequence number.
     let (mut journal, recovery) = open(&fs);
     assert_eq!((recovery.corrupt.len(), recovery.groups.len()), (0, 1));
     commit(&mut journal, &[append(1, 2, 4, 4)]);
@@ -390,8 +390,8 @@ fn a_missing_segment_is_a_gap() {
     assert_eq!(recovery.groups[&GroupId(2)].last_index, 1);
 }
 
-/// If all records of the first boots are lost, no remaining group can detect it: the recovery must
-/// report the damage itself.
+/// If all records of the first boots are lost, no remaining group can detect the loss: the recovery
+/// must report the damage itself.
 #[test]
 fn the_loss_of_everything_from_the_first_boots_is_reported() {
     let fs = SimFs::new(1);

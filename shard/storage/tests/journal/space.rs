@@ -167,7 +167,7 @@ fn nothing_is_freed_before_the_superseding_record_is_durable() {
         journal.maintain().unwrap();
         journal.write(&[birth(2)]).unwrap();
         fs.crash();
-        // A `Death` record has no payload, so either end of its batch contains all of it.
+        // A `Death` record has no payload, so either end of its batch contains the whole record.
         let left = block(&fs);
         let death_survived = left[..512] == written[..512] || left[3584..] == written[3584..];
         let (journal, recovery) = open(&fs);

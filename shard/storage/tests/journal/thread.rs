@@ -90,7 +90,7 @@ fn what_gathers_during_a_sync_shares_the_next_one() {
     let (handle, thread, lanes) = start(&fs, 2);
     fs.stall();
     handle.submit(0, vec![ticketed(0, birth(1))]);
-    // Wait until the thread has written that round and is blocked in its sync.
+    // Wait until the journal thread has written the first round and is blocked in its sync.
     eventually("the thread has written the first batch", || {
         fs.content(&segment_paths(&fs)[0]).unwrap()[4096..4100] != [0; 4]
     });

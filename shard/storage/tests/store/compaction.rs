@@ -581,7 +581,7 @@ fn a_real_file_shrinks_although_checkpoints_never_cease() {
     shards.iter().for_each(Modelled::check);
 }
 
-/// The changes make the copy read its own pages again.
+/// Row changes during a compaction make the copy read its own damaged pages again.
 #[test]
 fn damage_of_the_copy_ends_only_the_copy() {
     const PAGE_BYTES: usize = 4096;

@@ -66,8 +66,8 @@ fn read(reader: &ShardReader, written: &AtomicU64, stop: &AtomicBool, reverse: b
             assert_eq!(row.value, twins[0].1.value, "half a command");
             assert_eq!(row.version, twins[0].1.version, "half a command");
         }
-        // Each command replaces one of these keys by the next with a range deletion: there is
-        // always exactly one.
+        // Each command replaces one `passing-` key by the next with a range deletion, so exactly
+        // one such key always exists.
         let passing = view.page(&KeyRange::prefix("passing-"), options).unwrap().rows;
         assert!(passing.len() <= 1, "{passing:?}");
         assert!(certain == 0 || passing.len() == 1);

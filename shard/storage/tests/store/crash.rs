@@ -82,7 +82,8 @@ fn live(seed: u64, uses_levels: bool) {
         let (reopened, states) = open(&disk).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         store = reopened;
 
-        // All shards are at the last certain checkpoint, or all at the one that was in progress.
+        // Either all shards are at the last completed checkpoint, or all are at the checkpoint that
+        // was in progress.
         let found: Vec<u64> = shards
             .iter()
             .map(|shard| states.iter().find(|state| state.group == shard.group))
@@ -153,7 +154,7 @@ fn a_start_that_is_cut_short_overwrites_no_store() {
             let row = shard.view().get(b"key").unwrap().expect("it was there");
             assert_eq!(row.value, "value", "cut after {operations}");
         });
-        // An unreadable file does not count as a missing one.
+        // An unreadable file does not count as a missing file.
         let unreadable = disk.fork();
         unreadable.flip(4096, 1);
         let bytes = unreadable.bytes(0, unreadable.len());

@@ -190,7 +190,7 @@ fn an_abandoned_shard_is_a_new_one() {
     assert_eq!((states.len() as u64, store.damaged().len()), (GROUPS, 0));
 }
 
-/// Rows of one shard are damaged while checkpoints rewrite and update all of them.
+/// Rows of one shard are damaged while checkpoints rewrite and update all shards.
 #[test]
 fn a_checkpoint_over_a_damaged_row_says_whose_it_is() {
     let disk = filled();

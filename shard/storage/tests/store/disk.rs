@@ -40,7 +40,7 @@ struct State {
     power_left: Option<u64>,
     /// Number of the current power cycle; backends from earlier cycles fail.
     boot: u64,
-    /// A new file that may replace this one.
+    /// A new file that may replace this disk's file.
     beside: Option<Disk>,
     /// Receives the old content when the file is replaced, so that its open backends continue to
     /// use that content.
@@ -73,12 +73,12 @@ impl Disk {
         self.state().kept.clone()
     }
 
-    /// The new file beside this one, if there is one.
+    /// The new file beside this disk's file, if it exists.
     pub fn sibling(&self) -> Option<Disk> {
         self.state().beside.clone()
     }
 
-    /// The length of the new file beside this one, if there is one.
+    /// The length of the new file beside this disk's file, if it exists.
     pub fn sibling_len(&self) -> Option<usize> {
         self.state().beside.as_ref().map(Disk::len)
     }
@@ -89,7 +89,7 @@ impl Disk {
         self.fail_syncs_after(0, count);
     }
 
-    /// As `fail_syncs`, after `skip` successful ones.
+    /// As `fail_syncs`, after `skip` successful syncs.
     pub fn fail_syncs_after(&self, skip: u32, count: u32) {
         let mut state = self.state();
         (state.skipped_syncs, state.failing_syncs) = (skip, count);
@@ -293,7 +293,7 @@ fn write(image: &mut Vec<u8>, offset: usize, data: &[u8]) {
 struct Backend {
     disk: Disk,
     unnamed: Arc<OnceLock<Disk>>,
-    /// The disk whose power supply this one shares.
+    /// The disk whose power supply this backend shares.
     power: Disk,
     boot: u64,
 }

@@ -155,7 +155,7 @@ fn orphaned_tables_are_dropped_after_opening() {
     assert_eq!(tables(&disk), ["locks", "rows.0000000000000001", "shards", "store"]);
 }
 
-/// A shard that owns a part of the key space reads and writes only there.
+/// A shard that owns a part of the key space reads and writes only within that part.
 #[test]
 fn a_shard_reads_within_its_range() {
     let disk = Disk::default();

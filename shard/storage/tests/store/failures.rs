@@ -46,7 +46,8 @@ fn a_failed_sync_is_an_unknown_outcome_that_reopening_resolves() {
             assert_eq!(modelled.shard.frozen_count(), 0);
             modelled.check();
             if failing < 2 {
-                // A commit syncs twice, so only a failure of the first two syncs affects it.
+                // A commit syncs twice, so only a failure of one of the first two syncs affects the
+                // commit.
                 assert!(metric(&store, "flotilla_store_reopens_total") >= 1.0);
                 // The old view returns the old row if redb has it in its cache.
                 match old_view.get(b"key-100") {

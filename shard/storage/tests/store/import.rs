@@ -194,7 +194,7 @@ fn an_export_can_go_back_and_hands_out_one_moment() {
         }
         assert!(export.next(1000).unwrap().is_none());
     }
-    // A key inside of a chunk, and one that does not exist.
+    // Rewind to a key inside of a chunk, and to keys that do not exist.
     for (after, rows) in [("key-100", 101), ("key-100x", 101), ("a", 0), ("z", 500)] {
         export.rewind_to(Some(after.as_bytes())).unwrap();
         assert_eq!(export.rows(), rows);
@@ -203,7 +203,7 @@ fn an_export_can_go_back_and_hands_out_one_moment() {
     }
 }
 
-/// One row with an expiry that a checkpoint drops, one that it keeps.
+/// A checkpoint drops a row that has expired at its timestamp, and keeps a row that expires later.
 #[test]
 fn rows_expired_at_the_timestamp_are_not_written_to_disk() {
     let (store, _) = open(&Disk::default()).unwrap();
@@ -321,7 +321,8 @@ fn readers_during_a_swap_see_old_or_new() {
     checkpointer.shutdown().unwrap();
 }
 
-/// While one shard is loaded, checkpoints of others continue: each waits for at most one chunk.
+/// While one shard is imported, checkpoints of other shards continue: each waits for at most one
+/// chunk.
 #[test]
 fn checkpoints_go_on_between_the_chunks() {
     let (source, _) = open(&Disk::default()).unwrap();

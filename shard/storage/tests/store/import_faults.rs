@@ -129,7 +129,7 @@ fn transfer_with_failing_syncs(
         }
     };
     assert_eq!(new.view().count(&KeyRange::whole()).unwrap(), 300);
-    // Readers of the old rows get them, or an error.
+    // Readers of the old rows get either those rows or a retryable error.
     match old.view().count(&KeyRange::whole()) {
         Ok(rows) => assert_eq!(rows, 100),
         Err(error) => assert!(error.is_retryable(), "{error}"),

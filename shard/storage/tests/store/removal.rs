@@ -19,7 +19,7 @@ use crate::store::support::{GROUP, metric, open, put};
 
 const OTHER: GroupId = GroupId(8);
 const ROWS: u32 = 100;
-/// Maximum number of turns for any work here.
+/// Maximum number of checkpoint turns that any work in these tests may take.
 const TURNS_MAX: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,7 +122,7 @@ fn a_group_begins_anew_after_its_removal() {
     let mut new = world.store.create_shard(GROUP, KeyRange::whole(), Bytes::new());
     assert!(new.generation() > old.generation());
     assert_eq!(new.view().count(&KeyRange::whole()).unwrap(), 0);
-    // What the old shard still submits is neither merged nor reported.
+    // Memtables that the removed shard still submits are neither merged nor reported.
     old.apply(vec![put("late", "old")]);
     world.handle.submit(0, vec![old.freeze((9, 1), Bytes::new(), 0)]);
     new.apply(rows("new"));
@@ -170,8 +170,8 @@ fn the_memory_and_the_tables_of_a_removed_shard_are_freed() {
     assert_eq!(tables(&disk), ["shards", "store"]);
 }
 
-/// The next shard of a group must get a new generation, so that reports can tell the two apart,
-/// whether or not the old shard reached the disk.
+/// The next shard of a group must get a new generation, so that reports can tell it from the
+/// removed shard, whether or not that shard reached the disk.
 #[test]
 fn a_group_without_a_record_is_removed_too() {
     let mut world = World::new(&Disk::default());

@@ -1,4 +1,4 @@
-//! The file stays in proportion to its content.
+//! The size of the store's file stays in proportion to its content.
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;

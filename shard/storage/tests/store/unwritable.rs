@@ -378,7 +378,7 @@ fn a_shard_on_a_bad_sector_can_be_emptied() {
     assert!(states.iter().all(|state| state.applied == (5, 1) && state.rows == 0));
 }
 
-/// A shard on a bad sector is lost and does not affect the others.
+/// A shard on a bad sector is lost and does not affect the other shards.
 #[test]
 fn a_bad_sector_does_not_prevent_a_rewrite_of_the_file() {
     let disk = unwritable();
@@ -450,7 +450,7 @@ fn a_damaged_orphaned_table_does_not_prevent_a_start() {
                 assert!(!merge_levels(&store, 1000), "byte {at}: the sweep does not end");
                 damaged += u64::from(metric(&store, "flotilla_store_damaged_pages_total") > 0.0);
             }
-            // A node would replace such a file, and fetch its shards from other nodes.
+            // A node would replace an unreadable store file, and fetch its shards from other nodes.
             Err(StoreError::Unreadable { .. } | StoreError::Format { .. }) => {}
             Err(error) => panic!("byte {at}: {error}"),
         }
@@ -479,7 +479,7 @@ fn a_table_of_no_shard_that_cannot_be_read_is_given_up() {
     assert!(world.ends());
 }
 
-/// Checkpoints drop no tables while there are damaged pages, so a sweep must do it.
+/// Checkpoints drop no tables while there are damaged pages, so the orphan sweep must drop them.
 #[test]
 fn beside_a_damaged_page_the_file_does_not_grow_for_ever() {
     let disk = flips::filled();
@@ -494,7 +494,8 @@ fn beside_a_damaged_page_the_file_does_not_grow_for_ever() {
         let rows = (0..KEYS).map(|row| put(flips::key(row), flips::value(1, row)));
         world.shards[0].apply(rows.collect());
         handle.submit(0, vec![world.shards[0].freeze((6 + round, 1), Bytes::new(), 0)]);
-        // The next checkpoint is submitted before the tables of this one are dropped.
+        // The next checkpoint is submitted before the current checkpoint's obsolete tables are
+        // dropped.
         work.turn();
         if round == 50 {
             len = disk.len();

@@ -23,7 +23,7 @@ enum Kind {
     Read,
 }
 
-/// What replies have told the clients about the counters `n` and `m`.
+/// The clients' observations of the counters `n` and `m`, taken from replies.
 #[derive(Default)]
 pub struct ObservedReplies {
     /// The values of `n` after increments.

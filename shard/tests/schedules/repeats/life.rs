@@ -122,7 +122,7 @@ impl SimulatedRun {
             self.tend(false);
         }
         assert!(self.clients.iter().all(|client| client.is_done), "requests without an end");
-        // Drain what is still in flight from earlier attempts.
+        // Drain the messages and scripts that are still in flight from earlier attempts.
         for _ in 0..2000 {
             self.group.step(&mut self.random);
             self.scripts.step(&mut self.group, &mut self.random);

@@ -38,7 +38,8 @@ const WATCH_COUNTED_MAX: Duration = Duration::from_millis(250);
 const CUT_AGAIN: Duration = Duration::from_millis(300);
 /// Timeout for a node with an empty directory to refuse to start.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time after the end of sync errors in which a node may still exit because of them.
+/// Grace period after injected fsync errors have ended, in which a node may still exit because of
+/// those errors.
 const END_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An injected fault.
@@ -50,7 +51,7 @@ pub struct InjectedFault {
     pub victims: BTreeSet<u64>,
     /// Time when the fault was completely active.
     pub begun: Instant,
-    /// Time just before its removal started.
+    /// The time just before the nemesis began to end the fault.
     pub ended: Instant,
     /// Why the fault was skipped, if it was.
     pub skipped: Option<String>,

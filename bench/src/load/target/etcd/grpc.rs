@@ -12,7 +12,7 @@ const HEAD_BYTES: usize = 5;
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failure {
-    /// A short text, the same for the same cause.
+    /// A short description of the failure; the same cause always gives the same text.
     pub(super) reason: Reason,
     /// True if the call certainly had no effect.
     pub(super) is_certain: bool,

@@ -139,7 +139,7 @@ pub(super) struct EtcdSession {
 }
 
 impl EtcdSession {
-    /// Connects to one of `addresses`, by the number of the client.
+    /// Connects to one of `addresses`, chosen by the client's number.
     pub(super) async fn open(addresses: Vec<SocketAddr>, client: usize) -> anyhow::Result<Self> {
         let address = addresses[client % addresses.len()];
         let (sender, connection) = connect(address).await?;
@@ -233,7 +233,8 @@ impl EtcdSession {
         more
     }
 
-    /// Polls the connection or its establishment. `Ready` when the state changed.
+    /// Polls the connection, or the attempt to connect. Returns `Ready` when the connection's state
+    /// changed.
     fn advance(&mut self, context: &mut Context<'_>, done: &mut Vec<Completion>) -> Poll<()> {
         match &mut self.state {
             State::Pausing(timer) => {

@@ -47,7 +47,7 @@ async fn serve(connections: Vec<Vec<Reply>>) -> SocketAddr {
                 }
             }
             if !hangs_up {
-                // Open until the client closes it.
+                // Keep the connection open until the client closes it.
                 while connection.accept().await.is_some() {}
             }
         }

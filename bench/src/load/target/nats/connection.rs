@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::wire::{self, Frame};
 
-/// Timeout of the handshake and of each request here.
+/// Timeout of the handshake and of each request made through `NatsConnection`.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The `CONNECT` message. With headers and no-responders enabled, the server itself replies to a

@@ -88,7 +88,7 @@ pub(super) struct NatsSession {
 }
 
 impl NatsSession {
-    /// Connects to one of `addresses`, by the number of the client.
+    /// Connects to one of `addresses`, chosen by the client's number.
     pub(super) async fn open(
         addresses: Vec<SocketAddr>,
         subjects: Arc<Subjects>,

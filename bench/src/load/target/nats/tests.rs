@@ -51,7 +51,7 @@ async fn serve(connections: Vec<Vec<Option<&'static str>>>) -> SocketAddr {
                 }
             }
             if replies.iter().all(Option::is_some) {
-                // Open until the client closes it.
+                // Keep the connection open until the client closes it.
                 let _ = stream.read_to_end(&mut Vec::new()).await;
             }
         }

@@ -22,7 +22,7 @@ use crate::load::target::{BoxFuture, Completion, Operation, Outcome, Session};
 /// Pause after a lost connection or a failed connect.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 
-/// The input buffer grows by this much.
+/// Bytes by which the input buffer grows.
 const READ_BYTES: usize = 16 << 10;
 
 /// The input buffer grows when less than this is free.
@@ -40,7 +40,7 @@ enum CommandKind {
     Read(Bytes, Bytes),
     /// The second half of a read-modify-write, with the value that was read.
     Write(Option<Bytes>),
-    /// A scan, or the rest of one.
+    /// A scan, or the continuation of a scan.
     Scan {
         /// Rows received so far.
         rows: u32,

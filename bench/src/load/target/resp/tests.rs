@@ -89,7 +89,7 @@ async fn operations_that_were_never_sent_had_no_effect() {
     let address = reserved.local_addr().unwrap();
     let listener = TcpListener::bind(address).await.unwrap();
     let mut session = connect(address).await;
-    // The server is gone, and no other listens on its port.
+    // Shut the server down, so that nothing listens on its port.
     drop(listener.accept().await.unwrap());
     drop(listener);
     let mut done = Vec::new();
@@ -154,7 +154,7 @@ async fn an_invalid_reply_ends_the_connection() {
             let (mut stream, _) = listener.accept().await.unwrap();
             wait_for(&mut stream, "\r\n").await;
             stream.write_all(bytes).await.unwrap();
-            // Open until the client closes it.
+            // Keep the connection open until the client closes it.
             let mut rest = Vec::new();
             let _ = stream.read_to_end(&mut rest).await;
         });

@@ -122,8 +122,8 @@ pub fn a_piece_comes_again_after_a_deletion() -> Result<(), Violation> {
     }
 }
 
-/// A transaction has written `n` in the source shard, where a client has since deleted it. The
-/// transaction still has its lock on `x` in the destination shard.
+/// A transaction has written key `n` in the source shard, where a client has since deleted `n`. The
+/// transaction still has its lock on key `x` in the destination shard.
 ///
 /// # Errors
 ///
@@ -238,7 +238,8 @@ impl ReceivingShard {
         ReceivingShard::with(vec![(Bytes::from("n"), head), page("present")])
     }
 
-    /// Checks that the head at `n` still leads to the page that came with it.
+    /// Checks that the collection head at key `n` still leads to the page that was handed over with
+    /// that head.
     fn check_page(&self) -> Result<(), Violation> {
         let get = |key: &[u8]| self.machine.shard().view().get(key).ok().flatten();
         let number = get(b"n").and_then(|head| pages::number_in(&head));
@@ -251,7 +252,7 @@ impl ReceivingShard {
     }
 }
 
-/// Pages that were sent ahead of their head arrive again after it.
+/// Collection pages that were sent before their head row arrive again after the head row.
 ///
 /// # Errors
 ///

@@ -1,4 +1,4 @@
-//! A transaction that is aborted in its anchor shard before its lock request has arrived there.
+//! A transaction is aborted in its anchor shard before its lock request reaches that shard.
 
 use bytes::Bytes;
 use flotilla_shard::command::Change;
@@ -11,8 +11,8 @@ use flotilla_storage::store::{Store, StoreMetrics, StoreOptions};
 
 use crate::sim::judges::{Rule, Violation};
 
-/// The other shards have released their locks after the abort, so the transaction must not commit
-/// any more.
+/// A transaction's lock request arrives after its abort. The other shards have already released
+/// their locks, so the transaction must not commit.
 ///
 /// # Errors
 ///
@@ -35,7 +35,8 @@ pub fn a_lock_comes_after_the_abort() -> Result<(), Violation> {
     let transaction = Transaction { name, anchor: Bytes::from("a"), lifetime_ms: 1000 };
     let (id, keys) = (transaction.id(), vec![transaction.anchor.clone()]);
     let (reads, guards, ranges) = (Vec::new(), Vec::new(), Vec::new());
-    // Another shard has found its lock overdue.
+    // Another shard has found the transaction's lock overdue, and asks the anchor shard to resolve
+    // the transaction.
     apply(TransactionStep::Resolve { name });
     apply(TransactionStep::Lock(Lock {
         transaction,

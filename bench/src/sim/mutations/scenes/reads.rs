@@ -43,7 +43,8 @@ pub fn after_an_earlier_round() -> Result<(), Violation> {
     trio.deliver(&[(1, 2)]);
     let committed = depose_1(&mut trio);
     let late = trio.read(1);
-    // Reads are identified by their ids; of two with the same id, the later one counts.
+    // Reads are identified by their ids; if both reads have the same id, only the later read
+    // counts.
     let mut floors = vec![(early, Index(0))];
     floors.retain(|(id, _)| *id != late);
     floors.push((late, committed));
@@ -65,7 +66,8 @@ pub fn after_an_earlier_round() -> Result<(), Violation> {
 pub fn before_the_first_entry() -> Result<(), Violation> {
     for leases in [true, false] {
         let mut trio = Trio::under_1(leases, 2);
-        // 1 commits an entry that 2 has, and fails before it can report the commit index.
+        // Replica 1 commits an entry that replica 2 has, and fails before it can report the commit
+        // index.
         trio.propose(1);
         trio.deliver(&[(1, 2)]);
         trio.deliver(&[(2, 1)]);

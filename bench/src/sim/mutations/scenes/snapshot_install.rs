@@ -12,7 +12,7 @@ const GROUP: Group = Group(1);
 const FOLLOWER: Replica = Replica(3);
 const NOW: Time = Time(1);
 
-/// Runs one turn of `raft`. What it writes becomes durable only if `is_durable`.
+/// Runs one turn of `raft`. The turn's writes become durable only if `is_durable`.
 fn turn(raft: &mut Raft, disk: &mut HardState, is_durable: bool) -> Ready {
     let ready = raft.ready(NOW);
     if let Some(persist) = &ready.persist
@@ -24,8 +24,8 @@ fn turn(raft: &mut Raft, disk: &mut HardState, is_durable: bool) -> Ready {
     ready
 }
 
-/// The hard state announces the installation of a snapshot, so that a log which lacks what the rows
-/// contain is not mistaken for data loss.
+/// The hard state announces the installation of a snapshot, so that a log which is behind the rows
+/// is not mistaken for data loss.
 ///
 /// # Errors
 ///

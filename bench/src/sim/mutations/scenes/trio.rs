@@ -166,8 +166,8 @@ impl Trio {
         }
     }
 
-    /// Delivers the messages between these pairs, and those that follow from them, until there are
-    /// none. Other messages stay queued.
+    /// Delivers the messages between the pairs of replicas in `among`, including messages sent in
+    /// response, until none is left. Other messages stay queued.
     pub fn deliver(&mut self, among: &[(usize, usize)]) {
         while let Some(at) =
             self.mail.iter().position(|(from, to, _)| among.contains(&(*from, *to)))
@@ -263,7 +263,7 @@ impl Trio {
         self.turn(id);
     }
 
-    /// Restarts a replica from a copy of its disk with this many entries.
+    /// Restarts a replica from a copy of its disk whose log has `entries` entries.
     pub fn restore(&mut self, id: usize, entries: usize) {
         self.truncate(id, entries);
         self.restart(id);
@@ -282,7 +282,7 @@ impl Trio {
         member.hard_state.commit = member.hard_state.commit.min(last);
     }
 
-    /// A trio in which replica 1 leads, and all replicas have `commands` of its commands.
+    /// A trio in which replica 1 leads, and has replicated `commands` commands to all replicas.
     pub fn under_1(leases: bool, commands: u64) -> Trio {
         let mut trio = Trio::new(leases);
         trio.step(1, Event::Campaign);

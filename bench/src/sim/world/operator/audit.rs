@@ -23,7 +23,8 @@ use crate::sim::world::World;
 /// The interval between the steps of the clients that write permanent keys and fill the disks.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// The probability, in thousandths, that a permanent key is written at such a step.
+/// The probability, in thousandths, that a permanent key is written at each client step (every
+/// `INTERVAL`).
 const WRITES: u64 = 120;
 
 /// The probability, in thousandths per step, that an operator ends an interrupted restore, which

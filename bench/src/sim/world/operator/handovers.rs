@@ -48,7 +48,8 @@ impl World {
         shards
     }
 
-    /// Begins a split or a merge through a random node, unless both operators are waiting for one.
+    /// Begins a split or a merge through a random node, unless both operators already have a
+    /// handover in progress.
     pub(crate) fn hand_over(&mut self) {
         if self.phase != Phase::Faults {
             return;

@@ -31,7 +31,7 @@ use crate::sim::observers::replica::keys_of;
 use crate::sim::state::{Phase, SimEvent, name};
 use crate::sim::world::{Death, World};
 
-/// The longest time for which a node is down before the loss, and after it.
+/// Maximum downtime of a node before the quorum loss, and after the loss.
 const AWAY_BEFORE_MAX: Duration = Duration::from_secs(8);
 const AWAY_AFTER_MAX: Duration = Duration::from_secs(3);
 
@@ -77,8 +77,8 @@ impl World {
         }
     }
 
-    /// Loses nodes in the middle of the faults, if this run's options ask for it and the formats
-    /// allow a forced recovery. Returns true if it did.
+    /// Permanently loses nodes in the middle of the fault phase, if this run's options ask for that
+    /// and the data formats allow a forced recovery. Returns true if nodes were lost.
     pub(crate) fn begin_loss_during_faults(&mut self) -> bool {
         if !self.has_harsh_day() || !self.may_reconfigure() || !self.keys.keep_time {
             return false;
@@ -130,13 +130,13 @@ impl World {
         lost
     }
 
-    /// The state of the quorum loss, if it has happened in the middle of the faults.
+    /// The state of the quorum loss, if the loss happened in the middle of the fault phase.
     pub(crate) fn loss_during_faults(&self) -> Option<&QuorumLoss> {
         self.quorum_loss.as_ref().filter(|day| day.harsh.is_some())
     }
 
-    /// Gives a running survivor the node list, so that its recovery also asks nodes on which it
-    /// knows no replica.
+    /// Gives a running survivor the node list, so that its recovery also queries nodes on which the
+    /// survivor knows of no replica.
     pub(crate) fn send_node_list_to_survivor(&mut self, at: usize) {
         let (Some(_), Some(life)) = (self.loss_during_faults(), &self.nodes[at].life) else {
             return;

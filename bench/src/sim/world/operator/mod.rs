@@ -65,7 +65,7 @@ pub const AUDITOR: usize = usize::MAX - 11;
 /// The client that fills the disks.
 #[derive(Default)]
 pub struct DiskFiller {
-    /// What the client does next.
+    /// The disk-filling client's next action.
     pub stage: FillStage,
     /// The client begins no request until this time.
     pub pause_until: Nanos,
@@ -75,7 +75,7 @@ pub struct DiskFiller {
     pub task: Option<OperatorTask<Result<(), RouteError>>>,
 }
 
-/// What the client that fills the disks is doing.
+/// The current activity of the client that fills the disks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FillStage {
     /// The client writes until a full disk refuses a write.
@@ -167,7 +167,8 @@ pub struct Restores {
     pub restores: [Option<OperatorTask<Result<Vec<ShardDigest>, RestoreError>>>; 2],
     /// For each restore, true if no other restore was in progress at the same time.
     pub alone: [bool; 2],
-    /// The task that reads the restored range meanwhile, and returns what it saw.
+    /// The task that reads the restored key range during the restores, and returns digests of the
+    /// rows that it saw.
     pub look: Option<OperatorTask<Vec<ShardDigest>>>,
 }
 

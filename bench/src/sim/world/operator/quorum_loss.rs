@@ -133,7 +133,7 @@ impl World {
         self.sim.judges.most_are_lost();
         for node in &lost {
             let at = node.0 as usize - 1;
-            // Some of these nodes were lost before, and are already down.
+            // Some nodes in `lost` were lost earlier, and are already down.
             self.die(at, Death::PowerLoss);
             self.nodes[at].is_lost = true;
         }

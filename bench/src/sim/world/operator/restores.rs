@@ -1,5 +1,5 @@
-//! Restores of backups into the simulated cluster while faults happen, and readers that must never see half of
-//! one.
+//! Restores of backups into the simulated cluster during faults, and readers that must never see a
+//! partial restore.
 //!
 //! The key range of the restores lies in two shards, and clients have no keys there. Each backup is
 //! restored there, checked, and deleted again. If a node dies meanwhile, the next restore finds
@@ -120,7 +120,8 @@ impl World {
                 match self.restores.alone[at] {
                     true => self.sim.judges.restore_ended(&seen),
                     false if self.sim.options.has_handovers() => {}
-                    // The concurrent restore may have deleted these keys already.
+                    // The concurrent restore may already have deleted the keys that this restore
+                    // wrote.
                     false => self.sim.judges.looked(&seen),
                 }
             }

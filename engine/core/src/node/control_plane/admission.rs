@@ -103,7 +103,7 @@ impl NodeChanges {
     }
 }
 
-/// True if the same request may be granted later.
+/// True if the refusal is temporary, so that a retry of the join request may succeed.
 fn may_pass(refused: &ChangeRefused, takes_place: bool) -> bool {
     match refused {
         ChangeRefused::AddressTaken { .. } => takes_place,

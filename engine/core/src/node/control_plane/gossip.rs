@@ -1,5 +1,5 @@
-//! Sends the other nodes the node list, the user list and reports of the shards that are led here,
-//! and tracks what each was sent.
+//! Sends the other nodes the node list, the user list and reports of the shards that this node
+//! leads, and tracks what each peer was sent.
 //!
 //! Everything is sent once after each connection and after each change, and again after a while, since
 //! messages may be lost. While nothing changes, the work does not grow with the number of shards.
@@ -32,7 +32,7 @@ const REPORTS_MAX: usize = 256;
 /// thousands may change within seconds.
 const REST: Duration = Duration::from_millis(20);
 
-/// What one node was sent.
+/// The state of the gossip that was sent to one peer.
 struct SentToPeer {
     since: Instant,
     list_version: u64,
@@ -44,11 +44,11 @@ struct SentToPeer {
     repeats_from: Bound<GroupId>,
 }
 
-/// Tracks what each other node was sent.
+/// Tracks which lists and shard reports each peer was sent.
 #[derive(Default)]
 pub(super) struct Gossip {
     nodes: BTreeMap<NodeId, SentToPeer>,
-    /// The shards that are led here, with their epochs.
+    /// The shards that this node leads, with their epochs.
     led: BTreeMap<GroupId, Epoch>,
     /// The value of [`Lanes::changes`] when `led` was last updated.
     changes: u64,
@@ -67,7 +67,8 @@ pub(super) async fn spread_changes(gossip: Arc<Mutex<Gossip>>, changes: NodeChan
 }
 
 impl Gossip {
-    /// Sends to each connected node what it lacks.
+    /// Sends each connected node the node list, user list and shard reports that it does not have
+    /// yet.
     pub(super) fn spread(&mut self, changes: &NodeChanges, lanes: &Lanes) {
         let (cluster, transport) = (changes.router.cluster(), &changes.transport);
         cluster.receive_shards(self.look(lanes));
@@ -88,8 +89,8 @@ impl Gossip {
         }
     }
 
-    /// Refreshes the set of shards that are led here. Returns the reports of those that are new or
-    /// have changed.
+    /// Refreshes the set of shards that this node leads. Returns the reports of the shards that are
+    /// new in the set or have changed.
     fn look(&mut self, lanes: &Lanes) -> Vec<ShardReport> {
         let changes = lanes.changes();
         if std::mem::replace(&mut self.changes, changes) == changes {

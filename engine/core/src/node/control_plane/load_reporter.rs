@@ -1,5 +1,5 @@
-//! Measures the shards that are led here, sends their load statistics and the node's to all nodes,
-//! and tracks which nodes stay unreachable.
+//! Measures the shards that this node leads, sends their load statistics and the node's to all
+//! nodes, and tracks which nodes stay unreachable.
 //!
 //! Statistics are sent when they change and after each connection. Since messages may be lost, the
 //! node's statistics are resent every load period, and those of all its shards every few periods.
@@ -64,7 +64,8 @@ impl LoadReporter {
         }
     }
 
-    /// Measures if it is time, and sends what other nodes lack. `is_planning`: see [`NodeStats::is_planning`].
+    /// Measures the load if a measurement is due, and sends other nodes the load statistics that
+    /// they lack. `is_planning`: see [`NodeStats::is_planning`].
     pub(super) fn turn(&mut self, is_planning: bool) {
         let (now, changes) = (Instant::now(), self.placement_state.changes.clone());
         let others = changes.others.get();

@@ -91,7 +91,7 @@ const LEAVING_TIME: Duration = Duration::from_secs(2);
 /// Timeout for one request to the meta group.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout for reading the meta group at startup, while other nodes wait for this one.
+/// Timeout for reading the meta group at startup, while other nodes wait for this node.
 const FIRST_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The node's transport, once it has one.
@@ -380,8 +380,8 @@ impl ControlLoop {
         self.users.turn(&others);
     }
 
-    /// Notifies removed nodes, so that they shut down cleanly. A node that cannot be reached finds
-    /// out when the others refuse it.
+    /// Notifies removed nodes, so that they shut down cleanly. An unreachable node detects its
+    /// removal when the members refuse its connections.
     fn dismiss(&mut self, list: &NodeList) {
         let NodeChanges { me, router, transport, .. } = &self.parts.changes;
         let removed = list.nodes.iter().filter(|(_, node)| node.state == MemberState::Removed);
@@ -396,7 +396,7 @@ impl ControlLoop {
         }
     }
 
-    /// Sends to each connected node what it lacks.
+    /// Gossips to each connected node the lists and shard reports that it does not have yet.
     fn tell_others(&mut self) {
         let ControlPlaneContext { changes, lanes, .. } = &self.parts;
         let connected =

@@ -1,4 +1,4 @@
-//! Gathers what the plan depends on, and pauses and resumes automatic placement.
+//! Gathers the inputs of the placement planner, and pauses and resumes automatic placement.
 //!
 //! The switch is a row of the meta group. Without that row the bootstrap record decides: a cluster of an earlier
 //! release is paused, a new one is not.
@@ -15,7 +15,7 @@ use std::ops::ControlFlow::Continue;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-/// The row of the meta group that has the switch, and its values.
+/// The key of the meta group's row that says whether placement is paused, and the row's two values.
 const ROW: &[u8] = b"placement";
 const PAUSED: &[u8] = b"paused";
 const AUTOMATIC: &[u8] = b"automatic";

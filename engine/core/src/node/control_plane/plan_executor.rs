@@ -1,4 +1,4 @@
-//! Executes the planner's orders for shards that are led here: leadership transfers, splits and
+//! Executes the planner's orders for shards that this node leads: leadership transfers, splits and
 //! merges.
 //!
 //! Invariants:
@@ -116,7 +116,8 @@ impl PlanExecutor {
         }
     }
 
-    /// True if the shard is led here, with the range for which the order was given.
+    /// True if this node leads the order's shard, and the shard still has the range for which the
+    /// order was given.
     fn is_current(&self, order: Order) -> bool {
         let mut led = self.placement_state.lanes.readings().into_iter();
         led.any(|shard| (shard.group, shard.version) == (order.group, order.version))

@@ -38,7 +38,8 @@ pub(super) struct StoredUsers {
     users: Arc<Users>,
     /// The version of the user list that is stored in the directory.
     kept: Option<u64>,
-    /// True if there were no users when the node was last part of the cluster, or it never was.
+    /// True if the directory has no user list and its data format predates users: the node has
+    /// never seen a cluster with users.
     had_none: bool,
     is_founder: bool,
     started: Instant,
@@ -94,7 +95,8 @@ impl StoredUsers {
     pub(super) fn note_meta_read(&mut self, has_list: Option<bool>) {
         match has_list {
             Some(true) => {}
-            // The meta group gets a list as soon as the cluster can have users, so there are none.
+            // The meta group gets a user list as soon as the cluster can have users, so without a
+            // list no users exist.
             Some(false) if self.had_none => self.users.receive(UserList::default()),
             Some(false) => self.users.begin(),
             None if self.started.elapsed() < META_READ_TIMEOUT => {}

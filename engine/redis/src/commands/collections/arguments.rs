@@ -38,7 +38,8 @@ pub fn count_to_pop(run: &Run<'_>) -> Result<Option<u64>, CommandError> {
 pub fn timeout_seconds(argument: &[u8]) -> Result<Option<Duration>, CommandError> {
     let invalid = CommandError::fixed("ERR timeout is not a float or out of range");
     let ms = parse_double(argument).ok_or(invalid)? * 1000.0;
-    // Redis's conversion overflows here, so it reports a negative timeout.
+    // Redis's conversion to milliseconds overflows for such a large timeout, so Redis reports it as
+    // negative.
     if ms >= i64::MAX as f64 {
         return Err(NEGATIVE);
     }

@@ -1,4 +1,5 @@
-//! What `HRANDFIELD`, `SRANDMEMBER`, `SPOP` and `ZRANDMEMBER` share: their counts, and the choice of ranks.
+//! Shared code of `HRANDFIELD`, `SRANDMEMBER`, `SPOP` and `ZRANDMEMBER`: their counts, and the
+//! random choice of ranks.
 //!
 //! The trees count their items, so every element is equally likely, and each choice costs O(log N).
 

@@ -1,4 +1,5 @@
-//! What `HSCAN`, `SSCAN` and `ZSCAN` share: their arguments, and a cursor over the tree `BY_NAME`.
+//! Shared code of `HSCAN`, `SSCAN` and `ZSCAN`: their arguments, and a cursor over the tree
+//! `BY_NAME`.
 //!
 //! Each key of `BY_NAME` is the hash of a name (a field or a member) followed by the name. A cursor
 //! is the smallest hash that is still to be returned, so any node can continue a scan, however the
@@ -129,7 +130,8 @@ fn page(
     let first = collection.rank(BY_NAME, &cursor.to_be_bytes())?;
     for item in collection.items(BY_NAME, first..collection.len(BY_NAME), false) {
         let item = item?;
-        // This hash is larger than an earlier one, so it is not 0, which would end the scan.
+        // The hash returned as the next cursor is larger than an earlier item's, so it is never 0,
+        // which would end the scan.
         if found.len() as u64 >= count && found.last().map(hash_of) != Some(hash_of(&item)) {
             return Ok((found, hash_of(&item)));
         }

@@ -207,7 +207,7 @@ fn elements(
     source.items(tree, ranks, reverse).map(|item| item.map(element)).collect()
 }
 
-/// The elements of the result, in its order.
+/// The elements that `SORT` returns, in result order.
 fn select(
     run: &Run<'_>,
     source: &Collection<'_>,

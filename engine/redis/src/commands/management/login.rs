@@ -41,7 +41,8 @@ pub const COMMANDS: &[Command] = commands! {
     }
 };
 
-/// Refuses what the user of the connection may not do, and most commands of a client that has not logged in.
+/// Refuses commands that the connection's user has no permission for, and most commands of a client
+/// that has not logged in.
 pub(in crate::commands) fn check(
     server: &ServerState,
     connection: &ConnectionState,
@@ -201,7 +202,7 @@ pub(super) fn log_in(
             Ok(())
         }
         Login::TooEarly => {
-            // Count it as a failed login: the password may be wrong.
+            // Count a login before the user list is known as failed: the password may be wrong.
             server.metrics.logins_failed.inc();
             Err(CommandError::loading(USERS_UNKNOWN))
         }

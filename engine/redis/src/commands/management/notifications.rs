@@ -32,7 +32,8 @@ pub fn check_available(server: &ServerState) -> Result<(), CommandError> {
 pub fn plan_change(server: &ServerState, classes: Classes) -> Result<Option<Plan>, CommandError> {
     let known = server.notifications.setting.get();
     let is_same = known.classes == classes;
-    // Once a value was ever stored, store even an unchanged one: this node's copy may be stale.
+    // If `notify-keyspace-events` was ever stored, store even an unchanged value: this node's copy
+    // may be stale.
     if is_same && known.version == 0 {
         return Ok(None);
     }

@@ -26,7 +26,7 @@ pub struct KeyUses(ByHash<KeyUse>);
 struct KeyUse {
     readers: u32,
     writers: u32,
-    /// What the last reply to a read returned for this key.
+    /// The key's version and time to live, as the last reply to a read returned them.
     last_read: Option<LastRead>,
 }
 
@@ -44,8 +44,8 @@ impl LastRead {
         LastRead { version, left_ms }
     }
 
-    /// True if a reply with `later` may follow this one: it has the same row, or certainly a newer
-    /// one.
+    /// True if a reply with `later` may follow a reply with `self`: `later` is the same row, or
+    /// certainly a newer one.
     fn precedes(self, later: LastRead) -> bool {
         match (self.version, later.version) {
             (earlier, later_one) if earlier == later_one => later.left_ms <= self.left_ms,

@@ -151,12 +151,12 @@ impl<B: Backend> Pipeline<B> {
         }
         if access.keys == Keys::Message {
             // If the last unanswered request is a `PUBLISH`, it passed this check too, so all
-            // unanswered ones are.
+            // unanswered requests are `PUBLISH` commands.
             let mut unanswered = self.requests.iter().rev().filter(|it| !it.work.is_answered());
             return unanswered.next().is_none_or(|last| last.access.keys == Keys::Message);
         }
-        // A request for any key is admitted only into an empty pipeline, so it can only be the
-        // first.
+        // A request that may touch any key is admitted only into an empty pipeline, so it can only
+        // be the first request.
         if self.requests.front().is_some_and(|request| request.access.keys == Keys::All) {
             return false;
         }
@@ -169,8 +169,8 @@ impl<B: Backend> Pipeline<B> {
         self.uses.admit(access.keys.as_slice(), access.alone)
     }
 
-    /// What is needed to repeat a read that [`Pipeline::admits`], in case earlier reads of its keys
-    /// finish after it. `None` if there are no such reads.
+    /// The data needed to repeat a read that [`Pipeline::admits`], in case earlier reads of its
+    /// keys finish after it. `None` if no earlier reads of its keys are in flight.
     pub fn read_retry(&self, plan: &Plan, access: &KeyAccess) -> Option<ReadRetry> {
         let is_concurrent = self.tracking && self.uses.has_any(access.keys.as_slice());
         is_concurrent.then(|| ReadRetry::of(plan)).flatten()
@@ -326,7 +326,8 @@ impl<B: Backend> Pipeline<B> {
 
 /// Requests that wait inside the pipeline for earlier ones on their key, and then start as a batch.
 impl<B: Backend> Pipeline<B> {
-    /// True if a request that [`Pipeline::admits`] refuses may wait inside, without delaying those that follow.
+    /// True if a request that [`Pipeline::admits`] refuses may wait inside the pipeline, without
+    /// delaying later requests.
     pub fn lets_wait(&self, plan: &Plan, access: &KeyAccess) -> bool {
         let is_after_all =
             self.requests.front().is_some_and(|request| request.access.keys == Keys::All);

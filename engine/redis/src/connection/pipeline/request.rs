@@ -27,7 +27,7 @@ pub struct RequestInFlight<P> {
     pub read_retry: Option<ReadRetry>,
     pub format: ReplyFormat,
     pub request_bytes: usize,
-    /// What [`Work::is_read`] returned when the request entered the pipeline.
+    /// The value of [`Work::is_read`] when the request entered the pipeline.
     pub is_read: bool,
     /// The request's summary and start time, for the slow log; `None` if it is not timed.
     pub timed: Option<(CommandSummary, Instant)>,

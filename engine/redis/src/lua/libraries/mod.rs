@@ -1,4 +1,4 @@
-//! What scripts can use besides Lua's own libraries.
+//! The libraries that scripts can use besides Lua's own.
 //!
 //! Each function first returns an error text, or nil. `prelude.lua` raises the text, so that
 //! scripts catch a string.

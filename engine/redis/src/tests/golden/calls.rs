@@ -75,7 +75,8 @@ fn headers() -> Samples<CallRequest> {
         .nest("rights_events", protocols(), |protocol| with(Some("+@read"), b"Kg", protocol))
 }
 
-/// The leader writes these answers while it executes the command, so each sample is a command.
+/// Pins the encoding of attempt results. The leader encodes a result while it executes the blocking
+/// command, so each sample is a command.
 fn pin_attempts(file: &mut Golden) {
     let push = CallPart::Command { database: database(), arguments: words("RPUSH list x") };
     let rows = run(vec![push], &[]).1;

@@ -190,7 +190,8 @@ impl Guard {
     /// The refusal of a request that a page of another site may have sent.
     fn refuse_web_page(&self, request: &Request, caller: &Caller, user: &User) -> Option<Response> {
         let (address, path) = (caller.address, request.uri().path());
-        // Until the node has opened its data, its own password is checked in place of the user's.
+        // Until the node has opened its data, the node's configured password is checked in place of
+        // the user's.
         let has_password = !user.needs_no_password
             || self.protection.password.is_some() && self.node.access().is_none();
         if !has_password

@@ -30,9 +30,9 @@ pub struct EventView {
     pub node_id: u64,
     /// `leader`, `move`, `split`, `merge`, `snapshot`, `writes`, `disk`, `node` or `backup`.
     pub kind: String,
-    /// `null` if it concerns no single shard.
+    /// The event's shard; `null` if the event concerns no single shard.
     pub shard: Option<u64>,
-    /// What happened, and why.
+    /// A description of the event and its cause.
     pub text: String,
 }
 
@@ -89,11 +89,11 @@ pub struct SlowRequestView {
     pub retried: Option<String>,
     /// The request's total time, in milliseconds.
     pub ms: f64,
-    /// The steps that have taken time, in their order.
+    /// The steps in which the slow request spent time, in order.
     pub steps: Vec<StepView>,
 }
 
-/// The time of one step.
+/// The time that a request spent in one step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StepView {

@@ -33,11 +33,11 @@ pub struct Overview {
     pub node_id: u64,
     /// The cluster's health, as `flotilla status` shows it.
     pub verdict: VerdictView,
-    /// What is wrong or remarkable, a sentence each, the gravest first.
+    /// The problems and notable facts found, one sentence each, the most severe first.
     pub findings: Vec<String>,
     /// The nodes that have not left, by id.
     pub nodes: Vec<NodeOverview>,
-    /// The zones of these nodes, by name.
+    /// The zones of the nodes in `nodes`, by name.
     pub zones: Vec<ZoneVerdict>,
     /// The shards known to any node that answered, in key order.
     pub shards: Vec<ShardOverview>,
@@ -58,8 +58,8 @@ pub struct Overview {
     pub replicas_to_move: usize,
     /// The snapshot transfers in progress.
     pub snapshots: Vec<SnapshotView>,
-    /// The backup point time of the last backup that was read from any of these nodes since that
-    /// node's start.
+    /// The backup point time of the last backup that was read from any node of this overview since
+    /// that node's start.
     pub backup_at_ms: Option<u64>,
 }
 

@@ -64,7 +64,7 @@ fn the_steps_of_all_nodes_make_one_write_and_name_the_slow_one() {
     assert!(findings[1].starts_with("A write takes 90 ms, 80 of them in `sync`"), "{findings:?}");
 }
 
-/// A lagging node does not know how far the others are.
+/// A lagging node does not know how far the other replicas have advanced.
 #[test]
 fn a_node_that_is_behind_is_measured_against_its_leader() {
     let (_, findings) = found(|nodes| {

@@ -37,7 +37,8 @@ pub(super) struct ClusterState {
     shards: BTreeMap<u64, ShardState>,
     /// The voters of each shard for which some node has no replica and reaches no quorum.
     unreached: BTreeMap<u64, BTreeSet<u64>>,
-    /// Keys without a known shard, according to the serving node that knows most.
+    /// Key ranges without a known shard, according to the serving node that reports the fewest such
+    /// ranges.
     unowned: Vec<String>,
     /// The nodes that have sent a report.
     answered: BTreeSet<u64>,
@@ -53,7 +54,7 @@ pub(super) struct ClusterState {
     known: BTreeSet<u64>,
     /// The number of replicas that each shard gets as soon as there are enough nodes; 0: unknown.
     copies: usize,
-    /// Nodes that lead no shard, whatever happens to the others.
+    /// Nodes that cannot lead any shard, even if other nodes fail.
     leads_nothing: BTreeSet<u64>,
     /// Pairs of nodes that are not connected in both directions.
     broken: BTreeSet<(u64, u64)>,
@@ -78,7 +79,7 @@ struct ReplicaCounts {
     working: usize,
     /// Working replicas that have all rows.
     whole: usize,
-    /// Working replicas that can stand in for a stopped one without delay.
+    /// Working replicas that can stand in for a stopped replica without delay.
     ready: usize,
     /// Ready replicas whose disk is not slow.
     quick: usize,
@@ -123,8 +124,8 @@ impl ClusterState {
             cluster.missing.extend(cut_off.map(|view| view.node_id));
         }
         for shard in cluster.shards.values_mut().filter(|shard| !shard.is_watched) {
-            // Only the leader knows which entries these nodes lack, and it does not report that, so
-            // assume they are behind.
+            // Only the leader knows which entries the nodes in `without_leader` lack, and it does
+            // not report that, so assume they are behind.
             shard.behind.extend(&shard.without_leader);
         }
         cluster.missing.retain(|node| !cluster.left.contains(node));
@@ -383,7 +384,7 @@ impl ClusterState {
             let (voters, quorum) = (state.nodes.len(), state.quorum());
             debug_assert!(leaders <= whole.min(ready) && whole.max(ready) <= working);
             let spare = ready.saturating_sub(quorum).min(leaders.saturating_sub(1));
-            // All replicas may work, and yet only one of them may lead.
+            // All replicas of a shard may work, and yet only one of them may be able to lead.
             let needs_all = spare == 0 && voters > quorum;
             if whole.min(ready) < voters || needs_all || voters < wanted {
                 problems.push(Problem::Degraded { shard });
@@ -467,7 +468,8 @@ impl ClusterState {
     }
 }
 
-/// True if the node is connected to no other and knows no leader: the others may have refused it.
+/// True if the node is connected to no other node and knows no leader: the other nodes may have
+/// refused it.
 fn is_cut_off(view: &NodeView) -> bool {
     let is_other =
         |node: &&PeerView| node.node_id != view.node_id && !view.left.contains(&node.node_id);

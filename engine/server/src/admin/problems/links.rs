@@ -20,7 +20,7 @@ pub(super) fn detect(reports: &[NodeReport], verdict: &Verdict) -> Vec<Problem> 
     for report in reports {
         let (node, links) = (report.view.node_id, report.health.iter().flat_map(|it| &it.links));
         // A node with an inbound connection is running, even if it cannot be dialed and nothing
-        // else shows it.
+        // else shows that it runs.
         for link in links.filter(|link| link.heard || runs(link.node_id)) {
             let (peer, reason) = (link.node_id, link.reason.clone());
             match (link.reached, link.heard) {

@@ -38,7 +38,7 @@ use super::health::{LockView, NodeReport};
 /// One thing that is wrong or remarkable, with the data that views need to describe it.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Problem {
-    // What a node reports (`reported`).
+    // Problems that a single node reports (`reported`).
     /// The node is still opening its data.
     Opening { node: u64 },
     /// The node waits until a member of its cluster admits it.
@@ -51,7 +51,7 @@ pub(super) enum Problem {
     Claimed { node: u64 },
     /// The node refuses new data. The sizes are known only in a diagnosis.
     DiskFull { node: u64, free_bytes: Option<u64>, reserve_bytes: Option<u64> },
-    /// The node considers its disk so slow that writes wait for it.
+    /// The node reports that its disk is so slow that it delays writes.
     DiskSlow { node: u64 },
     /// Committed entries that the node has not applied, in all its replicas.
     Unapplied { node: u64, entries: u64 },
@@ -63,16 +63,16 @@ pub(super) enum Problem {
     Damaged { node: u64, shards: Vec<u64> },
     /// Replicas are installing snapshots.
     Installing { node: u64, shards: Vec<u64> },
-    /// The node's leaders stall writes until the store has merged earlier ones.
+    /// The node's leaders stall writes until the store's compaction has caught up.
     Stalled { node: u64, shards: Vec<u64> },
     /// The node cannot lead.
     LeadsNothing { node: u64, reason: String },
-    /// The node leads only where no other one can.
+    /// The node leads a shard only if no other node can.
     AvoidsLeading { node: u64, reason: String },
     /// The node's oldest lock of a transaction is a second old or more.
     OldLock(LockView),
 
-    // What follows from all reports together (`cluster_state`, `zones`).
+    // Problems derived from the reports of all nodes together (`cluster_state`, `zones`).
     /// The shard has no known leader, no majority of working replicas, or no replica with all rows.
     Unavailable { shard: u64 },
     /// The shard's majority was on nodes that are given up.
@@ -81,11 +81,11 @@ pub(super) enum Problem {
     Degraded { shard: u64 },
     /// All usable replicas of the shard are on full disks.
     ReadOnly { shard: u64 },
-    /// The shard has fewer voters than it gets with the present nodes.
+    /// The shard has fewer voters than it should have with the current nodes.
     Growing { shard: u64 },
-    /// No node knows a shard for these keys.
+    /// No node knows a shard for the keys in `ranges`.
     Unowned { ranges: Vec<String> },
-    /// The node is not reached, is cut off from all others, or has not opened its data.
+    /// The node is unreachable, is cut off from all other nodes, or has not opened its data.
     Missing { node: u64 },
     /// The node runs, and is blamed for connections that do not work in both directions.
     Unlinked { node: u64 },
@@ -112,7 +112,7 @@ pub(super) enum Problem {
     /// `node` has no connection with `peers` in either direction.
     CutOff { node: u64, peers: BTreeSet<u64>, reasons: BTreeSet<String> },
 
-    // What only the one-second measurement of a diagnosis shows (`diagnosis`).
+    // Problems that only the one-second measurement of a diagnosis shows (`diagnosis`).
     /// No majority of these shards' voters is running. `away` has the nodes that could still be
     /// started.
     NoMajority { shards: Vec<u64>, away: Vec<u64> },
@@ -154,7 +154,7 @@ pub(super) struct Outage {
     nodes: Vec<u64>,
     /// Why others cannot connect.
     reason: Option<String>,
-    /// The number of shards with a voter on these nodes.
+    /// The number of shards with a voter on the nodes of this outage.
     shards: usize,
     /// False while some shard lacks a majority: nodes cannot be replaced then.
     is_replaceable: bool,
@@ -210,7 +210,7 @@ fn of_members<'r>(reports: &'r [NodeReport], own: &'r [Vec<Problem>]) -> Vec<Mem
     all.filter(|member| !left.contains(&member.report.view.node_id)).collect()
 }
 
-/// True if a node without a report runs, as far as the others can tell.
+/// True if `node` sent no report but appears to be running, judging by the other nodes' reports.
 pub(super) fn runs_unreported(node: u64, reports: &[NodeReport], verdict: &Verdict) -> bool {
     // Both checks are needed: the verdict does not list a drained and stopped node as missing.
     let mut peers = reports.iter().flat_map(|report| &report.view.nodes);

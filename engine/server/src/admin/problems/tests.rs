@@ -73,7 +73,8 @@ fn a_whole_cluster_survives_its_minority() {
     assert_eq!(alone, "Healthy: serves, but does not survive the loss of any node");
 }
 
-/// Without this, a cluster would look ready before it survives the loss of a node.
+/// If shards that still gain replicas did not count as degraded, a cluster would look ready before
+/// it survives the loss of a node.
 #[test]
 fn shards_that_still_get_replicas_are_degraded() {
     let mut first = view(1, 3, &[2, 3], &[(1, Some(1)), (2, Some(1))]);
@@ -231,7 +232,8 @@ fn a_node_that_is_behind_cannot_stand_in_for_another() {
     assert_eq!(words(&[leader]), said);
 }
 
-/// An example is a node that was restarted with another port, which the others do not know.
+/// For example, a node was restarted on another port that its peers do not know, so only its
+/// outgoing connections work.
 #[test]
 fn a_node_that_only_calls_others_does_not_count() {
     let said = "Degraded: serves, but does not survive the loss of any node; \
@@ -242,7 +244,8 @@ fn a_node_that_only_calls_others_does_not_count() {
     health(&mut reports[2]).links = vec![link(1, true, false), link(2, true, false)];
     assert_eq!(words(&reports), said);
     assert_eq!(words(&reports[2..]), said);
-    // One broken pair of five nodes: whichever of the two is lost, the others are connected.
+    // In a cluster of five, the link between two nodes is broken. If either of them is lost, the
+    // remaining nodes are still connected.
     let five = |me| view(me, 5, &[1, 2, 3, 4, 5], &[(1, Some(1))]);
     let mut reports = [five(1), five(2), five(3), five(4), five(5)];
     health(&mut reports[0]).links = vec![link(4, false, true)];
@@ -364,7 +367,7 @@ fn nodes_that_join_and_drain_are_mentioned_and_are_no_problem() {
     assert_eq!(words(&[report]), said, "it was stopped after it had moved everything");
 }
 
-/// A second node holds replicas that do not vote until there is a third.
+/// The replicas on a cluster's second node do not vote until a third node joins.
 #[test]
 fn replicas_that_do_not_vote_do_not_count() {
     let states = ["member", "member"];

@@ -34,8 +34,8 @@ pub struct Verdict {
     pub lost: Vec<u64>,
     /// Key ranges for which no node knows a shard, as text.
     pub unowned: Vec<String>,
-    /// Groups with fewer working replicas than they should have, or with replicas that lack rows,
-    /// or that lack entries which others have had for a while.
+    /// Groups with fewer working replicas than they should have, or with replicas that lack rows or
+    /// have lagged behind the other replicas' logs for a while.
     pub degraded: Vec<u64>,
     /// Groups whose replicas are all on full disks.
     pub read_only: Vec<u64>,
@@ -68,14 +68,15 @@ pub struct Verdict {
     pub vacated_nodes: Vec<u64>,
     /// The zones of the nodes, by name.
     pub zones: Vec<ZoneVerdict>,
-    /// What to do so that the loss of any zone is survived; `None` if it is, or if nodes must return first.
+    /// Advice on how to make the cluster survive the loss of any zone. `None` if it already does,
+    /// or if absent nodes must return first.
     pub zone_advice: Option<String>,
     /// A finding, with what to do, for each zone that is down and for each other unreachable node.
     pub absences: Vec<String>,
-    /// Groups that have fewer replicas than they get with the present nodes.
+    /// Groups that have fewer replicas than placement will give them on the current nodes.
     pub growing: Vec<u64>,
-    /// Nodes that are alone, and that another cluster takes for its members: their data directories were
-    /// probably lost.
+    /// Nodes that run alone although another cluster lists them as its members. Their data
+    /// directories were probably lost.
     pub claimed_nodes: Vec<u64>,
     /// The oldest lock of a transaction, if it is a second old or more.
     pub oldest_lock: Option<LockView>,
@@ -222,7 +223,7 @@ impl Verdict {
     }
 }
 
-/// Adds `id` to an ascending list, unless it is there.
+/// Inserts `id` into an ascending list, unless the list already contains it.
 fn insert(ids: &mut Vec<u64>, id: u64) {
     if let Err(at) = ids.binary_search(&id) {
         ids.insert(at, id);

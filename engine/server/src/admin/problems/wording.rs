@@ -218,7 +218,7 @@ fn load_finding(problem: &Problem) -> Option<String> {
     })
 }
 
-/// What it means if a request spends its time in `step`.
+/// Explains to an operator why a request may spend most of its time in `step`.
 pub fn meaning_of(step: &str) -> &'static str {
     match step {
         "admission" => "the node gets more than it can do, and requests wait for their turn",

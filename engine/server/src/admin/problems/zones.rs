@@ -27,15 +27,15 @@ pub struct ZoneVerdict {
 pub(in crate::admin) struct ZoneDependency {
     /// The zones that must not fail.
     pub(super) zones: Vec<String>,
-    /// The number of shards that depend on one of these zones.
+    /// The number of shards that would lose their quorum if one of `zones` failed.
     pub(super) shards: usize,
     pub(super) all_shards: usize,
-    /// True if the meta group also depends on one of these zones.
+    /// True if the meta group would also lose its quorum if one of `zones` failed.
     pub(super) has_meta_group: bool,
     pub(super) remedy: ZoneRemedy,
 }
 
-/// What ends a [`ZoneDependency`].
+/// The remedy that removes a [`ZoneDependency`].
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum ZoneRemedy {
     /// There are enough nodes and zones: placement will spread the voters.
@@ -43,7 +43,7 @@ pub(super) enum ZoneRemedy {
     StartZone,
     /// There are only two zones.
     AddZone,
-    /// The other zones have too few nodes.
+    /// Add a node: there are too few nodes outside the zones on which quorums depend.
     AddNode,
 }
 
@@ -89,7 +89,8 @@ impl Layout<'_> {
         zones.into_iter().map(judge).collect()
     }
 
-    /// Detects voters that are placed so that a zone is needed even while all of them work.
+    /// Detects groups that would lose their quorum with one zone even if all their voters work,
+    /// because too many of the voters are in that zone.
     pub(super) fn dependency(&self, zones: &[ZoneVerdict]) -> Option<ZoneDependency> {
         let needs_a_zone = |group: &&Voters| {
             let has_most = |zone: &ZoneVerdict| {

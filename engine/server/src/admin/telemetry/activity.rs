@@ -172,8 +172,8 @@ impl Counters {
 
     fn led_since(&self, before: &Counters) -> Vec<LedShard> {
         let led = |now: &ShardCounters| {
-            // A shard that was not led here at the start has counted for an unknown time, so its
-            // rates are reported as 0.
+            // If this node did not lead the shard when the measurement began, the shard's counters
+            // cover an unknown period, so its rates are reported as 0.
             let then = before.shards.get(&now.group.0).unwrap_or(now);
             LedShard {
                 shard: now.group.0,

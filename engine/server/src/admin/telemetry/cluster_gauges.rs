@@ -1,4 +1,5 @@
-//! Metrics of what a running node knows about its cluster, and about its busiest shards. Computed for each scrape.
+//! Metrics about the cluster and the busiest shards, as a running node sees them. Computed for each
+//! scrape.
 
 use std::sync::Weak;
 
@@ -63,7 +64,7 @@ impl ClusterGauges {
         [&self.node_id, &self.losses, &self.to_move, &self.snapshots]
     }
 
-    /// Sets the plain gauges, and those of `labelled`.
+    /// Updates this collector's unlabelled gauges, and the gauges in `labelled`.
     fn look(&self, node: &dyn AdminNode, engine: &Engine, labelled: &LabelledGauges) -> Option<()> {
         let report = NodeReport::new(node.view(), node.health());
         let node_id = report.view.node_id;
@@ -71,8 +72,8 @@ impl ClusterGauges {
         let verdict = Verdict::of(&[report]);
         labelled.set_zones(&verdict, node_id);
         let losses = verdict.survives_losses.map_or(-1.0, |losses| losses as f64);
-        // A node without replicas cannot tell, and reports NaN, which minima and comparisons in
-        // queries ignore.
+        // A node without replicas cannot tell how many node losses the cluster survives. It reports
+        // NaN, which minima and comparisons in queries ignore.
         self.losses.set(if verdict.shards == 0 { f64::NAN } else { losses });
         self.to_move.set(engine.replicas_to_move() as i64);
         let lanes = engine.lanes()?;

@@ -1,4 +1,4 @@
-//! What one node measures and records about itself.
+//! A node's telemetry: the measurements and records that it keeps about itself.
 //!
 //! * [`activity`] and [`records`] are the node's responses in a diagnosis: a one-second
 //!   measurement, its events and its slow requests.

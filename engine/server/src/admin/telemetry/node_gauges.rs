@@ -1,4 +1,5 @@
-//! Metrics of what the admin port knows: whether the node is ready, what it waits for, and its last backup.
+//! Metrics of the node's state as the admin server sees it: readiness, what the node is waiting
+//! for, and its last backup.
 //!
 //! Invariant: these metrics exist from the start of the process, also while the node waits for
 //! others and has no data. So alerts can fire for a node that never becomes ready.

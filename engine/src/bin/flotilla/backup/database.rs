@@ -25,7 +25,7 @@ pub struct OneDatabase {
     /// The number of keys forwarded to the cluster. `None` if an earlier restore had written all
     /// keys and was interrupted just before it finished.
     pub keys: Option<u64>,
-    /// The other databases that have keys in the backup.
+    /// The databases other than `db` that have keys in the backup.
     pub others: BTreeSet<u8>,
 }
 

@@ -30,7 +30,8 @@ pub struct NodeReports<'a> {
     pub unreachable: Vec<(&'a String, String)>,
     /// Members without a report, and why.
     pub silent: BTreeMap<u64, String>,
-    /// Running members that no named node can query, because one side runs an earlier release.
+    /// Running members that none of the nodes at the given addresses can query, because one side
+    /// runs an earlier release.
     pub unasked: Vec<u64>,
     pub verdict: Verdict,
     /// The problems of running nodes that the verdict does not explain, a line each.
@@ -218,7 +219,7 @@ mod tests {
         })
     }
 
-    /// What a named node responds at `/cluster/status`.
+    /// How a mock node at one of the given addresses responds to `/cluster/status`.
     #[derive(Clone, Copy)]
     enum Relay {
         Reaches(&'static [u64]),

@@ -42,8 +42,8 @@ const ELECTION_MAX: Duration = Duration::from_secs(3);
 const WAIT_INTERVAL: Duration = Duration::from_millis(200);
 
 impl NodeReports<'_> {
-    /// True if a shard lost its leader so recently that an election may still succeed. The failure
-    /// is reported only after that time.
+    /// True if a shard lost its leader so recently that an election may still succeed. The shard is
+    /// reported as failed only after `ELECTION_MAX`.
     fn is_electing(&self) -> bool {
         let health = self.reports.iter().filter_map(|report| report.health.as_ref());
         let is_recent = |shard: &LeaderlessView| {
@@ -196,7 +196,7 @@ mod tests {
     use flotilla::server::admin::health::NodeReport;
     use flotilla_server::Assessment;
 
-    /// Without this note, a cluster with stalled writes would look healthy.
+    /// Without a note about stalled writes, the cluster would look healthy.
     #[test]
     fn writes_that_wait_for_the_store_are_noted() {
         let report = |stalled: &[u64]| {

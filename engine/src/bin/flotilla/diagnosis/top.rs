@@ -64,7 +64,7 @@ pub fn run(args: &TopArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Replaces what the terminal shows by as much of `text` as fits.
+/// Clears the terminal, and prints as much of `text` as fits.
 fn draw(text: &str) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     let size = rustix::termios::tcgetwinsize(&out).ok().filter(|it| it.ws_row > 0 && it.ws_col > 0);

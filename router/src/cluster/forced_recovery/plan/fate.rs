@@ -11,7 +11,7 @@ use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::forced_recovery::{Condition, Survivor};
 use flotilla_shard::{Members, NodeId, ReplicaDescriptor};
 
-/// What becomes of a shard.
+/// The outcome of a forced recovery for one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     /// The shard still has a quorum.

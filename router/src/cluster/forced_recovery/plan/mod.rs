@@ -60,7 +60,7 @@ pub struct Plan {
     silence: Duration,
 }
 
-/// What survives of one shard, and what the recovery does with it.
+/// The surviving replicas of one shard, and the recovery plan for the shard.
 #[derive(Clone, Debug)]
 pub struct ShardPlan {
     /// The shard's key range after the recovery.
@@ -69,7 +69,7 @@ pub struct ShardPlan {
     pub members: Members,
     /// The replicas on the surviving nodes.
     pub copies: Vec<Survivor>,
-    /// What becomes of the shard.
+    /// The outcome of the forced recovery for this shard.
     pub fate: Fate,
     /// Ranges that the shard had handed over and serves again, in the state in which it last had
     /// them, because no newer copy survived.

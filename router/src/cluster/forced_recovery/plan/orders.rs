@@ -111,7 +111,8 @@ impl ShardPlan {
             last: copy.last,
             format,
             learners,
-            // The term is random, because another recovery may be unaware of this one.
+            // Randomize the term, because another forced recovery of the same shard may be unaware
+            // of this recovery.
             term: Term(term.0 + SKIPPED + random % SKIPPED),
             conf_version: self.epoch.conf_version + SKIPPED,
             next_replica: self.skipped(),

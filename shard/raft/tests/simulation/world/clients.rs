@@ -1,11 +1,12 @@
-//! Clients that propose and read at any replica that accepts it.
+//! Simulated clients that propose and read at any replica that accepts their requests.
 
 use flotilla_consensus::{ProposeError, ReadError, Role};
 
 use super::{Clocks, Faults, MS, ScheduledEvent, World};
 
 impl World {
-    /// Proposes and reads at every replica that accepts it: several may consider themselves leader.
+    /// Proposes and reads at every replica that accepts such requests: several may consider
+    /// themselves leader.
     pub(super) fn client(&mut self) {
         for at in 0..self.machines.len() {
             if self.postpone(at) {

@@ -233,7 +233,7 @@ impl World {
         }
     }
 
-    /// Checks that with one voter down, the others elect a leader and commit.
+    /// Checks that with one voter down, the remaining voters elect a leader and commit.
     pub(super) fn check_progress(&mut self) {
         assert!(self.leader().is_some(), "no leader without one voter: {}", self.describe());
         let before = self.counts.proposals_applied;

@@ -88,7 +88,7 @@ pub enum PlaceKind {
     Corrupt,
 }
 
-/// A place in the log that differs from what was written.
+/// A place in the log whose bytes differ from the bytes that were written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     /// Kind of the damage.

@@ -26,7 +26,7 @@ pub(super) struct ReplayedGroup {
     pub recovered: RecoveredGroup,
     pub head: GroupHead,
     pub log: GroupLog,
-    /// The group has lost data, and no record marks it for that yet.
+    /// The group has lost data, and no journal record marks that loss yet.
     pub newly_lost: bool,
     /// The group is suspect only because of a mark that an operator may clear.
     pub only_marked: bool,

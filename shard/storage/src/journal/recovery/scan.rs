@@ -90,8 +90,8 @@ pub(super) fn read_whole(file: &dyn File, content: &mut Vec<u8>) -> io::Result<V
             for (at, block) in content.chunks_mut(BLOCK_BYTES).enumerate() {
                 let offset = (at * BLOCK_BYTES) as u64;
                 let read = (0..READ_ATTEMPTS).find_map(|_| file.read_at(block, offset).ok());
-                // Clear what the previous file left in the buffer, so that it is not taken for data
-                // of this file.
+                // Clear the previous file's bytes from the buffer, so that they are not taken for
+                // data of this file.
                 block[read.unwrap_or(0)..].fill(0);
                 if read.is_none() {
                     unread.push(offset);

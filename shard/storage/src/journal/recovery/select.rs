@@ -80,7 +80,7 @@ pub(super) fn select(segments: Vec<ScannedSegment>) -> Selected {
     };
     let Some(newest) =
         owned.values().filter(counts).map(|batch| batch.header).max_by_key(|header| {
-            // These three values only grow, and only together.
+            // A header's oldest segment, batch and record only grow, and only together.
             (header.oldest_segment, header.oldest_batch, header.oldest_record)
         })
     else {
@@ -160,7 +160,7 @@ impl Walk {
         }
         while !self.is_cut && expected <= boot.last {
             let found = owned.range(expected..=boot.last).next().map(|(sequence, _)| *sequence);
-            // Everything from here to the next batch found is missing.
+            // All batches from `expected` up to the next batch that was found are missing.
             let missing_to = found.unwrap_or(boot.last.saturating_add(1)).min(synced + 1);
             if missing_to > expected {
                 self.lose(expected, None);

@@ -19,7 +19,7 @@ const FILE: &str = "reserve";
 pub(in crate::journal) struct Reserve {
     /// Configured size; 0 = none.
     bytes_wanted: u64,
-    /// The file exists, durably, with all of its space.
+    /// The reserve file exists, durably, with all of its space.
     is_whole: bool,
     is_wanted: bool,
 }
@@ -64,7 +64,7 @@ impl Reserve {
         self.is_wanted = wanted;
     }
 
-    /// True if the reserve file has to be created or deleted to match what is wanted.
+    /// True if the reserve file is wanted but missing or incomplete, or exists but is not wanted.
     pub(in crate::journal) fn is_amiss(&self) -> bool {
         if self.is_wanted { !self.is_whole() } else { self.is_whole }
     }

@@ -65,7 +65,7 @@ impl<'a> ShardChanges<'a> {
         self.old.map_or(&[][..], |state| &state.extents)
     }
 
-    /// Opens the old rows, if there are any.
+    /// Opens the shard's existing rows in redb, if it has any.
     pub(super) fn open_old_rows(
         &self,
         current: &ReadSnapshot,

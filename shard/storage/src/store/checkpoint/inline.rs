@@ -18,7 +18,7 @@ pub enum NextTurn {
     Now,
     /// The disk is failing: retry after this pause, or when there is a new request.
     After(Duration),
-    /// When there is a new request.
+    /// Run the next turn when a new request arrives.
     WhenAsked,
     /// Never: an internal invariant was violated, which has been reported.
     Never,

@@ -35,7 +35,8 @@ use crate::store::memtable::Cell;
 use crate::store::row;
 use crate::store::stack::MergeTally;
 
-/// A newly written level of a shard, and what range deletions have left of the older levels.
+/// A newly written level of a shard, and the parts of the older levels that range deletions have
+/// left.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BuiltLevel {
     /// The new extents, in key order.
@@ -47,8 +48,8 @@ pub(crate) struct BuiltLevel {
     pub(super) range_deleted: u64,
 }
 
-/// Counts of the sampled changes that were looked up in older levels, and of those that found a row
-/// there.
+/// Counts of the sampled changes that were looked up in older levels, and of the lookups that found
+/// a row.
 #[derive(Clone, Copy, Default)]
 struct Samples {
     puts: u64,

@@ -294,7 +294,8 @@ impl Store {
             Ok(is_sound) => !is_sound,
             // redb refuses all reads because of a failure elsewhere.
             Err(StoreError::Reopened) => false,
-            // One read error does not prove damage, unless the merge failed with one too.
+            // A read error in this check does not prove damage, unless the merge also failed with
+            // an I/O error.
             Err(found) => !found.is_io() || error.is_io(),
         });
         if !is_guilty {

@@ -51,8 +51,8 @@ impl Store {
     fn commit_removal(&self, groups: &BTreeSet<GroupId>) -> Result<(), StoreError> {
         let before = self.redb().snapshot();
         for old in groups.iter().filter_map(|group| self.registered(*group)) {
-            // If the generations differ, an earlier attempt has taken effect, and the handles
-            // already have their snapshot.
+            // If the shard's generation differs from the snapshot's, an earlier removal attempt has
+            // taken effect, and the shard's handles already have their snapshot.
             if old.generation == before.generation(old.group) {
                 old.keep_snapshot(before.clone());
             }

@@ -323,8 +323,8 @@ impl Worker {
         true
     }
 
-    /// One commit that removes shards, one checkpoint of all pending memtables, and one step of an
-    /// import, of merging levels, or of a sweep.
+    /// Runs one unit of work: one commit that removes shards, one checkpoint of all pending
+    /// memtables, and one step of an import, a level merge or a sweep.
     fn work(&mut self) {
         if std::mem::take(&mut self.compacts) {
             return self.compact();

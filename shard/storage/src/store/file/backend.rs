@@ -36,8 +36,8 @@ pub(crate) struct FileIo {
 pub(super) struct Opened {
     backend: Box<dyn StorageBackend>,
     is_closed: AtomicBool,
-    /// Another file has replaced this one, so its length is no longer the length of the store's
-    /// file.
+    /// Another file has replaced this backend's file, whose length is therefore no longer the
+    /// length of the store's file.
     is_detached: AtomicBool,
     /// Held while data is written to the file, so that older data never overwrites newer data, and
     /// nothing is written after closing, when the file may have been opened again.
@@ -90,7 +90,7 @@ impl FileIo {
     }
 
     /// Refuses all writes to the file, or allows them again. Refusing keeps redb from making all
-    /// commits durable, which it does when it closes a writable file.
+    /// commits durable when it closes a writable file.
     pub(crate) fn refuse_writes(&self, refuse: bool) {
         self.refuses_writes.store(refuse, Ordering::Release);
     }
@@ -414,7 +414,7 @@ impl StorageBackend for MeteredBackend {
             return self.note(written.and_then(|()| self.opened.backend.write(offset, data)));
         }
         if is_full {
-            // Flush only one piece, to keep the delay short: readers of redb also write when its
+            // Flush only one piece, to keep the delay short: reading threads also write when redb's
             // cache is full.
             let writing = self.opened.writing.lock();
             return self.note(self.write_held(HELD_BYTES_MAX - UNSYNCED_BYTES_MAX, &writing));

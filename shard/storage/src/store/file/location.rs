@@ -31,7 +31,7 @@ const BESIDE: &str = ".new";
 pub struct Space {
     /// Space allocated to the file.
     pub taken: u64,
-    /// Free space on its disk.
+    /// Free space on the file's disk.
     pub free: u64,
 }
 
@@ -163,8 +163,8 @@ impl StoreFile for DirectoryFile {
         let path = self.dir.join(FILE_NAME);
         let file = options.read(true).write(true).open(&path).map_err(naming(&path))?;
         file.sync_all().map_err(naming(&path))?;
-        // Without its directory entry the whole file is lost. Syncing it is cheap enough for every
-        // opening.
+        // Without its directory entry the whole file is lost. Syncing the entry is cheap enough for
+        // every opening.
         for name in [&self.path()?, &self.dir.join(FILE_NAME), &self.dir] {
             RealFs.sync_name(name).map_err(naming(name))?;
         }

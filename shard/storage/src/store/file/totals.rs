@@ -36,7 +36,7 @@ impl Totals {
     pub(crate) fn remove(&mut self, key: &[u8], stored: &[u8]) {
         self.rows = self.rows.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub((key.len() + stored.len()) as u64);
-        // It is unknown what a damaged row contributed to the checksum.
+        // A damaged row's contribution to the checksum is unknown.
         self.checksum = match row::decode(key, stored) {
             Ok(_) => self.checksum.map(|checksum| checksum.wrapping_sub(row_checksum(key, stored))),
             Err(_) => None,

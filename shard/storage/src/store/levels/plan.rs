@@ -49,7 +49,8 @@ pub(crate) struct LevelMerge {
     pub(crate) into_base: bool,
     /// The first key that may be merged.
     pub(crate) from: Bytes,
-    /// The step belongs to the cycle through the key space, and advances its position.
+    /// The merge step belongs to the cycle through the key space, and advances the cycle's
+    /// position.
     in_round: bool,
 }
 

@@ -52,7 +52,7 @@ pub(crate) struct MergedStep {
 /// The end of an extent of the oldest merged level: a key at which a step may stop.
 struct Border {
     end: Bytes,
-    /// The step must stop here: what follows does not need to be merged in this step.
+    /// The merge step must stop at this border: the keys after it need no merging in this step.
     must_stop: bool,
 }
 
@@ -220,7 +220,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// The end of the region, if it ends before `key`.
+    /// The end of the merge step's key region, if the region ends before `key`.
     fn end_before(&mut self, key: &[u8]) -> Option<Bytes> {
         let piece_bytes = self.piece_bytes();
         let bytes_max = self.scarce_bytes.unwrap_or(piece_bytes);
@@ -231,7 +231,7 @@ impl<'a> Copier<'a> {
         }
         let is_full = self.written.bytes >= bytes_max;
         let is_long = self.taken_bytes >= piece_bytes * READ_TABLES_MAX;
-        // A shutdown ends the region early, at any key but its first.
+        // A shutdown ends the step's key region early, at any key but the region's first.
         let is_cut_short = self.taken_bytes > 0 && self.redb.is_stopping();
         (is_full || is_long || is_cut_short).then(|| Bytes::copy_from_slice(key))
     }
@@ -256,7 +256,7 @@ impl<'a> Copier<'a> {
             }
             Err(what) => {
                 tracing::error!(what, "a merge of levels found a damaged row");
-                // It is unknown what the damaged row contributed to the checksum of its extent.
+                // The damaged row's contribution to the checksum of its extent is unknown.
                 self.taken.entry(entry.position).or_default().checksum = None;
                 true
             }

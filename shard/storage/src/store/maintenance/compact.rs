@@ -140,8 +140,8 @@ impl RedbFile {
         match self.swap(handle, last) {
             Ok(()) => Compacted::Done,
             Err(error) => {
-                // It is unknown which file has the store's name now, and whether the rename is
-                // durable.
+                // After a failed swap it is unknown which file has the store's name, and whether
+                // the rename is durable.
                 (handle.confirmed, handle.has_failed) = (false, true);
                 create::discard_sibling(&*self.file);
                 Compacted::Failed(error)

@@ -1,12 +1,12 @@
-//! Counts failures to write the redb file, to decide when its content is the cause.
+//! Counts failures to write the redb file, to decide when the file's content is the cause.
 
 use std::collections::BTreeMap;
 
 use crate::GroupId;
 use crate::store::error::StoreError;
 
-/// Consecutive failures caused by the file's content after which it is rewritten. The file is
-/// reopened after each of them.
+/// Number of consecutive failures caused by the file's content after which the file is rewritten.
+/// It is reopened after each failure.
 const FAILURES_MAX: u32 = 3;
 /// Consecutive failures after which a file that cannot even be read is rewritten. Higher than
 /// `FAILURES_MAX`, because that rewrite loses all rows.
@@ -55,7 +55,8 @@ impl FileFailures {
             // Counted even if the damage may be that of a single shard: if that is confirmed, the
             // counter is reset.
             Err(error) if error.is_of_whole_file() || error.is_structural() => self.failures += 1,
-            // These results do not count: no write was attempted.
+            // A successful opening and these errors do not count as failures: no write was
+            // attempted.
             Ok(())
             | Err(StoreError::Import { .. } | StoreError::Closed { .. } | StoreError::Reopened) => {
             }

@@ -238,7 +238,7 @@ impl Health {
         damaged.map(|(group, damage)| (*group, damage.generation)).collect()
     }
 
-    /// Resets the read failures after a successful checkpoint, which shows that they were
+    /// Resets the read failures after a successful checkpoint, which shows that the failures were
     /// transient.
     pub(crate) fn clear_read_failures(&self) {
         self.read_failures.lock().clear();

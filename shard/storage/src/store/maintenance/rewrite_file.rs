@@ -144,7 +144,7 @@ fn rows_of(snapshot: &ReadSnapshot, state: &Arc<ShardState>, metrics: &StoreMetr
 pub(super) enum CopyError {
     /// The shard's rows are damaged or missing.
     Lost(String),
-    /// The disk failed to read the shard, which says nothing about its rows.
+    /// The disk failed to read the shard, which does not show that the shard's rows are damaged.
     ReadFailed(StoreError),
     /// Writing to the new file failed.
     WriteFailed(StoreError),

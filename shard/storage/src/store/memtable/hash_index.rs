@@ -21,7 +21,7 @@ const SLOTS_MIN: usize = 8;
 /// saves most key comparisons. The lower half is the position plus one; 0 marks a free slot.
 type Slot = u64;
 
-/// Positions by the hashes of their keys.
+/// A hash table from the hashes of keys to the positions of their entries.
 #[derive(Debug, Default)]
 pub(super) struct HashIndex {
     slots: Vec<Slot>,

@@ -288,8 +288,8 @@ impl Memtable {
         let overruled = overruled_by_range_deletes(changes);
 
         let mut data = self.data.write();
-        // Copying the pins is cheap, as they are rare and few. They are taken under the read lock,
-        // so none can appear while the write lock is held.
+        // Copying the pins is cheap, as they are rare and few. Pins are created under the read
+        // lock, so no new pin can appear while the write lock is held.
         let pins = match self.pins.count.load(Ordering::Acquire) {
             0 => Vec::new(),
             _ => self.pins.versions.lock().clone(),

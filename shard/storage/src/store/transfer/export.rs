@@ -29,7 +29,7 @@ use crate::store::row;
 /// The rows of one shard as of its last checkpoint, returned in chunks.
 pub struct Export {
     shard_rows: Arc<ShardRows>,
-    /// Keeps the read transaction alive, and with it the pages.
+    /// Keeps the read transaction alive, and with it the redb pages of the exported rows.
     snapshot: Arc<ReadSnapshot>,
     state: Arc<ShardState>,
     /// True if no other shard uses the tables and there are no levels, so that the totals in the
@@ -37,7 +37,8 @@ pub struct Export {
     rows_are_exact: bool,
     last_key: Option<Bytes>,
     progress: ExportProgress,
-    /// Progress at the end of each chunk, by its last key: an export can resume there.
+    /// Progress at the end of each chunk, by the chunk's last key. An export can resume at these
+    /// keys.
     ends: BTreeMap<Bytes, ExportProgress>,
     ended: bool,
     _open: OpenGauge,
@@ -201,8 +202,8 @@ impl Export {
         Ok(())
     }
 
-    /// Calls `show` for each row after the key `after`, until it returns false. Returns true if all
-    /// rows were visited.
+    /// Calls `show` for each row after the key `after`, until `show` returns false. Returns true if
+    /// all rows were visited.
     fn walk(
         &self,
         after: Option<&[u8]>,

@@ -5,7 +5,8 @@
 //! * `check`: verifies chunks in transit.
 //! * `chunk`: the encoding of a chunk, and the digest over all chunks.
 
-// `chunk` refers to `super::row`, because the fuzz targets compile these two files by themselves.
+// `chunk` refers to `super::row`, because the fuzz targets compile the files of `chunk` and `row`
+// by themselves.
 use super::row;
 
 pub(super) mod check;

@@ -15,7 +15,7 @@ use flotilla_shard::collection::{Item, Kind};
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
 
-/// Computes the members of a result from the sets that these arguments name.
+/// Computes the members of a set operation's result from the sets named by a range of arguments.
 type Operation = fn(&Run<'_>, Range<usize>) -> Result<Vec<Item>, RunError>;
 
 /// Opens the sets that the arguments at `keys` name, skipping duplicates.

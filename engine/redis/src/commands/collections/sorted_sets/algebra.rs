@@ -146,7 +146,7 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// The members of the result, in their order.
+    /// The members of the set operation's result, in result order.
     fn result(&self, run: &Run<'_>) -> Result<Vec<ScoredMember>, RunError> {
         let mut members = Vec::new();
         match self.operation {

@@ -10,7 +10,7 @@ use std::ops::Range;
 const NOT_A_SCORE: CommandError = CommandError::fixed("ERR min or max is not a float");
 const NOT_A_NAME: CommandError = CommandError::fixed("ERR min or max not valid string range item");
 
-/// What the ends of a range are compared with.
+/// Whether the bounds of a sorted set range are ranks, scores or member names.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum By {
     Rank,
@@ -113,7 +113,8 @@ fn rank_of_name(set: &SortedSet<'_>, name: &[u8]) -> Result<u64, RunError> {
     if set.rank_behind(first.score)? == set.len() {
         return set.rank(first.score, name);
     }
-    // Redis defines these ranges for equal scores only, but also finds names that ascend with scores.
+    // Redis defines lexicographic ranges only for members with equal scores, but also finds names
+    // that ascend with their scores.
     let (mut low, mut high) = (0, set.len());
     while low < high {
         let middle = low.midpoint(high);

@@ -130,7 +130,7 @@ impl<'a> SortedSet<'a> {
         Ok(self.0.get(BY_NAME, &key_of_name(member))?.map(|value| score_of_value(&value)))
     }
 
-    /// The number of members that sort before this one, which need not exist.
+    /// The number of members that sort before `member` with `score`. That member need not exist.
     pub fn rank(&self, score: f64, member: &[u8]) -> Result<u64, RunError> {
         self.0.rank(BY_SCORE, &order_key(place(score), member))
     }

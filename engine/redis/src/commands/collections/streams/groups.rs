@@ -197,7 +197,7 @@ impl Stream<'_> {
         Ok(owner)
     }
 
-    /// Removes a consumer with its pending entries, and returns how many these were.
+    /// Removes a consumer with its pending entries, and returns the number of those entries.
     pub fn delete_consumer(&mut self, group: &Group, consumer: &Consumer) -> Result<u64, RunError> {
         let owned = self.all_pending(group, Some(consumer.number))?;
         for id in self.pending_ids(&owned)? {
@@ -322,7 +322,8 @@ pub fn lag(stream: &Stream<'_>, group: &Group) -> Option<i64> {
     Some(added.wrapping_sub(read))
 }
 
-/// True if an entry at or behind `id` was deleted from among those that remain.
+/// True if an entry with `id` or a greater id was deleted between the entries that remain in the
+/// stream.
 fn has_gap_from(stream: &Stream<'_>, id: Id) -> bool {
     has_gap(stream) && id <= stream.metadata.max_deleted_id
 }

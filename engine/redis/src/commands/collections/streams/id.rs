@@ -108,7 +108,7 @@ impl NewId {
         }
     }
 
-    /// The id of an entry that follows `last`, or `None` if the one asked for is not greater.
+    /// The id of a new entry after `last`; `None` if the requested id is not greater than `last`.
     pub fn after(self, last: Id, now_ms: u64) -> Option<Id> {
         let next = last.next()?;
         match self {

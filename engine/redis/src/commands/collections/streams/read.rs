@@ -125,14 +125,14 @@ fn needs_group(is_of_group: bool, option: &str) -> Result<(), CommandError> {
 /// The streams that a request has opened, by name, since a request may name a key twice.
 type Streams<'a> = BTreeMap<Bytes, Stream<'a>>;
 
-/// What a request asks of one stream.
+/// The part of an `XREAD` or `XREADGROUP` request that concerns one stream.
 struct StreamRead {
     name: Bytes,
     /// Entries with greater ids are read. In a group, [`Id::MAX`] stands for `>`.
     after: Id,
 }
 
-/// What a stream contributes to the reply.
+/// The entries of one stream that go into the reply.
 enum Selection {
     Ranks(Range<u64>),
     Listed(Vec<Id>),

@@ -23,7 +23,7 @@ const MEMORY_BYTES: usize = 64 << 20;
 /// The length of the hash with which the stored keys of fields and members begin.
 const HASH_BYTES: usize = 4;
 
-/// The trees of a stream besides that of its entries.
+/// A stream's trees other than the tree of its entries.
 const GROUPS: Tree = Tree(1);
 const NAMES: Tree = Tree(3);
 const PENDING: Tree = Tree(4);

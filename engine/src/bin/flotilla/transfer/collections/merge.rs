@@ -1,4 +1,5 @@
-//! The transaction that adds the absent elements of a part to a hash, set or sorted set, and what its reply means.
+//! Builds the transaction that adds a part's absent elements to a hash, set or sorted set, and
+//! interprets its reply.
 //!
 //! The transaction changes no existing element, so it is idempotent. Lists and streams are never
 //! merged: a list element has no identity to recognize it by, and a stream accepts no entry below
@@ -62,7 +63,7 @@ pub fn request(part: &Part) -> Request {
     Request { bytes: commands.concat(), commands: commands.len() }
 }
 
-/// The transaction of a dry run, which only asks whether each element is there.
+/// Builds the transaction of a dry run, which only checks whether each element of `part` exists.
 pub fn question(part: &Part) -> Request {
     let name: &[u8] = match part.kind {
         Kind::Hash => b"HEXISTS",
@@ -76,7 +77,8 @@ pub fn question(part: &Part) -> Request {
     Request { bytes: commands.concat(), commands: commands.len() }
 }
 
-/// Turns the replies to a [`question`] into those that the [`request`] would get: 1 for each absent element.
+/// Converts the replies to a dry run's [`question`] into the replies that the real [`request`]
+/// would get: 1 for each absent element.
 pub fn as_if_merged(replies: Vec<Reply>) -> Vec<Reply> {
     let added = |reply| match reply {
         Reply::Integer(0) | Reply::Bulk(None) => Reply::Integer(1),

@@ -155,7 +155,8 @@ pub enum StreamItem<'a> {
     Entry { id: &'a [u8], fields: &'a [Vec<u8>] },
     /// `["last", id, entries added, greatest deleted id]`; a Redis before 7.0 has only the first.
     Last { id: &'a [u8], counts: Option<[&'a [u8]; 2]> },
-    /// `["group", name, last delivered id, entries read]`, without the last if it is unknown.
+    /// `["group", name, last delivered id, entries read]`; "entries read" is omitted if it is
+    /// unknown.
     Group { name: &'a [u8], id: &'a [u8], read: Option<&'a [u8]> },
     /// `["consumer", group, name]`
     Consumer { group: &'a [u8], name: &'a [u8] },

@@ -1,4 +1,4 @@
-//! The transaction that stores a part of a collection, and what its reply means.
+//! Builds the transaction that stores a part of a collection, and interprets its reply.
 //!
 //! Each transaction is idempotent, so it can be retried when its reply is lost. The first part
 //! deletes the key before it adds items; a list is trimmed back to the earlier parts; a stream
@@ -33,8 +33,8 @@ pub fn beside(key: &[u8], suffix: &str) -> Vec<u8> {
 #[derive(Clone, Copy)]
 enum Check {
     Nothing,
-    /// An error that contains these words means that an earlier attempt has already executed the
-    /// command.
+    /// An error reply that contains the given text means that an earlier attempt has already
+    /// executed the command.
     Repeatable(&'static str),
     Length(u64),
     /// The reply to `XCLAIM`, which is empty if the stream lacks the entry.

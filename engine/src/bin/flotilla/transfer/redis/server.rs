@@ -32,7 +32,7 @@ pub struct Server<'a> {
     pub(super) omissions: Omissions,
 }
 
-/// What the copy of one Redis server lacks, and has not been reported yet.
+/// Omissions in the copy of one Redis server that have not been reported to the user yet.
 #[derive(Default)]
 pub struct Omissions {
     /// The omissions, a sentence each.

@@ -1,4 +1,4 @@
-//! Stores rows in batches, and counts what happened to them.
+//! Stores imported rows in batches, and counts their outcomes.
 //!
 //! A single-part collection is stored like any other row. The parts of a larger one are stored in
 //! order, and meanwhile a marker key beside it shows that it is incomplete. So `--if-absent` does
@@ -123,8 +123,8 @@ impl Batch<'_> {
         for ((number, key, filling), reply) in names.into_iter().zip(pipeline.request(&commands)?) {
             let filled = match (reply, filling) {
                 (Reply::Simple(_), None) => Some(StoreOutcome::Stored { unclaimed: 0 }),
-                // This reply also follows a retry after a lost reply, although then this import
-                // stored the key.
+                // A retry after a lost reply also gets a null reply, so a key that this import
+                // stored may be counted as existing.
                 (Reply::Bulk(None), None) => Some(StoreOutcome::Existing),
                 (Reply::List(replies), Some(filling)) => filling.judge(&replies),
                 (Reply::Error(error), _) => match permanent(&error) {
@@ -434,7 +434,7 @@ pub struct Totals {
     left_out: BTreeMap<String, u64>,
     /// True if some of the skipped keys should have been stored.
     has_lost: bool,
-    /// What the copy lacks besides keys, a sentence each.
+    /// Omissions of the import other than keys, one sentence each.
     omissions: Vec<String>,
 }
 

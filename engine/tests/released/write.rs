@@ -158,7 +158,7 @@ async fn embedded(builder: Builder) -> Vec<Write> {
     let db = small(builder).split_at(history::BOUNDARIES).start().await.unwrap();
     for write in [history::early(), history::bulk(4), history::late()].into_iter().flatten() {
         eventually_async("the write is admitted", async || match call(&db, &write).await {
-            // The node merges memtables. The write had no effect.
+            // A write is refused as busy, without effect, while the node merges memtables: retry.
             Err(busy @ Error::Busy { .. }) => Err(busy),
             result => Ok(result),
         })

@@ -64,7 +64,9 @@ pub(crate) fn wait_until<F: Future>(future: F, deadline: Option<Instant>) -> Opt
         }
     }
 
-    let mut future = pin!(future);
+    // The caller may be inside a tokio task that has used up its cooperative budget. Channels would then
+    // stay pending until that task yields, which it never does while it waits here.
+    let mut future = pin!(tokio::task::coop::unconstrained(future));
     // Rows of an already fetched scan page and direct reads are ready at once, and need no waker.
     if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         return Some(output);
@@ -92,4 +94,20 @@ pub(crate) async fn run_on<F: Future>(lanes: &Lanes, future: F) -> F::Output {
         future.as_mut().poll(context)
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::task::coop::{consume_budget, has_budget_remaining};
+
+    #[tokio::test]
+    async fn waiting_works_in_a_task_that_has_used_up_its_budget() {
+        while has_budget_remaining() {
+            consume_budget().await;
+        }
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        sender.send(7).unwrap();
+        assert_eq!(wait_until(receiver, Some(Instant::now())), Some(Ok(7)));
+    }
 }

@@ -1,6 +1,6 @@
 //! The binary encoding of everything that is sent or stored: commands, requests, answers and records.
 //!
-//! A type with an encoding implements [`Codec`]. Most do so through a [`codec!`] table next to their
+//! A type with an encoding implements [`Codec`]. Most do so through a [`codec!`](crate::codec!) table next to their
 //! definition, which lists the fields in the order of their bytes. The encoder, the decoder and the payload
 //! size all come from that table, so they cannot disagree. Types whose bytes do not follow their fields, such
 //! as flags packed into a tag, implement the trait by hand with [`Writer`] and [`Reader`].
@@ -260,7 +260,7 @@ macro_rules! codec {
     (@first $first:expr $(, $other:expr)?) => { $first };
 }
 
-/// The [`Codec::BYTES_MIN`] of the field that `accessor` returns. It lets [`codec!`] do without the field's type.
+/// The [`Codec::BYTES_MIN`] of the field that `accessor` returns. It lets [`codec!`](crate::codec!) do without the field's type.
 #[doc(hidden)]
 pub const fn field_bytes_min<S, T: Codec>(_accessor: fn(&S) -> &T) -> usize {
     T::BYTES_MIN

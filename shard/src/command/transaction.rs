@@ -41,8 +41,8 @@ pub struct Transaction {
     pub name: Origin,
     /// The anchor key. Its shard holds the commit decision.
     pub anchor: Bytes,
-    /// A leader that has seen the transaction for this long asks for the transaction to be
-    /// resolved.
+    /// A leader that has seen the transaction for this long asks for it to be resolved. Each
+    /// further [`Lock`] restarts that time, even one without keys.
     pub lifetime_ms: u32,
 }
 

@@ -45,6 +45,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a leader reports an overdue transaction again.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Renewals keep a transaction's locks for at most this long in total, because backups and handovers
+/// wait for them.
+const RENEWED_MAX: Duration = Duration::from_secs(8);
+
 /// The most requests that may wait for an overdue transaction. Its anchor may be unavailable for
 /// long, and the waiting requests would use up the admission budget of other keys.
 const STUCK_WAITERS_MAX: usize = 64;
@@ -73,6 +77,9 @@ pub(super) struct LeaderLocks {
     waiting: BTreeMap<TransactionId, Vec<BlockedRequest>>,
     /// For each unfinished transaction: when it was first seen, and when it is reported next.
     overdue_at: BTreeMap<TransactionId, OverdueTimer>,
+    /// The transactions that have asked for further locks since the last check, each with the
+    /// lifetime that starts anew by that.
+    renewed: BTreeMap<TransactionId, Duration>,
     checked_at: Time,
     /// The transaction with the oldest locks at the last check, and when it was first seen.
     oldest: Option<(Time, TransactionId)>,
@@ -338,6 +345,10 @@ impl Replica {
             if !*ends {
                 self.locks.proposed.insert(lock);
             }
+            if self.machine.transactions().locks().has(id) {
+                let lifetime = Duration::from_millis(lock.transaction.lifetime_ms.into());
+                self.locks.renewed.insert(id, lifetime);
+            }
             return;
         }
         *ends = true;
@@ -424,10 +435,14 @@ impl Replica {
 
     fn report_overdue(&mut self, now: &Now, effects: &mut Effects) {
         let mut known = std::mem::take(&mut self.locks.overdue_at);
+        let renewed = std::mem::take(&mut self.locks.renewed);
         for transaction in self.machine.transactions().unfinished() {
             let at = now.time + Duration::from_millis(transaction.lifetime_ms.into());
             let first = OverdueTimer { at, seen_at: now.time, was_reported: false };
             let mut due = known.remove(&transaction.id()).unwrap_or(first);
+            if let Some(lifetime) = renewed.get(&transaction.id()).filter(|_| !due.was_reported) {
+                due.at = due.at.max((now.time + *lifetime).min(due.seen_at + RENEWED_MAX));
+            }
             if due.at <= now.time {
                 due = OverdueTimer { at: now.time + REPORT_INTERVAL, was_reported: true, ..due };
                 let shard = self.machine.descriptor().range.clone();

@@ -559,6 +559,28 @@ fn the_leader_reports_locks_and_owed_rows_after_their_lifetime_whatever_wall_clo
 }
 
 #[test]
+fn further_lock_requests_renew_the_lifetime_for_at_most_eight_seconds() {
+    let mut shard = Shard::holding_b();
+    shard.group.attach_liveness();
+    let renew = |shard: &mut Shard, lifetime_ms| {
+        let transaction = Transaction { lifetime_ms, ..transaction(1) };
+        granted(shard.write(take(Lock { transaction, ..lock_of(1, &[]) })));
+    };
+    for (lifetime_ms, wait) in [(1000, 700), (1000, 700), (1000, 700), (3000, 2700), (8000, 3000)] {
+        renew(&mut shard, lifetime_ms);
+        shard.group.pass(wait * MS);
+        assert_eq!(shard.group.overdue, [], "after {wait} of {lifetime_ms} ms");
+    }
+    renew(&mut shard, 8000);
+    shard.group.pass(500 * MS);
+    assert_eq!(shard.group.overdue.len(), 1);
+
+    // A renewal that arrives after the end locks nothing.
+    assert_eq!(shard.write(release(1, &[])), DONE);
+    assert_eq!(shard.write(lock(1, &[])), CONFLICT);
+}
+
+#[test]
 fn an_overdue_transaction_keeps_no_other_from_its_locks() {
     let mut shard = Shard::holding_b();
     let _count = shard.waiting(count());

@@ -27,7 +27,7 @@ mod tree;
 
 pub(crate) use head::Head;
 pub use head::Kind;
-pub(crate) use node::Node;
+pub(crate) use node::{Child, Node};
 pub use tree::{Collection, CollectionWrite, Item, Source, Tree};
 
 #[doc(hidden)]

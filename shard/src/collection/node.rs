@@ -33,6 +33,15 @@ pub(super) struct Link {
     pub bytes: u64,
 }
 
+/// A child of an inner node, as far as its parent describes it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Child {
+    pub page: u64,
+    pub level: u8,
+    /// The size of the child's page: exact for a leaf, and an estimate for an inner node.
+    pub bytes: usize,
+}
+
 /// Appends a varint: seven bits per byte, the lowest first.
 pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
@@ -124,7 +133,7 @@ impl Node {
         &self.0
     }
 
-    pub(super) fn level(&self) -> u8 {
+    pub(crate) fn level(&self) -> u8 {
         self.0[0]
     }
 
@@ -144,6 +153,15 @@ impl Node {
     /// The page numbers of the node's children.
     pub(crate) fn children(&self) -> impl Iterator<Item = u64> {
         self.slots().take_while(|_| self.level() > 0).map(|slot| slot.link().page)
+    }
+
+    /// The node's children, with their sizes.
+    pub(crate) fn sized_children(&self) -> impl Iterator<Item = Child> {
+        self.slots().map_while(|slot| {
+            let (level, link) = (self.level().checked_sub(1)?, slot.link());
+            let bytes = if level == 0 { link.bytes as usize + 1 } else { NODE_BYTES_MAX };
+            Some(Child { page: link.page, level, bytes })
+        })
     }
 
     /// The node with `slots` instead of those at `locator`.

@@ -19,6 +19,7 @@
 //! | `handovers` | keys that leave for a neighbour, or come from one |
 //! | `history` | the latest changes of watched keys |
 //! | `overlay` | uncommitted writes on top of the rows, for calls and transactions |
+//! | `read_ahead` | the pages that a transaction locks before its call needs them |
 //! | `meta` | the shard's record in a checkpoint |
 //!
 //! Invariants:
@@ -43,6 +44,7 @@ mod keys;
 mod locks;
 mod meta;
 mod overlay;
+mod read_ahead;
 mod restore;
 pub mod sessions;
 mod strings;
@@ -58,7 +60,7 @@ pub(crate) use locks::hash;
 pub use meta::Handovers;
 pub use meta::ShardMeta;
 pub(crate) use overlay::OverlayContext;
-pub use overlay::{LockedRows, Overlay, OverlayClock, OverlayError, UnlockedReads};
+pub use overlay::{LockedRows, Overlay, OverlayClock, OverlayError, READ_BYTES_MAX, UnlockedReads};
 pub use strings::parse_integer;
 pub use transaction_table::Transactions;
 

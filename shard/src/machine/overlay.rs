@@ -13,13 +13,14 @@
 //!
 //! What is absent: the calls themselves, and proposing their effects (`replica::calls`).
 
-use crate::collection::{CollectionWrite, Head, Kind, Node};
+use crate::collection::{CollectionWrite, Kind};
 use crate::command::{
     Called, CalledRow, Claim, Entry, Expiry, Guard, NewRow, Step, StepOutcome, TransactionId,
 };
 use crate::format::{FORMAT_19, FORMAT_20, FORMAT_NEWEST, Format};
 use crate::machine::execution::{Execution, MissingRows, RowSource};
 use crate::machine::locks::Locks;
+use crate::machine::read_ahead::PageUse;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, PageId};
@@ -31,11 +32,9 @@ use std::sync::Arc;
 /// The most keys that are read from the store at once.
 const KEYS_MAX: usize = 1024;
 
-/// Read-ahead for transactions. One that has locked `MANY_PAGES` pages of a collection and needs
-/// another requests `GROWTH` times as many as it has, because each request takes a round trip and
-/// restarts the call.
-const MANY_PAGES: usize = 6;
-const GROWTH: usize = 8;
+/// The most bytes that a command reads from collections, and that a transaction reads with its
+/// locks. Either may keep all of them in memory.
+pub const READ_BYTES_MAX: usize = 256 << 20;
 
 /// Rows that were written; `None`: deleted.
 type RowWrites = BTreeMap<Bytes, Option<Row>>;
@@ -211,6 +210,10 @@ pub struct Overlay {
     /// the numbers generated.
     serial: u64,
     draws: Cell<u64>,
+    /// The state from which seeds are derived, if every run of the call must get the same ones.
+    seeds: Option<Cell<u64>>,
+    /// Recorded only over locked rows.
+    page_use: RefCell<PageUse>,
     /// The shard's format.
     format: Format,
     /// The versions of rows that were read, 0 for absent ones.
@@ -250,6 +253,13 @@ impl Overlay {
         Overlay::over(BaseRows::Locked(rows, RefCell::default()), context)
     }
 
+    /// Makes the random choices of a call depend only on `seed`. All runs of a transaction need the
+    /// same seed: otherwise each would choose other keys and pages, which are not locked yet.
+    #[must_use]
+    pub fn with_seed(self, seed: u64) -> Overlay {
+        Overlay { seeds: Some(Cell::new(seed)), ..self }
+    }
+
     fn over(rows: BaseRows, context: OverlayContext) -> Overlay {
         let OverlayContext { range, closed, version, format, clock, .. } = context;
         let OverlayContext { value_bytes_max, entry_bytes_max, serial, .. } = context;
@@ -271,6 +281,8 @@ impl Overlay {
             stores: false,
             serial,
             draws: Cell::new(0),
+            seeds: None,
+            page_use: RefCell::default(),
             format,
             read: RefCell::default(),
             read_bytes: Cell::new(0),
@@ -462,8 +474,9 @@ impl Overlay {
         }
     }
 
-    /// Returns a transaction's kept writes in key order, and what it has read without a lock. Times
-    /// to live stay relative, because the clocks of its shards may differ.
+    /// Returns a transaction's kept writes in key order, and what it has read without a lock,
+    /// including pages to read ahead. Times to live stay relative, because the clocks of its shards
+    /// may differ.
     pub fn into_rows(mut self) -> (Vec<NewRow>, UnlockedReads) {
         self.name_pages();
         let now_ms = self.now_ms();
@@ -479,12 +492,23 @@ impl Overlay {
         };
         let unlocked = match self.rows {
             BaseRows::Pinned(..) => UnlockedReads::default(),
-            BaseRows::Locked(_, unlocked) => unlocked.into_inner(),
+            BaseRows::Locked(locked, unlocked) => {
+                let mut unlocked = unlocked.into_inner();
+                let ahead = self.page_use.borrow().read_ahead(&locked, self.entry_bytes_max);
+                unlocked.keys.extend(ahead);
+                unlocked
+            }
         };
         (self.kept.into_iter().map(new_row).collect(), unlocked)
     }
 
-    /// True if the overlay's writes may need more disk space than they free.
+    /// True if a transaction has read a key or a page that it has not locked. The result of this run
+    /// is then discarded, whatever it is.
+    pub fn lacks_rows(&self) -> bool {
+        matches!(&self.rows, BaseRows::Locked(_, unlocked) if !unlocked.borrow().keys.is_empty())
+    }
+
+    /// True if what was written may need more room than it frees.
     pub fn stores(&self) -> bool {
         self.stores
     }
@@ -630,8 +654,12 @@ impl Overlay {
     /// [`OverlayError::Unread`].
     pub fn page(&self, name: &Bytes) -> Result<Option<Bytes>, OverlayError> {
         let found = self.find_page(name).map_err(|_| self.unread())?;
-        if found.is_none() {
-            self.read_ahead_pages(name);
+        if let BaseRows::Locked(_, unlocked) = &self.rows {
+            let mut page_use = self.page_use.borrow_mut();
+            match &found {
+                Some(row) => page_use.used_bytes += row.value.len(),
+                None => page_use.missed.extend(unlocked.borrow().keys.get(name).cloned()),
+            }
         }
         Ok(found.map(|row| row.value))
     }
@@ -643,9 +671,18 @@ impl Overlay {
         pages::draw(&[key, numbers.map(u64::to_be_bytes).as_flattened()])
     }
 
-    /// A seed for a call's random choices. A transaction gets the same seeds in each of its runs:
-    /// otherwise it would need different pages each time, until it had locked them all.
+    /// The next seed that follows from [`Overlay::with_seed`]; `None` without that.
+    pub fn repeatable_seed(&self) -> Option<u64> {
+        let state = self.seeds.as_ref()?;
+        let number = state.replace(state.get().wrapping_add(1));
+        Some(pages::draw(&[&number.to_be_bytes()]) as u64)
+    }
+
+    /// A seed for a call's random choices within `key`.
     pub fn seed(&self, key: &[u8]) -> u64 {
+        if let Some(seed) = self.repeatable_seed() {
+            return seed;
+        }
         let draws = self.draws.replace(self.draws.get() + 1);
         // The version of a transaction rises with each round of locks.
         let version = if self.is_over_locked() { 0 } else { self.version };
@@ -693,37 +730,6 @@ impl Overlay {
     fn name_pages(&mut self) {
         for (name, page) in std::mem::take(&mut self.kept_pages).into_values() {
             self.kept.insert(name, page.map(|value| self.page_row(value)));
-        }
-    }
-
-    /// Read-ahead for a transaction that lacks the page `name`: also requests other pages of that
-    /// collection, if it seems to need many.
-    fn read_ahead_pages(&self, name: &Bytes) {
-        let (BaseRows::Locked(locked, unlocked), Some(id)) = (&self.rows, PageId::of(name)) else {
-            return;
-        };
-        let key = pages::key_of(name);
-        let head =
-            locked.rows.get(key).and_then(Option::as_ref).and_then(|it| Head::read(&it.value));
-        let mut left: Vec<u64> = head.iter().flat_map(Head::children).collect();
-        let (mut known, mut lacking) = (0, Vec::new());
-        while let Some(page) = left.pop() {
-            let name = pages::name(key, id.collection, page);
-            match locked.rows.get(&name) {
-                Some(row) => {
-                    known += 1;
-                    let node = row.as_ref().and_then(|row| Node::read(row.value.clone()));
-                    left.extend(node.iter().flat_map(Node::children));
-                }
-                None => lacking.push(name),
-            }
-        }
-        if known >= MANY_PAGES {
-            // Choose the pages nearest to the needed page, in tree order.
-            let count = lacking.len().min(known * GROWTH);
-            let at = lacking.iter().position(|it| it == name).unwrap_or(0);
-            let start = at.saturating_sub(count / 2).min(lacking.len() - count);
-            unlocked.borrow_mut().keys.extend(lacking.drain(start..start + count));
         }
     }
 }

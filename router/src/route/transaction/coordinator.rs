@@ -10,11 +10,14 @@
 //! * At most one transaction of the write holds locks, and at most one commits.
 //! * A transaction aborts if a shard does not respond in time, so that a shard without a quorum
 //!   does not keep keys in other shards locked. The retry has a longer timeout.
+//! * A transaction renews its locks only while it takes further ones, so the locks of a closure that
+//!   hangs still expire.
 //!
 //! What is absent: computing the new rows (`writes`, and the closures of the engine).
 
-use super::footprint::Footprint;
+use super::footprint::{Footprint, empty_lock};
 use super::latches::Latch;
+use super::reads::{HeldRows, READS_MAX, ShardRequests};
 use super::{Shards, resolution};
 use crate::core::RouterCore;
 use crate::error::RouteError;
@@ -26,9 +29,9 @@ use crate::route::session::Ticket;
 use crate::router::Router;
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_shard::machine::LockedRows;
+use flotilla_shard::machine::{ATOMIC_BYTES_MAX, LockedRows, READ_BYTES_MAX};
 use flotilla_shard::{
-    Answer, CommandFailure, Decision, FORMAT_19, KeyRange, Lock, NewRow, Operation, Origin,
+    Answer, CommandFailure, Decision, FORMAT_19, KeyRange, Lock, Locked, NewRow, Operation, Origin,
     Transaction, TransactionOutcome, TransactionStep, WriteOutcome,
 };
 use futures_util::StreamExt;
@@ -43,11 +46,11 @@ use std::time::{Duration, Instant};
 /// fit into one log entry.
 pub const TRANSACTION_BYTES_MAX: usize = 32 << 20;
 
-/// Maximum bytes of values that a transaction reads.
-const READ_BYTES_MAX: usize = 48 << 20;
-
-/// Initial and maximum timeout for a transaction to acquire its locks.
+/// Initial and maximum timeout of a lock request.
 const LOCK_TIMEOUTS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(2)];
+
+/// The lock timeout is at least this long for each row that a request reads.
+const TIME_PER_READ: Duration = Duration::from_micros(100);
 
 /// A transaction's locks last for this multiple of its lock timeout. After that, leaders assume
 /// that its coordinator is gone.
@@ -69,6 +72,8 @@ pub struct Coordinator {
     pub(super) stores: bool,
     patience: Duration,
     conflicts: u32,
+    /// True once a transaction has aborted because another one held many rows too.
+    lacked_memory: bool,
     current: Option<OpenTransaction>,
     /// The latch on the write's keys. It is dropped after the locks are released.
     latch: Option<Latch>,
@@ -82,8 +87,14 @@ struct OpenTransaction {
     begun: Instant,
     /// The shards that were asked for locks.
     shards: Shards,
+    /// The shards that have granted locks.
+    granted: Shards,
+    /// When a shard last granted locks.
+    granted_at: Instant,
+    /// When the locks were last renewed, or else `begun`.
+    renewed_at: Instant,
     rows: Arc<LockedRows>,
-    read_bytes: usize,
+    held: HeldRows,
     guards_hold: bool,
     may_have_committed: bool,
 }
@@ -91,6 +102,8 @@ struct OpenTransaction {
 /// Why a transaction did not get its locks.
 enum LockFailure {
     Conflict,
+    /// The node has no memory for the transaction's rows until another transaction has ended.
+    Memory,
     /// A transient failure: the next transaction may get the locks.
     Passing(RouteError),
     Final(RouteError),
@@ -144,6 +157,7 @@ impl Coordinator {
             stores,
             patience,
             conflicts,
+            lacked_memory: false,
             current,
             latch,
         }
@@ -159,6 +173,7 @@ impl Coordinator {
         loop {
             self.abort();
             check_size(self.footprint.bytes(), TRANSACTION_BYTES_MAX)?;
+            self.await_memory().await?;
             self.await_shards().await?;
             self.await_turn().await?;
             self.begin();
@@ -243,8 +258,9 @@ impl Coordinator {
             let page = self.page(&left, options).await?;
             let Some(current) = &mut self.current else { return Ok(()) };
             let bytes = |(key, _): &(Bytes, _)| key.len() + size_of::<Bytes>();
-            current.read_bytes += page.rows.iter().map(bytes).sum::<usize>();
-            check_size(current.read_bytes, READ_BYTES_MAX)?;
+            if let Err(failure) = current.hold(page.rows.iter().map(bytes).sum()) {
+                return self.abort_after_lock_failure(failure).map(drop);
+            }
             keys.extend(page.rows.into_iter().map(|(key, _)| key));
             rest = page.rest;
         }
@@ -332,16 +348,19 @@ impl Coordinator {
 
     fn begin(&mut self) {
         let ticket = self.core.transactions.sessions.begin(0);
-        let lifetime_ms = self.patience.as_millis() as u32 * LIFETIME_FACTOR;
+        let (lifetime_ms, begun) = (lifetime_ms(self.patience), self.core.environment.now());
         let transaction =
             Transaction { name: ticket.origin(), anchor: self.anchor.clone(), lifetime_ms };
         self.current = Some(OpenTransaction {
             _ticket: ticket,
             transaction,
-            begun: self.core.environment.now(),
+            begun,
             shards: Shards::new(),
+            granted: Shards::new(),
+            granted_at: begun,
+            renewed_at: begun,
             rows: Arc::default(),
-            read_bytes: 0,
+            held: HeldRows::new(self.core.clone()),
             guards_hold: true,
             may_have_committed: false,
         });
@@ -371,6 +390,11 @@ impl Coordinator {
                 self.conflicts += 1;
                 Ok(self.core.busy())
             }
+            LockFailure::Memory => {
+                self.core.metrics.transaction_ended(TransactionEnd::Conflict);
+                self.lacked_memory = true;
+                Ok(self.core.busy())
+            }
             LockFailure::Passing(error) => {
                 self.core.metrics.transaction_ended(TransactionEnd::Slow);
                 self.patience = (self.patience * 2).min(LOCK_TIMEOUTS[1]);
@@ -387,6 +411,15 @@ impl Coordinator {
             return Err(error);
         }
         self.core.environment.after(pause).await.map_err(|_| RouteError::Shutdown)
+    }
+
+    /// If the write has lacked memory, waits until no other transaction holds many rows.
+    async fn await_memory(&mut self) -> Result<(), RouteError> {
+        while self.lacked_memory && self.core.transactions.has_large_reader.load(Relaxed) {
+            self.latch = None;
+            self.pause(self.core.options.backoff_max, self.core.busy()).await?;
+        }
+        Ok(())
     }
 
     /// Waits until the write's shards that recently timed out respond again.
@@ -434,49 +467,112 @@ impl Coordinator {
     /// Locks `wanted` for the current transaction. With `waits`, locks one shard at a time in key
     /// order and waits for locks; otherwise locks all shards in parallel.
     async fn lock_all(&mut self, wanted: &Footprint, waits: bool) -> Result<(), LockFailure> {
-        let (core, stores) = (self.core.clone(), self.stores);
+        let (core, stores, deadline) = (self.core.clone(), self.stores, self.deadline);
         let current = self.current.as_mut().expect("a transaction has begun");
+        // The write runs again after this round, so the locks must outlast another run like the last.
+        let ran = core.environment.now().saturating_duration_since(current.granted_at);
+        let reading = TIME_PER_READ * wanted.reads.len().min(READS_MAX) as u32;
+        let patience = self.patience.max(ran / 2).max(reading).min(LOCK_TIMEOUTS[1]);
+        self.patience = patience;
+        current.renew(&core, patience);
         let Some(parts) = wanted.divide(&core.map.load(), &current.transaction) else {
             core.refresh();
             return Err(LockFailure::Passing(RouteError::NoLeader { group: None }));
         };
-        let until = self.deadline.min(core.environment.now() + self.patience);
+        let ask = |requests: ShardRequests| {
+            let until = deadline.min(core.environment.now() + patience);
+            let asked = lock_shard(&core, requests.shard.clone(), requests.next_lock(), until);
+            async move { (requests, asked.await) }
+        };
         let mut asked = FuturesUnordered::new();
         let mut parts = parts.into_iter();
         loop {
-            for (shard, lock) in parts.by_ref().take(if waits { 1 } else { usize::MAX }) {
+            let count = if waits { usize::from(asked.is_empty()) } else { usize::MAX };
+            for (shard, lock) in parts.by_ref().take(count) {
                 if !current.shards.contains(&shard) {
                     current.shards.push(shard.clone());
                 }
-                asked.push(lock_shard(&core, shard, Lock { waits, stores, ..lock }, until));
+                asked.push(ask(ShardRequests::new(shard, Lock { waits, stores, ..lock })));
             }
-            let Some(answer) = asked.next().await else { return Ok(()) };
-            let (shard, reads, locked) = answer?;
-            current.guards_hold &= locked.guards_hold;
-            current.read_bytes +=
-                locked.rows.iter().flatten().map(|it| it.value.len()).sum::<usize>();
-            check_size(current.read_bytes, READ_BYTES_MAX).map_err(LockFailure::Final)?;
-            let rows = Arc::make_mut(&mut current.rows);
-            rows.version = rows.version.max(locked.version + 1);
-            rows.rows.extend(reads.into_iter().zip(locked.rows));
-            if shard.contains(&self.anchor) && rows.now_ms == 0 {
-                (rows.now_ms, rows.value_bytes_max) = (locked.now_ms, locked.value_bytes_max);
+            let Some((mut requests, answer)) = asked.next().await else { return Ok(()) };
+            match answer? {
+                Some(locked) => current.add(&mut requests, *locked, core.environment.now())?,
+                None if requests.halve() => {}
+                None => {
+                    let bytes_max = ATOMIC_BYTES_MAX as usize;
+                    return Err(LockFailure::Final(too_large(bytes_max + 1, bytes_max)));
+                }
             }
+            if !requests.is_done() {
+                asked.push(ask(requests));
+            }
+            current.renew(&core, patience);
         }
     }
 }
 
-/// A shard, the keys that were read there, and its answer.
-type LockedShard = (KeyRange, Vec<Bytes>, Box<flotilla_shard::Locked>);
+impl OpenTransaction {
+    /// Adds the response to the latest of a shard's `requests`.
+    fn add(
+        &mut self,
+        requests: &mut ShardRequests,
+        locked: Locked,
+        now: Instant,
+    ) -> Result<(), LockFailure> {
+        let bytes = locked.rows.iter().flatten().map(|it| it.value.len()).sum();
+        self.hold(bytes)?;
+        self.guards_hold &= locked.guards_hold;
+        self.granted_at = now;
+        if !self.granted.contains(&requests.shard) {
+            self.granted.push(requests.shard.clone());
+        }
+        let rows = Arc::make_mut(&mut self.rows);
+        rows.version = rows.version.max(locked.version + 1);
+        rows.rows.extend(requests.granted(bytes).into_iter().zip(locked.rows));
+        if requests.shard.contains(&self.transaction.anchor) && rows.now_ms == 0 {
+            (rows.now_ms, rows.value_bytes_max) = (locked.now_ms, locked.value_bytes_max);
+        }
+        Ok(())
+    }
 
-/// Requests `lock` from one shard. The request is sent before this returns.
+    /// Accounts for `bytes` more of rows.
+    fn hold(&mut self, bytes: usize) -> Result<(), LockFailure> {
+        check_size(self.held.bytes() + bytes, READ_BYTES_MAX).map_err(LockFailure::Final)?;
+        if self.held.add(bytes) { Ok(()) } else { Err(LockFailure::Memory) }
+    }
+
+    /// Restarts the lifetime of the locks in all shards, if `patience` has passed since the last time
+    /// or asks for a longer lifetime. A renewal is a lock request without keys. Nothing waits for it:
+    /// if it is lost or ignored, the transaction may abort, and is retried.
+    fn renew(&mut self, core: &Arc<RouterCore>, patience: Duration) {
+        let (now, lifetime_ms) = (core.environment.now(), lifetime_ms(patience));
+        if now < self.renewed_at + patience && lifetime_ms == self.transaction.lifetime_ms {
+            return;
+        }
+        (self.renewed_at, self.transaction.lifetime_ms) = (now, lifetime_ms);
+        for shard in &self.granted {
+            let step = TransactionStep::Lock(empty_lock(&self.transaction));
+            let name = Some(Origin::default());
+            let renewal = resolution::start_step(core, name, shard.clone(), step, now + patience);
+            core.spawn(async move { drop(renewal.await) });
+        }
+    }
+}
+
+/// The lifetime of the locks of a transaction whose lock timeout is `patience`.
+fn lifetime_ms(patience: Duration) -> u32 {
+    patience.as_millis() as u32 * LIFETIME_FACTOR
+}
+
+/// Requests `lock` from one shard. The request is sent before this returns. The result is `None` if
+/// the keys are locked, but their rows do not fit into one response.
 fn lock_shard(
     core: &Arc<RouterCore>,
     shard: KeyRange,
     lock: Lock,
     until: Instant,
-) -> impl Future<Output = Result<LockedShard, LockFailure>> + Send + use<> {
-    let (name, reads, begun) = (lock.transaction.name, lock.reads.clone(), core.environment.now());
+) -> impl Future<Output = Result<Option<Box<Locked>>, LockFailure>> + Send + use<> {
+    let (name, begun) = (lock.transaction.name, core.environment.now());
     let waits = lock.waits;
     let step = TransactionStep::Lock(lock);
     let (asked, core) = (
@@ -493,7 +589,7 @@ fn lock_shard(
                     let usual = &core.transactions.lock_micros;
                     usual.store((usual.load(Relaxed) * 7 + micros) / 8, Relaxed);
                 }
-                return Ok((shard, reads, locked));
+                return Ok(Some(locked));
             }
             Ok(Answer::Written(WriteOutcome::Failed(failure))) => failure,
             // A lock conflict, or the shard has handed keys over to another shard.
@@ -512,9 +608,7 @@ fn lock_shard(
             CommandFailure::RowDamaged => {
                 LockFailure::Final(RouteError::Corrupt(failure.to_string()))
             }
-            CommandFailure::TooLarge => {
-                LockFailure::Final(too_large(READ_BYTES_MAX + 1, READ_BYTES_MAX))
-            }
+            CommandFailure::TooLarge => return Ok(None),
             CommandFailure::SessionExpired { watermark_ms } => {
                 core.transactions.sessions.renew(&name, watermark_ms, &*core.environment);
                 LockFailure::Conflict

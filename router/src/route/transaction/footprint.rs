@@ -100,6 +100,19 @@ impl Footprint {
     }
 }
 
+/// A lock request for no keys, which does not wait and needs no disk space.
+pub(super) fn empty_lock(transaction: &Transaction) -> Lock {
+    Lock {
+        transaction: transaction.clone(),
+        keys: Vec::new(),
+        reads: Vec::new(),
+        guards: Vec::new(),
+        ranges: Vec::new(),
+        waits: false,
+        stores: false,
+    }
+}
+
 struct ShardLocks<'a> {
     map: &'a RangeMap,
     transaction: &'a Transaction,
@@ -110,15 +123,7 @@ impl ShardLocks<'_> {
     /// The locks in the shard of `key`.
     fn of(&mut self, key: &[u8]) -> Option<&mut Lock> {
         let shard = &self.map.lookup(key)?.range;
-        let empty = || Lock {
-            transaction: self.transaction.clone(),
-            keys: Vec::new(),
-            reads: Vec::new(),
-            guards: Vec::new(),
-            ranges: Vec::new(),
-            waits: false,
-            stores: false,
-        };
-        Some(&mut self.locks.entry(&shard.start).or_insert_with(|| (shard.clone(), empty())).1)
+        let empty = || (shard.clone(), empty_lock(self.transaction));
+        Some(&mut self.locks.entry(&shard.start).or_insert_with(empty).1)
     }
 }

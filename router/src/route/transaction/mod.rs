@@ -9,6 +9,7 @@
 //! | --- | --- |
 //! | `footprint` | the keys that a write needs, by shard |
 //! | `coordinator` | locking and committing, until one transaction of a write succeeds |
+//! | `reads` | dividing large reads, and the memory that they take |
 //! | `resolution` | releasing the locks after the decision, also if the coordinator has failed |
 //! | `writes` | running a write or a call over locked rows |
 //! | `latches` | queueing this node's transactions that need the same key |
@@ -25,6 +26,7 @@
 mod coordinator;
 mod footprint;
 mod latches;
+mod reads;
 pub(crate) mod resolution;
 pub(crate) mod writes;
 
@@ -41,7 +43,7 @@ use latches::Latches;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 /// The participant shards of a transaction, each as the range that it had when it was asked for
 /// locks.
@@ -55,6 +57,8 @@ pub(crate) struct Transactions {
     pub(crate) latches: Latches,
     /// Moving average of the time that a shard takes to grant locks, in microseconds.
     lock_micros: AtomicU64,
+    /// True while a transaction holds so many rows that they are charged to the budget.
+    has_large_reader: AtomicBool,
     /// The first keys of shards that did not respond in time. A transaction that needs such a shard
     /// locks nothing until it responds again.
     silent: Mutex<BTreeSet<Bytes>>,
@@ -76,6 +80,7 @@ impl Transactions {
             sessions: Sessions::new(environment),
             latches: Latches::default(),
             lock_micros: AtomicU64::new(0),
+            has_large_reader: AtomicBool::new(false),
             silent: Mutex::default(),
             delivered: Mutex::default(),
             resolving: Mutex::default(),

@@ -107,10 +107,11 @@ async fn write_locked(
     WriteId { origin: name, may_repeat }: WriteId,
 ) -> Result<WriteOutcome, RouteError> {
     check_size(write.payload_bytes() as usize, TRANSACTION_BYTES_MAX)?;
+    let seed = if matches!(write, Write::Call(_)) { core.environment.random() } else { 0 };
     loop {
         coordinator.lock().await?;
         let Some(OverlayRun { outcome, rows, is_cut_off, stores, .. }) =
-            run_locked(core, coordinator, write).await?
+            run_locked(core, coordinator, write, seed).await?
         else {
             continue;
         };
@@ -138,16 +139,17 @@ async fn write_locked(
 }
 
 /// Runs the write, locking more keys as needed, until it has read only locked keys. `None` if the
-/// transaction aborted meanwhile.
+/// transaction aborted meanwhile. `seed` determines the random choices of a call.
 async fn run_locked(
     core: &RouterCore,
     coordinator: &mut Coordinator,
     write: &Write,
+    seed: u64,
 ) -> Result<Option<OverlayRun>, RouteError> {
     while let Some(rows) = coordinator.rows().cloned() {
         let guards_hold = coordinator.guards_hold();
         let ran = match write {
-            Write::Call(call) => run_call(core, call, guards_hold, rows).await?,
+            Write::Call(call) => run_call(core, call, guards_hold, rows, seed).await?,
             write => run_write(write, guards_hold, rows),
         };
         if ran.unlocked == UnlockedReads::default() {
@@ -169,6 +171,7 @@ async fn run_call(
     call: &Call,
     guards_hold: bool,
     rows: Arc<LockedRows>,
+    seed: u64,
 ) -> Result<OverlayRun, RouteError> {
     let no_result = || RouteError::Storage("this node cannot run the script".to_owned());
     let interpreter =
@@ -182,7 +185,7 @@ async fn run_call(
     }
     let (sender, ran) = oneshot::channel();
     interpreter.clone().spawn(Box::new(move || {
-        let mut overlay = Overlay::over_locked(rows, TRANSACTION_BYTES_MAX);
+        let mut overlay = Overlay::over_locked(rows, TRANSACTION_BYTES_MAX).with_seed(seed);
         let end = interpreter.run(&call, &mut overlay, None);
         if let CallEnd::Done(_) = end {
             overlay.keep();

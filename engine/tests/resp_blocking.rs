@@ -84,8 +84,42 @@ fn clients_of_all_nodes_are_served_in_the_order_in_which_they_came() {
     for request in ["MULTI", "RPUSH a x", "RPUSH z x", "EXEC"] {
         scene.ask(request);
     }
-    assert!(["a x", "z x"].contains(&&*words(&mut waiters[3])));
+    assert_eq!(words(&mut waiters[3]), "a x");
     assert_eq!(waiters[3].ask("EXISTS a z"), ":1\r\n");
+    scene.stop();
+}
+
+#[test]
+fn keys_in_several_shards_are_served_in_the_order_of_the_command() {
+    let mut scene = Scene::start();
+    let fill = |scene: &mut Scene, command: &str, keys: [&str; 2], elements: &str| {
+        scene.ask("MULTI");
+        keys.iter().for_each(|key| drop(scene.ask(&format!("{command} {key} {elements}"))));
+        scene.ask("EXEC");
+    };
+    // The shard of the smaller key gets its rows first, and so gives the first turn.
+    for (request, command, elements, keys) in [
+        ("BRPOP z a 0", "RPUSH", "1 2 3", ["z", "a"]),
+        ("BLPOP b z a 0", "RPUSH", "1 2 3", ["z", "a"]),
+        ("BLMPOP 0 2 z a LEFT", "RPUSH", "1 2 3", ["z", "a"]),
+        ("BZPOPMIN z a 0", "ZADD", "1 1 2 2 3 3", ["z", "a"]),
+        ("BZMPOP 0 2 a z MIN", "ZADD", "1 1 2 2 3 3", ["a", "z"]),
+    ] {
+        let mut waiters = [0, 1, 2].map(|node| scene.block(node, request));
+        fill(&mut scene, command, keys, elements);
+        for reply in waiters.each_mut().map(words) {
+            assert!(reply.starts_with(keys[0]), "{request}: {reply}");
+        }
+        assert_eq!(scene.ask("DEL a z"), ":1\r\n");
+    }
+
+    // The later key is served once the earlier one is empty, or has another type.
+    let mut waiters = ["BLPOP z 0", "BLPOP z a 0", "BLPOP z a 0"].map(|it| scene.block(1, it));
+    fill(&mut scene, "RPUSH", ["z", "a"], "x");
+    assert_eq!([words(&mut waiters[0]), words(&mut waiters[1])], ["z x", "a x"]);
+    scene.ask("SET z string");
+    scene.ask("RPUSH a y");
+    assert_eq!(words(&mut waiters[2]), "a y");
     scene.stop();
 }
 

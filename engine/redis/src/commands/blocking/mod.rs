@@ -13,6 +13,8 @@
 //! * An attempt in flight is awaited before replying to a timeout, `CLIENT UNBLOCK`, lost
 //!   permissions or a shutdown.
 //! * While other clients wait for one of its keys, the command takes an element only in its turn.
+//! * A pop leaves a key alone while an earlier key in another shard has elements, for at most
+//!   [`PREFERENCE_TIME`].
 //! * The command times out only after an attempt has found nothing.
 //!
 //! What is absent: the commands (`collections`), and what the leader does with an attempt (`call::attempt`).
@@ -36,7 +38,7 @@ use queues::WaitQueues;
 use spec::{BlockingSpec, KeyLayout};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 /// An attempt's timeout as a multiple of the request timeout. It is longer because an element may
 /// be lost if the outcome stays unknown.
@@ -48,6 +50,13 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// For this long, a command that has not waited yet is executed even if its client has half-closed
 /// the connection.
 const FIRST_ATTEMPT_TIME: Duration = Duration::from_millis(250);
+
+/// The longest time that a client keeps a turn unused because it prefers a key in another shard. A
+/// leader waits half a second for a client to use its turn.
+const PREFERENCE_TIME: Duration = Duration::from_millis(400);
+
+/// How often such a client checks whether other clients have emptied the key that it prefers.
+const PREFERENCE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Failed attempts on single keys before a pop over several shards locks all its keys.
 const SPREAD_ATTEMPTS: usize = 8;
@@ -129,7 +138,7 @@ impl<B: Backend> Waiter<B> {
         }
         let keys: Vec<_> = self.spec.keys.clone().map(|at| self.key(at)).collect();
         let BlockingSpec { queue, takes, .. } = self.spec.clone();
-        let mut queues = WaitQueues::new(self.context.clone(), &keys, queue, takes);
+        let mut queues = WaitQueues::new(self.context.clone(), keys, queue, takes);
         let (timeout, arguments) = match self.begin(&mut queues).await? {
             AttemptResult::Replied(reply) => return Ok(reply),
             AttemptResult::FoundNothing { timeout, arguments } => (timeout, arguments),
@@ -161,7 +170,15 @@ impl<B: Backend> Waiter<B> {
             return self.attempt_all(is_spread, true).await;
         }
         loop {
-            if let Some(key) = queues.turn() {
+            let may_wait = queues.turn().is_some_and(|key| !queues.preferred_to(&key).is_empty());
+            let turn = tokio::select! {
+                biased;
+                interrupt = self.client.blocked.interrupted(Interrupt::Timeout), if may_wait => {
+                    return Err(WaitError::Interrupted(interrupt));
+                }
+                turn = self.preferred_turn(queues) => turn,
+            };
+            if let Some(key) = turn {
                 match self.attempt(Some(&key), true).await? {
                     replied @ AttemptResult::Replied(_) => return Ok(replied),
                     _ => queues.found_nothing(),
@@ -194,7 +211,12 @@ impl<B: Backend> Waiter<B> {
                 if let Some(pause) = pause {
                     sleep_until(pause).await;
                 }
-                queues.next_turn(|| blocked.note_waiting()).await
+                loop {
+                    queues.next_turn(|| blocked.note_waiting()).await;
+                    if let Some(key) = self.preferred_turn(queues).await {
+                        return key;
+                    }
+                }
             };
             let key = tokio::select! {
                 biased;
@@ -217,6 +239,37 @@ impl<B: Backend> Waiter<B> {
                 Err(end) => return Err(end),
             }
         }
+    }
+
+    /// The key on which to use a turn; `None` if the client has no turn, or has given it back because
+    /// the key is empty. Cancel-safe.
+    ///
+    /// Shards give their turns independently, so the turn on a later key may come first although one
+    /// write has filled an earlier key too. A read of both keys sees all of such a write.
+    async fn preferred_turn(&self, queues: &mut WaitQueues<B>) -> Option<Bytes> {
+        let (mut key, until) = (queues.turn()?, Instant::now() + PREFERENCE_TIME);
+        while self.spec.pops.is_some() && Instant::now() < until {
+            let mut keys = queues.preferred_to(&key);
+            let earlier = keys.len();
+            if earlier == 0 {
+                break;
+            }
+            keys.push(key.clone());
+            // An unavailable shard does not keep the client from the elements of others.
+            let Ok(Ok(kinds)) = timeout_at(until, self.kinds(keys)).await else { break };
+            match kinds.iter().position(|kind| *kind == self.spec.pops) {
+                Some(first) if first == earlier => break,
+                Some(_) => {
+                    let turn = timeout(PREFERENCE_INTERVAL, queues.earlier_turn(&key)).await;
+                    key = turn.unwrap_or(key);
+                }
+                None => {
+                    queues.found_nothing();
+                    return None;
+                }
+            }
+        }
+        Some(key)
     }
 
     /// True if `reply` ends the wait. An error that only says that `key` now has another type does

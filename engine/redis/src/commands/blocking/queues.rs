@@ -34,6 +34,8 @@ pub struct WaitQueues<B: Backend> {
     server: Arc<ServerContext<B>>,
     queue: Bytes,
     takes: u32,
+    /// The keys of the command, the preferred one first.
+    keys: Vec<Bytes>,
     /// One entry per shard, in the order in which the command first names a key of it.
     shards: Vec<ShardWait<B::Pending>>,
 }
@@ -64,13 +66,13 @@ impl<B: Backend> WaitQueues<B> {
     /// private queue.
     pub fn new(
         server: Arc<ServerContext<B>>,
-        keys: &[Bytes],
+        keys: Vec<Bytes>,
         queue: Option<Bytes>,
         takes: u32,
     ) -> Self {
         let queue = queue.unwrap_or_else(|| format!("reader {:x}", rand::random::<u64>()).into());
-        let shards = waits_by_shard(&server.backend, keys, 0);
-        WaitQueues { server, queue, takes, shards }
+        let shards = waits_by_shard(&server.backend, &keys, 0);
+        WaitQueues { server, queue, takes, keys, shards }
     }
 
     /// True if the keys lie in several shards.
@@ -148,20 +150,32 @@ impl<B: Backend> WaitQueues<B> {
         }
     }
 
-    /// The first key on which the client has a turn.
+    /// The first key of the command on which the client has a turn.
     pub fn turn(&self) -> Option<Bytes> {
-        self.shards.iter().find_map(|shard| match shard.state {
-            State::HasTurn(turn) => Some(shard.keys[turn.key as usize].clone()),
-            _ => None,
-        })
+        let turns: BTreeSet<&Bytes> = self.shards.iter().filter_map(ShardWait::turn).collect();
+        match turns.len() {
+            0 | 1 => turns.first().map(|key| (*key).clone()),
+            _ => self.keys.iter().find(|key| turns.contains(key)).cloned(),
+        }
+    }
+
+    /// The keys that the command prefers to `key`, in shards that have given the client no turn. A
+    /// shard that has given one has chosen among its own keys.
+    pub fn preferred_to(&self, key: &Bytes) -> Vec<Bytes> {
+        let without_turn = self.shards.iter().filter(|shard| shard.turn().is_none());
+        let open: BTreeSet<&Bytes> = without_turn.flat_map(|shard| &shard.keys).collect();
+        let earlier = self.keys.iter().take_while(|it| *it != key);
+        earlier.filter(|it| open.contains(it)).cloned().collect()
     }
 
     /// The client has found nothing at the key that [`WaitQueues::turn`] returns.
     pub fn found_nothing(&mut self) {
+        let key = self.turn();
         for shard in &mut self.shards {
-            if let State::HasTurn(turn) = shard.state {
+            if let State::HasTurn(turn) = shard.state
+                && shard.turn() == key.as_ref()
+            {
                 (shard.tried, shard.state) = (turn.number, State::Due);
-                return;
             }
         }
     }
@@ -170,16 +184,29 @@ impl<B: Backend> WaitQueues<B> {
     /// the client is in all queues. Cancel-safe.
     pub async fn next_turn(&mut self, on_queued: impl Fn()) -> Bytes {
         poll_fn(|context| {
-            let mut at = 0;
-            while at < self.shards.len() {
-                at += usize::from(self.poll_shard(at, context).is_pending());
-            }
+            self.poll_shards(context);
             if self.shards.iter().all(|shard| shard.is_queued) {
                 on_queued();
             }
             self.turn().map_or(Poll::Pending, Poll::Ready)
         })
         .await
+    }
+
+    /// Keeps the turn on `key`, and waits for a turn on an earlier key; returns that. Cancel-safe.
+    pub async fn earlier_turn(&mut self, key: &Bytes) -> Bytes {
+        poll_fn(|context| {
+            self.poll_shards(context);
+            self.turn().filter(|first| first != key).map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
+    fn poll_shards(&mut self, context: &mut Context<'_>) {
+        let mut at = 0;
+        while at < self.shards.len() {
+            at += usize::from(self.poll_shard(at, context).is_pending());
+        }
     }
 
     /// Polls the wait in one shard. Ready if its state has changed.
@@ -227,6 +254,14 @@ impl<P> ShardWait<P> {
             tried: 0,
             is_queued: false,
             state: State::Outside,
+        }
+    }
+
+    /// The key on which the client has a turn in this shard.
+    fn turn(&self) -> Option<&Bytes> {
+        match self.state {
+            State::HasTurn(turn) => Some(&self.keys[turn.key as usize]),
+            _ => None,
         }
     }
 

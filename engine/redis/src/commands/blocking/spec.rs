@@ -18,6 +18,8 @@ pub struct BlockingSpec {
     /// The name of the queue in which the command waits on each key; `None` if it consumes nothing
     /// that others wait for, like `XREAD`.
     pub queue: Option<Bytes>,
+    /// The type of collection from which the command pops; `None` for streams.
+    pub pops: Option<Kind>,
     /// The maximum number of elements that the command takes; 0 for streams.
     pub takes: u32,
 }
@@ -65,6 +67,7 @@ impl BlockingSpec {
             layout,
             keys,
             queue: Some(Bytes::from_static(kind.name().as_bytes())),
+            pops: Some(kind),
             takes,
         })
     }
@@ -87,7 +90,7 @@ impl BlockingSpec {
         let keys = at + 1..at + 1 + (arguments.len() - at - 1) / 2;
         // With an id other than `>`, a consumer reads its history and never waits.
         let reads_new = queue.is_none() || arguments[keys.end..].iter().all(|id| id == ">");
-        let spec = BlockingSpec { layout: KeyLayout::Streams, keys, queue, takes: 0 };
+        let spec = BlockingSpec { layout: KeyLayout::Streams, keys, queue, pops: None, takes: 0 };
         (waits && reads_new && !spec.keys.is_empty()).then_some(spec)
     }
 

@@ -226,6 +226,7 @@ mod tests {
     use crate::call::Script;
     use crate::lua::digest::digest_of;
     use flotilla_shard::machine::LockedRows;
+    use flotilla_shard::{Entry, pages};
 
     fn script(source: &'static str) -> CallPart {
         CallPart::Script(Script {
@@ -238,14 +239,45 @@ mod tests {
         })
     }
 
+    fn locked(rows: impl IntoIterator<Item = (Bytes, Option<Entry>)>) -> Overlay {
+        let rows = rows.into_iter().collect();
+        let rows = LockedRows { rows, value_bytes_max: 1 << 20, version: 1, ..Default::default() };
+        Overlay::over_locked(Arc::new(rows), 1 << 20)
+    }
+
     fn run(runner: &CallRunner, parts: Vec<CallPart>) -> CallEnd {
+        run_on(runner, parts, &mut locked([]))
+    }
+
+    fn run_on(runner: &CallRunner, parts: Vec<CallPart>, overlay: &mut Overlay) -> CallEnd {
         let transaction = (parts.len() > 1).then_some(parts.len());
         let (protocol, events) = Default::default();
         let body = CallRequest { protocol, transaction, rights: None, events, parts }.encode();
         let call = Call { keys: Vec::new(), guards: Vec::new(), body };
-        let rows = LockedRows { value_bytes_max: 1 << 20, version: 1, ..LockedRows::default() };
         let deadline = Instant::now() + flotilla_testkit::DEADLINE;
-        runner.run(&call, &mut Overlay::over_locked(Arc::new(rows), 1 << 20), Some(deadline))
+        runner.run(&call, overlay, Some(deadline))
+    }
+
+    #[test]
+    fn one_run_finds_the_pages_that_each_of_its_commands_lacks() {
+        let runner = CallRunner::new(RespOptions::default());
+        let mut overlay = locked([]);
+        let fill = "for i = 1, 9 do for _, key in ipairs({'a', 'b'}) do
+            redis.call('rpush', key, ('x'):rep(500)) end end";
+        run_on(&runner, vec![script(fill)], &mut overlay);
+        overlay.keep();
+        let heads = overlay.into_rows().0.into_iter().filter(|row| !pages::is_name(&row.key));
+        let mut overlay = locked(heads.map(|row| {
+            let (kind, value) = (row.kind, row.value.unwrap());
+            (row.key, Some(Entry { kind, value, version: 1, expires_at_ms: None, left_ms: None }))
+        }));
+        let pop = |key: &'static str| CallPart::Command {
+            database: Default::default(),
+            arguments: ["lpop", key].map(Bytes::from).into(),
+        };
+        run_on(&runner, vec![pop("a"), pop("b")], &mut overlay);
+        let lacking = overlay.into_rows().1.keys;
+        assert_eq!(Vec::from_iter(lacking.iter().map(|it| pages::key_of(it))), [b"a", b"b"]);
     }
 
     #[test]

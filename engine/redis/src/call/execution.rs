@@ -12,7 +12,11 @@ use bytes::BytesMut;
 use flotilla_shard::machine::{Overlay, OverlayError};
 use flotilla_shard::{Step, StepOutcome};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// How long a call goes on after a command has failed for lack of rows that its transaction has not
+/// locked yet. The time is short because a script may repeat such a command forever.
+const DISCOVERY_TIME: Duration = Duration::from_millis(20);
 
 /// Looks a command up and executes it. The command table is built on this module, so the function is passed in.
 pub type Dispatch = fn(&mut Execution<'_>, &Arguments, Protocol, &mut BytesMut) -> RunResult;
@@ -86,6 +90,11 @@ impl<'a> Execution<'a> {
         self.messages.push(message);
     }
 
+    /// A random number. A call that runs as a transaction gets the same numbers in each of its runs.
+    pub fn random_seed(&self) -> u64 {
+        self.overlay.repeatable_seed().unwrap_or_else(rand::random)
+    }
+
     /// The maximum size of a command in bytes.
     pub fn bytes_max(&self) -> usize {
         self.options.request_bytes_max
@@ -121,6 +130,15 @@ impl<'a> Execution<'a> {
                 out.truncate(start);
                 self.effects.events.truncate(events);
                 Replies::new(out, protocol).error(&error.text);
+                Ok(())
+            }
+            // The result of this run is discarded. Going on finds the rows that later commands lack,
+            // so that one round of locks gets them all.
+            Err(RunError::Abort(_)) if self.overlay.lacks_rows() && Instant::now() < self.until => {
+                self.until = self.until.min(Instant::now() + DISCOVERY_TIME);
+                out.truncate(start);
+                self.effects.events.truncate(events);
+                Replies::new(out, protocol).null();
                 Ok(())
             }
             Err(RunError::Abort(error)) => Err(self.failed.insert(error).clone()),

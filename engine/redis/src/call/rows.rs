@@ -5,12 +5,9 @@ use crate::error::CommandError;
 use crate::limit::Limit;
 use bytes::Bytes;
 use flotilla_shard::collection::{self, Source};
-use flotilla_shard::machine::{Overlay, OverlayError};
+use flotilla_shard::machine::{Overlay, OverlayError, READ_BYTES_MAX};
 use std::cell::{Cell, RefCell};
 use std::time::Instant;
-
-/// The most bytes of pages that one command reads: it may keep all of them in memory.
-const READ_BYTES_MAX: usize = 256 << 20;
 
 /// The deadline is checked once per this many steps.
 const STEPS: u32 = 64;

@@ -153,7 +153,7 @@ fn reply_keys(
     }
     match form {
         KeysForm::Count => replies.integer(count),
-        KeysForm::Random => match keys.get(rand::random_range(0..keys.len().max(1))) {
+        KeysForm::Random => match keys.get(execution.random_seed() as usize % keys.len().max(1)) {
             Some(key) => replies.bulk(key),
             None => replies.null(),
         },

@@ -79,7 +79,7 @@ impl Interpreter {
             }
         };
         limits::begin(execution.until, kills, self.running.clone());
-        libraries::begin();
+        libraries::begin(execution.random_seed());
         execution.is_read_only = script.is_read_only || shebang.has_no_writes;
         execution.database = script.database;
         let ended = self.compile(script, code).and_then(|function| {
@@ -221,6 +221,8 @@ fn execute(
         // `execution` keeps the reason for the abort.
         mlua::Error::runtime("the script cannot go on")
     })?;
+    // The command may have brought the deadline of the call forward.
+    limits::set_deadline(execution.until);
     let reply = values::read(lua, &mut &out[..])?;
     Ok((out[0] == b'-', reply))
 }

@@ -57,6 +57,11 @@ pub fn begin(until: Instant, kills: u64, running: Arc<RunningScripts>) {
     LIMIT.set(Some((until, kills, running)));
 }
 
+/// Moves the deadline of this thread's script to `until`.
+pub fn set_deadline(until: Instant) {
+    LIMIT.with_borrow_mut(|limit| limit.iter_mut().for_each(|limit| limit.0 = until));
+}
+
 /// Disarms the limits, and returns why the script was stopped, if it was.
 pub fn end() -> StopReason {
     LIMIT.set(None);

@@ -27,9 +27,9 @@ const SOURCE: &str = "@user_script";
 /// Messages of `redis.log` are truncated to this many bytes.
 const LOGGED_BYTES_MAX: usize = 64 << 10;
 
-/// Resets the libraries' state before a script runs.
-pub fn begin() {
-    random::begin();
+/// Resets the libraries' state before a script runs. `seed` is a new random number.
+pub fn begin(seed: u64) {
+    random::begin(seed);
 }
 
 /// All libraries, as `prelude.lua` expects them.

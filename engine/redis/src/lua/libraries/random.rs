@@ -14,10 +14,10 @@ thread_local! {
 
 const MASK: u64 = (1 << 48) - 1;
 
-/// Seeds the generator randomly for a new script, so that two concurrent scripts do not choose the
-/// same "random" token.
-pub fn begin() {
-    STATE.set(rand::random::<u64>() & MASK);
+/// Seeds the generator for a new script. `seed` must be random, so that two concurrent scripts do not
+/// choose the same "random" token.
+pub fn begin(seed: u64) {
+    STATE.set(seed & MASK);
 }
 
 fn seed(seed: i32) {
@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn each_script_has_numbers_of_its_own() {
         let first = || {
-            begin();
+            begin(rand::random());
             next()
         };
         assert_ne!((first(), first()), (first(), first()));

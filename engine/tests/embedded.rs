@@ -1,6 +1,8 @@
 //! The engine embedded in a program: one node, in a temporary directory.
 
-use crate::kit::{REQUEST_TIMEOUT, builder_in, eventually_async, open_blocking, open_engine};
+use crate::kit::{
+    REQUEST_TIMEOUT, borders_or, builder_in, eventually_async, open_blocking, open_engine,
+};
 use bytes::Bytes;
 use flotilla::{Cas, Engine, Error, Expect, GroupId, PutOptions, ReadOptions, Scan, WriteBatch};
 use futures_util::TryStreamExt;
@@ -15,7 +17,7 @@ fn directory() -> TempDir {
 }
 
 async fn sharded(directory: &TempDir) -> Engine {
-    builder_in(directory.path()).split_at(["h", "p"]).start().await.unwrap()
+    builder_in(directory.path()).split_at(borders_or(&["h", "p"])).start().await.unwrap()
 }
 
 async fn keys(scan: Scan) -> String {

@@ -1,7 +1,7 @@
 //! The engine's API beyond plain reads and writes: expiry, updates, ranges, sessions, weaker reads,
 //! status subscriptions, and shutdown.
 
-use crate::kit::{builder_in, eventually_async, open_engine, such_that};
+use crate::kit::{borders_or, builder_in, eventually_async, open_engine, such_that};
 use flotilla::{
     Bytes, Cas, Consistency, Engine, Entry, Error, Expect, PutOptions, ReadOptions, SessionName,
     WriteName,
@@ -16,7 +16,7 @@ fn directory() -> TempDir {
 }
 
 async fn open(directory: &TempDir) -> Engine {
-    builder_in(directory.path()).split_at(["h", "p"]).start().await.unwrap()
+    builder_in(directory.path()).split_at(borders_or(&["h", "p"])).start().await.unwrap()
 }
 
 async fn entry(db: &Engine, key: &str) -> Option<Entry> {

@@ -1,6 +1,6 @@
 //! Counters, updates and batches with all kinds of steps: in one shard, over several, and in transactions.
 
-use crate::kit::{builder_in, start_engine, temporary_builder};
+use crate::kit::{borders_or, builder_in, start_engine, temporary_builder};
 use flotilla::StepResult::{Cleared, Deleted, Expires, Stored, Sum};
 use flotilla::{
     Bytes, Engine, Error, Expect, PutOptions, ReadOptions, SessionName, StepResult, Version,
@@ -22,8 +22,11 @@ impl Way {
     const ALL: [Way; 3] = [Way::OneShard, Way::Shards, Way::Transaction];
 
     async fn open(self) -> Engine {
-        let borders = if matches!(self, Way::OneShard) { &[][..] } else { &["c", "r/2", "t"] };
-        start_engine(temporary_builder().split_at(borders.iter().copied())).await
+        let borders = match self {
+            Way::OneShard => Vec::new(),
+            Way::Shards | Way::Transaction => borders_or(&["c", "r/2", "t"]),
+        };
+        start_engine(temporary_builder().split_at(borders)).await
     }
 
     async fn apply(self, db: &Engine, batch: &WriteBatch) -> Result<Vec<StepResult>, Error> {

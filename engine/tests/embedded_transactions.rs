@@ -1,6 +1,6 @@
 //! Batches, transactions and snapshots over several shards are atomic and isolated.
 
-use crate::kit::{builder_in, start_engine};
+use crate::kit::{borders_or, builder_in, start_engine};
 use flotilla::{
     Bytes, Engine, Error, Expect, PutOptions, ReadOptions, SessionName, Transaction, WriteBatch,
     WriteName,
@@ -13,10 +13,10 @@ use tempfile::TempDir;
 const ACCOUNTS: u64 = 5;
 const TOTAL: u64 = 100 * ACCOUNTS;
 
-/// Opens an engine in which the accounts span three shards, the keys `a` and `b` are in different
-/// shards, and the last shard begins at `m`.
+/// Usually the accounts lie in three shards, `a` and `b` in two, and `m` begins the last one.
 async fn open(directory: &TempDir) -> Engine {
-    start_engine(builder_in(directory).split_at(["account/2", "account/4", "b", "m"])).await
+    let borders = borders_or(&["account/2", "account/4", "b", "m"]);
+    start_engine(builder_in(directory).split_at(borders)).await
 }
 
 fn batch(rows: &[(&str, &str)]) -> WriteBatch {

@@ -1,5 +1,6 @@
 //! The engine from the outside: embedded in programs, as a server, and as a command.
 
+mod across_shards;
 mod admin;
 mod backup;
 #[cfg(feature = "server")]

@@ -63,7 +63,7 @@ fn replies_are_those_of_redis() {
 
 #[test]
 fn every_script_gets_the_replies_of_redis() {
-    let served = Served::start(100);
+    let served = Served::in_memory(&[]);
     let server = Server { address: served.address(), is_flotilla: true };
     let mut problems = Vec::new();
     let mut compared = 0;
@@ -75,6 +75,22 @@ fn every_script_gets_the_replies_of_redis() {
     assert!(problems.is_empty(), "{}", problems.join("\n"));
     assert!(compared > 900, "only {compared} replies were compared");
     served.stop();
+}
+
+#[test]
+fn every_script_gets_the_same_replies_with_a_border_between_any_two_of_its_keys() {
+    let (parser, mut problems, mut shards) = (Served::in_memory(&[]), Vec::new(), 0);
+    for (name, text) in script::SCRIPTS {
+        let keys = script::keys(text, &mut parser.client());
+        shards += keys.len();
+        let served = Served::divided_at(keys);
+        let server = Server { address: served.address(), is_flotilla: true };
+        problems.extend(script::run(name, text, &server).1);
+        served.stop();
+    }
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+    assert!(shards > 300, "only {shards} keys were found");
+    parser.stop();
 }
 
 #[test]

@@ -40,8 +40,9 @@ fn flotilla_replies_as_redis_does() {
     served.stop();
 }
 
-/// Random requests of all types get the same replies from Redis and from one and eight shards, and
-/// leave the same content. `RANDOM_SEED` and `RANDOM_REQUESTS` choose others, and more.
+/// Random requests of all types get the same replies from Redis, from one and eight shards, and from
+/// a shard for each key, and leave the same content.
+/// `RANDOM_SEED` and `RANDOM_REQUESTS` choose others, and more.
 #[test]
 #[ignore = "needs a redis-server, named by REDIS_SERVER"]
 fn random_requests_have_the_effects_that_they_have_in_redis() {
@@ -50,10 +51,12 @@ fn random_requests_have_the_effects_that_they_have_in_redis() {
     let count = number("RANDOM_REQUESTS").unwrap_or(3000) as usize;
     let redis = RealRedis::start();
     let (one, eight) = (Served::in_memory(&[]), Served::in_memory(&draw::BORDERS));
+    let apart = Served::divided_at(draw::all_keys());
     let servers = servers::Servers::connect(&[
         ("Redis", Server { address: redis.address.parse().unwrap(), is_flotilla: false }),
         ("one shard", Server { address: one.address(), is_flotilla: true }),
         ("eight shards", Server { address: eight.address(), is_flotilla: true }),
+        ("a shard for each key", Server { address: apart.address(), is_flotilla: true }),
     ]);
     let random::Report { differences, succeeded, refused, elements_max } =
         random::run(servers, seed, count);
@@ -65,6 +68,7 @@ fn random_requests_have_the_effects_that_they_have_in_redis() {
     assert!(succeeded > 3 * refused && refused > 0, "the requests are too good or too bad");
     one.stop();
     eight.stop();
+    apart.stop();
 }
 
 /// ACL rules, of which each user gets a random selection. The order of commands and categories

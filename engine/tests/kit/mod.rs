@@ -7,6 +7,7 @@
 //! * The logs of all nodes go to the captured output of the test, which is shown if the test fails.
 
 mod alone;
+mod borders;
 mod cluster;
 mod engines;
 mod ports;
@@ -22,7 +23,7 @@ mod resp;
 mod served;
 
 pub use flotilla_testkit::*;
-pub use {alone::*, cluster::*, engines::*, ports::*};
+pub use {alone::*, borders::*, cluster::*, engines::*, ports::*};
 #[cfg(feature = "server")]
 pub use {process::*, resp::*, served::*};
 

@@ -1,8 +1,10 @@
 //! Redis servers for tests: on one engine or on three in this process, and a real Redis to compare them with.
 
-use super::{Client, Process, REQUEST_TIMEOUT, TestCluster, builder_in, free_addresses, port_of};
-use flotilla::Engine;
+use super::{
+    Client, Process, REQUEST_TIMEOUT, TestCluster, borders_or, builder_in, free_addresses, port_of,
+};
 use flotilla::server::resp::{RespServer, StartError};
+use flotilla::{Bytes, Engine};
 use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 use tempfile::TempDir;
@@ -26,22 +28,33 @@ pub struct Served {
 }
 
 impl Served {
-    /// With four shards, which begin at the lowest key and at `c`, `k` and `n`.
+    /// With four shards, which begin at the lowest key and at `c`, `k` and `n`, or as
+    /// [`borders_or`] says.
     pub fn start(connections_max: usize) -> Served {
-        Served::start_in(tempfile::tempdir().unwrap(), &["c", "k", "n"], connections_max)
+        Served::start_in(
+            tempfile::tempdir().unwrap(),
+            borders_or(&["c", "k", "n"]),
+            connections_max,
+        )
     }
 
     /// For thousands of writes in a row: starts shards at `borders`, in a memory file system if
     /// there is one, where fsync takes no time.
     pub fn in_memory(borders: &[&'static str]) -> Served {
+        Served::divided_at(borders.iter().copied())
+    }
+
+    /// As [`Served::in_memory`], for borders that are computed.
+    pub fn divided_at(borders: impl IntoIterator<Item = impl Into<Bytes>>) -> Served {
+        let borders = borders.into_iter().map(Into::into).collect();
         Served::start_in(super::directory_in_memory(), borders, 100)
     }
 
-    fn start_in(directory: TempDir, borders: &[&'static str], connections_max: usize) -> Served {
+    fn start_in(directory: TempDir, borders: Vec<Bytes>, connections_max: usize) -> Served {
         let runtime = Runtime::new().unwrap();
         // Otherwise a busy machine would add entries to `SLOWLOG`.
         let builder = builder_in(&directory).slow_after(REQUEST_TIMEOUT * 2);
-        let engine = runtime.block_on(builder.split_at(borders.iter().copied()).start()).unwrap();
+        let engine = runtime.block_on(builder.split_at(borders).start()).unwrap();
         let server = serve_redis(&engine, connections_max);
         Served { runtime, engine, server, _directory: directory }
     }
@@ -129,4 +142,9 @@ impl RealRedis {
         Client::await_connection(&address);
         RealRedis { address, _process: process, _directory: directory }
     }
+}
+
+/// The stored form of `key` in a Redis database other than 0.
+pub fn in_database(database: u8, key: &[u8]) -> Vec<u8> {
+    [b"\xff\xffredis", &[database][..], key].concat()
 }

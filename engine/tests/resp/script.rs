@@ -15,7 +15,8 @@
 //! * `<differs`: Flotilla's reply where it differs intentionally; other servers do not get the
 //!   request.
 
-use crate::kit::{Client, eventually, such_that, unescape};
+use crate::kit::{Client, eventually, in_database, such_that, unescape};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Instant;
 
@@ -65,6 +66,31 @@ fn connect(server: &Server, version: &str) -> Client {
     } else {
         Client::connect(server.address)
     }
+}
+
+/// The keys that `script` names, in their stored form for each database that it selects. `parser`
+/// is a client of any server, which finds the keys in a request.
+pub fn keys(script: &str, parser: &mut Client) -> BTreeSet<Vec<u8>> {
+    let (mut keys, mut databases) = (BTreeSet::new(), BTreeSet::new());
+    let requests = script.lines().filter_map(|it| it.strip_prefix("> ").or(it.strip_prefix(">> ")));
+    for request in requests {
+        databases.extend(request.strip_prefix("SELECT ").and_then(|it| it.parse::<u8>().ok()));
+        // Lua code may name a key without declaring it, as in `redis.call('get', 'key')`.
+        let undeclared = request.split("call(").skip(1).filter_map(|it| it.split('\'').nth(3));
+        keys.extend(undeclared.map(|key| key.as_bytes().to_vec()));
+        parser.send(&format!("COMMAND GETKEYS {request}"));
+        let count = parser.line().strip_prefix('*').map_or(0, |it| it.parse().expect("a count"));
+        for _ in 0..count {
+            let length = parser.line()[1..].parse().expect("a length");
+            keys.insert(parser.bytes(length));
+        }
+    }
+    keys.remove(&Vec::new());
+    let in_others =
+        |database: &u8| Vec::from_iter(keys.iter().map(|it| in_database(*database, it)));
+    let others: Vec<_> = databases.range(1..16).flat_map(in_others).collect();
+    keys.extend(others);
+    keys
 }
 
 /// Runs `script` against `server`; returns the number of compared replies, and the differences.

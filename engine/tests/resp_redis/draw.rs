@@ -1,7 +1,8 @@
 //! Random requests from patterns. The same seed gives the same ones.
 
 use super::value::Request;
-use std::collections::HashMap;
+use crate::kit::in_database;
+use std::collections::{BTreeSet, HashMap};
 
 /// The split keys of eight shards.
 pub const BORDERS: [&str; 7] = ["c", "f", "i", "l", "o", "r", "u"];
@@ -41,6 +42,21 @@ const ODD_SCORES: [&str; 8] = ["inf", "-inf", "+inf", "0.1", "1e300", "-1e-7", "
 
 /// Large collections draw from this many members.
 const MANY: usize = 4000;
+
+/// The number of keys to which each pattern of `SORT` refers.
+const SORT_KEYS: usize = 12;
+
+/// The first letters of the sorted sets whose members have equal scores.
+const LEXICAL: [char; 2] = ['b', 't'];
+
+/// All keys that requests are meant for, as they are stored in databases 0 and 1.
+pub fn all_keys() -> BTreeSet<Vec<u8>> {
+    let typed = KEYS.iter().flat_map(|(kind, letters)| letters.map(|it| format!("{it}:{kind}")));
+    let lexical = LEXICAL.map(|letter| format!("{letter}:lexical"));
+    let sorted = (0..SORT_KEYS).flat_map(|n| [format!("weight:{n}"), format!("record:{n}")]);
+    let keys = typed.chain(lexical).chain(sorted).chain(ODD_WORDS.map(str::to_owned));
+    keys.flat_map(|key| [in_database(1, key.as_bytes()), key.into_bytes()]).collect()
+}
 
 /// The generator of all random requests.
 pub struct Draw {
@@ -130,8 +146,8 @@ impl Draw {
 
     fn word(&mut self, name: &str) -> String {
         match name {
-            "lexical" => format!("{}:lexical", self.pick(&['b', 't'])),
-            "weight" | "record" => format!("{name}:{}", self.below(12)),
+            "lexical" => format!("{}:lexical", self.pick(&LEXICAL)),
+            "weight" | "record" => format!("{name}:{}", self.below(SORT_KEYS)),
             "one-of-many" => format!("m{}", self.below(MANY)),
             "group" => self.pick(&["workers", "workers", "audit"]).to_owned(),
             "consumer" => self.pick(&["ann", "bob", "bo"]).to_owned(),

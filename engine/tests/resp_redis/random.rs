@@ -64,7 +64,7 @@ pub fn run(servers: Servers, seed: u64, count: usize) -> Report {
 impl Run {
     fn step(&mut self) -> Verdict {
         self.step_start = self.recent.len();
-        // The second database lies in a single shard, so switch back from it sooner than to it.
+        // On most servers the other database lies in one shard, so visits are short.
         if self.draw.one_in(if self.is_in_other_database { 15 } else { 200 }) {
             self.select(!self.is_in_other_database);
         }

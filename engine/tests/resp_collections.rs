@@ -2,7 +2,10 @@
 //! their deletion.
 #![cfg(feature = "server")]
 
-use crate::kit::{Client, ServedCluster, eventually, runs_with_short_waits, such_that};
+use crate::kit::{Client, DEADLINE, ServedCluster, eventually, runs_with_short_waits, such_that};
+use flotilla::GroupId;
+use flotilla_engine::host::Host;
+use std::time::Instant;
 
 /// Appends the numbers of `numbers`, each as `width` digits.
 fn push(client: &mut Client, key: &str, numbers: std::ops::Range<usize>, width: usize) {
@@ -59,6 +62,33 @@ fn lists_of_all_sizes_move_with_their_keys_while_they_grow() {
     });
     assert_eq!(lists.map(|(key, _)| length(&mut reader, key)), [3000, 3, pushed, 40, 40]);
     assert_eq!(reader.ask("DBSIZE"), ":5\r\n");
+    cluster.stop();
+}
+
+#[test]
+fn values_and_pages_count_for_the_size_of_a_piece() {
+    const LARGE_KEYS: u64 = 12;
+    let cluster = ServedCluster::start(&[]);
+    let (mut client, db) = (cluster.clients().remove(0), &cluster.nodes[0]);
+    // The highest keys move first. Many short rows precede those of which two fit into a piece.
+    let short: String = (0..300).map(|number| format!(" z{number} 1")).collect();
+    assert_eq!(client.ask(&format!("MSET{short}")), "+OK\r\n");
+    for number in 0..LARGE_KEYS / 2 {
+        assert_eq!(client.ask(&format!("SETRANGE string{number} 399999 x")), ":400000\r\n");
+        push(&mut client, &format!("list{number}"), 0..1000, 400);
+    }
+
+    let version = || {
+        let state = db.router().shard_state(GroupId(1), Instant::now() + DEADLINE);
+        cluster.runtime.block_on(state).unwrap().report.descriptor.epoch.version
+    };
+    let before = version();
+    assert_ne!(cluster.runtime.block_on(db.split("b")).unwrap(), GroupId(1));
+    // The range version rises with each piece, and at the end. Two pieces have only short rows.
+    let pieces = version() - before - 1;
+    assert!(pieces >= 2 + LARGE_KEYS / 2, "{pieces} pieces");
+    assert_eq!(length(&mut client, "list0"), 1000);
+    assert_eq!(client.ask("DBSIZE"), format!(":{}\r\n", 300 + LARGE_KEYS));
     cluster.stop();
 }
 

@@ -2,6 +2,7 @@
 
 mod attempts;
 mod cursors;
+mod handovers;
 mod once;
 mod over_shards;
 mod reads;

@@ -31,6 +31,9 @@ pub enum Fault {
     Fail(CommandFailure),
 }
 
+/// Answers requests in place of the maps.
+pub type Script = Box<dyn FnMut(&Request) -> Answer + Send>;
+
 /// State and history of the shards on all nodes.
 #[derive(Default)]
 pub struct MockShards {
@@ -46,6 +49,10 @@ pub struct MockShards {
     pub effects: Vec<(Bytes, Bytes)>,
     /// The results of writes, by session and sequence number.
     pub answers: BTreeMap<(u64, u64), WriteOutcome>,
+    /// If set, it serves all requests.
+    pub script: Option<Script>,
+    /// The shards whose leaders ask their routers to drive a handover.
+    pub takers: Vec<Descriptor>,
 }
 
 #[derive(Clone, Debug)]
@@ -272,6 +279,12 @@ impl LocalShards for FakeShards {
         shared.descriptors.iter().filter(|shard| shard.epoch.version == 1).cloned().collect()
     }
 
+    fn take_handovers(&self) -> Vec<Descriptor> {
+        let shared = self.shared.lock();
+        let is_led = |shard: &&Descriptor| shared.leaders.get(&shard.group) == Some(&self.node);
+        shared.takers.iter().filter(is_led).cloned().collect()
+    }
+
     fn handle(&self) -> tokio::runtime::Handle {
         self.handle.clone()
     }
@@ -279,6 +292,9 @@ impl LocalShards for FakeShards {
 
 impl MockShards {
     fn serve(&mut self, node: NodeId, request: &Request) -> Result<Answer, Refusal> {
+        if let Some(script) = &mut self.script {
+            return Ok(script(request));
+        }
         let Some(shard) = self.descriptors.iter().find(|shard| shard.group == request.group) else {
             return Err(Refusal::GroupNotFound);
         };

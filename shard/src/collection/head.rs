@@ -1,10 +1,10 @@
 //! The encoding of a collection's head, as specified in `docs/internals/collections.md`, and the kinds
 //! of values.
 
-use super::node::{Node, put_bytes, put_number, take_bytes, take_number};
+use super::node::{NODE_BYTES_MAX, Node, put_bytes, put_number, take_bytes, take_number};
 use crate::codec::DecodeError;
 use bytes::Bytes;
-use flotilla_storage::pages::{HAS_PAGES, OWNER, number_in_head};
+use flotilla_storage::pages::{HAS_PAGES, OWNER, SUFFIX_BYTES, number_in_head};
 
 /// The type of a key's value. The discriminant is stored in the flags of the row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,6 +45,17 @@ impl Kind {
     /// The encoding that was set for the collection with this `head`.
     pub fn encoding_in(head: &[u8]) -> u8 {
         head.first().map_or(0, |first| first & !HAS_PAGES)
+    }
+
+    /// Estimates the bytes that the pages of this `value` take in a log entry, where the name of each
+    /// repeats `key`. 0 if the value has no pages.
+    pub fn bytes_of_pages(self, key: &[u8], value: &Bytes) -> u64 {
+        let has_pages = self != Kind::String && number_in_head(value).is_some();
+        let Some(head) = has_pages.then(|| Head::read(value)).flatten() else { return 0 };
+        // A node is half full after it has split. The owner page has no items.
+        let bytes = head.paged_bytes();
+        let pages = bytes.div_ceil(NODE_BYTES_MAX as u64 / 2).min(head.last_page) + 1;
+        bytes.saturating_add(pages.saturating_mul((key.len() + SUFFIX_BYTES) as u64))
     }
 }
 

@@ -11,27 +11,28 @@
 //! * A handover that has begun ends at the destination's current boundary when this node's disk
 //!   runs low. Waiting would keep the moved rows on disk twice, and copying a large collection
 //!   would use up the reserve.
+//! * The head of a large collection is read after its pages are copied. The destination adds the age
+//!   of a piece to its expiry times, so an earlier head would expire later by the time of the copy.
 //! * A handover is active for at most half of the time, which leaves the other half to clients.
 
-use super::{group_ids, requests};
+use super::{group_ids, requests, sizes};
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::HandoverEnd;
-use crate::route::pending::Pending;
 use crate::transport::PeerMessage;
 use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::pages::{self, PageId};
 use flotilla_shard::{
-    Answer, Consistency, Descriptor, FORMAT_20, HandedPiece, Handover, HandoverAnswer,
-    HandoverOutcome, HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, Operation,
+    Descriptor, FORMAT_20, Handover, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverRole,
+    HandoverState, HandoverStep, KeyRange,
 };
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Rows in the first piece of a handover, before the row size is known, and the maximum rows in any
-/// piece.
-const ROWS: [u32; 2] = [16, 8192];
+/// The most rows in the first piece, and the factor by which that limit grows with each piece. A
+/// handover must begin within `WAITING_MAX`, and a few keys are less likely to be locked.
+const FIRST_ROWS: u32 = 16;
 
 /// Pause before the next round if this round could not move a piece.
 const WAITING_PAUSE: Duration = Duration::from_millis(20);
@@ -57,7 +58,7 @@ struct HandoverDriver {
     giver: Descriptor,
     taker: Descriptor,
     begun: Instant,
-    /// The number of rows in the next piece.
+    /// The most rows in the next piece.
     rows: u32,
     /// When the source shard first deferred the next piece.
     deferred_since: Option<Instant>,
@@ -108,7 +109,7 @@ async fn resume(core: &Arc<RouterCore>, shard: &Descriptor) -> Result<(), RouteE
                 giver,
                 taker,
                 begun,
-                rows: ROWS[0],
+                rows: FIRST_ROWS,
                 deferred_since: None,
                 next_page: None,
             };
@@ -250,7 +251,9 @@ impl HandoverDriver {
         if !taker.has_room || taker.is_restoring || lacks_copies && !has_begun {
             return Ok(Break(WAITING_PAUSE));
         }
-        let left = self.beyond_next_piece(rest).await?;
+        let is_downward = self.handover.is_downward;
+        let left =
+            sizes::beyond_next_piece(&core, &self.giver, rest, self.rows, is_downward).await?;
         let (Some(gone), Some(piece)) = (self.handover.range.without(&left), rest.without(&left))
         else {
             let words =
@@ -262,6 +265,7 @@ impl HandoverDriver {
             == HandoverOutcome::Done
         {
             self.deferred_since = None;
+            self.rows = sizes::ROWS_MAX.min(self.rows * FIRST_ROWS);
             return Ok(Continue(piece));
         }
         let since = *self.deferred_since.get_or_insert(now);
@@ -269,28 +273,12 @@ impl HandoverDriver {
         Ok(Break(if is_stuck { LOCKED_PAUSE } else { WAITING_PAUSE }))
     }
 
-    /// The keys of `rest` that stay after the next piece.
-    async fn beyond_next_piece(&self, rest: &KeyRange) -> Result<KeyRange, RouteError> {
-        let (range, rows_max, reverse) = (rest.clone(), self.rows, self.handover.is_downward);
-        let bytes_max = self.core.options.piece_bytes.into();
-        let page = Operation::Page { range, rows_max, bytes_max, reverse, keys_only: true };
-        // A local read suffices: the result need not be exact, and must not wait for locks.
-        let asked = Pending::to_shard(
-            self.core.clone(),
-            &self.giver,
-            page,
-            requests::step_deadline(&self.core),
-        );
-        match asked.with_consistency(Consistency::Local).await? {
-            Answer::Page { rest: left, .. } => Ok(left.unwrap_or_else(KeyRange::empty)),
-            other => unreachable!("{other:?} is no page"),
-        }
-    }
-
     /// Copies the rows of `given` to the destination shard without pausing, because no shard serves
     /// them meanwhile.
     async fn take(&mut self, mut given: KeyRange) -> Result<(), RouteError> {
         let core = self.core.clone();
+        // The collection whose pages the destination has.
+        let mut copied = None;
         while !given.is_empty() {
             let (handover, bytes_max) = (Box::new(self.handover.clone()), core.options.piece_bytes);
             // Allow twice the size, so that a piece that has grown meanwhile needs no second log
@@ -303,12 +291,16 @@ impl HandoverDriver {
                 return Ok(());
             };
             if let Some((key, number)) = piece.lacks_pages()
-                && !self.take_pages(key, number).await?
+                && copied != Some(number)
             {
-                return Ok(());
+                if !self.take_pages(key, number).await? {
+                    return Ok(());
+                }
+                // Read the head again, with the source's present clock.
+                copied = Some(number);
+                continue;
             }
             given = given.without(&piece.range).unwrap_or_else(KeyRange::empty);
-            self.rows = rows_of_next_piece(&piece, bytes_max);
             core.metrics.handed_bytes.inc_by(piece.payload_bytes() as u64);
             let step = HandoverStep::Take(self.handover.clone(), *piece);
             if requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await?
@@ -438,16 +430,4 @@ impl HandoverDriver {
         core.metrics.handover_ended(end);
         self.refresh_taker().await.map(|_| Break(()))
     }
-}
-
-/// The number of rows that fit into `bytes`, assuming the average row size of `piece`.
-fn rows_of_next_piece(piece: &HandedPiece, bytes: u32) -> u32 {
-    if piece.lacks_pages().is_some() {
-        return 1;
-    }
-    let keys = piece.rows.iter().filter(|(key, _)| !pages::is_name(key)).count().max(1);
-    let row_bytes = (piece.payload_bytes() - piece.sessions.len()) / keys;
-    let rows = bytes as usize / row_bytes.max(1);
-    // Limit the growth: a few small rows say little about the size of the next rows.
-    rows.min(keys * 16).clamp(1, ROWS[1] as usize) as u32
 }

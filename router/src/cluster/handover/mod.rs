@@ -7,6 +7,7 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `driver` | the steps of a handover, on the node that leads the taker |
+//! | `sizes` | where the next piece ends |
 //! | `requests` | requests that are addressed to a group, and not to a key |
 //! | `group_ids` | allocating ids of groups, and recording the groups that have ended |
 //! | `replica_cleanup` | deleting the replicas of ended groups |
@@ -17,6 +18,7 @@ pub(crate) mod driver;
 pub(super) mod group_ids;
 mod replica_cleanup;
 pub(super) mod requests;
+mod sizes;
 
 use crate::error::RouteError;
 use crate::metadata::cluster_view::FormatMissing;

@@ -93,6 +93,26 @@ fn values_and_pages_count_for_the_size_of_a_piece() {
 }
 
 #[test]
+fn a_piece_may_end_at_a_key_that_looks_like_the_name_of_a_page() {
+    let cluster = ServedCluster::start(&["m"]);
+    let db = &cluster.nodes[0];
+    let marked = [&b"id:\xff\xffredis\xff"[..], &[b'x'; 24]].concat();
+    cluster.runtime.block_on(async {
+        // The lower shard has fewer keys and so moves. Its first piece has 16 keys.
+        for number in 0..16 {
+            for prefix in ["a", "y", "z"] {
+                db.put(format!("{prefix}{number:02}"), "1").await.unwrap();
+            }
+        }
+        db.put(marked.clone(), "2").await.unwrap();
+        let merged = tokio::time::timeout(DEADLINE, db.merge(GroupId(1), GroupId(2))).await;
+        assert_eq!(merged.unwrap().unwrap(), GroupId(2));
+        assert_eq!(db.get(marked).await.unwrap().unwrap(), "2");
+    });
+    cluster.stop();
+}
+
+#[test]
 fn commands_over_two_shards_get_the_pages_that_they_need() {
     let cluster = ServedCluster::start(&["m"]);
     let [mut client, mut other, _] = cluster.clients().try_into().ok().unwrap();

@@ -44,7 +44,7 @@ pub(super) fn divide(
     }
     let reported = RangeMap::new().learn(without_copy).unwrap_or_default();
     for part in KeyRange::gaps_between(ranges.values()).iter().flat_map(|it| reported.split(it)) {
-        if let Some(piece) = reported.lookup(&part.start) {
+        if let Some(piece) = reported.lookup_bound(&part.start) {
             ranges.entry(piece.descriptor.group).or_insert(part);
         }
     }

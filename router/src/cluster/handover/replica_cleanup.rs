@@ -60,7 +60,7 @@ async fn is_replaced(core: &Arc<RouterCore>, group: GroupId) -> bool {
     }
     let (map, present) = (core.map.load(), core.lanes.descriptors());
     parts.iter().flat_map(|part| map.split(part)).all(|part| {
-        map.lookup(&part.start).map(|piece| &piece.descriptor).is_some_and(|owner| {
+        map.lookup_bound(&part.start).map(|piece| &piece.descriptor).is_some_and(|owner| {
             let own = present.iter().find(|own| own.group == owner.group);
             owner.group != group && own.is_none_or(|own| own.epoch.version >= owner.epoch.version)
         })

@@ -44,7 +44,8 @@ pub(super) fn descriptor_of(core: &RouterCore, group: GroupId) -> Option<Descrip
 /// newer shard.
 pub(super) fn is_superseded(core: &RouterCore, shard: &Descriptor) -> bool {
     let map = core.map.load();
-    let mut owners = map.split(&shard.range).into_iter().filter_map(|part| map.lookup(&part.start));
+    let mut owners =
+        map.split(&shard.range).into_iter().filter_map(|part| map.lookup_bound(&part.start));
     owners.any(|piece| piece.descriptor.group != shard.group)
 }
 

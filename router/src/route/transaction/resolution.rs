@@ -93,7 +93,7 @@ fn start_releases(
 ) -> Option<Vec<Pending>> {
     let (map, mut parts) = (core.map.load(), BTreeMap::new());
     for part in shards.iter().flat_map(|shard| map.split(shard)) {
-        let range = &map.lookup(&part.start)?.range;
+        let range = &map.lookup_bound(&part.start)?.range;
         if decided.is_none() || !range.contains(&transaction.anchor) {
             parts.insert(&range.start, (range, Vec::new()));
         }

@@ -315,7 +315,7 @@ impl ShardPlan {
         if let Some(HeldKeys { stored, .. }) = self.holding() {
             self.set_aside = ranges_outside(&stored.range, &range);
             let has_left = |part: &KeyRange| {
-                known.lookup(&part.start).is_none_or(|piece| piece.descriptor.group != group)
+                known.lookup_bound(&part.start).is_none_or(|piece| piece.descriptor.group != group)
             };
             let parts: Vec<KeyRange> = known.split(&range).into_iter().filter(has_left).collect();
             self.returning = KeyRange::joined(&parts);

@@ -56,7 +56,8 @@ fn a_union_of_many_collections_takes_few_rounds_of_locks() {
         client.check(&format!("SUNIONSTORE all {}", keys.join(" ")), format!(":{}\r\n", SETS + 7));
         // The sets have over a thousand pages. Each shard also gets renewals, as time passes.
         let steps = transaction_steps(&served) - before;
-        assert!(steps > 0.0 && (borders.len() > 1 || steps < SETS as f64), "{steps} steps");
+        let steps_max = SETS * if borders.len() > 1 { 100 } else { 1 };
+        assert!((1.0..steps_max as f64).contains(&steps), "{steps} steps");
         served.stop();
     }
 }

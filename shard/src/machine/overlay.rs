@@ -508,7 +508,7 @@ impl Overlay {
         matches!(&self.rows, BaseRows::Locked(_, unlocked) if !unlocked.borrow().keys.is_empty())
     }
 
-    /// True if what was written may need more room than it frees.
+    /// True if the overlay's writes may need more disk space than they free.
     pub fn stores(&self) -> bool {
         self.stores
     }

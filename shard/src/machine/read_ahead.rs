@@ -64,7 +64,9 @@ impl PageUse {
         }
         let grown = (self.used_bytes.min(page_bytes) * GROWTH).min(GROWN_BYTES_MAX);
         let room = |max: usize, held: usize| (max - max / RESERVE_DIVISOR).saturating_sub(held);
-        let mut values_left = grown.max(page_bytes).min(room(READ_BYTES_MAX, value_bytes));
+        // Beyond that, the pages double only as far as the call uses them.
+        let doubled = page_bytes.min(GROWN_BYTES_MAX.max(self.used_bytes * 2));
+        let mut values_left = grown.max(doubled).min(room(READ_BYTES_MAX, value_bytes));
         let mut keys_left = room(key_bytes_max, key_bytes);
 
         let mut frontiers: Vec<_> =

@@ -236,7 +236,10 @@ impl Replica {
             // No lock request waits for an overdue transaction: it would hold its other keys for
             // too long.
             let gives_up = blocker.is_some_and(|id| !lock.waits || self.locks.is_overdue(id));
+            // A renewal must not bring back a lock that a forced recovery has lost.
+            let is_renewal = lock.all_keys().next().is_none() && lock.ranges.is_empty();
             if gives_up
+                || is_first && is_renewal
                 || is_first && self.backup_points.is_draining(now)
                 || self.handover.locks_leaving_keys(now, lock)
                 || self.locks_anchor_again(lock)
@@ -435,7 +438,11 @@ impl Replica {
 
     fn report_overdue(&mut self, now: &Now, effects: &mut Effects) {
         let mut known = std::mem::take(&mut self.locks.overdue_at);
-        let renewed = std::mem::take(&mut self.locks.renewed);
+        let mut renewed = std::mem::take(&mut self.locks.renewed);
+        if self.backup_points.is_draining(now) {
+            // A backup waits for all locks to end.
+            renewed.clear();
+        }
         for transaction in self.machine.transactions().unfinished() {
             let at = now.time + Duration::from_millis(transaction.lifetime_ms.into());
             let first = OverdueTimer { at, seen_at: now.time, was_reported: false };

@@ -578,6 +578,8 @@ fn further_lock_requests_renew_the_lifetime_for_at_most_eight_seconds() {
     // A renewal that arrives after the end locks nothing.
     assert_eq!(shard.write(release(1, &[])), DONE);
     assert_eq!(shard.write(lock(1, &[])), CONFLICT);
+    // Nor does one for a transaction that the shard does not know.
+    assert_eq!(shard.write(lock(2, &[])), CONFLICT);
 }
 
 #[test]

@@ -360,7 +360,7 @@ impl Coordinator {
             granted_at: begun,
             renewed_at: begun,
             rows: Arc::default(),
-            held: HeldRows::new(self.core.clone()),
+            held: HeldRows::new(self.core.clone(), self.deadline),
             guards_hold: true,
             may_have_committed: false,
         });
@@ -415,7 +415,9 @@ impl Coordinator {
 
     /// If the write has lacked memory, waits until no other transaction holds many rows.
     async fn await_memory(&mut self) -> Result<(), RouteError> {
-        while self.lacked_memory && self.core.transactions.has_large_reader.load(Relaxed) {
+        while self.lacked_memory
+            && self.core.transactions.large_reader.is_taken(self.core.environment.now())
+        {
             self.latch = None;
             self.pause(self.core.options.backoff_max, self.core.busy()).await?;
         }

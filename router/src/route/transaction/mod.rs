@@ -41,9 +41,10 @@ use flotilla_shard::calls::RunCalls;
 use flotilla_shard::{GroupId, KeyRange, TransactionId};
 use latches::Latches;
 use parking_lot::Mutex;
+use reads::LargeReader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
 
 /// The participant shards of a transaction, each as the range that it had when it was asked for
 /// locks.
@@ -57,8 +58,7 @@ pub(crate) struct Transactions {
     pub(crate) latches: Latches,
     /// Moving average of the time that a shard takes to grant locks, in microseconds.
     lock_micros: AtomicU64,
-    /// True while a transaction holds so many rows that they are charged to the budget.
-    has_large_reader: AtomicBool,
+    large_reader: LargeReader,
     /// The first keys of shards that did not respond in time. A transaction that needs such a shard
     /// locks nothing until it responds again.
     silent: Mutex<BTreeSet<Bytes>>,
@@ -80,7 +80,7 @@ impl Transactions {
             sessions: Sessions::new(environment),
             latches: Latches::default(),
             lock_micros: AtomicU64::new(0),
-            has_large_reader: AtomicBool::new(false),
+            large_reader: LargeReader::default(),
             silent: Mutex::default(),
             delivered: Mutex::default(),
             resolving: Mutex::default(),

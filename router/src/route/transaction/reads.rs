@@ -5,23 +5,24 @@
 //!
 //! * The first request to a shard locks all keys, so that no later one waits for a lock. Pages are free while their head is
 //!   locked.
-//! * At most one transaction of a node holds more than [`UNCHARGED_BYTES_MAX`] of rows.
+//! * At most one transaction of a node holds more than [`SMALL_BYTES_MAX`] of rows before its deadline.
 //!
 //! What is absent: sending the requests (`coordinator`).
 
 use crate::core::RouterCore;
 use bytes::Bytes;
 use flotilla_shard::machine::ATOMIC_BYTES_MAX;
-use flotilla_shard::{KeyRange, Lock, Part, pages};
+use flotilla_shard::{KeyRange, Lock, pages};
+use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
 /// The most rows that one lock request reads. The shard applies nothing else meanwhile.
 pub(super) const READS_MAX: usize = 8192;
 
-/// Any transaction may hold this many bytes of rows, as any write in one shard may. The rest is
-/// charged to the node's memory budget.
-const UNCHARGED_BYTES_MAX: u64 = ATOMIC_BYTES_MAX;
+/// Any transaction may hold this many bytes of rows, as any write in one shard may. Larger reads are not
+/// charged to the memory budget either: they could exceed it, and stall all other requests.
+const SMALL_BYTES_MAX: u64 = ATOMIC_BYTES_MAX;
 
 /// The locks and reads that one shard has yet to grant.
 pub(super) struct ShardRequests {
@@ -83,16 +84,18 @@ impl ShardRequests {
     }
 }
 
-/// The size of the rows that a transaction holds. Dropping it returns them to the budget.
+/// The size of the rows that a transaction holds.
 pub(super) struct HeldRows {
     core: Arc<RouterCore>,
+    deadline: Instant,
     bytes: usize,
-    charged: u64,
+    /// True if the transaction is the node's large reader.
+    is_large_reader: bool,
 }
 
 impl HeldRows {
-    pub(super) fn new(core: Arc<RouterCore>) -> HeldRows {
-        HeldRows { core, bytes: 0, charged: 0 }
+    pub(super) fn new(core: Arc<RouterCore>, deadline: Instant) -> HeldRows {
+        HeldRows { core, deadline, bytes: 0, is_large_reader: false }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -102,25 +105,44 @@ impl HeldRows {
     /// Adds `bytes`. False if the transaction must abort, because another one holds many rows too.
     pub(super) fn add(&mut self, bytes: usize) -> bool {
         self.bytes += bytes;
-        let excess = (self.bytes as u64).saturating_sub(UNCHARGED_BYTES_MAX);
-        if excess == 0 {
+        if self.bytes as u64 <= SMALL_BYTES_MAX {
             return true;
         }
-        if self.charged == 0 && self.core.transactions.has_large_reader.swap(true, Relaxed) {
-            return false;
-        }
-        self.core.budget.account(Part::Reads).add(excess - self.charged);
-        self.charged = excess;
-        true
+        let (reader, now) = (&self.core.transactions.large_reader, self.core.environment.now());
+        self.is_large_reader = self.is_large_reader || reader.acquire(now, self.deadline);
+        self.is_large_reader
     }
 }
 
 impl Drop for HeldRows {
     fn drop(&mut self) {
-        if self.charged > 0 {
-            self.core.budget.account(Part::Reads).sub(self.charged);
-            self.core.transactions.has_large_reader.store(false, Relaxed);
+        if self.is_large_reader {
+            self.core.transactions.large_reader.release(self.deadline);
         }
+    }
+}
+
+/// The right to hold more than [`SMALL_BYTES_MAX`] of rows, with the deadline of the transaction that has
+/// it. The right ends at that deadline, so a closure that hangs does not keep it.
+#[derive(Default)]
+pub(super) struct LargeReader(Mutex<Option<Instant>>);
+
+impl LargeReader {
+    pub(super) fn is_taken(&self, now: Instant) -> bool {
+        self.0.lock().is_some_and(|deadline| now < deadline)
+    }
+
+    fn acquire(&self, now: Instant, deadline: Instant) -> bool {
+        let mut holder = self.0.lock();
+        let is_free = holder.is_none_or(|deadline| deadline <= now);
+        if is_free {
+            *holder = Some(deadline);
+        }
+        is_free
+    }
+
+    fn release(&self, deadline: Instant) {
+        self.0.lock().take_if(|held_until| *held_until == deadline);
     }
 }
 
@@ -128,6 +150,19 @@ impl Drop for HeldRows {
 mod tests {
     use super::*;
     use flotilla_shard::{Origin, Transaction};
+
+    #[test]
+    fn the_large_reader_is_replaced_when_it_ends_or_its_deadline_passes() {
+        let (reader, start) = (LargeReader::default(), Instant::now());
+        let at = |seconds| start + std::time::Duration::from_secs(seconds);
+        assert!(reader.acquire(at(0), at(5)));
+        assert!(reader.is_taken(at(1)) && !reader.acquire(at(1), at(6)));
+        assert!(!reader.is_taken(at(5)) && reader.acquire(at(5), at(10)));
+        reader.release(at(5));
+        assert!(reader.is_taken(at(6)), "a late release does not affect the successor");
+        reader.release(at(10));
+        assert!(!reader.is_taken(at(6)));
+    }
 
     #[test]
     fn the_first_request_locks_all_keys_and_each_row_is_read_once() {

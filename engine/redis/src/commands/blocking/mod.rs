@@ -55,6 +55,10 @@ const FIRST_ATTEMPT_TIME: Duration = Duration::from_millis(250);
 /// leader waits half a second for a client to use its turn.
 const PREFERENCE_TIME: Duration = Duration::from_millis(400);
 
+/// After this time such a client gives its turn back, once. Two clients that prefer opposite keys may
+/// each hold the turn that the other one waits for.
+const GIVE_BACK_AFTER: Duration = Duration::from_millis(50);
+
 /// How often such a client checks whether other clients have emptied the key that it prefers.
 const PREFERENCE_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -241,13 +245,14 @@ impl<B: Backend> Waiter<B> {
         }
     }
 
-    /// The key on which to use a turn; `None` if the client has no turn, or has given it back because
-    /// the key is empty. Cancel-safe.
+    /// The key on which to use a turn; `None` if the client has no turn, or has given it back.
+    /// Cancel-safe.
     ///
     /// Shards give their turns independently, so the turn on a later key may come first although one
     /// write has filled an earlier key too. A read of both keys sees all of such a write.
     async fn preferred_turn(&self, queues: &mut WaitQueues<B>) -> Option<Bytes> {
-        let (mut key, until) = (queues.turn()?, Instant::now() + PREFERENCE_TIME);
+        let (mut key, begun) = (queues.turn()?, Instant::now());
+        let until = begun + PREFERENCE_TIME;
         while self.spec.pops.is_some() && Instant::now() < until {
             let mut keys = queues.preferred_to(&key);
             let earlier = keys.len();
@@ -259,6 +264,9 @@ impl<B: Backend> Waiter<B> {
             let Ok(Ok(kinds)) = timeout_at(until, self.kinds(keys)).await else { break };
             match kinds.iter().position(|kind| *kind == self.spec.pops) {
                 Some(first) if first == earlier => break,
+                Some(_) if begun.elapsed() >= GIVE_BACK_AFTER && queues.give_back(&key) => {
+                    return None;
+                }
                 Some(_) => {
                     let turn = timeout(PREFERENCE_INTERVAL, queues.earlier_turn(&key)).await;
                     key = turn.unwrap_or(key);

@@ -38,6 +38,7 @@ pub struct WaitQueues<B: Backend> {
     keys: Vec<Bytes>,
     /// One entry per shard, in the order in which the command first names a key of it.
     shards: Vec<ShardWait<B::Pending>>,
+    has_given_back: bool,
 }
 
 /// The client's wait for those of its keys that lie in one shard.
@@ -72,7 +73,7 @@ impl<B: Backend> WaitQueues<B> {
     ) -> Self {
         let queue = queue.unwrap_or_else(|| format!("reader {:x}", rand::random::<u64>()).into());
         let shards = waits_by_shard(&server.backend, &keys, 0);
-        WaitQueues { server, queue, takes, keys, shards }
+        WaitQueues { server, queue, takes, keys, shards, has_given_back: false }
     }
 
     /// True if the keys lie in several shards.
@@ -166,6 +167,19 @@ impl<B: Backend> WaitQueues<B> {
         let open: BTreeSet<&Bytes> = without_turn.flat_map(|shard| &shard.keys).collect();
         let earlier = self.keys.iter().take_while(|it| *it != key);
         earlier.filter(|it| open.contains(it)).cloned().collect()
+    }
+
+    /// Lets other clients have the turn on `key`, and rejoins that queue at the same position after a
+    /// pause. False, without effect, if the command has done so before.
+    pub fn give_back(&mut self, key: &Bytes) -> bool {
+        let at = self.shards.iter().position(|shard| shard.turn() == Some(key));
+        let Some(at) = at.filter(|_| !self.has_given_back) else { return false };
+        self.leave(at);
+        self.has_given_back = true;
+        // A new id, so that a late `Leave` cannot remove the new entry.
+        let shard = &mut self.shards[at];
+        (shard.waiter, shard.state) = (rand::random(), State::Pausing(Box::pin(sleep(PAUSE))));
+        true
     }
 
     /// The client has found nothing at the key that [`WaitQueues::turn`] returns.

@@ -7,7 +7,8 @@ pub mod choices;
 pub mod journal_recovery;
 pub mod memory;
 pub mod peer_frames;
-/// The store's source files that are compiled into this crate import `KeyRange` from here.
+// The store's source files that are compiled into this crate import these two modules.
+use flotilla_storage::pages as page_names;
 mod range {
     pub use flotilla_storage::KeyRange;
 }

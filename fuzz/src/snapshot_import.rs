@@ -43,7 +43,8 @@ pub(crate) fn run(mut choices: Choices<'_>) {
     let (store, _) =
         Store::open_with_backend(backend, options, StoreMetrics::new()).expect("an empty store");
     // Run the checkpointer inline: with a thread, most of the time would be spent waiting for it.
-    let (handle, mut work) = Checkpointer::without_thread(store.clone(), vec![Arc::new(NoopCompletion)]);
+    let (handle, mut work) =
+        Checkpointer::without_thread(store.clone(), vec![Arc::new(NoopCompletion)]);
     let range = match choices.byte() % 3 {
         0 => KeyRange::whole(),
         1 => KeyRange::new("b", Some("y".into())),

@@ -2,7 +2,8 @@
 //!
 //! Each page that such a call lacks costs a round of locks and another run. So the transaction also locks pages that the call
 //! may need next, from all its collections. The bytes that it holds at least double with each round, as far as the parents
-//! of further pages are known, so the number of rounds grows with their logarithm.
+//! of further pages are known, so the number of rounds grows with their logarithm. Beyond 8 MiB they grow only in proportion to the
+//! bytes that the call has used.
 //!
 //! Invariant: read-ahead stays below the limits of a transaction, and leaves room for the pages that are really needed.
 //!

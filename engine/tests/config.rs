@@ -55,8 +55,21 @@ fn the_commented_sample_is_exactly_the_defaults_and_complete() {
         .filter(|(_, origin)| **origin == Origin::Default)
         .map(|(key, _)| *key)
         .collect();
-    assert_eq!(absent, BTreeSet::from(["copies", "shards"]));
+    assert_eq!(absent, BTreeSet::from(["copies", "placement.split_bytes", "shards"]));
     assert!(std::fs::read_to_string(path).unwrap().contains("\n# shards = "));
+}
+
+#[test]
+fn the_size_limit_of_shards_grows_unless_it_is_set_even_to_its_default() {
+    let limit = |loaded: &Loaded| {
+        let printed = loaded.to_toml();
+        assert_eq!(from_file(&printed).unwrap().settings, loaded.settings, "{printed}");
+        let grows = printed.contains("# split_bytes is not set");
+        (loaded.settings.placement.split_bytes.get() >> 20, grows)
+    };
+    assert_eq!(limit(&load(&Layers::default()).unwrap()), (256, true));
+    assert_eq!(limit(&from_file("placement.split_bytes = '256MiB'").unwrap()), (256, false));
+    assert_eq!(limit(&from_file("placement.split_bytes = '64MiB'").unwrap()), (64, false));
 }
 
 #[test]

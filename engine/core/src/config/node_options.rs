@@ -121,6 +121,8 @@ pub struct NodeOptions {
     pub balance_leaders: bool,
     /// When shards split, merge and move by themselves.
     pub placement: Policy,
+    /// True if the size at which shards split grows with the data, because nobody has set it.
+    pub split_bytes_grow: bool,
     /// The node's failure domain, shared by the nodes that may fail together with it; empty: none.
     pub zone: String,
     /// How long all members must have supported a newer data format before the cluster is upgraded
@@ -189,6 +191,7 @@ impl NodeOptions {
             clock_drift_max: ClockDrift::default(),
             balance_leaders: true,
             placement: Policy::default(),
+            split_bytes_grow: true,
             zone: String::new(),
             upgrade_after: Duration::from_secs(24 * 60 * 60),
             accept_data_loss: false,
@@ -336,9 +339,11 @@ impl Builder {
     }
 
     /// Splits shards whose keys and values exceed this many bytes. 0 disables splits by size, and
-    /// merges. Use the same value on all nodes. Default: 256 MiB.
+    /// merges. Use the same value on all nodes. Default: from 256 MiB to 2 GiB, growing with the
+    /// data once there are two shards for each lane of the cluster.
     pub fn split_bytes(mut self, bytes: u64) -> Builder {
         self.options.placement.split_bytes = bytes;
+        self.options.split_bytes_grow = false;
         self
     }
 

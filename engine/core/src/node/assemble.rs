@@ -307,6 +307,7 @@ fn port_opener(
             Some(_) => Policy { split_bytes: 0, split_load: 0, ..options.placement },
             None => options.placement,
         },
+        split_bytes_grow: options.split_bytes_grow,
     }
 }
 

@@ -36,6 +36,7 @@ pub(super) struct PortOpener {
     pub(super) registry: Registry,
     pub(super) port: PeerPort,
     pub(super) policy: Policy,
+    pub(super) split_bytes_grow: bool,
 }
 
 impl PortOpener {
@@ -45,6 +46,7 @@ impl PortOpener {
             changes: self.changes.clone(),
             lanes: self.lanes.clone(),
             policy: self.policy,
+            split_bytes_grow: self.split_bytes_grow,
         }
     }
 

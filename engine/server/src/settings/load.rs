@@ -22,6 +22,9 @@ use super::typed::{address, unquoted, visible};
 use super::values::{KEYS, Settings};
 use flotilla_engine::host::Owner;
 
+/// The one key whose default value means something else when it is written down.
+const SPLIT_BYTES: &str = "placement.split_bytes";
+
 /// The inputs of [`load`] in ascending order of precedence; the defaults come before all of them.
 #[derive(Debug, Clone, Default)]
 pub struct Layers {
@@ -116,6 +119,8 @@ pub fn load(layers: &Layers) -> Result<Loaded, SettingsError> {
         settings.data_dir = path;
         notes.extend(note);
     }
+    settings.placement.is_split_bytes_pinned =
+        given.values.contains_key(SPLIT_BYTES) && !settings.placement.is_split_bytes_set();
     notes.extend(quoted_keys(&settings.split_at));
     let origin = |key| given.values.get(key).map_or(Origin::Default, |(_, origin)| origin.clone());
     let mut origins: BTreeMap<_, _> = KEYS.iter().map(|key| (*key, origin(*key))).collect();
@@ -339,7 +344,8 @@ impl Loaded {
                 text.push_str(&format!("\n[{table}]\n"));
                 section = table;
             }
-            let line = match value {
+            let grows = key == SPLIT_BYTES && !self.settings.placement.is_split_bytes_set();
+            let line = match value.filter(|_| !grows) {
                 Some(value) => format!("{name} = {value}"),
                 None => format!("# {name} is not set"),
             };

@@ -193,8 +193,11 @@ pub struct PlacementSettings {
     #[serde(deserialize_with = "text_values::text")]
     pub zone: String,
     /// A shard with more bytes of keys and values than this is split. 0 disables splits by size,
-    /// and merges.
+    /// and merges. If it is not set, the limit grows from this default with the data, up to 2 GiB.
     pub split_bytes: Size,
+    /// True if `split_bytes` was set to its default value, which then holds like any other.
+    #[serde(skip)]
+    pub(super) is_split_bytes_pinned: bool,
     /// A shard in which more keys than this are read or written per second is split. 0 disables
     /// splits and moves by load.
     #[serde(with = "text_values::number")]
@@ -387,12 +390,20 @@ impl Default for PlacementSettings {
         PlacementSettings {
             zone: engine.zone,
             split_bytes: Size::bytes(engine.placement.split_bytes),
+            is_split_bytes_pinned: false,
             split_load: engine.placement.split_load,
             split_idle_percent: engine.placement.idle_percent,
             load_period: engine.placement.period,
             merge_after: engine.placement.merge_after,
             replace_after: engine.placement.replace_after,
         }
+    }
+}
+
+impl PlacementSettings {
+    /// True if `split_bytes` is a fixed limit, and not the start of a growing one.
+    pub(super) fn is_split_bytes_set(&self) -> bool {
+        self.is_split_bytes_pinned || self.split_bytes != PlacementSettings::default().split_bytes
     }
 }
 
@@ -470,7 +481,6 @@ impl Settings {
             .slow_after(self.diagnosis.slow_after)
             .log_keys(self.diagnosis.log_keys)
             .zone(&self.placement.zone)
-            .split_bytes(self.placement.split_bytes.get())
             .split_load(self.placement.split_load)
             .split_idle_percent(self.placement.split_idle_percent)
             .load_period(self.placement.load_period)
@@ -479,6 +489,9 @@ impl Settings {
             .upgrade_after(self.upgrade_after)
             .accept_data_loss(self.storage.accept_data_loss)
             .accept_old_copies(self.storage.accept_old_copies);
+        if self.placement.is_split_bytes_set() {
+            builder = builder.split_bytes(self.placement.split_bytes.get());
+        }
         if self.lanes > 0 {
             builder = builder.lanes(self.lanes);
         }

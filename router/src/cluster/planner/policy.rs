@@ -1,6 +1,17 @@
 //! The thresholds and periods of automatic placement, and the thresholds derived from them.
 
+use crate::metadata::load_stats::LoadStats;
+use crate::metadata::node_list::{META_GROUP, NodeList};
+use flotilla_shard::{GroupId, ShardReport};
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// A growing size limit aims at this many shards for each lane, which is enough to spread them
+/// evenly. More shards would only make the batches of writes smaller.
+const SHARDS_PER_LANE: u64 = 2;
+
+/// The size limit grows no further, because a split or a move copies the shard's rows.
+const GROWN_BYTES_MAX: u64 = 2 << 30;
 
 /// The thresholds at which shards split, merge and move automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +46,32 @@ impl Default for Policy {
 }
 
 impl Policy {
+    /// This policy with `split_bytes` raised towards two shards for each lane of the cluster, up to
+    /// 2 GiB. A limit of 0 stays.
+    ///
+    /// Use it for planning only. Leaders measure with the original policy, so shards are merged only
+    /// below a quarter of the original limit, and nodes that come and go undo no split.
+    #[must_use]
+    pub fn grown(
+        self,
+        nodes: &NodeList,
+        shards: &BTreeMap<GroupId, ShardReport>,
+        figures: &LoadStats,
+    ) -> Policy {
+        let members = nodes.nodes.iter().filter(|(_, listed)| !listed.state.has_left());
+        let lanes = total(members.map(|(node, _)| Some(figures.nodes.get(node)?.lanes.into())));
+        let with_keys = shards
+            .iter()
+            .filter(|(group, report)| **group != META_GROUP && !report.descriptor.range.is_empty());
+        let bytes = total(with_keys.map(|(group, _)| Some(figures.shards.get(group)?.bytes)));
+        match bytes.checked_div(lanes.saturating_mul(SHARDS_PER_LANE)) {
+            Some(share) if self.split_bytes > 0 => {
+                Policy { split_bytes: self.split_bytes.max(share.min(GROWN_BYTES_MAX)), ..self }
+            }
+            _ => self,
+        }
+    }
+
     /// True if size and load are both below a quarter of their split limits. The halves of a split
     /// have twice that, so they are not merged again.
     pub(super) fn is_small(&self, bytes: u64, load: u64) -> bool {
@@ -48,4 +85,16 @@ impl Policy {
         let part = if was_busy { 40 } else { 20 };
         self.split_load > 0 && load.saturating_mul(part) >= self.split_load
     }
+}
+
+/// The sum of `values`, in which each unknown one counts as the mean of the others. So the limit
+/// stays as it is when a planner starts while nodes are away.
+fn total(values: impl Iterator<Item = Option<u64>>) -> u64 {
+    let (mut sum, mut known, mut all) = (0_u64, 0, 0);
+    for value in values {
+        sum = sum.saturating_add(value.unwrap_or(0));
+        known += u64::from(value.is_some());
+        all += 1;
+    }
+    sum.saturating_add(sum.checked_div(known).unwrap_or(0).saturating_mul(all - known))
 }

@@ -123,7 +123,7 @@ impl LoadReporter {
     /// Reads the counters. Returns the shard statistics that have changed; `None` if nothing is to
     /// be sent.
     fn look(&mut self, now: Instant, own: NodeStats) -> Option<Vec<ShardStats>> {
-        let PlacementState { changes, lanes, policy } = &self.placement_state;
+        let PlacementState { changes, lanes, policy, .. } = &self.placement_state;
         let cluster = changes.router.cluster();
         (self.look_at, self.looks) = (now + policy.period / SAMPLES_PER_PERIOD, self.looks + 1);
         let mut changed =

@@ -33,6 +33,8 @@ pub(crate) struct PlacementState {
     pub(crate) changes: NodeChanges,
     pub(in crate::node) lanes: Lanes,
     pub(in crate::node) policy: Policy,
+    /// True if the plan uses [`Policy::grown`].
+    pub(in crate::node) split_bytes_grow: bool,
 }
 
 /// A copy of all that the plan depends on, except for the node list.
@@ -42,6 +44,7 @@ pub(crate) struct PlacementSnapshot<'p> {
     leaders: BTreeMap<GroupId, NodeId>,
     figures: LoadStats,
     dead: BTreeSet<NodeId>,
+    policy: Policy,
 }
 
 impl PlacementState {
@@ -54,13 +57,12 @@ impl PlacementState {
         let here = self.lanes.leaderships().into_iter();
         leaders.extend(here.filter_map(|shard| Some((shard.group, shard.leader?))));
         let (figures, dead) = (cluster.survey().figures(), cluster.survey().dead());
-        PlacementSnapshot {
-            placement_state: self,
-            shards: cluster.shards(),
-            leaders,
-            figures,
-            dead,
-        }
+        let shards = cluster.shards();
+        let policy = match self.split_bytes_grow {
+            true => self.policy.grown(&self.changes.known(), &shards, &figures),
+            false => self.policy,
+        };
+        PlacementSnapshot { placement_state: self, shards, leaders, figures, dead, policy }
     }
 
     /// True once the cluster is upgraded to the data format that automatic placement needs.
@@ -116,7 +118,7 @@ impl PlacementSnapshot<'_> {
             figures: &self.figures,
             dead: &self.dead,
             borders: &self.placement_state.changes.record.split_keys,
-            policy: &self.placement_state.policy,
+            policy: &self.policy,
             is_paused,
         }
     }

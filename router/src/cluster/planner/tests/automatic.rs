@@ -51,9 +51,13 @@ impl Measured {
         self.figures.nodes.get_mut(&NodeId(node)).unwrap()
     }
 
+    fn policy(&self) -> Policy {
+        Policy::default().grown(&self.cluster.list, &self.cluster.shards, &self.figures)
+    }
+
     fn look<T>(&self, look: impl FnOnce(&PlannerInput<'_>) -> T) -> T {
         let Measured { figures, leaders, dead, borders, is_paused, .. } = self;
-        let (policy, is_paused) = (&Policy::default(), *is_paused);
+        let (policy, is_paused) = (&self.policy(), *is_paused);
         self.cluster.view(|view| {
             look(&PlannerInput { view: *view, leaders, figures, dead, borders, policy, is_paused })
         })
@@ -220,6 +224,41 @@ fn each_node_splits_one_shard_at_a_time_by_current_figures() {
     measured.node(2).takes_replicas = true;
     measured.cluster.shards.get_mut(&GroupId(1)).unwrap().descriptor.epoch.version += 1;
     assert_eq!(measured.plan(), [""; 0], "it was measured with another range");
+}
+
+#[test]
+fn the_size_limit_follows_the_bytes_for_each_lane() {
+    let mut measured = Measured::new(3, 12);
+    let mut limit = |shard_mib: u64| {
+        (1..=12).for_each(|shard| measured.shard(shard).bytes = shard_mib * MIB);
+        measured.policy().split_bytes / MIB
+    };
+    assert_eq!([0, 100, 400, 5000].map(&mut limit), [256, 256, 800, 2048]);
+    (1..=12).for_each(|shard| measured.shard(shard).bytes = 400 * MIB);
+    assert_eq!(measured.plan(), [""; 0], "there are four shards for each lane already");
+    measured.shard(5).bytes = 1000 * MIB;
+    assert_eq!(measured.plan(), ["5: split: it has 1000.0 MiB, more than placement.split_bytes"]);
+
+    let off = Policy { split_bytes: 0, ..Policy::default() };
+    assert_eq!(off.grown(&measured.cluster.list, &measured.cluster.shards, &measured.figures), off);
+}
+
+#[test]
+fn the_size_limit_stays_when_a_planner_starts_while_half_of_the_nodes_are_away() {
+    let mut measured = Measured::new(6, 24);
+    (1..=24).for_each(|shard| measured.shard(shard).bytes = 400 * MIB);
+    let before = measured.policy();
+    assert_eq!(before.split_bytes, 800 * MIB);
+    measured.cluster.down = (4..=6).map(NodeId).collect();
+    measured.figures.nodes.retain(|node, _| node.0 < 4);
+    measured.figures.shards.retain(|group, _| measured.leaders[group].0 < 4);
+    assert_eq!(measured.policy(), before);
+    measured.shard(1).bytes = 1000 * MIB;
+    let split = "1: split: it has 1000.0 MiB, more than placement.split_bytes".to_owned();
+    assert!(measured.plan().contains(&split), "{:?}", measured.plan());
+
+    (4..=6).for_each(|node| measured.cluster.state(node, MemberState::Lost));
+    assert_eq!(measured.policy().split_bytes, 1800 * MIB, "the lanes of lost nodes do not count");
 }
 
 #[test]

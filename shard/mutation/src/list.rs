@@ -80,6 +80,12 @@ mutations! {
     CheckpointWithoutAppliedIndex "checkpoint rows without the applied index",
     /// Merging LSM levels drops their tombstones although older rows lie below.
     MergeForgetsDeletions "drop the deletions of joined levels",
+    /// A checkpoint updates rows in place although another record shares them.
+    UpdateSharedRows "update shared rows in place",
+    /// Merging LSM levels removes the merged rows from a table although another record shares them.
+    TrimSharedRows "trim rows that another shard shares",
+    /// A gift includes memtables that were frozen after the marked one.
+    GiveNewerRows "make a gift with newer rows",
     /// The oldest segment is freed although it contains live records.
     FreeLiveSegment "garbage-collect a segment still needed",
     /// Batches from an earlier use of a recycled file count as part of the log.

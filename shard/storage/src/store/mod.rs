@@ -40,6 +40,7 @@
 //! * `levels`: merging the LSM levels that checkpoints of large shards add.
 //! * `maintenance`: damage, reopening, and reclaiming space.
 //! * `transfer`: all rows of a shard to and from other nodes.
+//! * `gift`: all rows of a shard to another shard of this store, without copying them.
 //! * `panics`: catches panics of redb, bypassing the program's panic hook.
 //! * `read_pool`: threads for reads that may wait for the disk.
 
@@ -53,6 +54,7 @@ use parking_lot::Mutex;
 use self::core::StoreCore;
 use self::file::RedbFile;
 use self::file::location::{self, UnreplaceableFile};
+use self::file::record::is_gift;
 use self::memtable::merged::MergedMemtables;
 use self::stack::ShardShared;
 
@@ -64,6 +66,7 @@ mod core;
 mod cursor;
 mod error;
 mod file;
+mod gift;
 mod keys_cursor;
 mod levels;
 mod maintenance;
@@ -92,6 +95,7 @@ pub use file::database::FORMAT_VERSION;
 pub use file::location::{Space, StoreFile};
 pub use file::page_checksums::Pages;
 pub use file::record::{Extent, ShardState, TableId};
+pub use gift::Adoption;
 pub use metrics::StoreMetrics;
 pub use options::StoreOptions;
 pub use pinned_rows::{PinnedChunk, PinnedRows};
@@ -123,7 +127,8 @@ impl Store {
     /// Opens the store in `dir` and returns the shards in it, ordered by group. A missing store is
     /// created, unless [`StoreOptions::must_exist`] is set.
     ///
-    /// A shard whose record is damaged is not returned here: see [`Store::damaged`].
+    /// A shard whose record is damaged is not returned here: see [`Store::damaged`]. Neither are
+    /// gifts: see [`Store::gifts`].
     ///
     /// # Errors
     ///
@@ -185,8 +190,10 @@ impl Store {
         Ok(Store::assemble(RedbFile::open_file(file, options, metrics)?))
     }
 
-    fn assemble((redb, damaged): (RedbFile, Vec<DamagedShard>)) -> (Store, Vec<ShardState>) {
-        let states = redb.states();
+    fn assemble((redb, mut damaged): (RedbFile, Vec<DamagedShard>)) -> (Store, Vec<ShardState>) {
+        let mut states = redb.states();
+        states.retain(|state| !is_gift(state.group));
+        damaged.retain(|shard| !is_gift(shard.group));
         let core = Arc::new(StoreCore::new(redb));
         let shared = StoreShared { core, damaged, shards: Mutex::default() };
         (Store { shared: Arc::new(shared) }, states)
@@ -253,9 +260,9 @@ impl Store {
         self.release_merged_memtables();
     }
 
-    /// Bytes of the keys and stored values of all rows in redb.
+    /// Bytes of the keys and stored values of all rows in redb. Shared rows count once.
     pub fn live_bytes(&self) -> u64 {
-        self.redb().snapshot().states().map(|state| state.bytes).sum()
+        self.redb().snapshot().live_bytes()
     }
 
     /// Bytes of new rows that fit into the file without taking more disk space, because it once

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::core::StoreCore;
-use super::file::record::ShardState;
+use super::file::record::{ShardState, gift_number};
 use super::memtable::Memtable;
 use super::row::{Lookup, RowChange};
 use super::stack::{ShardShared, Stack};
@@ -214,7 +214,7 @@ impl Shard {
             Stack { active: self.active.clone(), frozen, merged: stack.merged.clone() }
         });
         self.meta = meta.clone();
-        Frozen { shared: self.shared.clone(), memtable, applied, version, now_ms, meta }
+        Frozen { shared: self.shared.clone(), memtable, applied, version, now_ms, meta, gift: None }
     }
 
     /// Lets the store write the changes of large shards as LSM levels. Earlier releases cannot read
@@ -312,6 +312,8 @@ pub struct Frozen {
     pub(crate) now_ms: u64,
     /// Opaque metadata that is stored in the shard's record, together with the rows.
     pub(crate) meta: Bytes,
+    /// The number of the gift that the checkpoint of this memtable writes.
+    pub(crate) gift: Option<GroupId>,
 }
 
 impl Frozen {
@@ -323,6 +325,18 @@ impl Frozen {
     /// Index and term of the last command in the memtable.
     pub fn applied(&self) -> (u64, u64) {
         self.applied
+    }
+
+    /// Makes this memtable the source of a [gift](super::Store::gift) for `taker`. It is merged
+    /// before other work and without newer memtables, and the same commit writes the gift, which
+    /// replaces any earlier one for `taker`. There is no gift if the shard is damaged, or if its
+    /// rows are replaced or removed first.
+    ///
+    /// Earlier releases cannot read a file with gifts or shared tables: call this only once a
+    /// downgrade is no longer possible. Implies [`Shard::use_levels`].
+    pub fn give_to(&mut self, taker: GroupId) {
+        self.shared.store.redb().use_levels();
+        self.gift = Some(gift_number(taker));
     }
 
     /// True if an import has replaced the rows that this memtable belongs to.

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use flotilla_storage::store::{Pages, ShardState, Store, TableId};
 use flotilla_storage::{GroupId, KeyRange};
-use redb::{Database, ReadableDatabase, TableDefinition, TableHandle};
+use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition, TableHandle};
 
 use crate::store::disk::Disk;
 use crate::store::import::checkpointer;
@@ -25,6 +25,13 @@ pub fn tables(disk: &Disk) -> Vec<String> {
     let database = raw(disk);
     let transaction = database.begin_read().unwrap();
     transaction.list_tables().unwrap().map(|table| table.name().to_owned()).collect()
+}
+
+/// The number of rows in `table`, read by redb alone. The store must be closed.
+pub fn rows_in(disk: &Disk, table: TableId) -> u64 {
+    let (database, name) = (raw(disk), table.name());
+    let table: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new(&name);
+    database.begin_read().unwrap().open_table(table).unwrap().len().unwrap()
 }
 
 fn raw(disk: &Disk) -> Database {

@@ -134,8 +134,7 @@ fn deleted_rows_make_room_for_others() {
     while work.turn() == NextTurn::Now {}
 }
 
-/// A range deletion costs a tombstone for each row in the range, but nothing for tables that it
-/// covers completely.
+/// A small range deletion costs a tombstone for each row in the range, and a large one none.
 #[test]
 fn deleted_ranges_hide_the_rows_of_all_levels() {
     let disk = Disk::default();

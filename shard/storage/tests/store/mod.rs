@@ -10,6 +10,7 @@ mod extents;
 mod failures;
 mod files;
 mod flips;
+mod gifts;
 mod golden;
 mod import;
 mod import_faults;

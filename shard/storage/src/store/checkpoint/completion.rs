@@ -21,6 +21,9 @@ pub trait CheckpointCompletion: Send + Sync {
     /// except damage of its generation.
     fn removed(&self, _group: GroupId) {}
 
+    /// The removal of the gift for `taker` that this lane requested is durable.
+    fn gift_removed(&self, _taker: GroupId) {}
+
     /// The stored rows of these groups are damaged; the groups need a new copy from another
     /// replica. Everything that could still be checkpointed has been checkpointed and reported.
     /// Sent to every lane, whether it owns the groups or not. Each group comes with the

@@ -9,6 +9,7 @@ use std::thread::{self, JoinHandle};
 use crossbeam_channel::{Receiver, Sender};
 use prometheus::IntGauge;
 
+use super::awaited::Awaited;
 use super::completion::CheckpointCompletion;
 use super::inline::CheckpointWork;
 use super::message::WorkerMessage;
@@ -16,11 +17,13 @@ use super::progress::CheckpointProgress;
 use super::worker::Worker;
 use crate::GroupId;
 use crate::range::KeyRange;
-use crate::store::Store;
 use crate::store::error::StoreError;
+use crate::store::file::record::gift_number;
+use crate::store::gift::{Adoption, AdoptionTask};
 use crate::store::panics::panic_message;
 use crate::store::shard::Frozen;
-use crate::store::transfer::import::Import;
+use crate::store::transfer::import::{Import, ImportDone};
+use crate::store::{Shard, Store};
 
 /// Submits frozen memtables to the checkpoint thread, and begins imports.
 #[derive(Clone)]
@@ -31,6 +34,7 @@ pub struct CheckpointHandle {
     progress: CheckpointProgress,
     /// True while submitted memtables are not merged into redb yet.
     is_merging: Arc<AtomicBool>,
+    awaited: Awaited,
 }
 
 impl CheckpointHandle {
@@ -41,9 +45,43 @@ impl CheckpointHandle {
     /// After a shutdown the memtables are dropped: the journal still has their commands.
     pub fn submit(&self, lane: usize, frozen: Vec<Frozen>) {
         self.is_merging.store(true, Ordering::Relaxed);
-        if self.sender.send(WorkerMessage::Submit { lane, frozen }).is_err() {
+        if self.send(WorkerMessage::Submit { lane, frozen }).is_some() {
             tracing::debug!("memtables were frozen after the checkpointer stopped");
         }
+    }
+
+    /// Makes the [gift](Store::gift) for `taker` the record of `taker`, removes the gift in the
+    /// same durable commit, and passes a shard of a new generation to `done`. Returns at once; the
+    /// thread does this before other work. Memtables of the taker's old shard that are still
+    /// pending are neither merged nor reported.
+    ///
+    /// While the disk fails or is full, the adoption stays pending. `done` gets
+    /// [`StoreError::Import`] if there is no sound gift or the taker is removed, and
+    /// [`StoreError::Closed`] after a shutdown, when only the file shows the outcome.
+    pub fn adopt(&self, taker: GroupId, adoption: Adoption, done: ImportDone<Shard>) {
+        let task = AdoptionTask::new(taker, adoption, done);
+        if let Some(WorkerMessage::Adopt(task)) = self.send(WorkerMessage::Adopt(task)) {
+            (task.done)(Err(StoreError::Closed { why: "the store was shut down".to_owned() }));
+        }
+    }
+
+    /// Removes the gift for `taker`, also one whose memtable is still pending, and returns at once;
+    /// [`CheckpointCompletion::gift_removed`] reports to `lane` when that is durable, even if there
+    /// was no gift. A pending adoption comes first. Removing the taker does not remove its gift.
+    pub fn remove_gift(&self, lane: usize, taker: GroupId) {
+        self.remove(lane, gift_number(taker));
+    }
+
+    /// Sends `message` to the thread; returns it if the thread has stopped.
+    fn send(&self, message: WorkerMessage) -> Option<WorkerMessage> {
+        if message.is_awaited() {
+            self.awaited.add();
+        }
+        let unsent = self.sender.send(message).err()?.0;
+        if unsent.is_awaited() {
+            self.awaited.remove();
+        }
+        Some(unsent)
     }
 
     /// Removes the shard of `group` with all its rows and returns at once;
@@ -102,9 +140,13 @@ fn connect(
     let progress = store.metrics().progress.clone();
     let is_merging: Arc<AtomicBool> = Arc::default();
     store.redb().set_stopping(false);
+    let awaited = store.redb().awaited.clone();
+    awaited.clear();
     let worker = Worker::new(store, completions, is_merging.clone());
     let next_import = Arc::default();
-    (CheckpointHandle { sender, next_import, merged_bytes, progress, is_merging }, worker, receiver)
+    let handle =
+        CheckpointHandle { sender, next_import, merged_bytes, progress, is_merging, awaited };
+    (handle, worker, receiver)
 }
 
 /// The checkpoint thread.
@@ -159,7 +201,7 @@ impl Checkpointer {
     }
 
     /// Finishes the checkpoints and removals submitted before, unless the disk fails, and joins the thread.
-    /// Pending steps of imports are refused. Includes [`Checkpointer::begin_shutdown`].
+    /// Pending adoptions and steps of imports are refused. Includes [`Checkpointer::begin_shutdown`].
     ///
     /// # Errors
     ///

@@ -5,8 +5,9 @@
 //! Invariants:
 //!
 //! * A deleted or expired key gets a tombstone if an older level may contain it.
-//! * A range deletion removes the extents that it covers completely from the shard's record. In the
-//!   other extents, each visible row in the range gets a tombstone.
+//! * A range deletion removes the extents that it covers completely from the shard's record, and
+//!   a large one is cut out of the others (`cut`). Each row in the range that is still visible gets a
+//!   tombstone.
 //! * The tables are in the file before the checkpoint that refers to them; the orphan sweep drops
 //!   the tables of a checkpoint that failed.
 //!
@@ -19,6 +20,7 @@ use bytes::Bytes;
 use redb::WriteTransaction;
 
 use super::changes::{Change, ShardChanges};
+use super::cut;
 use super::progress::CheckpointProgress;
 use crate::range::KeyRange;
 use crate::store::error::StoreError;
@@ -46,6 +48,8 @@ pub(crate) struct BuiltLevel {
     pub(super) tally: MergeTally,
     /// Number of visible rows that range deletions have removed.
     pub(super) range_deleted: u64,
+    /// True if range deletions may have left rows that no clip covers.
+    pub(super) leaves_rows: bool,
 }
 
 /// Counts of the sampled changes that were looked up in older levels, and of the lookups that found
@@ -100,17 +104,21 @@ impl<'a> LevelBuilder<'a> {
         version: u64,
         redb: &RedbFile,
     ) -> Result<LevelBuilder<'a>, StoreError> {
-        let (mut older, mut below) = (Vec::new(), None);
+        let (mut built, mut below) = (BuiltLevel::default(), None);
         let ranges = KeyRange::joined(&changes.deleted);
         if let Some(old) = changes.old {
-            older = old.to_levels(old.has_own_tables(&current.table_uses()));
-            below = current.shard(old.group, redb.metrics())?;
-            let is_deleted = |extent: &Extent| ranges.iter().any(|one| one.covers(&extent.clip));
-            if older.iter().flatten().any(is_deleted) {
-                older.iter_mut().for_each(|level| level.retain(|extent| !is_deleted(extent)));
-                let rest = Arc::new(ShardState::clone(old).with_extents(&older));
+            let rows = current.shard(old.group, redb.metrics())?.expect("the shard has a record");
+            let remaining = cut::remaining(&rows, &ranges, redb.options().piece_bytes)?;
+            below = Some(rows);
+            if remaining.leaves_rows {
+                let rest = Arc::new(ShardState::clone(old).with_extents(&remaining.levels));
                 below = Some(Arc::new(current.rows_of(&rest, redb.metrics())));
+                // The visible rows are assumed to shrink like the entries of all levels.
+                let (before, after) = (entries(&old.to_levels()), entries(&remaining.levels));
+                let deleted = u128::from(old.rows) * before.saturating_sub(after) / before.max(1);
+                built.range_deleted = deleted as u64;
             }
+            (built.older, built.leaves_rows) = (remaining.levels, remaining.leaves_rows);
         }
         Ok(LevelBuilder {
             changes: changes.changes.iter().peekable(),
@@ -125,7 +133,7 @@ impl<'a> LevelBuilder<'a> {
             sample_every: changes.changes.len().div_ceil(SAMPLES as usize).max(1),
             seen: 0,
             samples: Samples::default(),
-            built: BuiltLevel { older, ..BuiltLevel::default() },
+            built,
             stored: Vec::new(),
         })
     }
@@ -270,6 +278,12 @@ impl<'a> LevelBuilder<'a> {
         row::encode_deletion(key, version, &mut self.stored);
         push(rows, piece, key, &self.stored)
     }
+}
+
+/// Number of rows and tombstones in `levels`.
+fn entries(levels: &[Vec<Extent>]) -> u128 {
+    let totals = levels.iter().flatten().filter_map(|extent| extent.totals);
+    totals.map(|totals| u128::from(totals.rows)).sum()
 }
 
 fn push(

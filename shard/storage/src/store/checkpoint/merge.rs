@@ -4,6 +4,7 @@
 //!
 //! * Tables that were preloaded for large shards (`preload`) are referenced by this merge or never.
 //! * A shard's rows, applied index, version, extents and meta change in the same commit.
+//! * A gift is a copy of the record that the same commit writes for its giver.
 //! * A table is dropped in the commit that removes its last reference, and its number is never
 //!   reused. After a damaged row, a damaged page or a failed attempt the table may not be a valid
 //!   B-tree, so it is left to the orphan sweep.
@@ -53,6 +54,8 @@ pub(crate) struct MergeResult {
     pub(crate) damaged: BTreeSet<GroupId>,
     /// True if some unreferenced tables were not dropped.
     pub(crate) leaves_tables: bool,
+    /// True if tables may have rows that no clip covers any more.
+    pub(crate) leaves_rows: bool,
 }
 
 /// Why a merge failed.
@@ -101,6 +104,12 @@ pub(crate) fn merge(
             })
             .map_err(|error| MergeError { group: Some(*group), error })?;
             records.insert(group.0, &state.encode()[..]).map_err(recording)?;
+            for number in batch.iter().filter_map(|frozen| frozen.gift) {
+                let gift = merger.gift(number, &state);
+                records.insert(number.0, &gift.encode()[..]).map_err(recording)?;
+                committed.states.push(Arc::new(gift));
+                committed.replaced.push(number);
+            }
             committed.states.push(Arc::new(state));
         }
     }
@@ -186,6 +195,18 @@ impl Merger<'_> {
         Ok(self.recorded(state, newest, before, tally))
     }
 
+    /// Returns the record of the gift `number`, which replaces any earlier one, and updates the
+    /// reference counts of tables.
+    fn gift(&mut self, number: GroupId, giver: &ShardState) -> ShardState {
+        self.acquire(&giver.extents);
+        let current = self.current;
+        if let Some(earlier) = current.state(number) {
+            self.release(earlier);
+            self.merged.leaves_rows = true;
+        }
+        ShardState { group: number, ..giver.clone() }
+    }
+
     /// Completes the shard's new record from `rows` and the `newest` memtable, and updates the
     /// reference counts of tables.
     fn recorded(
@@ -224,7 +245,8 @@ impl Merger<'_> {
             }
             None => self.write_level(batch, before)?,
         };
-        let BuiltLevel { mut extents, older, tally, range_deleted } = level;
+        let BuiltLevel { mut extents, older, tally, range_deleted, leaves_rows } = level;
+        self.merged.leaves_rows |= leaves_rows;
         if let ([only], true) = (&mut extents[..], older.iter().all(Vec::is_empty)) {
             only.clip = newest.shared.range.clone();
         }
@@ -279,12 +301,13 @@ impl Merger<'_> {
         let old_rows = changes.open_old_rows(self.current, self.metrics)?;
         let table = TableId(self.table_next);
         self.table_next += 1;
-        let mut builder = TableBuilder::new(old_rows.as_ref(), &changes, &self.table_uses);
+        let mut builder = TableBuilder::new(old_rows.as_ref(), &changes);
         builder.append(self.transaction, table, u64::MAX)?;
         Ok(self.rewritten(group, table, builder.built(), changes.range))
     }
 
-    /// Writes the changes into the existing tables. Returns the shard's new totals.
+    /// Writes the changes into the existing tables. Returns the shard's new totals. No other record
+    /// has these rows: a shard that shares any gets a level instead (`preload`).
     fn update(&self, changes: &ShardChanges<'_>) -> Result<(Totals, MergeTally), StoreError> {
         let updating = |error| StoreError::database("update a table", error);
         let mut totals = changes.old.map_or_else(Totals::default, |state| state.totals());

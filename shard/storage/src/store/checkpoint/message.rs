@@ -2,6 +2,7 @@
 
 use crate::GroupId;
 use crate::range::KeyRange;
+use crate::store::gift::AdoptionTask;
 use crate::store::shard::Frozen;
 use crate::store::transfer::import::ImportStep;
 
@@ -17,6 +18,7 @@ pub(crate) enum WorkerMessage {
         range: KeyRange,
         step: ImportStep,
     },
+    Adopt(AdoptionTask),
     Remove {
         lane: usize,
         group: GroupId,
@@ -27,4 +29,14 @@ pub(crate) enum WorkerMessage {
     /// opening of the file in which the read failed.
     Reopen(u64),
     Shutdown,
+}
+
+impl WorkerMessage {
+    /// True for a gift or an adoption: see [`Awaited`](super::awaited::Awaited).
+    pub(super) fn is_awaited(&self) -> bool {
+        match self {
+            WorkerMessage::Submit { frozen, .. } => frozen.iter().any(|one| one.gift.is_some()),
+            other => matches!(other, WorkerMessage::Adopt(_)),
+        }
+    }
 }

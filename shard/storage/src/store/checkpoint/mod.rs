@@ -14,10 +14,10 @@
 //!
 //! What is absent: the reaction to a disk that does not recover (`worker`).
 //!
-//! * `changes`, `rewrite`, `level`, `merge`: from memtables to one transaction.
+//! * `changes`, `rewrite`, `level`, `cut`, `merge`: from memtables to one transaction.
 //! * `preload`: new tables of large shards, written before the commit.
 //! * `removal`: removing shards.
-//! * `message`: requests to the checkpoint thread.
+//! * `message`: requests to the checkpoint thread; `awaited`: those that interrupt other work.
 //! * `worker`: the work of the checkpoint thread; `handle` starts it, `inline` runs it without a
 //!   thread.
 //! * `completion`: notifications to lanes; `progress`: progress counters for throttling writes.
@@ -37,9 +37,11 @@ use crate::store::file::row_tables;
 use crate::store::row;
 use crate::store::shard::Frozen;
 
+pub(super) mod awaited;
 mod changes;
 mod compaction;
 pub(super) mod completion;
+mod cut;
 pub(super) mod handle;
 pub(super) mod inline;
 mod level;
@@ -65,6 +67,8 @@ pub struct CheckpointReport {
     pub damaged: BTreeSet<GroupId>,
     /// True if some unreferenced tables were not dropped: an orphan sweep has to follow.
     pub leaves_tables: bool,
+    /// True if tables that stay in use may have rows that no record refers to any more.
+    pub leaves_rows: bool,
 }
 
 impl Store {
@@ -80,6 +84,11 @@ impl Store {
     ///
     /// If all attempts failed. The memtables in `frozen` stay on their shards' stacks and must be
     /// passed to a later call.
+    ///
+    /// # Panics
+    ///
+    /// If the source of a [gift](Frozen::give_to) is followed by a memtable of the same shard, or
+    /// by another gift for the same taker. They belong in a later call.
     pub fn checkpoint(&self, frozen: &[Frozen]) -> Result<CheckpointReport, StoreError> {
         let mut report = CheckpointReport::default();
         let frozen: Vec<&Frozen> = frozen.iter().filter(|frozen| !frozen.is_stale()).collect();
@@ -128,6 +137,7 @@ impl Store {
         metrics.progress.end_commit(true);
         self.merged().trim();
         report.leaves_tables |= merged.leaves_tables;
+        report.leaves_rows = merged.leaves_rows;
         report.damaged.extend(merged.damaged);
         report.damaged.extend(&report.left_out);
         Ok(report)
@@ -150,8 +160,13 @@ impl Store {
         report: &mut CheckpointReport,
     ) -> Result<MergeResult, StoreError> {
         let mut batches: BTreeMap<GroupId, Vec<&Frozen>> = BTreeMap::new();
+        let mut gifts = BTreeSet::new();
         for frozen in frozen {
-            batches.entry(frozen.group()).or_default().push(frozen);
+            let batch = batches.entry(frozen.group()).or_default();
+            let follows_gift = batch.last().is_some_and(|older| older.gift.is_some());
+            assert!(!follows_gift || planted(Mutation::GiveNewerRows), "a gift is merged alone");
+            assert!(frozen.gift.is_none_or(|gift| gifts.insert(gift)), "a taker gets one gift");
+            batch.push(frozen);
         }
         let mut attempt = 1;
         let mut cause = None;
@@ -317,11 +332,14 @@ impl Store {
         let snapshot = self.redb().snapshot();
         batches.iter().all(|(group, batch)| {
             let newest = batch.last().expect("no batch is empty");
-            snapshot.state(*group).is_some_and(|state| {
-                state.applied == newest.applied
-                    && state.version == newest.version
-                    && state.meta == newest.meta
-            })
+            let is_recorded = |number| {
+                snapshot.state(number).is_some_and(|state| {
+                    state.applied == newest.applied
+                        && state.version == newest.version
+                        && state.meta == newest.meta
+                })
+            };
+            is_recorded(*group) && newest.gift.is_none_or(is_recorded)
         })
     }
 

@@ -22,6 +22,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_mutation::{Mutation, planted};
+
 use super::changes::{REWRITE_SHARE, ShardChanges, visible_memtables};
 use super::level::{BuiltLevel, LevelBuilder};
 use super::rewrite::{BuiltTable, TableBuilder};
@@ -61,7 +63,10 @@ impl PreloadedTables {
             let old = current.state(**group).filter(|_| !is_emptied(batch));
             let bytes = old.map_or(0, |state| state.bytes) + memory_bytes(batch);
             let is_large = bytes > redb.options().piece_bytes;
-            redb.uses_levels() && (is_large || old.is_some_and(|old| old.has_levels()))
+            // Without levels, the changes could be written into rows that another record shares.
+            let is_shared = |old| current.shares_rows(old) && !planted(Mutation::UpdateSharedRows);
+            let needs_level = old.is_some_and(|old| old.has_levels() || is_shared(old.as_ref()));
+            redb.uses_levels() && (is_large || needs_level)
         });
         let levelled = levelled.map(|(group, _)| *group).collect();
         let opening = redb.health().opening();
@@ -181,7 +186,7 @@ fn load_one(
         return Ok(None);
     }
     let old_rows = changes.open_old_rows(current, redb.metrics())?;
-    let mut builder = TableBuilder::new(old_rows.as_ref(), &changes, &current.table_uses());
+    let mut builder = TableBuilder::new(old_rows.as_ref(), &changes);
     let mut has_more = true;
     while has_more {
         redb.try_commit_unreferenced(|transaction| {

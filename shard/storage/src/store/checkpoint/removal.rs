@@ -12,13 +12,11 @@
 
 use std::collections::BTreeSet;
 
-use redb::WriteTransaction;
-
 use super::ATTEMPTS_MAX;
 use crate::GroupId;
 use crate::store::Store;
 use crate::store::error::StoreError;
-use crate::store::file::catalog::SHARDS_TABLE;
+use crate::store::file::catalog::remove_record;
 use crate::store::file::read_snapshot::Committed;
 
 impl Store {
@@ -97,14 +95,4 @@ impl Store {
         }
         removed
     }
-}
-
-/// Removes the record of `group`, if there is one.
-fn remove_record(transaction: &WriteTransaction, group: GroupId) -> Result<(), StoreError> {
-    transaction
-        .open_table(SHARDS_TABLE)
-        .map_err(|error| StoreError::database("remove a shard", error))?
-        .remove(group.0)
-        .map(drop)
-        .map_err(|error| StoreError::database("remove a shard", error))
 }

@@ -12,7 +12,6 @@
 //! What is absent: which shards are rewritten (`changes`), and the reference to the table
 //! (`merge`).
 
-use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::sync::Arc;
 
@@ -49,7 +48,6 @@ pub(super) struct TableBuilder<'a> {
     old: Option<StoredEntry>,
     /// Totals of the old rows read so far.
     old_totals: Totals,
-    is_exact: bool,
     deleted: Tombstones,
     changes: Peekable<std::slice::Iter<'a, Change<'a>>>,
     now_ms: u64,
@@ -59,12 +57,10 @@ pub(super) struct TableBuilder<'a> {
 }
 
 impl<'a> TableBuilder<'a> {
-    /// Creates a builder positioned before the first key. `table_uses`: how many extents refer to
-    /// each table.
+    /// Creates a builder positioned before the first key.
     pub(super) fn new(
         old_rows: Option<&'a Arc<ShardRows>>,
         changes: &'a ShardChanges<'_>,
-        table_uses: &BTreeMap<TableId, usize>,
     ) -> TableBuilder<'a> {
         let mut deleted = Tombstones::default();
         changes.deleted.iter().for_each(|range| deleted.insert(range, 0));
@@ -74,7 +70,6 @@ impl<'a> TableBuilder<'a> {
             rest: old_rows.map(|rows| MergedRows::new(rows, range(), false)),
             old: None,
             old_totals: Totals::default(),
-            is_exact: changes.old.is_none_or(|state| state.has_own_tables(table_uses)),
             deleted,
             changes: changes.changes.iter().peekable(),
             now_ms: changes.now_ms,
@@ -154,10 +149,8 @@ impl<'a> TableBuilder<'a> {
     /// in the new table.
     fn check_old_totals(&self) -> Result<(), StoreError> {
         match self.old_rows {
-            Some(old_rows)
-                if self.is_exact && !old_rows.state.totals().matches(&self.old_totals) =>
-            {
-                old_rows.scrub(true).map(drop)
+            Some(old_rows) if !old_rows.state.totals().matches(&self.old_totals) => {
+                old_rows.scrub().map(drop)
             }
             _ => Ok(()),
         }

@@ -7,6 +7,7 @@
 //! much larger than its content.
 //!
 //! Shards are removed before anything is merged: on a full disk that makes space for checkpoints.
+//! Gifts and adoptions come next, and interrupt merges, sweeps and a checkpoint of several commits.
 //!
 //! A failing or full disk does not stop the thread. It reports the outage, keeps all submitted
 //! memtables, and retries forever: after a pause it reopens the file, which is the only way to
@@ -22,6 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use flotilla_mutation::{Mutation, planted};
 
 use super::compaction::Compactions;
 use super::completion::{CheckpointCompletion, Checkpointed};
@@ -30,13 +32,15 @@ use crate::GroupId;
 use crate::range::KeyRange;
 use crate::store::Store;
 use crate::store::error::StoreError;
-use crate::store::file::record::ShardState;
+use crate::store::file::record::{ShardState, is_gift, taker_of};
+use crate::store::gift::AdoptionTask;
 use crate::store::levels::plan::{LevelMerge, MergeConditions, MergePlan};
 use crate::store::levels::room::StepRoom;
 use crate::store::levels::step::MergedStep;
 use crate::store::levels::verify::LongChecks;
 use crate::store::maintenance::compact::Compacted;
 use crate::store::maintenance::orphans::OrphanSweep;
+use crate::store::maintenance::unused_rows::UnusedRows;
 use crate::store::panics::panic_message;
 use crate::store::shard::Frozen;
 use crate::store::transfer::import::{ImportStep, ImportTask};
@@ -80,7 +84,8 @@ pub(super) struct Worker {
     imports: BTreeMap<u64, ImportTask>,
     /// Queued steps of imports, in order.
     steps: VecDeque<(u64, GroupId, KeyRange, ImportStep)>,
-    /// Shards to be removed, with the lanes that requested it.
+    adoptions: VecDeque<AdoptionTask>,
+    /// Shards and gifts to be removed, with the lanes that requested it.
     removals: BTreeSet<(GroupId, usize)>,
     /// For each removed group, the lowest import id that is still accepted. Like the generations,
     /// the map keeps one entry for each group removed in this process.
@@ -93,6 +98,8 @@ pub(super) struct Worker {
     merges_levels: bool,
     /// The sweep that drops orphaned tables; `Some` while there may be any.
     sweep: Option<OrphanSweep>,
+    /// The last part of a sweep, which removes unused rows from the tables that stay.
+    unused_rows: UnusedRows,
     /// The orphan sweep found the disk full, and waits until the next checkpoint has run.
     sweep_waits: bool,
     compactions: Compactions,
@@ -120,6 +127,8 @@ impl Worker {
         is_merging: Arc<AtomicBool>,
     ) -> Worker {
         let levels_max = store.redb().options().levels_max;
+        let mut unused_rows = UnusedRows::default();
+        unused_rows.request();
         Worker {
             store,
             completions,
@@ -127,6 +136,7 @@ impl Worker {
             is_merging,
             imports: BTreeMap::new(),
             steps: VecDeque::new(),
+            adoptions: VecDeque::new(),
             removals: BTreeSet::new(),
             imports_from: BTreeMap::new(),
             merge_plan: MergePlan::new(levels_max),
@@ -135,6 +145,7 @@ impl Worker {
             // The previous run may have left levels to merge and orphaned tables.
             merges_levels: true,
             sweep: Some(OrphanSweep::default()),
+            unused_rows,
             sweep_waits: false,
             compactions: Compactions::new(),
             compacts_at: None,
@@ -156,9 +167,12 @@ impl Worker {
         self.store.redb().health().set_reopen_request(None);
         let closed = || StoreError::Closed { why: "the store was shut down".to_owned() };
         self.steps.into_iter().for_each(|(.., step)| step.refuse(closed()));
+        self.adoptions.into_iter().for_each(|task| (task.done)(Err(closed())));
         for message in receiver.try_iter() {
-            if let WorkerMessage::Import { step, .. } = message {
-                step.refuse(closed());
+            match message {
+                WorkerMessage::Import { step, .. } => step.refuse(closed()),
+                WorkerMessage::Adopt(task) => (task.done)(Err(closed())),
+                _ => {}
             }
         }
     }
@@ -260,7 +274,11 @@ impl Worker {
     pub(super) fn accept(&mut self, messages: impl Iterator<Item = WorkerMessage>) {
         for message in messages {
             self.compacts = false;
+            if message.is_awaited() {
+                self.store.redb().awaited.remove();
+            }
             match message {
+                WorkerMessage::Adopt(task) => self.adoptions.push_back(task),
                 WorkerMessage::Submit { lane, frozen } => {
                     assert!(lane < self.completions.len(), "lane {lane} has no completion");
                     self.pending.extend(frozen.into_iter().map(|frozen| (lane, frozen)));
@@ -289,6 +307,15 @@ impl Worker {
     /// work.
     fn begin_removal(&mut self, lane: usize, group: GroupId, next_import: u64) {
         self.pending.retain(|(_, frozen)| frozen.group() != group);
+        for (_, frozen) in &mut self.pending {
+            frozen.gift.take_if(|gift| *gift == group);
+        }
+        for task in std::mem::take(&mut self.adoptions) {
+            match task.taker == group {
+                true => (task.done)(Err(removed(group))),
+                false => self.adoptions.push_back(task),
+            }
+        }
         self.imports_from.insert(group, next_import);
         self.imports.retain(|_, import| import.group() != group);
         for (id, of, range, step) in std::mem::take(&mut self.steps) {
@@ -304,17 +331,24 @@ impl Worker {
 
     /// Removes the requested shards in one commit; false if the disk fails.
     fn remove_shards(&mut self) -> bool {
-        if self.removals.is_empty() {
+        let mut groups: BTreeSet<_> = self.removals.iter().map(|(group, _)| *group).collect();
+        // A gift stays until its pending adoption is done.
+        groups
+            .retain(|group| self.adoptions.iter().all(|task| Some(task.taker) != taker_of(*group)));
+        if groups.is_empty() {
             return true;
         }
-        let groups = self.removals.iter().map(|(group, _)| *group).collect();
         if let Err(error) = self.store.remove_shards(&groups) {
             self.begin_outage(&error);
             return false;
         }
         self.report_new_damage();
         for (group, lane) in std::mem::take(&mut self.removals) {
-            self.completions[lane].removed(group);
+            match taker_of(group) {
+                _ if !groups.contains(&group) => drop(self.removals.insert((group, lane))),
+                Some(taker) => self.completions[lane].gift_removed(taker),
+                None => self.completions[lane].removed(group),
+            }
         }
         self.begin_sweep();
         if !self.has_requests() {
@@ -335,6 +369,10 @@ impl Worker {
         if !self.remove_shards() {
             return;
         }
+        // During an outage they wait for the work below, which may have to free space for them.
+        if self.outage.is_none() && !self.give_and_adopt() {
+            return;
+        }
         // Sweep first in two cases: with damaged pages each checkpoint leaves orphaned tables,
         // which must not accumulate; and on a full disk the sweep frees space.
         let is_full = self.outage.is_some() && self.is_full;
@@ -348,10 +386,10 @@ impl Worker {
         if is_full && !self.stop && !(0..URGENT_MERGES).all(|_| self.merge_levels(false)) {
             return;
         }
-        if !self.stop && !self.merge_levels(true) {
+        if !self.give_and_adopt() || !self.stop && !self.merge_levels(true) || self.must_yield() {
             return;
         }
-        if !self.pending.is_empty() && !self.checkpoint() || self.stop {
+        if !self.pending.is_empty() && !self.checkpoint() || self.stop || self.must_yield() {
             return;
         }
         if let Some((id, group, range, step)) = self.steps.pop_front() {
@@ -369,6 +407,48 @@ impl Worker {
         } else {
             self.sweep();
         }
+    }
+
+    /// True if a gift or an adoption waits to be received, so that other work has to pause.
+    fn must_yield(&self) -> bool {
+        self.store.redb().awaited.any() && !self.stop
+    }
+
+    /// Makes all pending gifts and adoptions, each in a commit of its own; false if the disk fails.
+    fn give_and_adopt(&mut self) -> bool {
+        while let Some(source) = self.pending.iter().position(|(_, frozen)| frozen.gift.is_some()) {
+            let giver = self.pending[source].1.group();
+            let end =
+                if planted(Mutation::GiveNewerRows) { self.pending.len() } else { source + 1 };
+            let slice = self.pending.extract_if(..end, |(_, frozen)| frozen.group() == giver);
+            let slice = slice.collect();
+            if !self.checkpoint_slice(slice) {
+                return false;
+            }
+            self.store.metrics().checkpoints_total.inc();
+            (self.merges_levels, self.sweep_waits) = (true, false);
+        }
+        // At a shutdown the file may not have been reopened after a failure.
+        while !self.stop
+            && let Some(mut task) = self.adoptions.pop_front()
+        {
+            match task.run(&self.store) {
+                Err(error) if !matches!(error, StoreError::Import { .. }) => {
+                    // The outcome is unknown: retry after the file has been reopened.
+                    self.adoptions.push_front(task);
+                    self.begin_outage(&error);
+                    return false;
+                }
+                result => {
+                    self.merge_plan.forget(task.taker);
+                    (task.done)(result);
+                }
+            }
+            self.merges_levels = true;
+            self.begin_sweep();
+            self.end_outage();
+        }
+        true
     }
 
     /// Runs the next step of compacting the file.
@@ -396,8 +476,9 @@ impl Worker {
         let levelled = snapshot.states().filter(|state| state.has_levels());
         for group in levelled.map(|state| state.group) {
             let rows = snapshot.shard(group, self.store.metrics());
-            match rows.and_then(|rows| rows.map_or(Ok(false), |rows| rows.make_filter(piece_bytes)))
-            {
+            match rows.and_then(|rows| {
+                rows.map_or(Ok(false), |rows| rows.make_filter(&snapshot, piece_bytes))
+            }) {
                 Ok(true) => return,
                 Ok(false) => {}
                 Err(error) => tracing::warn!(group = group.0, %error, "a filter cannot be made"),
@@ -416,7 +497,7 @@ impl Worker {
         let written_tables = self.last_written / self.store.redb().options().piece_bytes;
         let steps_max = if urgent { URGENT_MERGES * (1 + written_tables) } else { 1 };
         for _ in 0..steps_max {
-            if !self.merges_levels || self.store.redb().is_stopping() {
+            if !self.merges_levels || self.store.redb().is_stopping() || self.must_yield() {
                 break;
             }
             let snapshot = self.store.redb().snapshot();
@@ -424,7 +505,7 @@ impl Worker {
             let is_sound = |state: &&Arc<ShardState>| {
                 health.damage(state.group, snapshot.generation(state.group)).is_none()
             };
-            let states = snapshot.states().filter(is_sound);
+            let states = snapshot.states().filter(is_sound).filter(|state| !is_gift(state.group));
             let conditions = MergeConditions {
                 generation: &|group| snapshot.generation(group),
                 is_damaged: &|table| self.store.redb().known().is_damaged(table),
@@ -488,15 +569,35 @@ impl Worker {
         true
     }
 
-    /// Starts a sweep that drops orphaned tables.
+    /// Starts a sweep that drops orphaned tables and unused rows.
     fn begin_sweep(&mut self) {
+        self.unused_rows.request();
         (self.sweep, self.sweep_waits) = (Some(OrphanSweep::default()), false);
     }
 
-    /// Runs the next slice of the orphan sweep, if there is one; false if the disk fails.
+    /// Runs the next slice of the sweep, if there is one; false if the disk fails.
     fn sweep(&mut self) -> bool {
+        self.must_yield() || self.drop_orphans() && self.remove_unused_rows()
+    }
+
+    /// Removes the next slice of unused rows once no orphaned table is left; false if the disk fails.
+    fn remove_unused_rows(&mut self) -> bool {
+        if self.sweep.is_some() || self.sweep_waits || !self.unused_rows.is_pending() {
+            return true;
+        }
+        let Err(error) = self.unused_rows.step(self.store.redb()) else { return true };
+        tracing::warn!(%error, "removing unused rows failed");
+        if error.is_disk_full() {
+            self.unused_rows.request();
+            self.sweep_waits = true;
+        }
+        self.store.reopen().inspect_err(|error| self.begin_outage(error)).is_ok()
+    }
+
+    /// Runs the next slice of the orphan sweep, if there is one; false if the disk fails.
+    fn drop_orphans(&mut self) -> bool {
         let Some(mut sweep) = self.sweep.take_if(|_| !self.sweep_waits) else { return true };
-        let used: BTreeSet<_> = self.imports.values().filter_map(ImportTask::table).collect();
+        let used: BTreeSet<_> = self.imports.values().flat_map(ImportTask::tables).collect();
         match sweep.step(self.store.redb(), &used) {
             Ok(is_under_way) => {
                 self.sweep = is_under_way.then_some(sweep);
@@ -521,15 +622,16 @@ impl Worker {
 
     /// True if there is no work until the next request.
     pub(super) fn is_idle(&self) -> bool {
-        let sweeps = self.sweep.is_some() && !self.sweep_waits;
+        let sweeps = (self.sweep.is_some() || self.unused_rows.is_pending()) && !self.sweep_waits;
         let merges = self.merges_levels && !self.store.redb().is_stopping();
         let is_complete = !merges && self.store.redb().known().has_filters();
         !self.has_requests() && !sweeps && is_complete
     }
 
-    /// True if removals, memtables or import steps are pending.
+    /// True if removals, memtables, adoptions or import steps are pending.
     fn has_requests(&self) -> bool {
-        !(self.removals.is_empty() && self.pending.is_empty() && self.steps.is_empty())
+        let has_transfers = !self.steps.is_empty() || !self.adoptions.is_empty();
+        !self.removals.is_empty() || !self.pending.is_empty() || has_transfers
     }
 
     /// Merges all pending memtables; false if the disk failed.
@@ -541,6 +643,9 @@ impl Worker {
             if !self.checkpoint_slice(slice) {
                 self.pending.extend(slices.into_iter().flatten());
                 return false;
+            }
+            if self.must_yield() {
+                self.pending.extend(slices.drain(..).flatten());
             }
         }
         self.store.metrics().checkpoints_total.inc();
@@ -601,7 +706,7 @@ impl Worker {
                 // The failed checkpoint may have written tables of new levels, which are orphaned
                 // now.
                 self.sweep.get_or_insert_default();
-                self.pending = lanes.into_iter().zip(frozen).collect();
+                self.pending.splice(..0, lanes.into_iter().zip(frozen));
                 self.begin_outage(&error);
                 return false;
             }
@@ -624,6 +729,9 @@ impl Worker {
         self.report_new_damage();
         if report.leaves_tables {
             self.sweep.get_or_insert_default();
+        }
+        if report.leaves_rows {
+            self.unused_rows.request();
         }
         if !report.damaged.is_empty() {
             self.report_damaged(report.damaged);
@@ -680,7 +788,8 @@ impl Worker {
                 }
             },
             ImportStep::Drop => {
-                if self.imports.remove(&id).is_some_and(|loading| loading.table().is_some()) {
+                if self.imports.remove(&id).is_some_and(|loading| loading.tables().next().is_some())
+                {
                     self.begin_sweep();
                 }
                 None

@@ -252,6 +252,19 @@ pub(crate) fn write_record(
         .map_err(|error| StoreError::database("record a shard", error))
 }
 
+/// Removes the record of `group`, if there is one.
+pub(crate) fn remove_record(
+    transaction: &WriteTransaction,
+    group: GroupId,
+) -> Result<(), StoreError> {
+    transaction
+        .open_table(SHARDS_TABLE)
+        .map_err(|error| StoreError::database("remove a shard", error))?
+        .remove(group.0)
+        .map(drop)
+        .map_err(|error| StoreError::database("remove a shard", error))
+}
+
 /// Stores the number and checksum of all shard records; `None` removes them, because they are
 /// unknown.
 pub(crate) fn write_records(

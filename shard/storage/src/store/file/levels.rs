@@ -15,8 +15,8 @@ use super::totals::Totals;
 use crate::range::KeyRange;
 
 impl ShardState {
-    /// True if the shard has levels. Otherwise its totals are those of the record, and its tables may
-    /// be changed in place.
+    /// True if the shard has levels. Otherwise its totals are those of the record, and rows that it
+    /// does not share may be changed in place.
     pub(crate) fn has_levels(&self) -> bool {
         self.above.is_some()
     }
@@ -33,11 +33,11 @@ impl ShardState {
         levels
     }
 
-    /// The extents of each level, the newest level first. `is_exact`: no other shard uses the tables.
-    pub(crate) fn to_levels(&self, is_exact: bool) -> Vec<Vec<Extent>> {
+    /// The extents of each level, the newest level first.
+    pub(crate) fn to_levels(&self) -> Vec<Vec<Extent>> {
         let mut levels: Vec<Vec<Extent>> =
             self.levels().into_iter().map(|level| self.extents[level].to_vec()).collect();
-        if let (false, true, [extent]) = (self.has_levels(), is_exact, &mut levels[0][..]) {
+        if let (false, [extent]) = (self.has_levels(), &mut levels[0][..]) {
             extent.totals = Some(self.totals());
         }
         levels
@@ -116,7 +116,7 @@ mod tests {
             vec![extent(1, "a", "g", 9), extent(4, "g", "z", 5)],
         ];
         state.set_levels(levels.clone());
-        assert_eq!(state.to_levels(true), levels);
+        assert_eq!(state.to_levels(), levels);
         assert_eq!((state.levels(), state.bytes), (vec![0..1, 1..2, 2..4], 170));
         let find = |key: &[u8]| -> Vec<Option<usize>> {
             state.levels().iter().map(|level| position_of(&state.extents, level, key)).collect()
@@ -133,7 +133,7 @@ mod tests {
         state.set_levels(vec![vec![extent(2, "a", "b", 0)], vec![whole.clone()]]);
         assert!(!state.has_levels() && state.extents[0].totals.is_none());
         assert_eq!((state.rows, state.bytes, state.checksum), (9, 90, Some(1)));
-        assert_eq!(state.to_levels(true), [[whole]]);
+        assert_eq!(state.to_levels(), [[whole]]);
         let unknown = Extent::new(TableId(1), KeyRange::whole());
         state.set_levels(vec![vec![unknown]]);
         assert!(state.has_levels(), "a record without levels needs totals");

@@ -22,7 +22,7 @@
 //! * `backend`, `page_checksums`: the layers between redb and the disk.
 //! * `database`: opening and closing redb's database, and its transactions.
 //! * `catalog`, `record`, `totals`: format, table counter, and the record of each shard.
-//! * `levels`: the LSM levels of a large shard.
+//! * `levels`: the LSM levels of a large shard; `sharing`: tables that several records use.
 //! * `row_tables`, `shard_rows`, `merged_rows`, `read_snapshot`: rows, by table, by shard, in
 //!   order, and of all shards.
 //! * `filters`, `hidden`: Bloom filters of tables, and estimates of the older bytes that a table
@@ -42,11 +42,12 @@ use self::database::FORMAT_VERSION;
 use self::filters::KnownTables;
 use self::location::{DirectoryFile, StoreFile};
 use self::read_snapshot::{Committed, ReadSnapshot};
-use self::record::{ShardState, TableId};
+use self::record::{ShardState, TableId, is_gift};
 use self::replaced::ReplacedFile;
 use crate::GroupId;
 use crate::range::KeyRange;
 use crate::store::StoreOptions;
+use crate::store::checkpoint::awaited::Awaited;
 use crate::store::error::{StoreError, guarded};
 use crate::store::maintenance::failures::FileFailures;
 use crate::store::maintenance::file_copy::FileCopy;
@@ -68,6 +69,7 @@ pub(super) mod record;
 pub(super) mod replaced;
 pub(super) mod row_tables;
 pub(super) mod shard_rows;
+pub(super) mod sharing;
 pub(super) mod totals;
 
 /// The open redb file.
@@ -84,6 +86,7 @@ pub(crate) struct RedbFile {
     pins: Arc<()>,
     /// The checkpoint thread was asked to stop, and aborts work that can be done later.
     is_stopping: AtomicBool,
+    pub(super) awaited: Awaited,
     /// The shard records that a pending import or removal (`None`) is about to commit. If the file
     /// has such a record after a failed commit, that commit took effect and the shard gets a new
     /// generation.
@@ -161,7 +164,6 @@ impl RedbFile {
         health.take_unreported();
         let Catalog { transaction, states, damaged, table_next } = loaded;
         let (generations, known) = (Arc::default(), Arc::<KnownTables>::default());
-        let has_levels = states.iter().any(|state| state.has_levels());
         let peak = catalog::read_peak(&transaction).inspect(|peak| file_io.note_live_bytes(*peak));
         let snapshot = ReadSnapshot::new(
             transaction,
@@ -171,6 +173,10 @@ impl RedbFile {
             health.clone(),
             known.clone(),
         );
+        // Changes to shared rows are written as levels, which every release with gifts can read.
+        let has_levels = snapshot
+            .states()
+            .any(|state| state.has_levels() || is_gift(state.group) || snapshot.shares_rows(state));
         let redb = RedbFile {
             options,
             file,
@@ -186,6 +192,7 @@ impl RedbFile {
             superseded: Mutex::default(),
             pins: Arc::default(),
             is_stopping: AtomicBool::new(false),
+            awaited: Awaited::default(),
             pending_records: Mutex::default(),
             health,
             known,
@@ -211,9 +218,8 @@ impl RedbFile {
         if self.file_bytes() > self.options.scrub_file_bytes_max {
             return;
         }
-        let uses = self.snapshot().table_uses();
         for group in self.states().into_iter().map(|state| state.group) {
-            match self.snapshot().scrub(group, &uses, &self.metrics) {
+            match self.snapshot().scrub(group, &self.metrics) {
                 Ok(0) => {}
                 Ok(rows) => {
                     tracing::error!(group = group.0, rows, "rows of a shard are damaged");
@@ -234,10 +240,12 @@ impl RedbFile {
 
     /// Updates the metrics of the file's size.
     pub(crate) fn show_sizes(&self) {
-        let live_bytes: u64 = self.snapshot().states().map(|state| state.bytes).sum();
+        let snapshot = self.snapshot();
+        let live_bytes = snapshot.live_bytes();
         self.file_io.note_live_bytes(live_bytes);
         let above = |state: &Arc<ShardState>| state.above.as_ref().map_or(0, Vec::len);
-        let levels_max = self.snapshot().states().map(above).max().unwrap_or(0);
+        let shards = snapshot.states().filter(|state| !is_gift(state.group));
+        let levels_max = shards.map(above).max().unwrap_or(0);
         self.metrics.levels.above_max.set(i64::try_from(levels_max).unwrap_or(i64::MAX));
         self.metrics.live_bytes.set(i64::try_from(live_bytes).unwrap_or(i64::MAX));
         self.metrics.redb_file_bytes.set(i64::try_from(self.file_bytes()).unwrap_or(i64::MAX));

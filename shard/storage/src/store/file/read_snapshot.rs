@@ -16,6 +16,7 @@ use redb::ReadTransaction;
 use super::filters::KnownTables;
 use super::record::{ShardState, TableId};
 use super::shard_rows::ShardRows;
+use super::sharing::{self, TableUsers, Tables};
 use crate::GroupId;
 use crate::store::error::{StoreError, guarded};
 use crate::store::maintenance::health::Health;
@@ -37,6 +38,9 @@ pub(crate) struct ReadSnapshot {
     opening: u64,
     /// Number of the next table.
     pub(crate) table_next: u64,
+    /// The extents of `shards` by table, and the bytes of their rows; computed on first use.
+    tables: OnceLock<Tables>,
+    live_bytes: OnceLock<u64>,
 }
 
 struct ShardEntry {
@@ -59,7 +63,18 @@ impl ReadSnapshot {
             .collect();
         let opening = health.opening();
         let transaction = Arc::new(transaction);
-        ReadSnapshot { transaction, shards, generations, health, known, opening, table_next }
+        let (tables, live_bytes) = Default::default();
+        ReadSnapshot {
+            transaction,
+            shards,
+            generations,
+            health,
+            known,
+            opening,
+            table_next,
+            tables,
+            live_bytes,
+        }
     }
 
     /// The record of `group`; `None` before its first checkpoint, and if it cannot be read.
@@ -144,7 +159,7 @@ impl ReadSnapshot {
         if !self.shards.contains_key(&group) || !self.health.needs_verification(shard) {
             return Ok(false);
         }
-        self.health.verify(shard, || self.scrub(group, &self.table_uses(), metrics))?;
+        self.health.verify(shard, || self.scrub(group, metrics))?;
         Ok(true)
     }
 
@@ -154,32 +169,26 @@ impl ReadSnapshot {
         self.health.has_damaged_pages()
     }
 
-    /// Verifies all rows of `group` and returns the number of damaged rows. `table_uses`: how many
-    /// extents refer to each table.
+    /// Verifies all rows of `group` and returns the number of damaged rows.
     ///
     /// # Errors
     ///
     /// As [`ShardRows::scrub`].
-    pub(crate) fn scrub(
-        &self,
-        group: GroupId,
-        table_uses: &BTreeMap<TableId, usize>,
-        metrics: &StoreMetrics,
-    ) -> Result<u64, StoreError> {
+    pub(crate) fn scrub(&self, group: GroupId, metrics: &StoreMetrics) -> Result<u64, StoreError> {
         let generation = self.generation(group);
         if let Some(damage) = self.health.damage(group, generation) {
             return Err(damage);
         }
         let Some(shard) = self.shards.get(&group) else { return Ok(0) };
         let damaged_pages = self.health.damaged_pages();
-        let is_exact = shard.state.has_own_tables(table_uses);
         // Opens the tables again: the pages leading to them may have been damaged since.
         let rows = self.rows_of(&shard.state, metrics);
-        let damaged_rows = rows.scrub(is_exact)?;
+        let damaged_rows = rows.scrub()?;
         self.health.mark_verified((group, generation), self.opening, damaged_pages);
         Ok(damaged_rows)
     }
 
+    /// The records of all shards and gifts.
     pub(crate) fn states(&self) -> impl Iterator<Item = &Arc<ShardState>> {
         self.shards.values().map(|shard| &shard.state)
     }
@@ -191,6 +200,24 @@ impl ReadSnapshot {
             *uses.entry(extent.table).or_default() += 1;
         }
         uses
+    }
+
+    /// The extents of all records, by table.
+    pub(crate) fn tables(&self) -> &Tables {
+        self.tables.get_or_init(|| sharing::tables_of(self.states()))
+    }
+
+    /// Bytes of the rows that records refer to. Shared rows count once.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        *self.live_bytes.get_or_init(|| self.tables().values().map(TableUsers::bytes).sum())
+    }
+
+    /// True if a clip of another record overlaps one of `state`, a record of this snapshot.
+    pub(crate) fn shares_rows(&self, state: &ShardState) -> bool {
+        state.extents.iter().any(|extent| {
+            let mut others = self.tables()[&extent.table].clips_of_others(state.group);
+            others.any(|other| other.clip(&extent.clip).is_some())
+        })
     }
 
     /// All tables of rows in the file.

@@ -7,8 +7,6 @@
 //!
 //! The extents of a large shard form levels: see [`levels`](super::levels).
 
-use std::collections::BTreeMap;
-
 use bytes::{Buf, BufMut, Bytes};
 
 use super::totals::Totals;
@@ -25,6 +23,25 @@ const TOTALS_KNOWN: u8 = 1;
 const CHECKSUM_KNOWN: u8 = 2;
 /// Bit of a clip's kind byte: the clip has an end.
 const CLIP_HAS_END: u8 = 1;
+
+/// The bit that distinguishes the number of a gift from the id of its taker. Group ids are counted
+/// from 0, and never reach it.
+const GIFT_BIT: u64 = 1 << 63;
+
+/// The number under which the [gift](crate::store::gift) for `taker` is recorded.
+pub(crate) fn gift_number(taker: GroupId) -> GroupId {
+    GroupId(taker.0 | GIFT_BIT)
+}
+
+/// True if a record with this number is a gift.
+pub(crate) fn is_gift(number: GroupId) -> bool {
+    number.0 & GIFT_BIT != 0
+}
+
+/// The taker of the gift with this number; `None` for the number of a shard.
+pub(crate) fn taker_of(number: GroupId) -> Option<GroupId> {
+    is_gift(number).then_some(GroupId(number.0 & !GIFT_BIT))
+}
 
 /// Identifies a table of rows in the redb file. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -54,8 +71,8 @@ pub struct Extent {
     pub table: TableId,
     /// The keys of the table that belong to the shard.
     pub clip: KeyRange,
-    /// Totals of the rows in the clip, tombstones included. Known only in shards with levels, and
-    /// even there it may be `None` for an extent from before the shard had levels.
+    /// Totals of the rows in the clip, tombstones included. `None` in a shard without levels,
+    /// whose only extent has the totals of the record.
     pub(crate) totals: Option<Totals>,
 }
 
@@ -75,8 +92,7 @@ pub struct ShardState {
     pub applied: (u64, u64),
     /// The shard's version counter after the last applied command.
     pub version: u64,
-    /// Number of rows in the extents. Exact if no other shard uses the tables and there are no
-    /// levels.
+    /// Number of rows in the extents. Exact if there are no levels.
     pub rows: u64,
     /// Bytes of the rows' keys and stored values.
     pub bytes: u64,
@@ -117,12 +133,6 @@ impl ShardState {
     /// Totals of the rows of a shard without levels.
     pub(crate) fn totals(&self) -> Totals {
         Totals { rows: self.rows, bytes: self.bytes, checksum: self.checksum }
-    }
-
-    /// True if no other shard uses this shard's tables, so that its totals are exact. `table_uses`:
-    /// how many extents refer to each table.
-    pub(crate) fn has_own_tables(&self, table_uses: &BTreeMap<TableId, usize>) -> bool {
-        self.extents.iter().all(|extent| table_uses[&extent.table] == 1)
     }
 
     /// Encodes the record.

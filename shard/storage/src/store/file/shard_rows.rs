@@ -4,6 +4,7 @@
 //! an error that names shard and table. After an error in a newer level, a lookup never falls
 //! through to an older row.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
@@ -12,6 +13,7 @@ use redb::ReadTransaction;
 use super::filters::{self, Filter, KnownTables};
 use super::hidden::{HiddenBytes, SAMPLES};
 use super::levels::position_of;
+use super::read_snapshot::ReadSnapshot;
 use super::record::{Extent, ShardState, TableId};
 use super::row_tables::{self, RowTable};
 use crate::GroupId;
@@ -146,8 +148,13 @@ impl ShardRows {
 
     /// Builds a Bloom filter for the first extent above the base that has none; false if all have
     /// one. Rows are verified first: a damaged key would give a false negative for the true key.
-    /// `piece_bytes`: the size of tables.
-    pub(crate) fn make_filter(&self, piece_bytes: u64) -> Result<bool, StoreError> {
+    /// The filter also serves the other records of `snapshot` that use the table. `piece_bytes`: the
+    /// size of tables.
+    pub(crate) fn make_filter(
+        &self,
+        snapshot: &ReadSnapshot,
+        piece_bytes: u64,
+    ) -> Result<bool, StoreError> {
         let above = &self.state.extents[..self.filters.len()];
         let lacks_it = |extent: &Extent| {
             !self.known.is_damaged(extent.table) && self.known.filter(extent.table).is_none()
@@ -161,7 +168,10 @@ impl ShardRows {
             }
         }
         let walking = |error| StoreError::database("walk over rows", error);
-        let place = self.levels.partition_point(|level| level.end <= first);
+        let users = self.verified_users(snapshot, extent.table);
+        let clip_of =
+            |(rows, position): &(Arc<ShardRows>, usize)| rows.state.extents[*position].clip.clone();
+        let clips: Vec<KeyRange> = users.iter().map(clip_of).collect();
         let mut hidden = HiddenBytes::new(piece_bytes);
         let hashes = guarded("walk over rows", || {
             let every =
@@ -172,17 +182,39 @@ impl ShardRows {
             for entry in redb::ReadableTable::iter(&table).map_err(walking)? {
                 let (key, stored) = entry.map_err(walking)?;
                 hashes.push(filters::hash(key.value()));
-                if (hashes.len() as u64).is_multiple_of(every) {
-                    self.sample_below(place, (key.value(), stored.value()), every, &mut hidden);
+                if (hashes.len() as u64).is_multiple_of(every)
+                    && let Some(user) = clips.iter().position(|clip| clip.encloses(key.value()))
+                {
+                    let (rows, position) = &users[user];
+                    let place = rows.levels.partition_point(|level| level.end <= *position);
+                    rows.sample_below(place, (key.value(), stored.value()), every, &mut hidden);
                 }
             }
             Ok(hashes)
         });
-        let parts = above.iter().filter(|part| part.table == extent.table);
-        let clips = parts.map(|part| part.clip.clone()).collect();
         let filter = Filter::within(&self.report(None, hashes)?, clips);
         self.known.add_filter(extent.table, filter, hidden);
         Ok(true)
+    }
+
+    /// The extents of all records that refer to `table` and match their totals, each as the rows of
+    /// its record and its position there.
+    fn verified_users(
+        &self,
+        snapshot: &ReadSnapshot,
+        table: TableId,
+    ) -> Vec<(Arc<ShardRows>, usize)> {
+        let groups: BTreeSet<GroupId> = snapshot.tables()[&table].groups().collect();
+        let mut users = Vec::new();
+        for group in groups {
+            let Ok(Some(rows)) = snapshot.shard(group, &self.metrics) else { continue };
+            for (position, extent) in rows.state.extents.iter().enumerate() {
+                if extent.table == table && rows.verify_extent(position).is_ok() {
+                    users.push((rows.clone(), position));
+                }
+            }
+        }
+        users
     }
 
     /// Refuses to read an extent above the base that has a damaged row. The damage may have changed

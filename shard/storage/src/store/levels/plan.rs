@@ -487,7 +487,7 @@ mod tests {
             plan.next([&state].into_iter(), &conditions(&|_| false, None)).expect("it goes on");
         plan.merged(&merge, Some("k".into()), Some(TableId(200)));
 
-        let mut later = state.to_levels(true);
+        let mut later = state.to_levels();
         later[ABOVE_MAX][0].table = TableId(200);
         let new =
             Extent { totals: later[0][0].totals, ..Extent::new(TableId(201), KeyRange::whole()) };
@@ -506,7 +506,7 @@ mod tests {
     fn a_row_takes_part_in_few_joins() {
         let joined = |bytes: &[u64]| {
             let state = shard(bytes);
-            let levels = state.to_levels(true);
+            let levels = state.to_levels();
             let above: Vec<&[Extent]> =
                 levels[..levels.len() - 1].iter().map(|one| &one[..]).collect();
             last_joined(&above)

@@ -32,7 +32,7 @@ use crate::store::file::totals::Totals;
 use crate::store::row;
 
 /// A step reads at most this many times the target size of a table, however little it writes.
-pub(super) const READ_TABLES_MAX: u64 = 3;
+pub(crate) const READ_TABLES_MAX: u64 = 3;
 
 /// A base table larger than this many times the target size has its merged rows removed by each
 /// step.
@@ -97,8 +97,7 @@ impl Store {
         let Some(rows) = snapshot.shard(merge.group, metrics)? else {
             return Ok(MergedStep::default());
         };
-        let is_exact = rows.state.has_own_tables(&snapshot.table_uses());
-        let levels = rows.state.to_levels(is_exact);
+        let levels = rows.state.to_levels();
         let Some(start) = first_key(&levels[merge.levels.clone()], &merge.from) else {
             return Ok(MergedStep::default());
         };
@@ -231,8 +230,10 @@ impl<'a> Copier<'a> {
         }
         let is_full = self.written.bytes >= bytes_max;
         let is_long = self.taken_bytes >= piece_bytes * READ_TABLES_MAX;
-        // A shutdown ends the step's key region early, at any key but the region's first.
-        let is_cut_short = self.taken_bytes > 0 && self.redb.is_stopping();
+        // A shutdown, a gift or an adoption ends the step's key region early, at any key but the
+        // region's first.
+        let is_cut_short =
+            self.taken_bytes > 0 && (self.redb.is_stopping() || self.redb.awaited.any());
         (is_full || is_long || is_cut_short).then(|| Bytes::copy_from_slice(key))
     }
 
@@ -323,8 +324,8 @@ impl<'a> Copier<'a> {
 
     /// Removes the region's rows from tables that stay in use; otherwise their space would be freed
     /// only with the table's last row. This is done for a base table that is much larger than a
-    /// step, as an import leaves it, and for all tables on a nearly full disk, where the next step
-    /// needs the space.
+    /// step, as a shard without levels leaves it, and for all tables on a nearly full disk, where the
+    /// next step needs the space. Rows that another record shares are left.
     fn trim(
         &self,
         transaction: &WriteTransaction,
@@ -339,16 +340,19 @@ impl<'a> Copier<'a> {
             let extent = &state.extents[position];
             let bytes = extent.totals.map_or(state.bytes, |totals| totals.bytes);
             let is_long = !self.rows.is_above(position) && bytes > LONG_TABLES * self.piece_bytes();
-            // Safe for shared tables: the clips of different shards do not overlap.
             let Some(clip) = extent.clip.clip(region).filter(|_| is_long || trims_all) else {
                 continue;
             };
             if new.extents.iter().all(|rest| rest.table != extent.table) {
                 continue;
             }
-            row_tables::open_mut(transaction, extent.table)?
-                .retain_in::<&[u8], _>(clip.bounds(), |_, _| false)
-                .map_err(|error| StoreError::database("remove merged rows", error))?;
+            let shared = current.tables()[&extent.table].clips_of_others(merge.group);
+            let own = KeyRange::gaps_between(shared.filter(|_| !planted(Mutation::TrimSharedRows)));
+            for part in own.iter().filter_map(|own| own.clip(&clip)) {
+                row_tables::open_mut(transaction, extent.table)?
+                    .retain_in::<&[u8], _>(part.bounds(), |_, _| false)
+                    .map_err(|error| StoreError::database("remove merged rows", error))?;
+            }
         }
         Ok(())
     }

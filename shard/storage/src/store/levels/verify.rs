@@ -1,7 +1,7 @@
 //! Verifies large tables against their totals before they are merged.
 //!
 //! Only rows that match their totals are merged. The tables of levels are small enough to verify at
-//! once, but a table in the base may hold all rows of a shard, as after an import. Such a table is
+//! once, but a table in the base may hold all rows of a shard, from before it had levels. Such a table is
 //! verified in slices, so that checkpoints do not wait for it.
 //!
 //! What is absent: smaller tables, which are verified when a merge step begins to read them

@@ -63,7 +63,7 @@ impl RedbFile {
         // The file is sparse: it grows by doubling, and takes no blocks before they are written.
         let length = self.file_bytes();
         let taken_bytes = self.file.space().map_or(length, |space| space.taken.min(length));
-        let live_bytes = self.snapshot().states().map(|state| state.bytes).sum();
+        let live_bytes = self.snapshot().live_bytes();
         FileSize { taken_bytes, live_bytes }
     }
 

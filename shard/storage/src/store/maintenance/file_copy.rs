@@ -70,7 +70,8 @@ pub(crate) struct FileCopy {
 
 #[derive(Default)]
 struct CopiedTable {
-    /// The key ranges that records refer to, in order. If there are none, the table is dropped.
+    /// The key ranges that records refer to, disjoint and in order. If there are none, the table is
+    /// dropped.
     clips: Vec<KeyRange>,
     /// Key ranges that still have to be copied, in any order; they may overlap.
     stale: VecDeque<KeyRange>,
@@ -172,16 +173,14 @@ impl FileCopy {
         if followed.ptr_eq(&self.followed) {
             return;
         }
-        let live_bytes = newest.states().map(|state| state.bytes).sum();
-        self.live_bytes_max = self.live_bytes_max.max(live_bytes);
+        self.live_bytes_max = self.live_bytes_max.max(newest.live_bytes());
         let mut clips: BTreeMap<TableId, Vec<KeyRange>> = BTreeMap::new();
         for extent in newest.states().flat_map(|state| &state.extents) {
             clips.entry(extent.table).or_default().push(extent.clip.clone());
             self.tables.entry(extent.table).or_default();
         }
         for (id, table) in &mut self.tables {
-            let mut clips = clips.remove(id).unwrap_or_default();
-            clips.sort_by(|one, other| one.start.cmp(&other.start));
+            let clips = KeyRange::joined(&clips.remove(id).unwrap_or_default());
             if clips.is_empty() || table.clips.is_empty() {
                 table.stale = VecDeque::from([KeyRange::whole()]);
             } else if clips != table.clips {
@@ -217,7 +216,7 @@ impl FileCopy {
     fn write_records(&self, newest: &ReadSnapshot) -> Result<(), CopyError> {
         let mut states: Vec<&Arc<ShardState>> = newest.states().collect();
         states.sort_by_key(|state| state.group);
-        self.check_totals(&states, &newest.table_uses())?;
+        self.check_totals(newest)?;
         let (lost, to) = (BTreeSet::new(), &self.database);
         writing(|| rewrite_file::write_records(&states, &lost, newest.table_next, to))?;
         // Load the records as a restart would: once the new file is in use there is no way back.
@@ -231,37 +230,38 @@ impl FileCopy {
         }
     }
 
-    /// Compares the copied rows with all totals that are stored in the shard records.
-    fn check_totals(
-        &self,
-        states: &[&Arc<ShardState>],
-        uses: &BTreeMap<TableId, usize>,
-    ) -> Result<(), CopyError> {
-        let check = |recorded: Totals, tables: &mut dyn Iterator<Item = TableId>| {
-            let (mut copied, mut damaged) = (Totals::default(), 0);
-            for table in tables.map(|id| &self.tables[&id]) {
-                copied.add_all(&table.totals);
-                damaged += table.damaged;
-            }
+    /// Compares the copied rows of each table with the totals of the extents that refer to it.
+    fn check_totals(&self, newest: &ReadSnapshot) -> Result<(), CopyError> {
+        let check = |recorded: Totals, copied: Totals, damaged| {
             let differs = || format!("{} copied rows are not those of their record", copied.rows);
             let is_same = recorded.matches_damaged(&copied, damaged);
             is_same.then_some(()).ok_or_else(|| CopyError::Lost(differs()))
         };
-        let mut of_tables: BTreeMap<TableId, Option<Totals>> = BTreeMap::new();
-        for state in states {
-            if !state.has_levels() && state.has_own_tables(uses) {
-                check(state.totals(), &mut state.extents.iter().map(|extent| extent.table))?;
+        for (id, users) in newest.tables() {
+            let table = &self.tables[id];
+            if let Some(recorded) = users.totals() {
+                check(recorded, table.totals, table.damaged)?;
+                continue;
             }
-            for extent in &state.extents {
-                let sum = of_tables.entry(extent.table).or_insert(Some(Totals::default()));
-                *sum = sum.zip(extent.totals).map(|(mut sum, more)| {
-                    sum.add_all(&more);
-                    sum
-                });
+            // The totals of clips that overlap in part cannot be added up.
+            for extent in users.outermost() {
+                let Some(recorded) = extent.totals else { continue };
+                check(recorded, writing(|| self.read_back(*id, &extent.clip))?, table.damaged)?;
             }
         }
-        let mut known = of_tables.into_iter().filter_map(|(table, sum)| Some((table, sum?)));
-        known.try_for_each(|(table, sum)| check(sum, &mut std::iter::once(table)))
+        Ok(())
+    }
+
+    /// The totals of the copied rows of `table` in `clip`.
+    fn read_back(&self, table: TableId, clip: &KeyRange) -> Result<Totals, StoreError> {
+        let walking = |error| StoreError::database("walk over rows", error);
+        let table = row_tables::open(&database::begin_read(&self.database)?, table)?;
+        let mut totals = Totals::default();
+        for entry in table.range::<&[u8]>(clip.bounds()).map_err(walking)? {
+            let (key, stored) = entry.map_err(walking)?;
+            totals.add(key.value(), stored.value());
+        }
+        Ok(totals)
     }
 }
 

@@ -18,6 +18,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use crate::GroupId;
 use crate::store::error::StoreError;
 use crate::store::file::backend::FileIo;
+use crate::store::file::record::is_gift;
 
 /// Failed reads between two checkpoints after which a shard counts as unreadable because of bad
 /// sectors. The file is reopened after each of them. Fewer could be a transient disk fault.
@@ -188,9 +189,10 @@ impl Health {
         self.any_damage.store(true, Ordering::Release);
     }
 
-    /// Shards found damaged since the last call, with the damaged generation.
+    /// Shards found damaged since the last call, with the damaged generation. Gifts are left out.
     pub(crate) fn take_unreported(&self) -> Vec<(GroupId, u64)> {
-        std::mem::take(&mut *self.unreported.lock()).into_iter().collect()
+        let unreported = std::mem::take(&mut *self.unreported.lock());
+        unreported.into_iter().filter(|(group, _)| !is_gift(*group)).collect()
     }
 
     /// Clears the damage of `group`: its rows were replaced or removed.

@@ -8,6 +8,7 @@
 //! * `failures`: counts failures, to decide when the file is rewritten.
 //! * `compact`, `file_copy`, `oversized`: shrink a file that is much larger than its content.
 //! * `orphans`: drops tables that no shard's record refers to.
+//! * `unused_rows`: removes rows that no record refers to from the other tables.
 
 pub(super) mod compact;
 pub(super) mod failures;
@@ -18,3 +19,4 @@ pub(super) mod oversized;
 mod reopen;
 pub(super) mod rewrite_file;
 mod scrub;
+pub(super) mod unused_rows;

@@ -22,8 +22,8 @@ use crate::store::file::row_tables::{self, KeyOrder};
 const WALKED_ROWS_MAX: u64 = 65_536;
 const WALKED_BYTES_MAX: usize = 32 << 20;
 /// Maximum rows and bytes of one slice of removing a table.
-const REMOVED_ROWS_MAX: u64 = 16_384;
-const REMOVED_BYTES_MAX: usize = 16 << 20;
+pub(super) const REMOVED_ROWS_MAX: u64 = 16_384;
+pub(super) const REMOVED_BYTES_MAX: usize = 16 << 20;
 
 /// Number of failures after which an orphaned table is abandoned and its pages are never freed. The
 /// file is reopened after each failure.

@@ -9,6 +9,7 @@
 //! * A shard is copied row for row, and the rows must match the totals in its record. Otherwise it
 //!   is *lost*: its record in the new file references a table that never exists, which marks it as
 //!   damaged.
+//! * A row that several records share is written once, and compared with the totals of each.
 //! * A row that fails its checksum is copied as it is, and reading it remains an error.
 //! * If the disk fails while reading or writing, the copy is discarded, so that no intact shard is
 //!   lost that way.
@@ -16,7 +17,7 @@
 //! What is absent: when to rewrite the file, and how the new file replaces the old one (`reopen`,
 //! `create`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use redb::Database;
@@ -47,6 +48,9 @@ const SLICE_BYTES_MAX: usize = 8 << 20;
 /// The id of a table that never exists: tables are numbered from 1.
 const NO_TABLE: TableId = TableId(0);
 
+/// The tables that several records use, each with the clips that were copied and found intact.
+type SharedTables = BTreeMap<TableId, Vec<KeyRange>>;
+
 /// The file to be copied.
 pub(crate) struct OldFile<'a> {
     /// The records, and access to the rows.
@@ -72,7 +76,7 @@ pub(crate) fn write(
 ) -> Result<BTreeSet<GroupId>, StoreError> {
     create::write_sibling(file, options, |database, file_bytes| {
         let lost = copy(source, unreadable, database, metrics)?;
-        let live_bytes = source.snapshot.states().map(|state| state.bytes).sum();
+        let live_bytes = source.snapshot.live_bytes();
         if is_oversized(file_bytes(), live_bytes, options.compact_file_bytes_min) {
             // Shrink the new file, which has grown by doubling. An interruption is harmless,
             // because an incomplete file is never used.
@@ -98,16 +102,20 @@ fn copy(
 ) -> Result<BTreeSet<GroupId>, StoreError> {
     guarded("initialize a new file", || catalog::initialize(to, false))?;
     let snapshot = source.snapshot;
-    let uses = snapshot.table_uses();
+    let mut shared = SharedTables::new();
+    for (table, users) in snapshot.tables() {
+        if users.groups().min() != users.groups().max() {
+            shared.insert(*table, Vec::new());
+        }
+    }
     let mut states: Vec<&Arc<ShardState>> = snapshot.states().collect();
     states.sort_by_key(|state| state.group);
     let mut lost = source.damaged.clone();
     for state in &states {
-        let is_exact = state.has_own_tables(&uses);
         let shard = (state.group, snapshot.generation(state.group));
         let failures = unreadable.get(&shard).copied().unwrap_or(0);
         let copied = match source.is_readable && failures < READ_FAILURES_MAX {
-            true => copy_rows(&rows_of(snapshot, state, metrics), is_exact, to),
+            true => copy_rows(&rows_of(snapshot, state, metrics), &mut shared, to),
             false => Err(CopyError::Lost("it cannot be read".to_owned())),
         };
         match copied {
@@ -160,7 +168,7 @@ impl CopyError {
 }
 
 /// Copies all rows of a shard, including empty tables.
-fn copy_rows(shard: &ShardRows, is_exact: bool, to: &Database) -> Result<(), CopyError> {
+fn copy_rows(shard: &ShardRows, shared: &mut SharedTables, to: &Database) -> Result<(), CopyError> {
     let (mut seen, mut damaged) = (Totals::default(), 0);
     let check =
         |recorded: &Totals, seen: &Totals, damaged| match recorded.matches_damaged(seen, damaged) {
@@ -170,26 +178,31 @@ fn copy_rows(shard: &ShardRows, is_exact: bool, to: &Database) -> Result<(), Cop
             }
         };
     for (position, extent) in shard.state.extents.iter().enumerate() {
-        let (rows, damaged_rows) = copy_extent(shard, position, to)?;
+        let (rows, damaged_rows) = copy_extent(shard, position, shared, to)?;
         extent.totals.map_or(Ok(()), |totals| check(&totals, &rows, damaged_rows))?;
         seen.add_all(&rows);
         damaged += damaged_rows;
     }
-    match is_exact && !shard.state.has_levels() {
-        true => check(&shard.state.totals(), &seen, damaged),
-        false => Ok(()),
+    if !shard.state.has_levels() {
+        check(&shard.state.totals(), &seen, damaged)?;
     }
+    for Extent { table, clip, .. } in &shard.state.extents {
+        shared.entry(*table).and_modify(|copied| copied.push(clip.clone()));
+    }
+    Ok(())
 }
 
 /// Copies the rows of an extent. Returns their totals, and the number of damaged rows.
 fn copy_extent(
     shard: &ShardRows,
     position: usize,
+    shared: &SharedTables,
     to: &Database,
 ) -> Result<(Totals, u64), CopyError> {
     let (mut seen, mut damaged) = (Totals::default(), 0);
     let mut order = KeyOrder::default();
-    let table = shard.state.extents[position].table;
+    let Extent { table, clip, .. } = &shard.state.extents[position];
+    let copied = shared.get(table);
     let walk = guarded("walk over rows", || shard.walk(position, &KeyRange::whole()));
     let Some(mut walk) = walk.map_err(CopyError::reading)? else { return Ok((seen, damaged)) };
     let (mut slice, mut has_more) = (Vec::new(), true);
@@ -198,14 +211,18 @@ fn copy_extent(
         has_more = guarded("walk over rows", || take_slice(&mut walk, &mut slice, SLICE_BYTES_MAX))
             .map_err(CopyError::reading)?;
         for (key, stored) in &slice {
-            if !order.accepts(key) {
+            // In a shared table, a key outside of the clip could replace a row of another shard.
+            if !order.accepts(key) || copied.is_some() && !clip.encloses(key) {
                 return Err(CopyError::Lost("its keys are out of order".to_owned()));
             }
             seen.add(key, stored);
             damaged += u64::from(row::decode_entry(key, stored).is_err());
         }
-        guarded("write rows into a new file", || write_slice(table, &slice, to))
-            .map_err(CopyError::WriteFailed)?;
+        guarded("write rows into a new file", || match copied {
+            Some(copied) => write_shared(*table, &slice, copied, to),
+            None => write_slice(*table, &slice, to),
+        })
+        .map_err(CopyError::WriteFailed)?;
     }
     Ok((seen, damaged))
 }
@@ -236,6 +253,26 @@ fn write_slice(table: TableId, slice: &[StoredRow], to: &Database) -> Result<(),
     row_tables::insert_from(&transaction, table, first, |appender| {
         slice.iter().try_for_each(|(key, stored)| appender.push(key, stored))
     })?;
+    database::commit(transaction)
+}
+
+/// Adds the rows outside of `copied` to a shared table, which is created if it does not exist. They
+/// replace any rows that the copy of a lost shard has left.
+fn write_shared(
+    table: TableId,
+    slice: &[StoredRow],
+    copied: &[KeyRange],
+    to: &Database,
+) -> Result<(), StoreError> {
+    let transaction = database::begin_durable(to)?;
+    let mut rows = row_tables::open_mut(&transaction, table)?;
+    for (key, stored) in slice {
+        if !copied.iter().any(|clip| clip.encloses(key)) {
+            rows.insert(&key[..], &stored[..])
+                .map_err(|error| StoreError::database("load a table", error))?;
+        }
+    }
+    drop(rows);
     database::commit(transaction)
 }
 
@@ -340,7 +377,7 @@ mod tests {
         );
         for group in (1..=3).map(GroupId) {
             let shard = new.shard(group, &StoreMetrics::new()).unwrap().unwrap();
-            assert_eq!(shard.scrub(true).unwrap(), 0, "all rows match the record");
+            assert_eq!(shard.scrub().unwrap(), 0, "all rows match the record");
         }
     }
 

@@ -17,14 +17,13 @@ use crate::store::row;
 
 impl ShardRows {
     /// Verifies all rows, and returns the number of damaged rows. A damaged row is an error only
-    /// for readers of that row or, above the base level, for readers of its table. `is_exact`: no
-    /// other shard uses the tables.
+    /// for readers of that row or, above the base level, for readers of its table.
     ///
     /// # Errors
     ///
     /// If rows are missing, differ from the record, or cannot be looked up: the shard is not read
     /// from then on.
-    pub(crate) fn scrub(&self, is_exact: bool) -> Result<u64, StoreError> {
+    pub(crate) fn scrub(&self) -> Result<u64, StoreError> {
         let (mut seen, mut damaged) = (Totals::default(), 0);
         for position in 0..self.state.extents.len() {
             let (rows, damaged_rows) = self.scrub_extent(position, true)?;
@@ -32,8 +31,7 @@ impl ShardRows {
             damaged += damaged_rows;
         }
         let recorded = self.state.totals();
-        let is_comparable = is_exact && !self.state.has_levels();
-        if is_comparable && !recorded.matches_damaged(&seen, damaged) {
+        if !self.state.has_levels() && !recorded.matches_damaged(&seen, damaged) {
             return Err(self.totals_mismatch(&recorded, &seen));
         }
         Ok(damaged)

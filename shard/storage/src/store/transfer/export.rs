@@ -32,9 +32,6 @@ pub struct Export {
     /// Keeps the read transaction alive, and with it the redb pages of the exported rows.
     snapshot: Arc<ReadSnapshot>,
     state: Arc<ShardState>,
-    /// True if no other shard uses the tables and there are no levels, so that the totals in the
-    /// record are exact. With levels, totals are compared for each extent instead.
-    rows_are_exact: bool,
     last_key: Option<Bytes>,
     progress: ExportProgress,
     /// Progress at the end of each chunk, by the chunk's last key. An export can resume at these
@@ -77,15 +74,12 @@ impl Store {
         let snapshot = self.redb().snapshot();
         let Some(shard_rows) = snapshot.shard(group, self.metrics())? else { return Ok(None) };
         let state = shard_rows.state.clone();
-        let uses = snapshot.table_uses();
-        let rows_are_exact = state.has_own_tables(&uses) && !state.has_levels();
         let open = self.metrics().exports_open.clone();
         open.inc();
         Ok(Some(Export {
             shard_rows,
             snapshot,
             state,
-            rows_are_exact,
             last_key: None,
             progress: ExportProgress::default(),
             ends: BTreeMap::new(),
@@ -117,7 +111,7 @@ impl Export {
         &self.state.meta
     }
 
-    /// Total number of rows, exact unless another shard uses the same tables or there are levels.
+    /// Total number of rows, exact unless there are levels.
     pub fn rows_estimate(&self) -> u64 {
         self.state.rows
     }
@@ -161,7 +155,8 @@ impl Export {
             true
         })?;
         let recorded = self.state.totals();
-        if ended && self.rows_are_exact && !recorded.matches(&progress.totals) {
+        // With levels, the totals are compared for each extent instead.
+        if ended && !self.state.has_levels() && !recorded.matches(&progress.totals) {
             return Err(self.shard_rows.totals_mismatch(&recorded, &progress.totals));
         }
         self.ended = ended;

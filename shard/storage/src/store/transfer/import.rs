@@ -1,6 +1,6 @@
 //! Replacing all rows of one shard by rows from another store.
 //!
-//! Chunks are loaded into a new, unreferenced table, verified, and swapped in by one durable commit
+//! Chunks are loaded into new, unreferenced tables, verified, and swapped in by one durable commit
 //! that writes the shard's record. Each step is a short job of the checkpoint thread, so that
 //! checkpoints of all shards continue in between, and no checkpoint of this shard runs during its
 //! swap.
@@ -14,7 +14,7 @@
 //!   happened, unless the loaded rows are found damaged first: that ends the import too.
 //! * A swap begins a new generation of the shard: memtables that belong to the old rows are never
 //!   merged into the new rows.
-//! * The table of an unfinished import is dropped with the import, or on the next opening.
+//! * The tables of an unfinished import are dropped with the import, or on the next opening.
 //!
 //! What is absent: the source of the chunks, and when to swap.
 
@@ -133,16 +133,23 @@ impl Drop for Import {
     }
 }
 
+/// One table of an import. Until levels are allowed there is only one.
+struct Piece {
+    table: TableId,
+    /// The start of its clip, which ends where the next one starts.
+    start: Bytes,
+    totals: Totals,
+}
+
 /// State of an import on the checkpoint thread.
 pub(crate) struct ImportTask {
     group: GroupId,
     range: KeyRange,
     /// The file's opening in which the import began.
     opening: u64,
-    table: Option<TableId>,
+    /// The tables with the rows written so far, in key order.
+    pieces: Vec<Piece>,
     digest: Digest,
-    /// Totals of the rows written so far.
-    totals: Totals,
     last_key: Option<Bytes>,
     unsynced_bytes: usize,
     /// The record to be swapped in, once verified.
@@ -158,9 +165,8 @@ impl ImportTask {
             group,
             range,
             opening: store.redb().health().opening(),
-            table: None,
+            pieces: Vec::new(),
             digest: Digest::default(),
-            totals: Totals::default(),
             last_key: None,
             unsynced_bytes: 0,
             verified: None,
@@ -173,8 +179,8 @@ impl ImportTask {
         self.group
     }
 
-    pub(crate) fn table(&self) -> Option<TableId> {
-        self.table
+    pub(crate) fn tables(&self) -> impl Iterator<Item = TableId> {
+        self.pieces.iter().map(|piece| piece.table)
     }
 
     fn error(&self, what: impl Into<String>) -> StoreError {
@@ -229,7 +235,6 @@ impl ImportTask {
         }
         for (key, stored) in &rows {
             self.digest.add(key, stored);
-            self.totals.add(key, stored);
         }
         self.last_key = rows.last().map(|(key, _)| Bytes::copy_from_slice(key));
         store.metrics().import_bytes_total.inc_by(chunk.len() as u64);
@@ -257,13 +262,18 @@ impl ImportTask {
         rows: &[(Bytes, Bytes)],
         chunk_bytes: usize,
     ) -> Result<(), StoreError> {
-        let table = match self.table {
-            Some(table) => table,
-            None => {
-                let table = create_table(store)?;
-                *self.table.insert(table)
-            }
-        };
+        let redb = store.redb();
+        let is_full =
+            |piece: &Piece| redb.uses_levels() && piece.totals.bytes >= redb.options().piece_bytes;
+        if self.pieces.last().is_none_or(is_full) {
+            let start = if self.pieces.is_empty() { &self.range.start } else { &rows[0].0 };
+            let (start, totals) = (Bytes::copy_from_slice(start), Totals::default());
+            self.pieces.push(Piece { table: create_table(store)?, start, totals });
+            self.unsynced_bytes = 0;
+        }
+        let piece = self.pieces.last_mut().expect("there is a table");
+        rows.iter().for_each(|(key, stored)| piece.totals.add(key, stored));
+        let table = piece.table;
         store.redb().commit_unreferenced(|transaction| {
             row_tables::append(transaction, table, |appender| {
                 rows.iter().try_for_each(|(key, stored)| appender.push(key, stored))
@@ -292,34 +302,33 @@ impl ImportTask {
             ));
             return Err(self.fail(error));
         }
-        if let Err(error) = store.redb().commit_unchanged().and_then(|()| self.check_table(store)) {
+        if let Err(error) = store.redb().commit_unchanged().and_then(|()| self.check_tables(store))
+        {
             return Err(self.fail(error));
         }
-        let extent = |table| Extent::new(table, self.range.clone());
-        let extents = self.table.map(extent).into_iter().collect();
-        let group = self.group;
-        let Totals { bytes, checksum, .. } = self.totals;
-        let state = ShardState {
-            applied,
-            version,
-            rows,
-            bytes,
-            checksum,
-            extents,
-            ..ShardState::empty(group, meta)
+        let ends = self.pieces.iter().skip(1).map(|next| Some(next.start.clone()));
+        let extent = |(piece, end): (&Piece, Option<Bytes>)| Extent {
+            table: piece.table,
+            clip: KeyRange { start: piece.start.clone(), end },
+            totals: Some(piece.totals),
         };
+        let base = self.pieces.iter().zip(ends.chain([self.range.end.clone()])).map(extent);
+        let mut state = ShardState { applied, version, ..ShardState::empty(self.group, meta) };
+        state.set_levels(vec![base.collect()]);
         self.verified = Some(Arc::new(state));
         Ok(())
     }
 
-    /// Checks that the table contains all rows that were written.
-    fn check_table(&self, store: &Store) -> Result<(), StoreError> {
-        let Some(table) = self.table else { return Ok(()) };
-        let rows = row_tables::count(&store.redb().snapshot().transaction, table)?;
-        match rows == self.digest.rows {
-            true => Ok(()),
-            false => Err(self.error(format!("the table holds {rows} rows"))),
+    /// Checks that the tables contain all rows that were written.
+    fn check_tables(&self, store: &Store) -> Result<(), StoreError> {
+        let snapshot = store.redb().snapshot();
+        for piece in &self.pieces {
+            let rows = row_tables::count(&snapshot.transaction, piece.table)?;
+            if rows != piece.totals.rows {
+                return Err(self.error(format!("the table holds {rows} rows")));
+            }
         }
+        Ok(())
     }
 
     /// Swaps in the verified rows.
@@ -342,7 +351,7 @@ impl ImportTask {
             // Check the table again: it was durable, so the swap would reference it whatever has
             // failed since. The record in the file shows that the swap has not happened yet, and
             // damage is permanent, so the import can end on damage.
-            if let Err(error) = self.check_table(store) {
+            if let Err(error) = self.check_tables(store) {
                 // Limit the retries: other work is queued behind this swap.
                 self.read_failures += u32::from(error.is_io());
                 if !is_damage(&error) && self.read_failures < READ_FAILURES_MAX {
@@ -352,19 +361,7 @@ impl ImportTask {
                 let error = self.error(format!("the loaded rows are lost: {error}"));
                 return Err(self.fail(error));
             }
-            if let Some(old) = store.registered(self.group) {
-                old.keep_snapshot(before.clone());
-            }
-            redb.expect_record(self.group, Some(state.clone()));
-            if planted(Mutation::InstallInTwoHalves) {
-                record_without_rows(store, &state)?;
-            }
-            redb.commit(|transaction, current| {
-                catalog::write_record(transaction, &state)?;
-                let states = vec![state.clone()];
-                let replaced = vec![self.group];
-                Ok(Committed { states, replaced, ..Committed::unchanged(current) })
-            })?;
+            replace_record(store, &state, None)?;
             before = redb.snapshot();
         }
         redb.forget_expected(self.group);
@@ -373,6 +370,37 @@ impl ImportTask {
         assert!(before.state(self.group) == Some(&state), "the swap was published");
         Ok(store.attach(self.range.clone(), &state))
     }
+}
+
+/// Replaces the record of a shard with `state` in one durable commit, which begins a new generation
+/// and removes the record of `gift`. Call [`RedbFile::forget_expected`] once the outcome is known.
+///
+/// # Errors
+///
+/// As [`RedbFile::commit`].
+///
+/// [`RedbFile::forget_expected`]: crate::store::file::RedbFile::forget_expected
+/// [`RedbFile::commit`]: crate::store::file::RedbFile::commit
+pub(crate) fn replace_record(
+    store: &Store,
+    state: &Arc<ShardState>,
+    gift: Option<GroupId>,
+) -> Result<(), StoreError> {
+    let redb = store.redb();
+    if let Some(old) = store.registered(state.group) {
+        old.keep_snapshot(redb.snapshot());
+    }
+    redb.expect_record(state.group, Some(state.clone()));
+    if planted(Mutation::InstallInTwoHalves) {
+        record_without_rows(store, state)?;
+    }
+    redb.commit(|transaction, current| {
+        catalog::write_record(transaction, state)?;
+        gift.into_iter().try_for_each(|gift| catalog::remove_record(transaction, gift))?;
+        let (states, replaced) = (vec![state.clone()], vec![state.group]);
+        let removed = gift.into_iter().collect();
+        Ok(Committed { states, removed, replaced, ..Committed::unchanged(current) })
+    })
 }
 
 /// Records a shard without its rows, in a commit of its own: a planted bug.

@@ -29,9 +29,13 @@ fn length(client: &mut Client, key: &str) -> usize {
 }
 
 fn swept_pages(cluster: &ServedCluster) -> u64 {
+    counter(cluster, "flotilla_shard_swept_pages_total")
+}
+
+fn counter(cluster: &ServedCluster, name: &str) -> u64 {
     let families = cluster.nodes.iter().flat_map(|node| node.registry().gather());
-    let swept = families.filter(|family| family.name() == "flotilla_shard_swept_pages_total");
-    swept.map(|family| family.get_metric()[0].get_counter().get_value() as u64).sum()
+    let named = families.filter(|family| family.name() == name);
+    named.map(|family| family.get_metric()[0].get_counter().get_value() as u64).sum()
 }
 
 #[test]
@@ -62,6 +66,46 @@ fn lists_of_all_sizes_move_with_their_keys_while_they_grow() {
     });
     assert_eq!(lists.map(|(key, _)| length(&mut reader, key)), [3000, 3, pushed, 40, 40]);
     assert_eq!(reader.ask("DBSIZE"), ":5\r\n");
+    cluster.stop();
+}
+
+#[test]
+fn a_large_queue_is_copied_before_its_key_is_given_and_keeps_its_expiry() {
+    const ITEMS: usize = 1500;
+    const WIDTH: usize = 4000;
+    let cluster = ServedCluster::start(&[]);
+    let (mut client, db) = (cluster.clients().remove(0), &cluster.nodes[0]);
+    push(&mut client, "queue", 0..ITEMS, WIDTH);
+    assert_eq!(client.ask("EXPIRE queue 1000"), ":1\r\n");
+    let expiry = |client: &mut Client| -> u64 {
+        client.ask("PEXPIRETIME queue").trim_start_matches(':').trim_end().parse().unwrap()
+    };
+    let (expires_ms, mut turns) = (expiry(&mut client), 0);
+    std::thread::scope(|scope| {
+        let split = scope.spawn(|| cluster.runtime.block_on(db.split("m")).unwrap());
+        while !split.is_finished() {
+            assert_eq!(numbers(&client.ask("LMOVE queue queue LEFT RIGHT")), [turns % ITEMS]);
+            turns += 1;
+        }
+    });
+    let found = numbers(&client.ask("LRANGE queue 0 -1"));
+    assert!(found.into_iter().eq((turns..turns + ITEMS).map(|number| number % ITEMS)));
+    assert!(expiry(&mut client).abs_diff(expires_ms) < 1000);
+
+    // A merge brings it back. Whenever its source no longer serves it, its pages have arrived.
+    let handed = || counter(&cluster, "flotilla_router_handed_bytes_total");
+    let (before, shards) = (handed(), cluster.runtime.block_on(db.shards()).unwrap());
+    let (deadline, [taker, giver]) = (Instant::now() + DEADLINE, [0, 1].map(|at| shards[at].id));
+    std::thread::scope(|scope| {
+        scope
+            .spawn(|| cluster.runtime.block_on(db.router().merge(giver, taker, deadline)).unwrap());
+        eventually("the key is given", || {
+            let state = cluster.runtime.block_on(db.router().shard_state(giver, deadline));
+            !state.is_ok_and(|it| it.report.descriptor.range.contains(b"queue"))
+        });
+        assert!(handed() - before >= (ITEMS * WIDTH) as u64);
+    });
+    assert_eq!(numbers(&client.ask("LRANGE queue 0 -1")).len(), ITEMS);
     cluster.stop();
 }
 

@@ -62,8 +62,8 @@ pub use command::{
     BatchChange, Call, Called, CalledRow, Changes, Command, CommandFailure, Condition, Decision,
     Entry, Expect, ExpireCondition, Expiry, Guard, HandedPiece, Handover, HandoverOutcome,
     HandoverRole, HandoverStep, Happened, KeyChange, Lock, Locked, NewRow, Origin, Requirement,
-    RestoreStep, Restores, Restoring, Seen, Step, StepOutcome, Transaction, TransactionId,
-    TransactionOutcome, TransactionStep, Write, WriteOutcome,
+    RestoreStep, Restores, Restoring, Seen, StagedPages, Step, StepOutcome, Transaction,
+    TransactionId, TransactionOutcome, TransactionStep, Write, WriteOutcome,
 };
 pub use descriptor::{Descriptor, Epoch, META_GROUP, NodeId, ReplicaDescriptor};
 pub use flotilla_raft as raft;
@@ -98,8 +98,9 @@ pub use replica::{
     ReplicaStart,
 };
 pub use request::{
-    Answer, Consistency, CutAnswer, CutStep, HandoverAnswer, HandoverQuery, HandoverState, Marks,
-    Operation, PinnedShard, Refusal, Reply, Request, SharedReply, Standing, Turn, Wait, WaitStep,
+    Answer, ChangedPages, Consistency, CutAnswer, CutStep, HandoverAnswer, HandoverQuery,
+    HandoverState, Marks, Operation, PinnedShard, Refusal, Reply, Request, SharedReply, Standing,
+    Turn, Wait, WaitStep,
 };
 pub use snapshot::{
     SnapshotEvent, SnapshotHandle, SnapshotMessage, SnapshotMetrics, SnapshotOptions, SnapshotSink,

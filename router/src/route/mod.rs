@@ -15,6 +15,7 @@
 //! Several shards:
 //!
 //! * `scan` reads ranges and sets of keys, [`watch`] follows their changes, and [`transaction`] writes them atomically.
+//! * `page_copy` copies a large collection to another shard while it is served.
 //! * `ownership` tells which shard has which keys, and which keys are between two shards.
 
 pub(crate) mod attempt;
@@ -24,6 +25,7 @@ pub(crate) mod in_flight;
 pub(crate) mod leaders;
 pub(crate) mod map;
 mod ownership;
+pub(crate) mod page_copy;
 pub(crate) mod pending;
 pub(crate) mod scan;
 pub(crate) mod session;

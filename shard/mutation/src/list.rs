@@ -182,6 +182,10 @@ mutations! {
     TakePieceAgain "take a piece a second time",
     /// The destination of a handover stores pages of a collection that it already serves.
     TakePagesLate "take pages behind their head",
+    /// A late piece of a reservation overwrites the pages of a later round.
+    StagePieceAgain "stage pages a second time",
+    /// A handover ignores what was written to a collection between its copy and `Give`.
+    TakeWithoutLastRound "take a collection without its last changes",
     /// A handover does not renumber collections, even if they move back into a shard that is
     /// sweeping their old pages.
     TakeWithOldNumbers "take collections with their old numbers",

@@ -12,6 +12,9 @@
 //! completes the handover, or, if it runs out of space, ends it at its current boundary. Every step
 //! is idempotent and may arrive late.
 //!
+//! From format 20 on, the pages of a large collection are copied under a
+//! [reservation](HandoverStep::Reserve) before its key is given.
+//!
 //! What is absent: the effects of the steps (`machine::handovers`), and who sends them (the router's `handover`).
 
 use crate::codec;
@@ -69,6 +72,21 @@ codec! {
     }
 }
 
+/// One piece of the pages that are copied under a [reservation](HandoverStep::Reserve).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StagedPages {
+    /// The reserved collection id.
+    pub number: u128,
+    /// The number of pieces before this one.
+    pub serial: u64,
+    /// The pages to store, by page number. The owner page is never among them.
+    pub pages: Vec<(u64, Row)>,
+    /// The pages to remove.
+    pub removed: Vec<u64>,
+}
+
+codec! { struct StagedPages { number, serial, pages, removed } }
+
 /// One step of a handover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandoverStep {
@@ -107,6 +125,41 @@ pub enum HandoverStep {
         /// New rows get versions above this.
         rows_version: u64,
     },
+    /// Reserves a new collection id for pages that arrive before their head. The sweep spares them
+    /// while the reservation lives. A retry makes another reservation. From format 20 on, like the
+    /// following steps.
+    Reserve {
+        /// The key that the head will have.
+        key: Bytes,
+        /// True if the shard's handover brings the key; false if the shard serves it.
+        is_incoming: bool,
+    },
+    /// Stores the next piece of a living reservation. Earlier pieces are confirmed without effect.
+    Stage(StagedPages),
+    /// Ends a reservation for good. Always answered with [`HandoverOutcome::Refused`].
+    Unreserve {
+        /// The reserved collection id.
+        number: u128,
+    },
+    /// As [`HandoverStep::Take`], for a piece whose only row is a head with reserved pages.
+    TakeReserved {
+        /// The handover.
+        handover: Handover,
+        /// The piece.
+        piece: HandedPiece,
+        /// The reserved collection id, which the head gets.
+        number: u128,
+        /// The number of pieces that the reservation must have.
+        pieces: u64,
+    },
+}
+
+impl HandoverStep {
+    /// True for the steps that concern a reservation.
+    pub(crate) fn uses_reservation(&self) -> bool {
+        use HandoverStep::{Reserve, Stage, TakeReserved, Unreserve};
+        matches!(self, Reserve { .. } | Stage(_) | Unreserve { .. } | TakeReserved { .. })
+    }
 }
 
 codec! {
@@ -118,6 +171,10 @@ codec! {
         [5] => Finish(handover),
         [6] => Retire,
         [7] => Assign { version, next_version, range, rows_version } size(0),
+        [9] => Reserve { key, is_incoming },
+        [10] => Stage(staged),
+        [11] => Unreserve { number },
+        [12] => TakeReserved { handover, piece, number, pieces },
     }
 }
 
@@ -130,6 +187,8 @@ pub enum HandoverOutcome {
     Later,
     /// The step does not fit the shard's state, and never will.
     Refused,
+    /// The reservation with this collection id lives, and has the step's piece.
+    Reserved(u128),
 }
 
 codec! {
@@ -137,6 +196,7 @@ codec! {
         [0] => Done,
         [1] => Later,
         [2] => Refused,
+        [4] => Reserved(number),
     }
 }
 

@@ -1,10 +1,10 @@
 //! Properties of a write for the layers above: its keys, its format, and the type of its outcome.
 
 use super::{
-    BatchChange, Condition, Expect, Expiry, Guard, Lock, RestoreStep, Step, StepOutcome,
-    TransactionStep, Write, WriteOutcome,
+    BatchChange, Condition, Expect, Expiry, Guard, HandoverStep, Lock, RestoreStep, Step,
+    StepOutcome, TransactionStep, Write, WriteOutcome,
 };
-use crate::format::{FORMAT_19, FORMAT_OLDEST, Format};
+use crate::format::{FORMAT_19, FORMAT_20, FORMAT_OLDEST, Format};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
@@ -54,6 +54,7 @@ impl Write {
         match self {
             Write::Called(called) if called.has_collections() => FORMAT_19,
             Write::Restore { step, .. } if step.has_collections() => FORMAT_19,
+            Write::Handover(step) if step.uses_reservation() => FORMAT_20,
             Write::Conditional { .. }
             | Write::Handover(_)
             | Write::Steps { .. }
@@ -145,8 +146,13 @@ impl Write {
             // The lock step has checked for the disk space that the later steps need.
             Write::Transaction { .. } => self.as_lock().is_none_or(|lock| !lock.stores),
             // The destination shard had disk space when the source gave the piece away, and no
-            // shard serves the piece's keys until the destination has taken it.
-            Write::Handover(_) => true,
+            // shard serves the piece's keys until the destination has taken it. Reserved pages have no
+            // such claim to space.
+            Write::Handover(step) => match &**step {
+                HandoverStep::Reserve { .. } => false,
+                HandoverStep::Stage(staged) => staged.pages.is_empty(),
+                _ => true,
+            },
             Write::Restore { step, .. } => !matches!(**step, RestoreStep::Rows(_)),
             Write::Batch { changes, .. } => {
                 changes.iter().all(|change| matches!(change, BatchChange::Delete { .. }))

@@ -98,7 +98,8 @@ impl Execution<'_> {
 impl Machine {
     /// The key ranges whose pages must be kept although this shard has no head for them. A
     /// handover's destination and a restore may get pages before their head. At the source, a head
-    /// may expire after it was read, while its pages are still being copied.
+    /// may expire after it was read, while its pages are still being copied. A reservation
+    /// keeps the pages of its key too.
     pub fn keys_in_transit(&self) -> Vec<KeyRange> {
         let handed = match self.handover_role() {
             _ if planted(Mutation::SweepInHandover) => None,
@@ -107,7 +108,10 @@ impl Machine {
             }
             HandoverRole::Idle | HandoverRole::Ended => None,
         };
-        handed.into_iter().chain(self.restoring().map(|it| it.range.clone())).collect()
+        let reserved = self.handovers.reservations.values();
+        let reserved = reserved.map(|it| KeyRange::only(&pages::into_unaliased(it.key.clone())));
+        let restored = self.restoring().map(|it| it.range.clone());
+        handed.into_iter().chain(restored).chain(reserved).collect()
     }
 
     /// Called when the shard is upgraded to a format with collections. Existing keys in the key

@@ -1,6 +1,7 @@
 //! The golden bytes of a shard's record in every format. Snapshots, backups and notes on new replicas carry it, and the
 //! pieces of a handover carry its sessions and its history.
 
+use super::reservations::Reservation;
 use super::sessions::SessionTable;
 use super::{Handovers, History, Machine, ShardMeta, Transactions};
 use crate::codec::Reader;
@@ -93,7 +94,7 @@ fn record(format: Format) -> ShardMeta {
         let handover = Handover { giver, taker, range: range("m", "z"), is_downward: true };
         let role = HandoverRole::Giving(Box::new(handover));
         meta.handovers =
-            Handovers { role, first: Some((KeyRange::whole(), 32)), withdrawn: Vec::new() };
+            Handovers { role, first: Some((KeyRange::whole(), 32)), ..Handovers::default() };
     }
     if format >= 17 {
         meta.history = history();
@@ -124,6 +125,14 @@ fn pin_withdrawn_handover(file: &mut Golden) {
     assert_eq!(ShardMeta::decode(bytes.into()), Ok(meta));
 }
 
+fn pin_reservation(file: &mut Golden) {
+    let mut meta = ShardMeta { format: 20, ..ShardMeta::new(descriptor()) };
+    let reservation = Reservation { key: "key".into(), is_incoming: true, pieces: 36 };
+    meta.handovers.reservations.insert(35, reservation);
+    let bytes = file.bytes("record_with_reservation", meta.encode());
+    assert_eq!(ShardMeta::decode(bytes.into()), Ok(meta));
+}
+
 #[test]
 fn records_of_all_formats_keep_their_bytes() {
     let mut records = Samples::of([]);
@@ -139,6 +148,7 @@ fn records_of_all_formats_keep_their_bytes() {
         file.codec("birth", births, CreationRecord::encode, CreationRecord::decode);
         pin_sessions_of_pieces(file);
         pin_withdrawn_handover(file);
+        pin_reservation(file);
         // A forced recovery writes this key to advance the version counter.
         file.bytes(
             "recovery_key",

@@ -67,7 +67,17 @@ impl Machine {
                 self.change_role(HandoverRole::Taking(Box::new(handover.clone())))
             }
             HandoverStep::Give(handover, keys) => self.give(handover, keys),
-            HandoverStep::Take(handover, piece) => self.take(handover, piece, stamp_ms),
+            HandoverStep::Take(handover, piece) => self.take(handover, piece, None, stamp_ms),
+            HandoverStep::Reserve { key, is_incoming } => self.reserve(key, *is_incoming, stamp_ms),
+            HandoverStep::Stage(staged) => self.stage(staged),
+            HandoverStep::Unreserve { number } => self.unreserve(*number),
+            HandoverStep::TakeReserved { handover, piece, number, pieces } => {
+                let is_staged = |(key, _)| self.has_staged(key, *number, *pieces);
+                if piece.range.is_empty() || !piece.lacks_pages().is_some_and(is_staged) {
+                    return Refused;
+                }
+                self.take(handover, piece, Some(*number), stamp_ms)
+            }
             HandoverStep::Withdraw(handover) if self.handovers.role.gives(handover) => Done,
             HandoverStep::Withdraw(handover)
                 if self.format >= FORMAT_20 && self.handovers.role.takes(handover) =>
@@ -90,6 +100,7 @@ impl Machine {
                     self.transactions.keep_within(range);
                 }
                 self.handovers.role = HandoverRole::Idle;
+                self.handovers.reservations.clear();
                 Done
             }
             HandoverStep::Retire | HandoverStep::Assign { .. } => Refused,
@@ -131,14 +142,21 @@ impl Machine {
         Refused
     }
 
-    fn take(&mut self, handover: &Handover, piece: &HandedPiece, stamp_ms: u64) -> HandoverOutcome {
+    /// Takes a piece. `reserved` is the collection id for its head, if the pages were staged.
+    fn take(
+        &mut self,
+        handover: &Handover,
+        piece: &HandedPiece,
+        reserved: Option<u128>,
+        stamp_ms: u64,
+    ) -> HandoverOutcome {
         let rest = handover.rest(&self.descriptor.range);
         if piece.range.is_empty() {
             return self.take_pages(handover, piece, &rest, stamp_ms);
         }
         let is_next = self.handovers.role.takes(handover) && handover.begins(&rest, &piece.range);
         if !is_next && planted(Mutation::TakePieceAgain) && self.has_range(&piece.range) {
-            self.store_piece(handover, piece, stamp_ms);
+            self.store_piece(handover, piece, reserved, stamp_ms);
         }
         let is_whole = piece.rows.iter().all(|(key, _)| piece.range.contains(key));
         let range = self.descriptor.range.adjoin(&piece.range).filter(|_| is_next && is_whole);
@@ -152,7 +170,7 @@ impl Machine {
             self.history.absorb(history, &piece.range);
         }
         self.change_range(range, self.descriptor.epoch.version.max(piece.range_version) + 1);
-        self.store_piece(handover, piece, stamp_ms);
+        self.store_piece(handover, piece, reserved, stamp_ms);
         if !planted(Mutation::TakeWithoutSessions) {
             self.sessions.absorb(sessions, stamp_ms);
         }
@@ -174,11 +192,17 @@ impl Machine {
         if !self.handovers.role.takes(handover) || piece.rows.is_empty() || !are_due {
             return Refused;
         }
-        self.store_piece(handover, piece, stamp_ms);
+        self.store_piece(handover, piece, None, stamp_ms);
         Done
     }
 
-    fn store_piece(&mut self, handover: &Handover, piece: &HandedPiece, stamp_ms: u64) {
+    fn store_piece(
+        &mut self,
+        handover: &Handover,
+        piece: &HandedPiece,
+        reserved: Option<u128>,
+        stamp_ms: u64,
+    ) {
         let mut changes = self.restoring_changes(&piece.rows, stamp_ms);
         // Give the collections new page ids: they may have been here before, and their old pages
         // may be about to be swept.
@@ -188,7 +212,10 @@ impl Machine {
             if let RowChange::Restore { key, row } = change
                 && !planted(Mutation::TakeWithOldNumbers)
             {
-                pages::renumber(key, row, salt);
+                match reserved {
+                    Some(number) => row.value = pages::with_number(&row.value, number),
+                    None => pages::renumber(key, row, salt),
+                }
             }
         }
         let floor = if planted(Mutation::TakeWithoutVersions) { 0 } else { piece.rows_version };

@@ -8,13 +8,15 @@ use crate::codec::{Codec, DecodeError, Reader, Writer};
 use crate::command::HandoverRole;
 use crate::command::Restores;
 use crate::descriptor::Descriptor;
-use crate::format::{FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, Format, is_readable};
+use crate::format::{FORMAT_20, FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, Format, is_readable};
+use crate::machine::reservations::Reservation;
 use crate::machine::sessions::SessionTable;
 use crate::machine::{History, Transactions};
 use crate::members::Members;
 use bytes::{Bytes, BytesMut};
 use flotilla_raft::{Configuration, Index};
 use flotilla_storage::KeyRange;
+use std::collections::BTreeMap;
 
 /// The record that a checkpoint keeps about a shard besides its rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +70,9 @@ pub struct Handovers {
     /// The ranges of handovers from which the shard has withdrawn as the destination, each with the
     /// source's range version. From format 20 on.
     pub(super) withdrawn: Vec<(KeyRange, u64)>,
+    /// The living reservations by collection id. From format 20 on; if there are any, they end the
+    /// shard's record.
+    pub(super) reservations: BTreeMap<u128, Reservation>,
 }
 
 impl Handovers {
@@ -82,7 +87,7 @@ impl Handovers {
     fn decode(input: &mut Reader) -> Result<Handovers, DecodeError> {
         let role = HandoverRole::decode(input)?;
         let mut ranges: Vec<_> = input.take()?;
-        Ok(Handovers { role, first: ranges.pop(), withdrawn: ranges })
+        Ok(Handovers { role, first: ranges.pop(), withdrawn: ranges, ..Handovers::default() })
     }
 }
 
@@ -154,6 +159,9 @@ impl ShardMeta {
         if self.format >= RECORD_WITH_HISTORY {
             self.history.encode(&mut out);
         }
+        if self.format >= FORMAT_20 && !self.handovers.reservations.is_empty() {
+            self.handovers.reservations.encode(&mut out);
+        }
         buffer.freeze()
     }
 
@@ -216,6 +224,12 @@ impl ShardMeta {
         }
         if format >= RECORD_WITH_HISTORY {
             meta.history = History::decode(&mut input)?;
+        }
+        if format >= FORMAT_20 && input.remaining() > 0 {
+            meta.handovers.reservations = input.take()?;
+            if meta.handovers.reservations.is_empty() {
+                return Err(DecodeError("an empty list of reservations"));
+            }
         }
         input.finish()?;
         Ok(meta)

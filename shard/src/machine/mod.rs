@@ -17,6 +17,7 @@
 //! | `restore` | a backup that is being restored |
 //! | `transactions`, `transaction_table`, `locks` | the steps of writes over several shards, and what is kept between them |
 //! | `handovers` | keys that leave for a neighbour, or come from one |
+//! | `reservations` | pages that arrive while another shard still serves their collection |
 //! | `history` | the latest changes of watched keys |
 //! | `overlay` | uncommitted writes on top of the rows, for calls and transactions |
 //! | `read_ahead` | the pages that a transaction locks before its call needs them |
@@ -45,6 +46,7 @@ mod locks;
 mod meta;
 mod overlay;
 mod read_ahead;
+mod reservations;
 mod restore;
 pub mod sessions;
 mod strings;
@@ -367,7 +369,9 @@ impl Machine {
             return self.transaction_step(command, write, step, stamp_ms, fetched);
         }
         if let Write::Handover(step) = write {
-            return Ok(WriteOutcome::Handover(self.handover_step(step, stamp_ms)));
+            let outcome = self.handover_step(step, stamp_ms);
+            self.end_stray_reservations();
+            return Ok(WriteOutcome::Handover(outcome));
         }
         // Checked first: a retry gets the first reply even if the range has changed since.
         if let Some(outcome) = self.repetition(&command.origin, stamp_ms) {
@@ -536,6 +540,7 @@ impl Machine {
             None => self.shard.version(),
             Some(part) if part == self.descriptor.range && !keeps_other_rows => {
                 self.expiring_until_ms = 0;
+                self.handovers.reservations.clear();
                 self.changed_keys.note_range(&part);
                 let version = self.shard.clear();
                 self.history.record(version, self.history.watched(&[RowChange::DeleteRange(part)]));

@@ -299,6 +299,7 @@ impl Replica {
             is_large: true,
             pinned: Some(rows),
             piece: None,
+            conf_version: 0,
         });
     }
 

@@ -88,7 +88,7 @@ impl Replica {
                 self.handover.leaving = Some((keys.clone(), now.time + LEAVING_MAX));
                 self.handover.given_at = self.raft.last().index.next();
             }
-            HandoverStep::Take(_, piece) => {
+            HandoverStep::Take(_, piece) | HandoverStep::TakeReserved { piece, .. } => {
                 let shift_ms = shift_ms(piece, stamp_ms, self.ahead_ms(now, stamp_ms));
                 for at_ms in piece.rows.iter_mut().filter_map(|(_, row)| row.expires_at_ms.as_mut())
                 {
@@ -176,12 +176,20 @@ impl Replica {
                     effects,
                 );
             }
-            HandoverQuery::Middle => None,
+            HandoverQuery::Changed { first, .. } if !self.keeps_rows_of(first) => {
+                let none = HandoverAnswer::Changed(None);
+                return answer(read.reply, Ok(Answer::Handover(none)), effects);
+            }
+            HandoverQuery::Middle | HandoverQuery::Changed { .. } => None,
         };
         let clock = self.read_clock(now, false);
+        let view = self.machine.shard().view();
+        // The head and the pages of one answer must belong to the same version.
+        let view = if matches!(query, HandoverQuery::Changed { .. }) { view.fixed() } else { view };
         effects.cold_reads.push(ColdRead {
             group: self.group,
-            view: self.machine.shard().view().at(clock.revealed_ms),
+            view: view.at(clock.revealed_ms),
+            conf_version: self.descriptor().epoch.conf_version,
             range: self.descriptor().range.clone(),
             clock,
             request: read,
@@ -204,6 +212,13 @@ impl Replica {
             is_pinned: self.backup_points.has_pins(),
             is_restoring: self.machine.restoring().is_some(),
         }
+    }
+
+    /// True if the shard serves `key`, or has given it away and still keeps its rows.
+    fn keeps_rows_of(&self, key: &[u8]) -> bool {
+        let shard = self.handover_role().before_giving().unwrap_or(self.descriptor());
+        shard.range.contains(key)
+            && !self.machine.restoring().is_some_and(|it| it.range.contains(key))
     }
 
     fn has_given(&self, handover: &Handover, range: &KeyRange) -> bool {

@@ -16,11 +16,13 @@
 //!   expired meanwhile.
 //! * So do the pages of [keys in transit](crate::machine::Machine::keys_in_transit). All other
 //!   pages are collected during handovers and restores too, which may be waiting for that space.
+//! * The leader ends a reservation that gets no piece for a minute, so abandoned copies are
+//!   collected too.
 //!
 //! What is absent: when a replica may search (`lanes`).
 
 use super::Replica;
-use crate::command::{Claim, Origin, Write};
+use crate::command::{Claim, HandoverStep, Origin, Write};
 use crate::format::{FORMAT_20, Format};
 use crate::replica::effects::{DeadPages, Effects, Event, Now, PageScan};
 use bytes::Bytes;
@@ -28,6 +30,7 @@ use flotilla_raft::{Index, Time};
 use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, OWNER, PageId};
 use flotilla_storage::store::{PageOptions, StoreError, View};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The most collections that one scan checks, and the most dead pages that it returns.
@@ -36,6 +39,9 @@ const PAGES_MAX: usize = 8192;
 
 /// The pause after a round that has found dead pages.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// A reservation that gets no piece for this long is abandoned. A new leader counts from the start.
+const RESERVATION_IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// The most legacy keys that one scan returns. Renaming each takes a log entry.
 const LEGACY_KEYS_MAX: usize = 1024;
@@ -72,6 +78,8 @@ pub(super) struct PageSweep {
     removed_at: Index,
     /// The end of the pause after a round.
     pub(super) search_at: Option<Time>,
+    /// When each reservation was first seen, by its collection id and number of pieces.
+    reservations: BTreeMap<(u128, u64), Time>,
 }
 
 /// One pass through all collections that have pages.
@@ -107,7 +115,9 @@ impl Replica {
         self.machine.may_have_pages()
             && !page_sweep.is_searching
             && page_sweep.search_at.is_none_or(|at| now.time >= at)
-            && (page_sweep.round.is_some() || page_sweep.searched != Some(self.version_and_time()))
+            && (page_sweep.round.is_some()
+                || page_sweep.searched != Some(self.version_and_time())
+                || self.machine.reservations().next().is_some())
             && self.apply_queue.applied().index >= page_sweep.removed_at
             && self.leads_settled()
             && !self.is_replacing_rows()
@@ -160,6 +170,7 @@ impl Replica {
         round.has_met_pages |= has_met_pages;
         round.has_met_dead |= !pages.is_empty();
         self.rename_legacy_keys(now, keys, &mut round);
+        self.end_abandoned_reservations(now);
         // If the proposal fails, a later scan finds the pages again.
         if !pages.is_empty()
             && let Ok(position) =
@@ -181,6 +192,20 @@ impl Replica {
             );
         } else {
             self.machine.had_no_pages_at(round.begun.0);
+        }
+    }
+
+    /// Proposes to end the reservations that have been idle for too long. A later round repeats a
+    /// proposal that fails.
+    fn end_abandoned_reservations(&mut self, now: &Now) {
+        let before = std::mem::take(&mut self.page_sweep.reservations);
+        for state @ (number, _) in Vec::from_iter(self.machine.reservations()) {
+            let since = before.get(&state).copied().unwrap_or(now.time);
+            self.page_sweep.reservations.insert(state, since);
+            if now.time >= since + RESERVATION_IDLE_MAX {
+                let mut write = Write::Handover(Box::new(HandoverStep::Unreserve { number }));
+                let _ = self.propose_write(now, &Origin::default(), &mut write);
+            }
         }
     }
 

@@ -6,6 +6,7 @@ use crate::command::{HandedPiece, Handover, HandoverRole};
 use crate::members::ShardReport;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
+use flotilla_storage::store::Row;
 
 /// A read that drives a handover.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +34,16 @@ pub enum HandoverQuery {
         /// The answer's size limit. The first page is returned even if it is larger.
         bytes_max: u32,
     },
+    /// The changed pages of a collection that the shard serves or has given away. Locks do not
+    /// delay this read. From format 20 on.
+    Changed {
+        /// The name of the first page to look at.
+        first: Bytes,
+        /// Pages up to this version count as unchanged.
+        since: u64,
+        /// The answer's size limit. The first changed page is returned even if it is larger.
+        bytes_max: u32,
+    },
 }
 
 codec! {
@@ -41,6 +52,7 @@ codec! {
         [2] => Middle,
         [3] => Piece { handover, range, bytes_max },
         [4] => Pages { handover, first, bytes_max },
+        [6] => Changed { first, since, bytes_max },
     }
 }
 
@@ -54,6 +66,8 @@ pub enum HandoverAnswer {
     /// To [`HandoverQuery::Piece`]; `None` if the shard does not keep these rows for a destination
     /// shard.
     Piece(Option<Box<HandedPiece>>),
+    /// To [`HandoverQuery::Changed`]; `None` if the shard does not have that collection at that key.
+    Changed(Option<Box<ChangedPages>>),
 }
 
 codec! {
@@ -61,8 +75,27 @@ codec! {
         [1] => State(state),
         [2] => Middle(key via option_as_list),
         [3] => Piece(piece via option_as_list),
+        [5] => Changed(changed via option_as_list),
     }
 }
+
+/// Consecutive pages of a collection at one version of its shard. If the head is not newer than the
+/// query's `since`, nothing has changed, and no page is listed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChangedPages {
+    /// The version of the shard's members.
+    pub conf_version: u64,
+    /// The version of the collection's head.
+    pub head_version: u64,
+    /// The changed pages, by ascending page number.
+    pub pages: Vec<(u64, Row)>,
+    /// The numbers of the other pages, in ascending order.
+    pub unchanged: Vec<u64>,
+    /// The page number at which to continue; `None` at the end.
+    pub next: Option<u64>,
+}
+
+codec! { struct ChangedPages { conf_version, head_version, pages, unchanged, next } }
 
 /// A shard's state for handovers, according to its leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,6 +127,7 @@ impl HandoverQuery {
         matches!(
             (self, answer),
             (HandoverQuery::State, HandoverAnswer::State(_))
+                | (HandoverQuery::Changed { .. }, HandoverAnswer::Changed(_))
                 | (HandoverQuery::Middle, HandoverAnswer::Middle(_))
                 | (
                     HandoverQuery::Piece { .. } | HandoverQuery::Pages { .. },

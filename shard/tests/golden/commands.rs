@@ -7,8 +7,8 @@ use flotilla_shard::command::{Bundle, Change, Commands, MembersChange};
 use flotilla_shard::raft::Index;
 use flotilla_shard::{
     BatchChange, Call, Called, CalledRow, Command, Condition, ExpireCondition, Expiry,
-    HandoverStep, Lock, Members, NewRow, Origin, Requirement, RestoreStep, Step, Transaction,
-    TransactionId, TransactionStep, Write, WriteOutcome,
+    HandoverStep, Lock, Members, NewRow, Origin, Requirement, RestoreStep, StagedPages, Step,
+    Transaction, TransactionId, TransactionStep, Write, WriteOutcome,
 };
 use flotilla_testkit::golden::Samples;
 use flotilla_testkit::{every_variant, unit_variants};
@@ -163,6 +163,13 @@ fn transaction_steps() -> Samples<TransactionStep> {
 fn handover_steps() -> Samples<HandoverStep> {
     let assign =
         HandoverStep::Assign { version: 12, next_version: 13, range: range(), rows_version: 14 };
+    let staged = StagedPages { number: 15, serial: 16, pages: numbered_pages(), removed: vec![17] };
+    let take_reserved = HandoverStep::TakeReserved {
+        handover: handover(true),
+        piece: piece(),
+        number: 15,
+        pieces: 18,
+    };
     let samples = Samples::of([
         ("expect", HandoverStep::Expect(handover(false))),
         ("give", HandoverStep::Give(handover(true), open_range())),
@@ -171,8 +178,28 @@ fn handover_steps() -> Samples<HandoverStep> {
         ("finish", HandoverStep::Finish(handover(true))),
         ("retire", HandoverStep::Retire),
         ("assign", assign),
+        ("reserve", HandoverStep::Reserve { key: key(), is_incoming: true }),
+        ("stage", HandoverStep::Stage(staged)),
+        ("unreserve", HandoverStep::Unreserve { number: 15 }),
+        ("take_reserved", take_reserved),
     ]);
-    every_variant!(samples, HandoverStep, [Expect, Give, Take, Withdraw, Finish, Retire, Assign])
+    every_variant!(
+        samples,
+        HandoverStep,
+        [
+            Expect,
+            Give,
+            Take,
+            Withdraw,
+            Finish,
+            Retire,
+            Assign,
+            Reserve,
+            Stage,
+            Unreserve,
+            TakeReserved
+        ]
+    )
 }
 
 pub fn writes() -> Samples<Write> {

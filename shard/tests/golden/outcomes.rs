@@ -7,7 +7,7 @@ use flotilla_shard::{
     CommandFailure, HandoverOutcome, Locked, Origin, StepOutcome, TransactionOutcome, WriteOutcome,
 };
 use flotilla_testkit::golden::Samples;
-use flotilla_testkit::{every_variant, unit_variants};
+use flotilla_testkit::every_variant;
 
 fn failures() -> Samples<CommandFailure> {
     let samples = Samples::of([
@@ -109,8 +109,13 @@ fn plain_outcomes() -> Samples<WriteOutcome> {
 }
 
 pub fn outcomes() -> Samples<WriteOutcome> {
-    let handovers =
-        unit_variants!(HandoverOutcome, [done = Done, later = Later, refused = Refused]);
+    let handovers = Samples::of([
+        ("done", HandoverOutcome::Done),
+        ("later", HandoverOutcome::Later),
+        ("refused", HandoverOutcome::Refused),
+        ("reserved", HandoverOutcome::Reserved(15)),
+    ]);
+    let handovers = every_variant!(handovers, HandoverOutcome, [Done, Later, Refused, Reserved]);
     let samples = plain_outcomes()
         .nest("failed", failures(), WriteOutcome::Failed)
         .nest("transaction", transaction_outcomes(), WriteOutcome::Transaction)

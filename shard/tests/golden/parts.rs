@@ -111,6 +111,10 @@ pub fn stored_rows() -> Vec<(Bytes, Row)> {
     ]
 }
 
+pub fn numbered_pages() -> Vec<(u64, Row)> {
+    vec![(36, Row { version: 37, flags: 0, expires_at_ms: None, value: "page".into() })]
+}
+
 pub fn replica(id: u64) -> ReplicaDescriptor {
     ReplicaDescriptor { node: NodeId(100 + id), replica: ReplicaId(id) }
 }

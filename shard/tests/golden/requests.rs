@@ -6,10 +6,10 @@ use super::parts::*;
 use super::{check, whole, written};
 use flotilla_shard::request::{decode_result, encode_result};
 use flotilla_shard::{
-    Answer, Changes, CutAnswer, CutStep, Descriptor, Entry, GroupId, HandoverAnswer, HandoverQuery,
-    HandoverRole, HandoverState, Happened, KeyChange, KeyRange, Marks, NodeId, Operation,
-    PinnedChunk, PinnedShard, Refusal, Restores, Restoring, Seen, ShardReport, Standing, Turn,
-    Wait, WaitStep,
+    Answer, ChangedPages, Changes, CutAnswer, CutStep, Descriptor, Entry, GroupId, HandoverAnswer,
+    HandoverQuery, HandoverRole, HandoverState, Happened, KeyChange, KeyRange, Marks, NodeId,
+    Operation, PinnedChunk, PinnedShard, Refusal, Restores, Restoring, Seen, ShardReport, Standing,
+    Turn, Wait, WaitStep,
 };
 use flotilla_testkit::every_variant;
 use flotilla_testkit::golden::Samples;
@@ -37,8 +37,9 @@ fn handover_queries() -> Samples<HandoverQuery> {
         ("middle", HandoverQuery::Middle),
         ("piece", HandoverQuery::Piece { handover: handover(), range: open_range(), bytes_max: 3 }),
         ("pages", HandoverQuery::Pages { handover: handover(), first: key(), bytes_max: 4 }),
+        ("changed", HandoverQuery::Changed { first: key(), since: 5, bytes_max: 6 }),
     ]);
-    every_variant!(samples, HandoverQuery, [State, Middle, Piece, Pages])
+    every_variant!(samples, HandoverQuery, [State, Middle, Piece, Pages, Changed])
 }
 
 fn wait_steps() -> Samples<WaitStep> {
@@ -149,6 +150,9 @@ fn handover_answers() -> Samples<HandoverAnswer> {
             is_restoring,
         }))
     };
+    let (pages, unchanged) = (numbered_pages(), vec![38]);
+    let changed =
+        ChangedPages { conf_version: 1, head_version: 2, pages, unchanged, next: Some(39) };
     let samples = Samples::of([
         ("state.pinned", state(HandoverRole::Idle, [false, true, false])),
         ("state.restoring", state(HandoverRole::Idle, [false, false, true])),
@@ -156,9 +160,11 @@ fn handover_answers() -> Samples<HandoverAnswer> {
         ("middle.none", HandoverAnswer::Middle(None)),
         ("piece", HandoverAnswer::Piece(Some(Box::new(piece())))),
         ("piece.none", HandoverAnswer::Piece(None)),
+        ("changed", HandoverAnswer::Changed(Some(Box::new(changed)))),
+        ("changed.none", HandoverAnswer::Changed(None)),
     ])
     .nest("state", roles, |role| state(role, [true, false, false]));
-    every_variant!(samples, HandoverAnswer, [State, Middle, Piece])
+    every_variant!(samples, HandoverAnswer, [State, Middle, Piece, Changed])
 }
 
 fn changes() -> Samples<Changes> {

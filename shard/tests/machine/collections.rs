@@ -40,7 +40,7 @@ impl Fixture {
     }
 
     /// Appends items of 200 bytes, as a call would.
-    fn push(&mut self, key: &str, count: u64) {
+    pub(super) fn push(&mut self, key: &str, count: u64) {
         let mut list = self.open(key);
         for _ in 0..count {
             list.insert_at(ITEMS, u64::MAX, format!("{:0200}", list.len(ITEMS)).as_bytes())
@@ -61,20 +61,20 @@ impl Fixture {
     }
 
     /// Counts the items of a list, and checks that they are as `push` wrote them.
-    fn length(&self, key: &str) -> usize {
+    pub(super) fn length(&self, key: &str) -> usize {
         let list = self.open(key);
         let items =
             list.items(ITEMS, 0..u64::MAX, false).map(|item| item.expect("all pages are there"));
         items.enumerate().inspect(|(at, item)| assert_eq!(item.value, format!("{at:0200}"))).count()
     }
 
-    fn pages(&self, first: PageId, goes_on: bool) -> Vec<(PageId, Row)> {
+    pub(super) fn pages(&self, first: PageId, goes_on: bool) -> Vec<(PageId, Row)> {
         let all =
             PageOptions { rows_max: usize::MAX, bytes_max: usize::MAX, ..PageOptions::default() };
         self.machine.shard().view().collection_pages((first, goes_on), all).unwrap()
     }
 
-    fn page_count(&self) -> usize {
+    pub(super) fn page_count(&self) -> usize {
         self.pages(PageId::default(), true).len()
     }
 
@@ -91,7 +91,7 @@ impl Fixture {
     }
 
     /// Sweeps dead pages, and returns the number of pages that are left.
-    fn sweep(&mut self) -> usize {
+    pub(super) fn sweep(&mut self) -> usize {
         self.write(self.dead());
         self.page_count()
     }

@@ -7,6 +7,7 @@ mod format;
 mod handovers;
 mod keys;
 mod once;
+mod reservations;
 mod restoring;
 mod sessions;
 mod stopped_handovers;

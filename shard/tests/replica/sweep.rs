@@ -152,3 +152,19 @@ fn keys_that_cannot_be_renamed_do_not_stop_the_sweep() {
     store_first_page(&mut group, "a", u128::MAX);
     assert_eq!(sweep(&mut group), 2 * 2000);
 }
+
+#[test]
+fn a_leader_ends_a_reservation_that_gets_no_pieces_even_in_an_idle_shard() {
+    let mut group = with_dead_page();
+    let reserve = HandoverStep::Reserve { key: key("k"), is_incoming: false };
+    let outcome = write(&mut group, Write::Handover(Box::new(reserve)));
+    let WriteOutcome::Handover(HandoverOutcome::Reserved(number)) = outcome else { panic!() };
+    for serial in 0..8 {
+        assert_eq!(sweep(&mut group), 1);
+        let empty = StagedPages { number, serial, pages: Vec::new(), removed: Vec::new() };
+        let renewal = Write::Handover(Box::new(HandoverStep::Stage(empty)));
+        assert_eq!(write(&mut group, renewal), outcome);
+    }
+    let left: Vec<_> = (0..9).map(|_| sweep(&mut group)).collect();
+    assert_eq!((left[4], left[8]), (1, 0), "{left:?}");
+}

@@ -148,12 +148,16 @@ fn of_requests(mutation: Mutation) -> Plan {
             scene(after_handover::a_merge_comes_again_after_it_has_stopped)
         }
         Mutation::TakePagesLate => scene(after_handover::pages_come_again_behind_their_head),
+        Mutation::StagePieceAgain => {
+            scene(after_handover::a_staged_piece_comes_again_after_the_next)
+        }
         Mutation::TakeWithOldNumbers => {
             scene(after_handover::a_sweep_ends_after_its_collection_has_returned)
         }
         Mutation::TakePieceAgain => scene(after_handover::a_piece_comes_again_after_a_deletion),
         Mutation::GiveLockedKeys
         | Mutation::SweepInHandover
+        | Mutation::TakeWithoutLastRound
         | Mutation::RenameWithoutOwner
         | Mutation::TakeWithoutSessions
         | Mutation::ReadGivenKeys

@@ -13,8 +13,10 @@
 //!   would use up the reserve.
 //! * The head of a large collection is read after its pages are copied. The destination adds the age
 //!   of a piece to its expiry times, so an earlier head would expire later by the time of the copy.
-//! * A handover is active for at most half of the time, which leaves the other half to clients.
+//! * A handover is active for at most half of the time, which leaves the other half to clients. Only
+//!   the copy of a large collection does not pause: it has to catch up with their writes.
 
+use super::large::EarlyCopy;
 use super::{group_ids, requests, sizes};
 use crate::core::RouterCore;
 use crate::error::RouteError;
@@ -64,6 +66,7 @@ struct HandoverDriver {
     deferred_since: Option<Instant>,
     /// The first page of a large collection that the destination shard may still lack.
     next_page: Option<PageId>,
+    early: EarlyCopy,
 }
 
 /// Starts a driver task for each handover that a leader on this node has reported.
@@ -112,6 +115,7 @@ async fn resume(core: &Arc<RouterCore>, shard: &Descriptor) -> Result<(), RouteE
                 rows: FIRST_ROWS,
                 deferred_since: None,
                 next_page: None,
+                early: EarlyCopy::default(),
             };
             driver.run().await
         }
@@ -252,8 +256,19 @@ impl HandoverDriver {
             return Ok(Break(WAITING_PAUSE));
         }
         let is_downward = self.handover.is_downward;
-        let left =
+        let (left, large) =
             sizes::beyond_next_piece(&core, &self.giver, rest, self.rows, is_downward).await?;
+        if let Some(source) = large.filter(|_| core.cluster.has_format(FORMAT_20)) {
+            let was_copying = self.early.is_in_first_rounds();
+            let is_ready = self.early.prepare(&core, source, &self.taker).await?;
+            if was_copying || self.early.is_in_first_rounds() {
+                // The time in which the handover must begin counts from the end of the copy.
+                self.begun = core.environment.now();
+            }
+            if !is_ready {
+                return Ok(Break(Duration::ZERO));
+            }
+        }
         let (Some(gone), Some(piece)) = (self.handover.range.without(&left), rest.without(&left))
         else {
             let words =
@@ -277,8 +292,8 @@ impl HandoverDriver {
     /// them meanwhile.
     async fn take(&mut self, mut given: KeyRange) -> Result<(), RouteError> {
         let core = self.core.clone();
-        // The collection whose pages the destination has.
-        let mut copied = None;
+        // The collection whose pages the destination has, and their reservation, if any.
+        let (mut copied, mut reserved) = (None, None);
         while !given.is_empty() {
             let (handover, bytes_max) = (Box::new(self.handover.clone()), core.options.piece_bytes);
             // Allow twice the size, so that a piece that has grown meanwhile needs no second log
@@ -293,7 +308,8 @@ impl HandoverDriver {
             if let Some((key, number)) = piece.lacks_pages()
                 && copied != Some(number)
             {
-                if !self.take_pages(key, number).await? {
+                reserved = self.early.complete(&core, key, number).await?;
+                if reserved.is_none() && !self.take_pages(key, number).await? {
                     return Ok(());
                 }
                 // Read the head again, with the source's present clock.
@@ -302,10 +318,20 @@ impl HandoverDriver {
             }
             given = given.without(&piece.range).unwrap_or_else(KeyRange::empty);
             core.metrics.handed_bytes.inc_by(piece.payload_bytes() as u64);
-            let step = HandoverStep::Take(self.handover.clone(), *piece);
-            if requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await?
-                != HandoverOutcome::Done
-            {
+            let (handover, piece) = (self.handover.clone(), *piece);
+            let (is_large, keys) = (piece.lacks_pages().is_some(), piece.range.clone());
+            let step = match reserved.filter(|_| is_large) {
+                Some((number, pieces)) => {
+                    HandoverStep::TakeReserved { handover, piece, number, pieces }
+                }
+                None => HandoverStep::Take(handover, piece),
+            };
+            let deadline = requests::step_deadline(&core);
+            let outcome = requests::step(&core, &self.taker, step, deadline).await?;
+            if !self.early.is_beyond(&keys) {
+                self.early = EarlyCopy::default();
+            }
+            if outcome != HandoverOutcome::Done {
                 return Ok(());
             }
             self.refresh_taker().await?;

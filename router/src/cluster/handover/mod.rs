@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | `driver` | the steps of a handover, on the node that leads the taker |
 //! | `sizes` | where the next piece ends |
+//! | `large` | copying a large collection before its key is given |
 //! | `requests` | requests that are addressed to a group, and not to a key |
 //! | `group_ids` | allocating ids of groups, and recording the groups that have ended |
 //! | `replica_cleanup` | deleting the replicas of ended groups |
@@ -16,6 +17,7 @@
 
 pub(crate) mod driver;
 pub(super) mod group_ids;
+mod large;
 mod replica_cleanup;
 pub(super) mod requests;
 mod sizes;

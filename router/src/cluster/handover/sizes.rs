@@ -9,9 +9,10 @@
 use super::requests;
 use crate::core::RouterCore;
 use crate::error::RouteError;
+use crate::route::page_copy::Source;
 use crate::route::pending::Pending;
 use bytes::Bytes;
-use flotilla_shard::{Answer, Consistency, Descriptor, Entry, KeyRange, Operation};
+use flotilla_shard::{Answer, Consistency, Descriptor, Entry, KeyRange, Operation, pages};
 use std::sync::Arc;
 
 /// The most keys in a piece.
@@ -19,13 +20,15 @@ pub(super) const ROWS_MAX: u32 = 8192;
 
 /// The keys of `range` that stay in `giver` after the next piece. A piece has at most `rows_max` keys, and either a
 /// single key or at most [`piece_bytes`](crate::RouterOptions::piece_bytes), pages included.
+///
+/// Also returns the piece's collection, if its pages do not fit into one `Take`.
 pub(super) async fn beyond_next_piece(
     core: &Arc<RouterCore>,
     giver: &Descriptor,
     range: &KeyRange,
     rows_max: u32,
     reverse: bool,
-) -> Result<KeyRange, RouteError> {
+) -> Result<(KeyRange, Option<Source>), RouteError> {
     let bytes_max = core.options.piece_bytes.into();
     let page =
         Operation::Page { range: range.clone(), rows_max, bytes_max, reverse, keys_only: false };
@@ -35,13 +38,19 @@ pub(super) async fn beyond_next_piece(
     let Answer::Page { rows, rest } = asked.with_consistency(Consistency::Local).await? else {
         unreachable!("the router has checked the type")
     };
+    let large = rows.first().and_then(|(key, entry)| {
+        let is_large = entry.kind.bytes_of_pages(key, &entry.value) > 2 * bytes_max;
+        let number = pages::number_in_head(&entry.value).filter(|_| is_large)?;
+        let key = pages::alias(Bytes::copy_from_slice(key));
+        Some(Source { shard: giver.clone(), key, number })
+    });
     let size = |(key, entry): (Bytes, Entry)| {
         let pages = entry.kind.bytes_of_pages(&key, &entry.value);
         let bytes = pages.saturating_add((key.len() + entry.value.len()) as u64);
         (key, bytes)
     };
     let excess = beyond_limit(range, rows.into_iter().map(size), bytes_max, reverse);
-    Ok(excess.or(rest).unwrap_or_else(KeyRange::empty))
+    Ok((excess.or(rest).unwrap_or_else(KeyRange::empty), large))
 }
 
 /// The keys of `range` behind those first rows that fit into `bytes_max`; `None` if all rows fit. `sizes`

@@ -99,6 +99,10 @@ pub(super) fn result_bytes(
         Ok(Answer::Handover(HandoverAnswer::Piece(Some(piece)))) => {
             piece.payload_bytes() + piece.rows.len() * 24
         }
+        Ok(Answer::Handover(HandoverAnswer::Changed(Some(changed)))) => {
+            let pages = changed.pages.iter().map(|(_, row)| row.value.len() + 32);
+            64 + pages.sum::<usize>() + changed.unchanged.len() * 8
+        }
         Ok(Answer::Handover(_)) => 512,
         Ok(Answer::Standing(_)) => 24,
         Ok(Answer::Changes(changes)) => {

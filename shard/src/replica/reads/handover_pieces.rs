@@ -2,6 +2,7 @@
 
 use crate::collection::Head;
 use crate::command::{HandedPiece, Handover};
+use crate::request::ChangedPages;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, PageId};
@@ -83,6 +84,47 @@ pub(super) fn read_pages(
     let options = PageOptions { rows_max, bytes_max, reverse: false, keys_only: false };
     let named = |(id, row): (PageId, Row)| (pages::name(key, id.collection, id.page), row);
     Ok(view.collection_pages((first, false), options)?.into_iter().map(named).collect())
+}
+
+/// The pages above the version `since`, from the one named `first` on; `None` if the key has no head
+/// with that collection id.
+pub(super) fn read_changed(
+    view: &View,
+    first: &[u8],
+    since: u64,
+    bytes_max: usize,
+) -> Result<Option<ChangedPages>, StoreError> {
+    let (key, Some(first)) = (pages::key_of(first), PageId::of(first)) else { return Ok(None) };
+    let head = view.get(key)?.filter(|head| pages::number_in(head) == Some(first.collection));
+    let Some(head) = head else { return Ok(None) };
+    let mut changed = ChangedPages { head_version: head.version, ..ChangedPages::default() };
+    if head.version <= since {
+        return Ok(Some(changed));
+    }
+    // After the first round few pages have changed, so only their values are read.
+    let keys_only = since > 0;
+    let listed_max = if keys_only { usize::MAX } else { bytes_max };
+    let options =
+        PageOptions { rows_max: PIECE_ROWS_MAX, bytes_max: listed_max, reverse: false, keys_only };
+    let listed = view.collection_pages((first, false), options)?;
+    let is_last = listed.is_empty() || keys_only && listed.len() < PIECE_ROWS_MAX;
+    changed.next = listed.last().filter(|_| !is_last).map(|(id, _)| id.page + 1);
+    let mut bytes = 0;
+    for (id, row) in listed {
+        if row.version <= since {
+            changed.unchanged.push(id.page);
+        } else if bytes >= bytes_max && !changed.pages.is_empty() {
+            changed.next = Some(id.page);
+            break;
+        } else if let Some(row) = match keys_only {
+            true => view.get(&pages::name(key, id.collection, id.page))?,
+            false => Some(row),
+        } {
+            bytes += row.value.len();
+            changed.pages.push((id.page, row));
+        }
+    }
+    Ok(Some(changed))
 }
 
 fn paged_bytes(row: &Row) -> u64 {

@@ -10,12 +10,12 @@ use crate::admission::Part;
 use crate::command::{Entry, Guard, HandedPiece};
 use crate::machine::Machine;
 use crate::replica::read_clock::ReadClock;
-use crate::replica::reads::handover_pieces::{find_middle, read_pages, read_piece};
+use crate::replica::reads::handover_pieces::{find_middle, read_changed, read_pages, read_piece};
 use crate::replica::reads::queue::{LockPolicy, ReadRequest};
 use crate::replica::reads::responses::{LargeResponse, charge_response, is_large};
 use crate::request::{
-    Answer, CutAnswer, CutStep, HandoverAnswer, HandoverQuery, Operation, Refusal, Reply,
-    SharedReply,
+    Answer, ChangedPages, CutAnswer, CutStep, HandoverAnswer, HandoverQuery, Operation, Refusal,
+    Reply, SharedReply,
 };
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
@@ -52,6 +52,8 @@ pub struct ColdRead {
     pub pinned: Option<Arc<PinnedRows>>,
     /// For a piece of a handover: the piece without its rows.
     pub piece: Option<Box<HandedPiece>>,
+    /// For the changed pages of a collection: the version of the shard's members.
+    pub(crate) conf_version: u64,
 }
 
 /// The result of a cold read.
@@ -147,8 +149,18 @@ pub fn serve(
         _ => {}
     }
     let (view, range) = (view_for(machine, &request).at(clock.revealed_ms), range.clone());
-    let (pinned, piece) = (None, None);
-    ServeOutcome::Cold(ColdRead { group, view, range, clock, request, is_large, pinned, piece })
+    let (pinned, piece, conf_version) = (None, None, 0);
+    ServeOutcome::Cold(ColdRead {
+        group,
+        view,
+        range,
+        clock,
+        request,
+        is_large,
+        pinned,
+        piece,
+        conf_version,
+    })
 }
 
 /// The view for a cold read. Locks and marks were taken at this moment, so the rows are fixed at it
@@ -352,6 +364,13 @@ impl ColdRead {
             (HandoverQuery::Pages { first, bytes_max, .. }, Some(piece)) => {
                 let rows = read_pages(&self.view, first, *bytes_max as usize)?;
                 HandoverAnswer::Piece(Some(Box::new(HandedPiece { rows, ..(**piece).clone() })))
+            }
+            (HandoverQuery::Changed { first, since, bytes_max }, _) => {
+                let changed = read_changed(&self.view, first, *since, *bytes_max as usize)?;
+                let conf_version = self.conf_version;
+                HandoverAnswer::Changed(
+                    changed.map(|it| Box::new(ChangedPages { conf_version, ..it })),
+                )
             }
             _ => {
                 let goes_on = || !self.request.reply.is_abandoned();

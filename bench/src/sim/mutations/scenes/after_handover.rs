@@ -7,8 +7,9 @@ use flotilla_shard::machine::sessions::SessionTable;
 use flotilla_shard::machine::{Applied, Fetched, Machine, ShardMeta};
 use flotilla_shard::{
     Command, CommandFailure, Decision, Descriptor, Epoch, Expiry, FORMAT_NEWEST, GroupId,
-    HandedPiece, Handover, HandoverStep, KeyRange, Lock, NewRow, Origin, Transaction,
-    TransactionId, TransactionOutcome, TransactionStep, Write, WriteOutcome, Writer,
+    HandedPiece, Handover, HandoverOutcome, HandoverStep, KeyRange, Lock, NewRow, Origin,
+    StagedPages, Transaction, TransactionId, TransactionOutcome, TransactionStep, Write,
+    WriteOutcome, Writer,
 };
 use flotilla_storage::pages;
 use flotilla_storage::store::{Row, Store, StoreMetrics, StoreOptions};
@@ -241,8 +242,12 @@ impl ReceivingShard {
     /// Checks that the collection head at key `n` still leads to the page that was handed over with
     /// that head.
     fn check_page(&self) -> Result<(), Violation> {
+        let head = self.machine.shard().view().get(b"n").ok().flatten();
+        self.check_page_of(head.and_then(|head| pages::number_in(&head)))
+    }
+
+    fn check_page_of(&self, number: Option<u128>) -> Result<(), Violation> {
         let get = |key: &[u8]| self.machine.shard().view().get(key).ok().flatten();
-        let number = get(b"n").and_then(|head| pages::number_in(&head));
         match number.and_then(|number| get(&pages::name(b"n", number, 1))).map(|row| row.value) {
             Some(value) if value == "present" => Ok(()),
             found => {
@@ -265,6 +270,27 @@ pub fn pages_come_again_behind_their_head() -> Result<(), Violation> {
     let late = HandedPiece { range: KeyRange::empty(), rows: vec![page("outdated")], ..piece };
     taker.apply(Write::Handover(Box::new(HandoverStep::Take(handover, late))));
     taker.check_page()
+}
+
+/// A piece of a reservation arrives again after a later round has changed its page.
+///
+/// # Errors
+///
+/// If the duplicate replaces the newer page.
+pub fn a_staged_piece_comes_again_after_the_next() -> Result<(), Violation> {
+    let mut taker = ReceivingShard::new();
+    let reserve = HandoverStep::Reserve { key: "n".into(), is_incoming: false };
+    let Applied::Outcome(WriteOutcome::Handover(HandoverOutcome::Reserved(number))) =
+        taker.apply(Write::Handover(Box::new(reserve)))
+    else {
+        unreachable!("the shard serves the key")
+    };
+    for (serial, value) in [(0, "outdated"), (1, "present"), (0, "outdated")] {
+        let (pages, removed) = (vec![(1, page(value).1)], Vec::new());
+        let staged = StagedPages { number, serial, pages, removed };
+        taker.apply(Write::Handover(Box::new(HandoverStep::Stage(staged))));
+    }
+    taker.check_page_of(Some(number))
 }
 
 /// A collection returns to a shard in which a sweep of its old pages is in flight.

@@ -179,6 +179,61 @@ fn commands_over_two_shards_get_the_pages_that_they_need() {
 }
 
 #[test]
+fn transactions_and_scripts_use_a_large_list_before_and_after_they_move_it() {
+    let cluster = ServedCluster::start(&["m"]);
+    let [mut client, mut other, _] = cluster.clients().try_into().ok().unwrap();
+    push(&mut client, "a", 0..600, 4000);
+    assert_eq!(client.ask("EXPIRE a 1000"), ":1\r\n");
+    let mut execute = |requests: &[&str]| {
+        for request in ["MULTI"].iter().chain(requests) {
+            client.ask(request);
+        }
+        let reply = client.ask("EXEC");
+        assert!(reply.starts_with('*') && !reply.contains("\n-"), "{reply:.200}");
+    };
+    execute(&[
+        "RPOP a 9",
+        "COPY a x",
+        "RPOP a 9",
+        "RENAME a y",
+        "RPOP y 9",
+        "RENAME y z",
+        "RPOP x",
+    ]);
+    assert_eq!(["a", "x", "y", "z"].map(|key| length(&mut other, key)), [0, 590, 0, 573]);
+    // The list stays in its shard, and must not see what happens to its original afterwards.
+    execute(&["RPOP z 3", "COPY z w", "LTRIM z 0 9", "DEL z", "RPOP w 10", "SET b 1"]);
+    assert_eq!(["w", "z"].map(|key| length(&mut other, key)), [560, 0]);
+    let script = "redis.call('renamenx','w','c') return redis.call('lindex','c',300)";
+    assert_eq!(numbers(&client.ask(&format!("EVAL \"{script}\" 0"))), [300]);
+    assert_eq!(client.ask("RENAMENX c x") + &client.ask("MOVE c 1"), ":0\r\n:1\r\n");
+    assert_eq!(other.ask("SELECT 1") + &other.ask("PERSIST c"), "+OK\r\n:1\r\n");
+    assert_eq!(length(&mut other, "c"), 560);
+    cluster.stop();
+}
+
+#[test]
+fn a_large_queue_is_renamed_whole_while_it_is_served_and_its_target_splits() {
+    const ITEMS: usize = 1000;
+    let cluster = ServedCluster::start(&["m"]);
+    let [mut client, mut worker, _] = cluster.clients().try_into().ok().unwrap();
+    push(&mut client, "a", 0..ITEMS, 4000);
+    let mut turns = 0;
+    std::thread::scope(|scope| {
+        scope.spawn(|| assert_eq!(client.ask("RENAME a z"), "+OK\r\n"));
+        scope.spawn(|| cluster.runtime.block_on(cluster.nodes[0].split("t")).unwrap());
+        let deadline = Instant::now() + DEADLINE;
+        while let [moved] = numbers(&worker.ask("LMOVE a a LEFT RIGHT"))[..] {
+            assert!(moved == turns % ITEMS && Instant::now() < deadline);
+            turns += 1;
+        }
+    });
+    let found = numbers(&worker.ask("LRANGE z 0 -1"));
+    assert!(found.into_iter().eq((turns..turns + ITEMS).map(|number| number % ITEMS)));
+    cluster.stop();
+}
+
+#[test]
 fn a_change_in_a_page_fails_a_transaction_that_watches_the_key() {
     let cluster = ServedCluster::start(&[]);
     let [mut watcher, mut writer, _] = cluster.clients().try_into().ok().unwrap();

@@ -91,18 +91,18 @@ fn a_collection_that_is_too_large_to_copy_fails_its_transaction_or_script() {
     for length in 1..=9 {
         client.check(&format!("RPUSH a:list {}", "x".repeat(4_000_000)), format!(":{length}\r\n"));
     }
-    for (request, victim) in
-        [("COPY a:list a:copy", "b"), ("COPY a:list a:copy", "z"), ("RENAME a:list z", "z")]
-    {
-        let what = (request, victim, "above 32 MiB");
-        expect_whole(&mut client, what, &mut wrong, |client| {
-            transaction(client, &[&format!("DEL {victim}"), request, "SET after 1"])
-        });
-        let code = "redis.pcall(unpack(ARGV))";
-        expect_whole(&mut client, what, &mut wrong, |it| script(it, code, victim, request));
-    }
+    let (request, victim) = ("COPY a:list a:copy", "b");
+    let what = (request, victim, "above 32 MiB");
+    expect_whole(&mut client, what, &mut wrong, |client| {
+        transaction(client, &[&format!("DEL {victim}"), request, "SET after 1"])
+    });
+    let code = "redis.pcall(unpack(ARGV))";
+    expect_whole(&mut client, what, &mut wrong, |it| script(it, code, victim, request));
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     client.check("LLEN a:list", ":9\r\n");
+    // The limit does not hold for another shard.
+    client.check("RENAME a:list z", "+OK\r\n");
+    client.check("LLEN z", ":9\r\n");
     served.stop();
 }
 

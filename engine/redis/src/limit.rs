@@ -42,11 +42,12 @@ pub enum Limit {
     )]
     Read,
     #[error(
-        "a collection above 32 MiB cannot be copied, or moved to another shard: copy it in parts"
+        "a collection above 32 MiB cannot be copied within a shard, nor reach another shard while it changes faster than it \
+         is copied or an upgrade is unfinished: copy it in parts, or pause its writers"
     )]
     Copy,
     #[error(
-        "string exceeds maximum allowed size, or a collection above 32 MiB would be copied or moved to another shard, \
+        "string exceeds maximum allowed size, or a collection above 32 MiB cannot be copied or moved, \
          or more than 48 MiB of values stored and returned: do it in parts"
     )]
     Steps,

@@ -195,6 +195,11 @@ impl PageCopy {
         Ok(())
     }
 
+    /// The next round of a copy that has caught up, for a caller that stores the result itself.
+    pub(crate) fn round(&self) -> Round {
+        self.round
+    }
+
     /// Reads the next part of `round`, without sending it.
     pub(crate) async fn read(
         &mut self,

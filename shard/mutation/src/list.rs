@@ -186,6 +186,8 @@ mutations! {
     StagePieceAgain "stage pages a second time",
     /// A handover ignores what was written to a collection between its copy and `Give`.
     TakeWithoutLastRound "take a collection without its last changes",
+    /// A transaction ignores what was written to a collection between its copy and the lock.
+    RenameWithoutLastRound "rename a collection without its last changes",
     /// A handover does not renumber collections, even if they move back into a shard that is
     /// sweeping their old pages.
     TakeWithOldNumbers "take collections with their old numbers",

@@ -4,8 +4,8 @@
 //! Deleting or overwriting a head needs no work here: the leader finds the orphaned pages later
 //! (`replica::sweep`).
 
-use super::Machine;
 use super::execution::{Execution, MissingRows, ResolvedExpiry};
+use super::{Machine, Overlay};
 use crate::collection::{Head, Kind, Node};
 use crate::command::{Entry, HandoverRole, WriteOutcome};
 use bytes::Bytes;
@@ -45,6 +45,11 @@ impl Execution<'_> {
             return Ok(PageTransfer::Value(source.value.clone()));
         }
         let Some(head) = Head::read(&source.value) else { return Ok(PageTransfer::Broken) };
+        let borrow = |overlay: &Overlay| overlay.borrow_pages(from, number, head.paged_bytes(), to);
+        if let Some(provisional) = self.overlay().and_then(borrow) {
+            self.put(&pages::name(to, provisional, OWNER), to.clone(), ResolvedExpiry::Never);
+            return Ok(PageTransfer::Value(pages::with_number(&source.value, provisional)));
+        }
         if head.paged_bytes() > COPIED_BYTES_MAX {
             return Ok(PageTransfer::TooLarge);
         }

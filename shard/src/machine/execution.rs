@@ -499,6 +499,11 @@ impl<'a> Execution<'a> {
         !matches!(self.rows, RowSource::Overlay(overlay) if overlay.is_over_locked())
     }
 
+    /// The overlay over which the write runs, if any.
+    pub(super) fn overlay(&self) -> Option<&'a Overlay> {
+        if let RowSource::Overlay(overlay) = self.rows { Some(overlay) } else { None }
+    }
+
     /// Generates the page id for a copy of the collection `source` at `key`.
     pub(super) fn draw_number(&self, key: &[u8], source: u128) -> u128 {
         match self.rows {

@@ -20,6 +20,7 @@
 //! | `reservations` | pages that arrive while another shard still serves their collection |
 //! | `history` | the latest changes of watched keys |
 //! | `overlay` | uncommitted writes on top of the rows, for calls and transactions |
+//! | `borrowed_pages` | large collections that a transaction renames or copies without reading them |
 //! | `read_ahead` | the pages that a transaction locks before its call needs them |
 //! | `meta` | the shard's record in a checkpoint |
 //!
@@ -33,6 +34,7 @@
 
 pub mod apply_queue;
 mod big_uint;
+mod borrowed_pages;
 mod collections;
 mod damaged_rows;
 mod execution;
@@ -53,6 +55,7 @@ mod strings;
 mod transaction_table;
 mod transactions;
 
+pub use borrowed_pages::BorrowedPages;
 pub(crate) use damaged_rows::{is_lost, lost_row};
 pub use execution::ATOMIC_BYTES_MAX;
 pub use float::Float;

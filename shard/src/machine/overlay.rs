@@ -18,6 +18,7 @@ use crate::command::{
     Called, CalledRow, Claim, Entry, Expiry, Guard, NewRow, Step, StepOutcome, TransactionId,
 };
 use crate::format::{FORMAT_19, FORMAT_20, FORMAT_NEWEST, Format};
+use crate::machine::borrowed_pages::{BorrowedPage, BorrowedPages, Borrowings};
 use crate::machine::execution::{Execution, MissingRows, RowSource};
 use crate::machine::locks::Locks;
 use crate::machine::read_ahead::PageUse;
@@ -214,6 +215,9 @@ pub struct Overlay {
     seeds: Option<Cell<u64>>,
     /// Recorded only over locked rows.
     page_use: RefCell<PageUse>,
+    /// The size above which a renamed or copied collection borrows its pages.
+    borrows_above: u64,
+    borrowings: RefCell<Borrowings>,
     /// The shard's format.
     format: Format,
     /// The versions of rows that were read, 0 for absent ones.
@@ -260,6 +264,48 @@ impl Overlay {
         Overlay { seeds: Some(Cell::new(seed)), ..self }
     }
 
+    /// Lets a transaction rename and copy collections with more than `bytes` in pages without reading
+    /// them. The caller must then resolve [`Overlay::take_borrowed`].
+    #[must_use]
+    pub fn borrowing_above(self, bytes: u64) -> Overlay {
+        Overlay { borrows_above: bytes, ..self }
+    }
+
+    /// Ends a run: returns the provisional collection ids that its heads may have.
+    pub fn take_borrowed(&mut self) -> BTreeMap<u128, BorrowedPages> {
+        self.borrowings.take().by_number
+    }
+
+    /// Returns a provisional id for the collection `number` of `bytes` that goes from `from` to `to`;
+    /// `None` if its pages must be copied now.
+    pub(super) fn borrow_pages(
+        &self,
+        from: &Bytes,
+        number: u128,
+        bytes: u64,
+        to: &[u8],
+    ) -> Option<u128> {
+        let BaseRows::Locked(locked, _) = &self.rows else { return None };
+        if bytes <= self.borrows_above {
+            return None;
+        }
+        let mut borrowings = self.borrowings.borrow_mut();
+        let original = borrowings.by_number.get(&number).cloned().or_else(|| {
+            let head = locked.rows.get(from)?.as_ref().filter(|it| it.kind != Kind::String)?;
+            let is_stored = pages::number_in_head(&head.value) == Some(number);
+            is_stored.then(|| BorrowedPages {
+                from: from.clone(),
+                number,
+                written: BTreeMap::new(),
+            })
+        })?;
+        let id = |page| PageId { collection: number, page };
+        let changes = [&self.kept_pages, &self.own_pages].map(|it| it.range(id(0)..=id(u64::MAX)));
+        let changes = changes.into_iter().flatten().map(|(id, (_, page))| (id.page, page.clone()));
+        let provisional = self.draw(to);
+        borrowings.add(provisional, original, changes).then_some(provisional)
+    }
+
     fn over(rows: BaseRows, context: OverlayContext) -> Overlay {
         let OverlayContext { range, closed, version, format, clock, .. } = context;
         let OverlayContext { value_bytes_max, entry_bytes_max, serial, .. } = context;
@@ -283,6 +329,8 @@ impl Overlay {
             draws: Cell::new(0),
             seeds: None,
             page_use: RefCell::default(),
+            borrows_above: u64::MAX,
+            borrowings: RefCell::default(),
             format,
             read: RefCell::default(),
             read_bytes: Cell::new(0),
@@ -658,7 +706,13 @@ impl Overlay {
             let mut page_use = self.page_use.borrow_mut();
             match &found {
                 Some(row) => page_use.used_bytes += row.value.len(),
-                None => page_use.missed.extend(unlocked.borrow().keys.get(name).cloned()),
+                None => {
+                    let name = match self.find_borrowed(name) {
+                        Some(BorrowedPage::Stored(original)) => original,
+                        _ => name.clone(),
+                    };
+                    page_use.missed.extend(unlocked.borrow().keys.get(&name).cloned());
+                }
             }
         }
         Ok(found.map(|row| row.value))
@@ -718,8 +772,16 @@ impl Overlay {
             .and_then(|id| self.own_pages.get(&id).or_else(|| self.kept_pages.get(&id)));
         match written {
             Some((_, page)) => Ok(page.clone().map(|value| self.page_row(value))),
-            None => self.read_row(name),
+            None => match self.find_borrowed(name) {
+                Some(BorrowedPage::Written(page)) => Ok(page.map(|value| self.page_row(value))),
+                Some(BorrowedPage::Stored(original)) => self.read_row(&original),
+                None => self.read_row(name),
+            },
         }
+    }
+
+    fn find_borrowed(&self, name: &[u8]) -> Option<BorrowedPage> {
+        self.borrowings.borrow().find(PageId::of(name)?)
     }
 
     fn page_row(&self, value: Bytes) -> Row {

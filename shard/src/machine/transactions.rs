@@ -240,6 +240,9 @@ impl Machine {
             };
             self.expiring_until_ms = self.expiring_until_ms.max(expires_at_ms.unwrap_or(0));
             let row = Row { version, flags: kind as u8, expires_at_ms, value };
+            if let Some(number) = pages::number_in(&row) {
+                self.handovers.reservations.remove(&number);
+            }
             changes.push(RowChange::Restore { key, row });
         }
         let written_at = self.change_rows(changes);

@@ -6,8 +6,8 @@ use flotilla_shard::machine::sessions::SessionTable;
 use flotilla_shard::{
     CommandFailure, HandoverOutcome, Locked, Origin, StepOutcome, TransactionOutcome, WriteOutcome,
 };
-use flotilla_testkit::golden::Samples;
 use flotilla_testkit::every_variant;
+use flotilla_testkit::golden::Samples;
 
 fn failures() -> Samples<CommandFailure> {
     let samples = Samples::of([

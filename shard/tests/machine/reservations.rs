@@ -1,5 +1,6 @@
 //! Pages that arrive under a reservation, while another shard still serves their collection.
 
+use crate::common::steps::{DONE, granted, lock, release, row};
 use crate::machine::handovers::{Pair, apply, range, shard};
 use crate::machine::support::*;
 use HandoverOutcome::{Done, Later, Refused, Reserved};
@@ -142,4 +143,44 @@ fn a_reservation_is_part_of_the_record() {
     let machine = Machine::new(ShardMeta::decode(record).unwrap(), rows);
     assert!(machine.reservations().eq([(number, 1)]));
     assert_eq!(machine.keys_in_transit(), [KeyRange::only(&bytes("n"))]);
+}
+
+/// The router confirms the reservation after it has locked the key, and commits only then.
+#[test]
+fn a_lock_keeps_the_pages_of_a_reservation_that_ends_behind_it() {
+    for ends_behind_lock in [false, true] {
+        let (mut source, mut target) = (shard(1, range("", "m")), shard(2, range("m", "")));
+        source.push("a", 100);
+        let number = reserved(&mut target, "n", false);
+        apply(&mut target, piece(&source, "a", number, 0));
+        if !ends_behind_lock {
+            apply(&mut target, HandoverStep::Unreserve { number });
+        }
+        granted(target.write(lock(1, &["n"])));
+        let empty = StagedPages { number, serial: 1, pages: Vec::new(), removed: Vec::new() };
+        let confirmed = apply(&mut target, HandoverStep::Stage(empty));
+        assert_eq!(confirmed, if ends_behind_lock { Reserved(number) } else { Refused });
+        apply(&mut target, HandoverStep::Unreserve { number });
+        assert_eq!(target.sweep(), source.page_count());
+
+        let value = Some(pages::with_number(&source.get("a").unwrap().value, number));
+        let head = ends_behind_lock.then(|| NewRow { value, kind: Kind::List, ..row("n", "") });
+        assert_eq!(target.write(release(1, head.as_slice())), DONE);
+        let expected = if ends_behind_lock { (source.page_count(), 100) } else { (0, 0) };
+        assert_eq!((target.sweep(), target.length("n")), expected);
+    }
+}
+
+#[test]
+fn a_head_that_a_transaction_stores_ends_its_reservation() {
+    let mut target = shard(1, KeyRange::whole());
+    target.push("a", 100);
+    let number = reserved(&mut target, "n", false);
+    let [first, late] = [0, 1].map(|serial| piece(&target, "a", number, serial));
+    apply(&mut target, first);
+    granted(target.write(lock(1, &["n"])));
+    let value = Some(pages::with_number(&target.get("a").unwrap().value, number));
+    target.write(release(1, &[NewRow { value, kind: Kind::List, ..row("n", "") }]));
+    target.push("n", 1);
+    assert_eq!((apply(&mut target, late), target.length("n")), (Refused, 101));
 }

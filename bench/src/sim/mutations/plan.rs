@@ -157,6 +157,7 @@ fn of_requests(mutation: Mutation) -> Plan {
         Mutation::TakePieceAgain => scene(after_handover::a_piece_comes_again_after_a_deletion),
         Mutation::GiveLockedKeys
         | Mutation::SweepInHandover
+        | Mutation::RenameWithoutLastRound
         | Mutation::TakeWithoutLastRound
         | Mutation::RenameWithoutOwner
         | Mutation::TakeWithoutSessions

@@ -10,8 +10,8 @@
 //! * At most one transaction of the write holds locks, and at most one commits.
 //! * A transaction aborts if a shard does not respond in time, so that a shard without a quorum
 //!   does not keep keys in other shards locked. The retry has a longer timeout.
-//! * A transaction renews its locks only while it takes further ones, so the locks of a closure that
-//!   hangs still expire.
+//! * A transaction renews its locks only while it takes further ones or reads pages, so the locks of a
+//!   closure that hangs still expire.
 //!
 //! What is absent: computing the new rows (`writes`, and the closures of the engine).
 
@@ -223,6 +223,28 @@ impl Coordinator {
     /// The rows that the present transaction has read; `None` if it has ended.
     pub fn rows(&self) -> Option<&Arc<LockedRows>> {
         self.current.as_ref().map(|current| &current.rows)
+    }
+
+    pub(super) fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Gives the write at least `timeout` from now.
+    pub(super) fn prolong(&mut self, timeout: Duration) {
+        self.deadline = self.deadline.max(self.core.environment.now() + timeout);
+    }
+
+    /// Renews the locks if that is due.
+    pub(super) fn renew(&mut self) {
+        if let Some(current) = &mut self.current {
+            current.renew(&self.core, self.patience);
+        }
+    }
+
+    /// Aborts the transaction, and lets other writes have its keys until the next one.
+    pub(super) fn suspend(&mut self) {
+        self.abort();
+        self.latch = None;
     }
 
     /// True if all guards of the footprint hold.
@@ -642,7 +664,7 @@ impl std::fmt::Debug for Coordinator {
 
 /// Converts the error of a step that writes no rows, so that a timeout does not claim "maybe
 /// committed".
-fn without_effect(error: RouteError) -> RouteError {
+pub(super) fn without_effect(error: RouteError) -> RouteError {
     match error {
         RouteError::Timeout { .. } => RouteError::Timeout { maybe_committed: false },
         error => error,

@@ -12,6 +12,7 @@
 //! | `reads` | dividing large reads, and the memory that they take |
 //! | `resolution` | releasing the locks after the decision, also if the coordinator has failed |
 //! | `writes` | running a write or a call over locked rows |
+//! | `copies` | the pages of large collections that a write renames or copies |
 //! | `latches` | queueing this node's transactions that need the same key |
 //!
 //! Invariants:
@@ -24,6 +25,7 @@
 //! until the locks are released.
 
 mod coordinator;
+mod copies;
 mod footprint;
 mod latches;
 mod reads;

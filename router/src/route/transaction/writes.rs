@@ -13,17 +13,19 @@
 //! What is absent: when a write becomes a transaction ([`Pending`](crate::Pending)).
 
 use super::coordinator::{Coordinator, TRANSACTION_BYTES_MAX, check_size};
+use super::copies::Copies;
 use super::footprint::Footprint;
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::calls::{CallEnd, RunCalls};
-use flotilla_shard::machine::{LockedRows, Overlay, UnlockedReads};
+use flotilla_shard::machine::{BorrowedPages, LockedRows, Overlay, UnlockedReads};
 use flotilla_shard::{
     Answer, BatchChange, Call, CommandFailure, FORMAT_19, Guard, NewRow, Origin, Permit, Step,
     StepOutcome, TransactionOutcome, Write, WriteOutcome,
 };
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::oneshot;
@@ -46,6 +48,8 @@ struct OverlayRun {
     outcome: WriteOutcome,
     rows: Vec<NewRow>,
     unlocked: UnlockedReads,
+    /// The provisional collection ids that heads among the rows may have.
+    borrowed: BTreeMap<u128, BorrowedPages>,
     /// True if a call was aborted at one of its limits.
     is_cut_off: bool,
     /// True if the rows written by a call may need more space than they free.
@@ -101,17 +105,18 @@ pub(crate) fn transact(
 }
 
 async fn write_locked(
-    core: &RouterCore,
+    core: &Arc<RouterCore>,
     coordinator: &mut Coordinator,
     write: &Write,
     WriteId { origin: name, may_repeat }: WriteId,
 ) -> Result<WriteOutcome, RouteError> {
     check_size(write.payload_bytes() as usize, TRANSACTION_BYTES_MAX)?;
     let seed = if matches!(write, Write::Call(_)) { core.environment.random() } else { 0 };
+    let mut copies = Copies::new(core.clone(), coordinator);
     loop {
         coordinator.lock().await?;
-        let Some(OverlayRun { outcome, rows, is_cut_off, stores, .. }) =
-            run_locked(core, coordinator, write, seed).await?
+        let Some(OverlayRun { outcome, rows, borrowed, is_cut_off, stores, .. }) =
+            run_locked(core, coordinator, write, seed, copies.borrows_above()).await?
         else {
             continue;
         };
@@ -123,6 +128,7 @@ async fn write_locked(
         if is_cut_off && !may_repeat {
             return Ok(outcome);
         }
+        let Some(rows) = copies.complete(coordinator, rows, borrowed).await? else { continue };
         let name = if rows.is_empty() && !may_repeat { Origin::default() } else { name };
         let kept = match name.session != 0 && outcome.payload_bytes() <= KEPT_REPLY_BYTES_MAX {
             true => outcome.clone(),
@@ -145,12 +151,15 @@ async fn run_locked(
     coordinator: &mut Coordinator,
     write: &Write,
     seed: u64,
+    borrows_above: u64,
 ) -> Result<Option<OverlayRun>, RouteError> {
     while let Some(rows) = coordinator.rows().cloned() {
         let guards_hold = coordinator.guards_hold();
         let ran = match write {
-            Write::Call(call) => run_call(core, call, guards_hold, rows, seed).await?,
-            write => run_write(write, guards_hold, rows),
+            Write::Call(call) => {
+                run_call(core, call, guards_hold, rows, seed, borrows_above).await?
+            }
+            write => run_write(write, guards_hold, rows, borrows_above),
         };
         if ran.unlocked == UnlockedReads::default() {
             return Ok(Some(ran));
@@ -172,6 +181,7 @@ async fn run_call(
     guards_hold: bool,
     rows: Arc<LockedRows>,
     seed: u64,
+    borrows_above: u64,
 ) -> Result<OverlayRun, RouteError> {
     let no_result = || RouteError::Storage("this node cannot run the script".to_owned());
     let interpreter =
@@ -185,14 +195,16 @@ async fn run_call(
     }
     let (sender, ran) = oneshot::channel();
     interpreter.clone().spawn(Box::new(move || {
-        let mut overlay = Overlay::over_locked(rows, TRANSACTION_BYTES_MAX).with_seed(seed);
+        let mut overlay = Overlay::over_locked(rows, TRANSACTION_BYTES_MAX)
+            .with_seed(seed)
+            .borrowing_above(borrows_above);
         let end = interpreter.run(&call, &mut overlay, None);
         if let CallEnd::Done(_) = end {
             overlay.keep();
         }
-        let _ = sender.send((end, overlay.stores(), overlay.into_rows()));
+        let _ = sender.send((end, overlay.stores(), overlay.take_borrowed(), overlay.into_rows()));
     }));
-    let (end, stores, (rows, unlocked)) = ran.await.map_err(|_| no_result())?;
+    let (end, stores, borrowed, (rows, unlocked)) = ran.await.map_err(|_| no_result())?;
     let stores = stores && rows.iter().any(|row| row.value.is_some());
     let is_cut_off = matches!(end, CallEnd::Failed(_));
     match end {
@@ -200,6 +212,7 @@ async fn run_call(
             outcome: WriteOutcome::Called { reply },
             rows,
             unlocked,
+            borrowed,
             is_cut_off,
             stores,
         }),
@@ -208,6 +221,7 @@ async fn run_call(
             outcome: WriteOutcome::Called { reply: Bytes::new() },
             rows,
             unlocked,
+            borrowed,
             is_cut_off,
             stores,
         }),
@@ -218,11 +232,17 @@ async fn run_call(
     }
 }
 
-fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> OverlayRun {
+fn run_write(
+    write: &Write,
+    guards_hold: bool,
+    rows: Arc<LockedRows>,
+    borrows_above: u64,
+) -> OverlayRun {
     let ran = |outcome, (rows, unlocked)| OverlayRun {
         outcome,
         rows,
         unlocked,
+        borrowed: BTreeMap::new(),
         is_cut_off: false,
         stores: false,
     };
@@ -231,7 +251,7 @@ fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> Overlay
         return ran(outcome, Default::default());
     }
     // No size limit here: the commit checks the actual size.
-    let mut overlay = Overlay::over_locked(rows, usize::MAX);
+    let mut overlay = Overlay::over_locked(rows, usize::MAX).borrowing_above(borrows_above);
     let goes_on_after_failures = matches!(write, Write::Atomic { .. });
     let write = without_ranges(write.clone(), &overlay);
     let Ok(StepOutcome::Written(outcome)) = overlay.execute(Step::Write(write)) else {
@@ -241,7 +261,8 @@ fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> Overlay
         return ran(WriteOutcome::Failed(failure), overlay.into_rows());
     }
     overlay.keep();
-    ran(outcome, overlay.into_rows())
+    let borrowed = overlay.take_borrowed();
+    OverlayRun { borrowed, ..ran(outcome, overlay.into_rows()) }
 }
 
 /// Finds a step that failed for a reason unrelated to its own request, such as a collection that

@@ -6,6 +6,7 @@
 use crate::cluster::forced_recovery::RecoveryState;
 use crate::cluster::handover::HandoverTasks;
 use crate::cluster::rpc::Rpc;
+use crate::cluster::verify::VerifyStatus;
 use crate::environment::Environment;
 use crate::error::RouteError;
 use crate::local_shards::LocalShards;
@@ -85,6 +86,7 @@ pub(crate) struct RouterCore {
     pub(crate) was_connected: AtomicBool,
     pub(crate) removal: OnceLock<Removal>,
     pub(crate) recovery: RecoveryState,
+    pub(crate) verify_status: VerifyStatus,
 }
 
 impl RouterCore {
@@ -127,6 +129,7 @@ impl RouterCore {
             closed: AtomicBool::new(false),
             was_connected: AtomicBool::new(false),
             removal: OnceLock::new(),
+            verify_status: VerifyStatus::default(),
         })
     }
 

@@ -7,6 +7,7 @@
 
 use crate::cluster::forced_recovery::RecoveryHandler;
 use crate::cluster::rpc::Topic;
+use crate::cluster::verify::VerifyHandler;
 use crate::core::{Removal, RouterCore};
 use crate::environment::{Environment, System};
 use crate::error::RouteError;
@@ -71,6 +72,7 @@ impl Router {
         let recovery = RecoveryHandler::new(&core);
         let router = Router { core };
         router.serve_rpc(Topic::Recovery, Arc::new(recovery));
+        router.serve_rpc(Topic::Verify, Arc::new(VerifyHandler(Arc::downgrade(&router.core))));
         router
     }
 

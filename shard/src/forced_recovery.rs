@@ -116,6 +116,8 @@ pub struct PinnedCopy {
     pub expiring_until_ms: u64,
     /// The rows, by key range.
     pub parts: Vec<(KeyRange, PinnedRows)>,
+    /// The id of the comparison in which a majority has contradicted the rows; `None` in a forced recovery.
+    pub comparison: Option<u64>,
 }
 
 /// Whether a replica's data is fit for a forced recovery.

@@ -20,6 +20,7 @@
 //! | `throttle` | limiting writes to the rate that checkpoints can sustain |
 //! | `snapshot` | sending rows to followers that the log cannot bring up to date |
 //! | `lifecycle` | creating replicas, recovering them from disk, and removing them |
+//! | `comparison` | the messages and the job by which replicas are compared |
 //! | `forced_recovery` | the messages of a recovery from the loss of a quorum |
 //! | `descriptor`, `members` | a shard's key range and its replicas |
 //! | `codec`, `format` | encoding, and the versions of encodings |
@@ -35,6 +36,7 @@ pub mod calls;
 pub mod codec;
 pub mod collection;
 pub mod command;
+pub mod comparison;
 mod compat;
 pub mod descriptor;
 pub mod diagnosis;

@@ -4,13 +4,14 @@
 //! recent writes, its peers may not receive its messages, or its disk may be full. Operators check
 //! this before they stop the next node.
 //!
-//! Invariant: a node reports only what it observes itself.
+//! Invariant: a node reports only what it observes itself, and the differences that the cluster has recorded.
 //!
 //! What is absent: the evaluation over several nodes (`flotilla status`).
 
 use crate::data::disk_speed::DiskSpeed;
 use crate::error::Error;
 use crate::identity::lost_directory::LOST_DIRECTORY;
+use flotilla_router::cluster::verify::{Difference, VerifyStatus};
 use flotilla_router::transport::{PeerStatus, TcpTransport};
 use flotilla_shard::{GroupId, Lanes, NodeId, ShardLag};
 use prometheus::core::{Collector, Desc};
@@ -59,6 +60,8 @@ pub struct Health {
     /// another cluster takes it for a member. Its data directory was probably lost, and clients
     /// would find an empty store.
     pub claimed: Option<String>,
+    /// What the latest comparison of each shard of the cluster has found: see [`Engine::verify`](crate::Engine::verify).
+    pub differences: Vec<Difference>,
 }
 
 /// A replica on this node that lags behind.
@@ -116,6 +119,7 @@ impl Health {
             && self.leads_nothing == other.leads_nothing
             && self.rather_follows == other.rather_follows
             && self.claimed == other.claimed
+            && self.differences == other.differences
     }
 
     fn of(lanes: &Lanes, speed: &DiskSpeed, peers: &[PeerStatus], claim: Option<String>) -> Health {
@@ -140,6 +144,7 @@ impl Health {
             is_disk_slow: speed.is_slow(),
             leads_nothing: lanes.forbidden(),
             rather_follows: lanes.reluctant(),
+            differences: Vec::new(),
             claimed: claim
                 .filter(|_| peers.is_empty())
                 .map(|claim| format!("{claim}: {LOST_DIRECTORY}")),
@@ -166,6 +171,7 @@ pub(crate) struct HealthSource {
     /// Weak, since metrics may outlive the node.
     port: Weak<OnceLock<Arc<TcpTransport>>>,
     speed: DiskSpeed,
+    verified: VerifyStatus,
 }
 
 impl HealthSource {
@@ -173,8 +179,9 @@ impl HealthSource {
         lanes: Lanes,
         port: &Arc<OnceLock<Arc<TcpTransport>>>,
         speed: DiskSpeed,
+        verified: VerifyStatus,
     ) -> HealthSource {
-        HealthSource { lanes, port: Arc::downgrade(port), speed }
+        HealthSource { lanes, port: Arc::downgrade(port), speed, verified }
     }
 
     /// Reads the present health.
@@ -183,7 +190,8 @@ impl HealthSource {
         let transport = port.as_ref().and_then(|port| port.get());
         let peers = transport.map_or_else(Vec::new, |transport| transport.peers());
         let claim = transport.and_then(|transport| transport.claim());
-        Health::of(&self.lanes, &self.speed, &peers, claim)
+        let differences = self.verified.findings();
+        Health { differences, ..Health::of(&self.lanes, &self.speed, &peers, claim) }
     }
 
     /// Registers metrics that read the health.
@@ -200,6 +208,10 @@ struct Gauges {
     restoring: IntGauge,
     links: IntGauge,
     oldest_lock: IntGauge,
+    unrepaired: IntGauge,
+    rebuilt: IntGauge,
+    uncompared: IntGauge,
+    verified_at: IntGauge,
 }
 
 impl Gauges {
@@ -222,14 +234,34 @@ impl Gauges {
                 "flotilla_peers_unlinked",
                 "Other nodes that are not connected in both directions.",
             )?,
+            unrepaired: IntGauge::new(
+                "flotilla_verify_differences",
+                "Differences between replicas in the cluster that are not repaired.",
+            )?,
+            rebuilt: IntGauge::new(
+                "flotilla_verify_rebuilt_replicas",
+                "Replicas in the cluster that the latest comparison of their shard has rebuilt.",
+            )?,
+            uncompared: IntGauge::new(
+                "flotilla_verify_uncompared_shards",
+                "Shards that the latest periodic comparison could not compare completely.",
+            )?,
+            verified_at: IntGauge::new(
+                "flotilla_verify_timestamp_seconds",
+                "End of the last periodic comparison of replicas, in seconds since the Unix epoch; 0: none.",
+            )?,
         })
+    }
+
+    fn all(&self) -> impl Iterator<Item = &IntGauge> {
+        let verify = [&self.unrepaired, &self.rebuilt, &self.uncompared, &self.verified_at];
+        [&self.behind, &self.restoring, &self.links, &self.oldest_lock].into_iter().chain(verify)
     }
 }
 
 impl Collector for Gauges {
     fn desc(&self) -> Vec<&Desc> {
-        [&self.behind, &self.restoring, &self.links, &self.oldest_lock]
-            .into_iter()
+        self.all()
             .flat_map(Collector::desc)
             .collect()
     }
@@ -241,8 +273,12 @@ impl Collector for Gauges {
         self.restoring.set(gauge(health.restoring.len()));
         self.oldest_lock.set(health.oldest_lock.map_or(0, |(_, age)| age.as_secs().cast_signed()));
         self.links.set(gauge(health.links.len()));
-        [&self.behind, &self.restoring, &self.links, &self.oldest_lock]
-            .into_iter()
+        let rebuilt = health.differences.iter().filter(|it| it.is_repaired()).count();
+        self.rebuilt.set(gauge(rebuilt));
+        self.unrepaired.set(gauge(health.differences.len() - rebuilt));
+        self.uncompared.set(self.source.verified.uncompared().cast_signed());
+        self.verified_at.set((self.source.verified.ended_ms() / 1000).cast_signed());
+        self.all()
             .flat_map(Collector::collect)
             .collect()
     }

@@ -13,6 +13,7 @@
 //! | [`handover`] | splits and merges |
 //! | [`users`] | the list of users |
 //! | [`upgrade`] | the nodes agree on a newer data format |
+//! | [`verify`] | replicas are compared, and rebuilt if a majority contradicts them |
 //! | [`forced_recovery`] | shards continue after they have lost their quorum for good |
 //!
 //! What is absent: the threads that run the planner and the upgrade, and the files of a node. Both are the engine's.
@@ -27,5 +28,6 @@ pub mod redis_rpc;
 pub mod rpc;
 pub mod upgrade;
 pub mod users;
+pub mod verify;
 
 pub use crate::metadata::cluster_view::{ClusterView, FormatMissing};

@@ -14,10 +14,10 @@
 
 use crate::core::RouterCore;
 use crate::router::Router;
-use crate::transport::{ADMIN_TAG, PeerMessage, RECOVERY_TAGS};
+use crate::transport::{ADMIN_TAG, PeerMessage, RECOVERY_TAGS, VERIFY_TAG};
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use flotilla_shard::{FORMAT_10, FORMAT_19, Format, NodeId};
+use flotilla_shard::{FORMAT_10, FORMAT_19, FORMAT_20, Format, NodeId};
 use futures_util::future::{Either, FutureExt, join_all};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -39,6 +39,8 @@ pub enum Topic {
     Admin,
     /// The requests of a [forced recovery](super::forced_recovery).
     Recovery,
+    /// The requests of a [comparison of replicas](super::verify).
+    Verify,
 }
 
 /// How the calls of one topic are made.
@@ -69,7 +71,7 @@ enum Framing {
 }
 
 impl Topic {
-    const ALL: [Topic; 4] = [Topic::Redis, Topic::Cursor, Topic::Admin, Topic::Recovery];
+    const ALL: [Topic; 5] = [Topic::Redis, Topic::Cursor, Topic::Admin, Topic::Recovery, Topic::Verify];
 
     fn rules(self) -> TopicRules {
         match self {
@@ -91,6 +93,13 @@ impl Topic {
             Topic::Admin => TopicRules {
                 framing: Framing::Prefix(ADMIN_TAG),
                 format_min: Some(FORMAT_19),
+                needs_connection: true,
+                timeout: None,
+                retry_pause: None,
+            },
+            Topic::Verify => TopicRules {
+                framing: Framing::Prefix(VERIFY_TAG),
+                format_min: Some(FORMAT_20),
                 needs_connection: true,
                 timeout: None,
                 retry_pause: None,

@@ -228,6 +228,11 @@ mutations! {
     /// A handover tells the destination that its new keys are watched, but omits their history of
     /// changes.
     TakeWithoutChanges "hand keys over without their changes",
+    /// A comparison of replicas ignores the timestamp of its entry, so it sums expired rows that only some stores
+    /// still have.
+    SumExpiredRows "compare rows that have expired",
+    /// A comparison that continues inside a collection sums its pages although its head has expired.
+    SumPagesOfExpiredHead "compare the pages of an expired collection",
 }
 
 impl Mutation {

@@ -94,7 +94,23 @@ pub enum Change {
     /// Changes the members of the shard. Only in shards upgraded beyond the oldest format. Boxed,
     /// because it is rare and large.
     Members(Box<MembersChange>),
+    /// Has every replica sum a slice of its rows, for a [comparison](crate::comparison). Changes nothing but the time.
+    /// From format 20 on.
+    Compare(Box<Slice>),
 }
+
+/// The rows that replicas sum at one entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Slice {
+    /// A random number that names the sums.
+    pub id: u64,
+    /// The key, alias or page name of the row before the slice; `None` for the first slice.
+    pub after: Option<Bytes>,
+    /// The slice ends with the row at which it reaches this size.
+    pub bytes_max: u32,
+}
+
+codec! { struct Slice { id, after, bytes_max } }
 
 const MEMBERS: u8 = 132;
 /// The tag that marks an entry as a [`Bundle`], in place of the tag of a change.
@@ -107,6 +123,7 @@ codec! {
         [130] => RaiseFormat { format via known_format },
         [131] => Time { ahead_ms },
         [MEMBERS] => Members(change),
+        [134] => Compare(slice),
         [] => Write(write),
     }
 }

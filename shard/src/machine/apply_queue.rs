@@ -15,7 +15,7 @@
 //! What is absent: waiting clients (`replica::writes`), and reading the rows.
 
 use crate::codec::DecodeError;
-use crate::command::{Change, Command, Commands, Write, WriteOutcome};
+use crate::command::{Change, Command, Commands, Slice, Write, WriteOutcome};
 use crate::format::FORMAT_10;
 use crate::machine::{Applied, Fetched, Machine, is_lost, lost_row};
 use crate::members::Members;
@@ -45,6 +45,13 @@ pub enum ApplyStep {
     Reconfigured {
         /// The members before the change.
         before: Box<Members>,
+    },
+    /// The entry of a comparison was applied. The rows must be pinned before the next step.
+    Compare {
+        /// The entry's place in the log.
+        position: Position,
+        /// The rows to sum.
+        slice: Box<Slice>,
     },
     /// The queue is parked until the rows of these keys have arrived.
     Read {
@@ -282,6 +289,12 @@ impl ApplyQueue {
         let Some(command) = command else {
             return self.done(position, None);
         };
+        if let Change::Compare(slice) = &command.change {
+            let slice = slice.clone();
+            machine.apply(command, &self.fetched);
+            self.done(position, None);
+            return ApplyStep::Compare { position, slice };
+        }
         let mut applied = machine.apply(command, &self.fetched);
         while let Applied::Missing(keys) = &applied
             && !self.read_before.is_empty()

@@ -317,6 +317,10 @@ impl Machine {
                 self.ahead_ms = *ahead_ms;
                 Applied::Time
             }
+            Change::Compare(_) => {
+                self.expect_format(FORMAT_20);
+                Applied::Time
+            }
             Change::RaiseFormat { format } => {
                 self.expect_format(*format);
                 if self.format < FORMAT_19 && *format >= FORMAT_19 {

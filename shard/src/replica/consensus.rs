@@ -142,7 +142,13 @@ impl Replica {
         loop {
             self.check_grant_before_entry();
             self.inspect_next_write();
-            match self.apply_queue.step(&mut self.machine) {
+            let mut step = self.apply_queue.step(&mut self.machine);
+            if let ApplyStep::Compare { position, slice } = step {
+                self.slice_applied(*slice, effects);
+                step = ApplyStep::Applied { position, part: 0, outcome: None };
+            }
+            match step {
+                ApplyStep::Compare { .. } => unreachable!("it was handled above"),
                 ApplyStep::Applied { position, part, outcome } => {
                     self.recount = true;
                     self.inspect_applied(position, outcome.as_ref());

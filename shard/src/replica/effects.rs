@@ -11,6 +11,7 @@ pub use crate::compat::in_effects::*;
 
 use crate::admission::Permit;
 use crate::calls::{CallBatch, CallBatchResult};
+use crate::comparison::{ComparisonOrder, RowsSum, SliceScan};
 use crate::descriptor::{Descriptor, NodeId};
 use crate::diagnosis::EventKind;
 use crate::forced_recovery::{ForcedReconfiguration, PinnedCopy, Survivor};
@@ -205,6 +206,17 @@ pub enum Event {
     /// Pin the rows of these ranges, whether the shard serves them or not, because a forced
     /// recovery is about to delete them.
     PinRows(Vec<KeyRange>, Box<dyn FnOnce(PinnedCopy) + Send>),
+    /// A step of a comparison of the replicas.
+    Compare(Box<ComparisonOrder>),
+    /// The result of a [`SliceScan`].
+    Summed {
+        /// The id of the slice.
+        id: u64,
+        /// The generation of the rows that were read.
+        generation: u64,
+        /// The sum, or why the rows could not be read.
+        sum: Result<Box<RowsSum>, RowsUnread>,
+    },
 }
 
 /// The callback that receives a replica's state for a forced recovery. Dropped if there is no such
@@ -354,6 +366,8 @@ pub struct Effects {
     pub expired_scans: Vec<ExpiredScan>,
     /// Searches, for the read pool; answered by [`Event::Swept`].
     pub page_scans: Vec<PageScan>,
+    /// Sums of rows, for the read pool; answered by [`Event::Summed`].
+    pub slice_scans: Vec<SliceScan>,
     /// Calls to run; answered by [`Event::CallsRan`].
     pub calls: Vec<CallBatch>,
     /// Transactions for this node's router to resolve. They may be lost, since they are reported

@@ -6,6 +6,7 @@
 //! What is absent: on which thread a job runs, and how many at a time (`lanes`).
 
 use crate::calls::{CallBatch, RunCalls};
+use crate::comparison::SliceScan;
 use crate::replica::effects::{Effects, Event, ExpiredScan, LogRead, RowRead, RowsUnread, answer};
 use crate::replica::reads::serve::{ColdRead, ColdReadOutcome};
 use crate::request::Refusal;
@@ -83,6 +84,17 @@ impl ExpiredScan {
                 Event::Expired { keys: Vec::new(), rest: None, damaged }
             }
         }
+    }
+}
+
+impl SliceScan {
+    /// Sums the slice.
+    pub fn perform(self) -> Event {
+        let sum = self.sum().map(Box::new).map_err(|error| match error {
+            StoreError::Corrupt { .. } => RowsUnread::Damaged(error.to_string()),
+            _ => RowsUnread::Unavailable(error.to_string()),
+        });
+        Event::Summed { id: self.slice.id, generation: self.generation, sum }
     }
 }
 

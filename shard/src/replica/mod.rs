@@ -13,6 +13,7 @@
 //! | `locks` | waiting for the locks of transactions over several shards |
 //! | `watchers`, `waiters` | long polls for changes; clients blocked on a key |
 //! | `backup` | consistent backup points over all shards |
+//! | `comparison` | sums of rows, by which replicas are compared |
 //! | `handovers` | keys that move to or from a neighbour in a split or merge |
 //! | `expiry`, `sweep` | the shard's clock and expired rows; garbage collection of pages |
 //! | `compaction`, `log_size` | checkpoints, log compaction, snapshots |
@@ -42,6 +43,7 @@
 mod backup;
 mod calls;
 mod compaction;
+mod comparison;
 mod consensus;
 pub mod effects;
 mod events;
@@ -92,6 +94,7 @@ pub(crate) use watchers::HistoryUsage;
 use backup::BackupPoints;
 use calls::Calls;
 use compaction::SnapshotTransfers;
+use comparison::Comparisons;
 use events::ReportedEvents;
 use expiry::ExpiryState;
 use handovers::HandoverProgress;
@@ -156,6 +159,7 @@ pub struct Replica {
     lag: Lag,
     membership: Membership,
     backup_points: BackupPoints,
+    comparisons: Comparisons,
     calls: Calls,
     locks: LeaderLocks,
     handover: HandoverProgress,
@@ -190,6 +194,7 @@ impl Replica {
         let (rows_lost, is_level) = (restored.needs_snapshot, restored.applied == applied.index);
         assert!(rows_lost || is_level, "Raft applies from the index at which the rows end");
         let log = LogSize::new(restored.base.index, restored.last_index, log_bytes);
+        let comparisons = Comparisons::new(restored.last_index);
         let mut replica = Replica {
             group,
             id,
@@ -221,6 +226,7 @@ impl Replica {
             lag: Lag::default(),
             membership,
             backup_points: BackupPoints::default(),
+            comparisons,
             calls: Calls::default(),
             locks: LeaderLocks::default(),
             handover: HandoverProgress::default(),
@@ -431,6 +437,10 @@ impl Replica {
             Event::RaiseFormat(format) => self.raise_format(now, format),
             Event::Describe(node, tell) => tell(self.describe(now, node)),
             Event::PinRows(keys, tell) => tell(self.pin_copy(keys)),
+            Event::Compare(order) => self.compare(now, *order, effects),
+            Event::Summed { id, generation, sum } => {
+                self.slice_summed(now, (id, generation), sum.map(|sum| *sum), effects);
+            }
             Event::GoOnAlone(order) => self.force_sole_voter(now, *order),
             Event::CallsRan { serial, ran } => {
                 self.calls_ran(now, serial, ran.map(|ran| *ran), effects);

@@ -229,15 +229,17 @@ fn commands() -> Samples<Command> {
         let (at, previous) = (Index(17), Index(16));
         Change::Members(Box::new(MembersChange { at, previous, conf_version: 18, members }))
     };
+    let slice = flotilla_shard::command::Slice { id: 21, after: Some("key".into()), bytes_max: 22 };
     let samples = Samples::of([
         ("ceiling", Change::Ceiling { ms: NOW_MS + 19 }),
         ("time", Change::Time { ahead_ms: -20 }),
+        ("compare", Change::Compare(Box::new(slice))),
         ("raise_format", Change::RaiseFormat { format: 19 }),
         ("members", change(Members::of_voters(vec![replica(1)]))),
         ("members.joint", change(members())),
     ])
     .nest("write", writes(), Change::Write);
-    every_variant!(samples, Change, [Write, Ceiling, Time, RaiseFormat, Members])
+    every_variant!(samples, Change, [Write, Ceiling, Time, RaiseFormat, Members, Compare])
         .map(|change| command(ORIGIN, change))
 }
 

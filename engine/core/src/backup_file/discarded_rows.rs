@@ -1,5 +1,5 @@
-//! Saves the rows that a replica discards in a forced recovery, as a partial backup in the folder
-//! [`FOLDER`] of its data directory.
+//! Saves the rows that a replica discards in a forced recovery, or because a majority contradicts them, as a
+//! partial backup in the folder [`FOLDER`] of its data directory.
 //!
 //! Invariant: only the operator deletes these files.
 
@@ -87,11 +87,13 @@ impl SetAsideWriter for DiscardedRowsFolder {
 }
 
 /// The file name for a pinned copy. It is the same on a retry, and changes when the replica's key
-/// ranges do.
+/// ranges do, and with each comparison.
 fn file_name(copy: &PinnedCopy) -> String {
     let Descriptor { group, epoch, .. } = &copy.descriptor;
     let numbers = [copy.replica.0, epoch.version].map(u64::to_be_bytes);
     let mut parts: Vec<&[u8]> = numbers.iter().map(|number| &number[..]).collect();
+    let comparison = copy.comparison.map(u64::to_be_bytes);
+    parts.extend(comparison.as_ref().map(|id| &id[..]));
     for (KeyRange { start, end }, _) in &copy.parts {
         parts.extend([&start[..], end.as_deref().unwrap_or_default()]);
     }

@@ -26,6 +26,7 @@ use crate::status::Status;
 use crate::{Builder, ClusterShard, Consistency, Engine, GroupId, Transaction};
 use bytes::Bytes;
 use flotilla_router::backup::restore::Cancelled;
+use flotilla_router::cluster::verify::{VerifyProgress, VerifyReport};
 use std::future::ready;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -321,6 +322,19 @@ impl BlockingEngine {
     /// As [`Engine::merge`].
     pub fn merge(&self, one: GroupId, other: GroupId) -> Result<GroupId, Error> {
         wait(self.engine.merge(one, other))
+    }
+
+    /// As [`Engine::verify`].
+    pub fn verify(&self) -> Result<VerifyReport, Error> {
+        wait(self.engine.verify())
+    }
+
+    /// As [`Engine::verify_with`].
+    pub fn verify_with(
+        &self,
+        on_progress: impl FnMut(VerifyProgress) + Send,
+    ) -> Result<VerifyReport, Error> {
+        wait(self.engine.verify_with(on_progress))
     }
 
     /// As [`Engine::nodes`].

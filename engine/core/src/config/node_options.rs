@@ -109,6 +109,10 @@ pub struct NodeOptions {
     pub log_retain_bytes: u64,
     /// Bandwidth limit for sending snapshots, in bytes per second.
     pub snapshot_bytes_per_second: u64,
+    /// Interval between automatic comparisons of the replicas; zero: none.
+    pub verify_interval: Duration,
+    /// How fast a comparison reads each replica, in bytes per second.
+    pub verify_bytes_per_second: u64,
     /// A node whose clock differs by more than this from the median of all nodes' clocks leads no
     /// shard.
     pub clock_skew_max: Duration,
@@ -184,6 +188,8 @@ impl NodeOptions {
             log_keys: false,
             log_retain_bytes: 1 << 30,
             snapshot_bytes_per_second: 64 << 20,
+            verify_interval: Duration::from_secs(7 * 24 * 60 * 60),
+            verify_bytes_per_second: 16 << 20,
             clock_skew_max: Duration::from_secs(2),
             reads: ReadMode::Lease,
             clock_drift_max: ClockDrift::default(),
@@ -311,6 +317,20 @@ impl Builder {
     /// Limits the bandwidth for sending snapshots, in bytes per second. Default: 64 MiB.
     pub fn snapshot_bytes_per_second(mut self, bytes: u64) -> Builder {
         self.options.snapshot_bytes_per_second = bytes;
+        self
+    }
+
+    /// Sets how often the replicas of all shards are compared, as by [`Engine::verify`](crate::Engine::verify). Zero
+    /// turns that off. Use the same value on all nodes. Default: one week.
+    pub fn verify_interval(mut self, interval: Duration) -> Builder {
+        self.options.verify_interval = interval;
+        self
+    }
+
+    /// Limits how fast a comparison that this node drives reads each replica, in bytes per second: at least 1 MiB.
+    /// Default: 16 MiB.
+    pub fn verify_bytes_per_second(mut self, bytes: u64) -> Builder {
+        self.options.verify_bytes_per_second = bytes.max(1 << 20);
         self
     }
 

@@ -1,4 +1,4 @@
-//! Administration of the cluster: its nodes, manual splits and merges, and automatic placement.
+//! Administration of the cluster: its nodes, manual splits and merges, automatic placement, and comparing replicas.
 //!
 //! What is absent: the placement plan itself, which the router computes.
 
@@ -9,6 +9,7 @@ use crate::node::{Node, PlacementState};
 use bytes::Bytes;
 use flotilla_router::cluster::handover::{HandoverError, SplitAt};
 use flotilla_router::cluster::planner::Step;
+use flotilla_router::cluster::verify::{VerifyError, VerifyProgress, VerifyReport};
 use flotilla_shard::{GroupId, HandoverRole, HandoverState, KeyRange, NodeId, ShardReport};
 use futures_util::StreamExt;
 use std::collections::BTreeSet;
@@ -291,6 +292,41 @@ impl Engine {
         let (taker, giver) = if keys_of_one >= keys_of_other { (one, other) } else { (other, one) };
         router.merge(giver, taker, Instant::now() + HANDOVER_TIMEOUT).await.map_err(refused)?;
         Ok(taker)
+    }
+
+    /// Compares the replicas of all shards while clients are served. A replica that a majority contradicts is rebuilt,
+    /// after its rows were saved in the folder `set-aside` of its data directory. Differences also appear in
+    /// [`Health::differences`](crate::Health::differences), until a later comparison finds the shard equal.
+    ///
+    /// The duration depends on [`Builder::verify_bytes_per_second`](crate::Builder::verify_bytes_per_second). Dropping the
+    /// future ends the comparison, but not a rebuild that has begun.
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::Cluster`] if the cluster is not yet upgraded to the data format of this release.
+    /// * [`Error::Shutdown`] if the engine has ended.
+    ///
+    /// Differences and unreachable replicas are not errors: check [`VerifyReport::is_clean`].
+    pub async fn verify(&self) -> Result<VerifyReport, Error> {
+        self.verify_with(|_| {}).await
+    }
+
+    /// As [`Engine::verify`], and calls `on_progress` after every few megabytes.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::verify`].
+    pub async fn verify_with(
+        &self,
+        mut on_progress: impl FnMut(VerifyProgress) + Send,
+    ) -> Result<VerifyReport, Error> {
+        let rate = self.node("verify")?.verify_bytes_per_second;
+        self.learn_shards()?;
+        let verified = self.router().verify(rate, self.deadline(None), &mut on_progress).await;
+        verified.map_err(|error| match error {
+            VerifyError::Route(error) => error.into(),
+            VerifyError::OlderFormat => Error::Cluster(error.to_string()),
+        })
     }
 
     /// Says which shards split, merge or move next, and why. Any node can be asked.

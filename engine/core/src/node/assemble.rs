@@ -136,13 +136,16 @@ pub(super) async fn assemble(
     lanes.open(wiring, replicas).await;
     opener.stale_check.opened();
     router.learn(lanes.descriptors());
-    let health = report_health(&lanes, &opener.port, disk.speed(), &registry)?;
+    let health = report_health(&lanes, &router, &opener.port, disk.speed(), &registry)?;
     announce(&options, &bootstrap, &directory, &lanes);
     let balance = balance_leaders(&options, &others, &slot, &lanes, &registry)?;
     let nodes = start_nodes(&options, &opener, &lifecycle, connected, fatal_sender)?;
     let parts = UpgradeContext::of(&options, others, &router, slot, &lanes, changes.risen.clone());
     let (path, port) = (directory.path().to_owned(), opener.port.clone());
     let upgrades = UpgradeThread::start(parts, directory, &registry)?;
+    if options.alone.is_none() {
+        router.verify_periodically(options.verify_interval, options.verify_bytes_per_second);
+    }
     Ok(Node {
         id: options.node_id,
         router: router.clone(),
@@ -155,6 +158,7 @@ pub(super) async fn assemble(
         port: port.clone(),
         health,
         is_temporary: options.temporary.is_some(),
+        verify_bytes_per_second: options.verify_bytes_per_second,
         #[cfg(feature = "redis")]
         disk_reserve_bytes: options.disk_reserve_bytes,
         parts: Mutex::new(Some(NodeHandles { upgrade: upgrades.handle(), changes, opener })),
@@ -218,6 +222,7 @@ fn completions(
 
 fn report_health(
     lanes: &Lanes,
+    router: &Router,
     port: &PeerPort,
     speed: DiskSpeed,
     registry: &Registry,
@@ -225,7 +230,7 @@ fn report_health(
     let watched = lanes.clone();
     crate::metrics::register(registry, move || watched.statuses()).map_err(failed)?;
     lanes.diagnosis().register(registry).map_err(failed)?;
-    let health = HealthSource::new(lanes.clone(), port, speed);
+    let health = HealthSource::new(lanes.clone(), port, speed, router.verify_status());
     health.clone().register(registry)?;
     Ok(health)
 }

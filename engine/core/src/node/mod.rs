@@ -96,6 +96,8 @@ pub(crate) struct Node {
     /// True if the process exits after the shutdown: see [`stop`].
     ends_with_process: AtomicBool,
     is_temporary: bool,
+    /// The pace of the comparisons that this node drives.
+    pub(crate) verify_bytes_per_second: u64,
     /// With less free disk space than this, the node refuses new data.
     #[cfg(feature = "redis")]
     pub(crate) disk_reserve_bytes: u64,

@@ -24,7 +24,7 @@ pub(crate) struct RecoveryState {
     disconnected: Mutex<BTreeMap<NodeId, Instant>>,
     /// The last plan that an operator was shown.
     pub(super) shown: Mutex<Option<Plan>>,
-    pub(super) aside_writer: ArcSwapOption<Arc<dyn SetAsideWriter>>,
+    pub(crate) aside_writer: ArcSwapOption<Arc<dyn SetAsideWriter>>,
 }
 
 #[derive(Debug, Default)]

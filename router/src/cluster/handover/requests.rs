@@ -20,7 +20,7 @@ pub(crate) fn step_deadline(core: &RouterCore) -> Instant {
 }
 
 /// Sleeps for `pause`. Fails if the node is stopping.
-pub(super) async fn pause(core: &RouterCore, pause: Duration) -> Result<(), RouteError> {
+pub(crate) async fn pause(core: &RouterCore, pause: Duration) -> Result<(), RouteError> {
     let has_paused = core.environment.after(pause).await.is_ok();
     let goes_on = has_paused
         && !core.is_stopping.load(Ordering::Acquire)
@@ -29,7 +29,7 @@ pub(super) async fn pause(core: &RouterCore, pause: Duration) -> Result<(), Rout
 }
 
 /// A descriptor with which requests can be sent to the shard `group`.
-pub(super) fn descriptor_of(core: &RouterCore, group: GroupId) -> Option<Descriptor> {
+pub(crate) fn descriptor_of(core: &RouterCore, group: GroupId) -> Option<Descriptor> {
     let known = core.cluster.descriptor_of(group).or_else(|| {
         core.refresh();
         let map = core.map.load();

@@ -19,5 +19,8 @@ use std::ops::RangeInclusive;
 /// The first byte of a `Question` message for an admin server.
 pub(crate) const ADMIN_TAG: u8 = 96;
 
+/// The first byte of a `Question` message of a comparison of replicas.
+pub(crate) const VERIFY_TAG: u8 = 97;
+
 /// The first bytes of the `Question` messages of a forced recovery. All other bytes are for the Redis server.
 pub(crate) const RECOVERY_TAGS: RangeInclusive<u8> = 64..=71;

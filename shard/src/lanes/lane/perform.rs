@@ -67,7 +67,7 @@ pub(crate) fn perform(
 ) {
     let Effects { journal, outbound, log_reads, .. } = effects;
     let Effects { row_reads, cold_reads, expired_scans, page_scans, calls, .. } = effects;
-    let Effects { frozen, removed, snapshots, observed, happened, .. } = effects;
+    let Effects { frozen, removed, snapshots, observed, happened, slice_scans, .. } = effects;
     let Effects { wakeups, reads_by_lease, reads_by_round, .. } = effects;
     if !journal.is_empty() {
         wiring.journal.submit(lane, journal);
@@ -85,6 +85,10 @@ pub(crate) fn perform(
     calls.into_iter().for_each(|batch| run_calls(inbox, wiring, batch));
     expired_scans.into_iter().for_each(|scan| search_expired(inbox, wiring, scan));
     page_scans.into_iter().for_each(|scan| search_pages(inbox, wiring, scan));
+    for scan in slice_scans {
+        let inbox = inbox.clone();
+        wiring.pool.spawn_long(move || inbox.put(LaneEvent::Replica(scan.group, scan.perform())));
+    }
     if !frozen.is_empty() {
         wiring.checkpoints.submit(lane, frozen);
     }

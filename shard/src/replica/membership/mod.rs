@@ -551,6 +551,7 @@ impl Replica {
             version: self.version(),
             expiring_until_ms: self.machine.meta().expiring_until_ms,
             parts: keys.into_iter().map(pin).collect(),
+            comparison: None,
         }
     }
 

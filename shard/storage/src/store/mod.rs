@@ -94,7 +94,7 @@ pub use file::page_checksums::Pages;
 pub use file::record::{Extent, ShardState, TableId};
 pub use metrics::StoreMetrics;
 pub use options::StoreOptions;
-pub use pinned_rows::{PinnedChunk, PinnedRows};
+pub use pinned_rows::{PinnedChunk, PinnedRows, RowsSum};
 pub use read_pool::ReadPool;
 pub use row::{Lookup, Row, RowChange};
 pub use shard::{Frozen, Shard, ShardReader};

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_mutation::{Mutation, planted};
 
 use super::error::StoreError;
 use super::file::read_snapshot::ReadSnapshot;
@@ -42,6 +43,36 @@ pub struct PinnedChunk {
     pub digest: u64,
     /// The last key that the chunk covers; `None` if no rows follow it.
     pub last: Option<Bytes>,
+}
+
+/// What each row adds to [`RowsSum::bytes`] beyond its key and value, so that a limit in bytes also limits the rows.
+const SUMMED_ROW_BYTES: u64 = 64;
+
+/// A digest of consecutive rows, for comparing replicas. All releases must compute the same one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RowsSum {
+    /// A hash of the keys, versions, flags, expiry times and values, in their order.
+    pub digest: u128,
+    /// The number of rows.
+    pub rows: u64,
+    /// The bytes of keys and values, and 64 for each row.
+    pub bytes: u64,
+    /// The key, alias or page name of the last row; `None` without rows.
+    pub last: Option<Bytes>,
+    /// True if the rows ended before the limit was reached.
+    pub is_end: bool,
+}
+
+impl RowsSum {
+    fn add(&mut self, key: Bytes, row: &Row) {
+        let (digest, version) = (self.digest.to_le_bytes(), row.version.to_le_bytes());
+        let expiry = row.expires_at_ms.map(u64::to_le_bytes);
+        let expiry = expiry.as_ref().map_or(&[][..], |bytes| &bytes[..]);
+        self.digest = pages::draw(&[&digest, &key, &version, &[row.flags], expiry, &row.value]);
+        self.rows += 1;
+        self.bytes += (key.len() + row.value.len()) as u64 + SUMMED_ROW_BYTES;
+        self.last = Some(key);
+    }
 }
 
 /// The rows of a shard as they were when they were pinned.
@@ -149,6 +180,58 @@ impl PinnedRows {
             cursor.enter(Bytes::copy_from_slice(key), PageId { page, ..last });
         }
         Ok(cursor)
+    }
+
+    /// Sums the rows after `after`, or from the first row, until they reach `bytes_max`; at least one. Each head is followed
+    /// by its pages, also if `after` is the head. Rows that had expired at the time of the view, and their pages, have no
+    /// influence on the result, because each store drops them at its own time.
+    ///
+    /// # Errors
+    ///
+    /// As [`PinnedRows::chunk`].
+    pub fn sum(&self, after: Option<&[u8]>, bytes_max: u64) -> Result<RowsSum, StoreError> {
+        self.verified(|| {
+            let mut sum = RowsSum::default();
+            let mut cursor = self.living_cursor_behind(after)?;
+            while let Some(cursor) = &mut cursor
+                && let Some((key, row)) = cursor.next()?
+            {
+                if !row.is_expired(self.now_ms) {
+                    sum.add(key, &row);
+                    if sum.bytes >= bytes_max {
+                        return Ok(sum);
+                    }
+                }
+            }
+            Ok(RowsSum { is_end: true, ..sum })
+        })
+    }
+
+    /// A cursor behind `after`, which may come from another version of the rows, and lie outside of the range.
+    fn living_cursor_behind(
+        &self,
+        after: Option<&[u8]>,
+    ) -> Result<Option<TransferCursor>, StoreError> {
+        let position = after.map(pages::position);
+        let is_beyond = |key: &[u8]| self.range.end.as_ref().is_some_and(|end| key >= &end[..]);
+        if self.range.is_empty() || position.is_some_and(is_beyond) {
+            return Ok(None);
+        }
+        let key = after.map(pages::key_of);
+        let mut cursor = self.cursor_behind(key)?;
+        let is_living =
+            |head: &Row| !head.is_expired(self.now_ms) || planted(Mutation::SumPagesOfExpiredHead);
+        if let Some(key) = key.filter(|key| self.range.contains(key))
+            && let Some(collection) = self.get(key)?.filter(is_living).as_ref().and_then(pages::number_in)
+        {
+            let first = PageId { collection, page: pages::OWNER };
+            let last = after.filter(|it| pages::is_name(it)).and_then(PageId::of);
+            let next = last.map_or(first, |it| PageId { page: it.page.saturating_add(1), ..it });
+            if next.collection <= collection {
+                cursor.enter(Bytes::copy_from_slice(key), next.max(first));
+            }
+        }
+        Ok(Some(cursor))
     }
 
     /// The row under `key`, even if it has expired. May read from the disk.
@@ -310,6 +393,45 @@ mod tests {
         }
         let behind = pinned.chunk(Some(b"k"), 0, usize::MAX).unwrap().rows;
         assert_eq!(chunk::decode(&behind).unwrap().len(), 1);
+    }
+
+    /// Sums in slices of one row see every row once, and every field of a row counts.
+    #[test]
+    fn sums_continue_behind_any_row_and_cover_every_field() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = StoreOptions::default();
+        let (store, _) = Store::open(directory.path(), options, StoreMetrics::new()).unwrap();
+        let mut shard = store.create_shard(GroupId(1), KeyRange::whole(), Bytes::new());
+        let head: Bytes = [&[pages::HAS_PAGES][..], &7_u128.to_be_bytes()].concat().into();
+        let keys = ["a".into(), "k".into(), pages::name(b"k", 7, 0), pages::name(b"k", 7, 1)];
+        let put = |key: &Bytes| {
+            let (value, flags) = (head.clone(), u8::from(key == "k"));
+            RowChange::Put { key: key.clone(), value, flags, expires_at_ms: None }
+        };
+        shard.apply(keys.iter().chain(&["k\0".into(), "z".into()]).map(put).collect());
+        let pinned = shard.view().pin_rows().within(KeyRange::new("", Some("k\0".into())));
+        let mut seen: Vec<Bytes> = Vec::new();
+        while let Some(last) = pinned.sum(seen.last().map(|it| &it[..]), 1).unwrap().last {
+            seen.push(last);
+        }
+        assert_eq!(seen, keys);
+        assert_eq!(pinned.sum(Some(b"x"), 1).unwrap().rows, 0);
+
+        let row = Row { version: 1, flags: 0, expires_at_ms: None, value: "v".into() };
+        let digest = |key: &'static str, row: &Row| {
+            let mut sum = RowsSum::default();
+            sum.add(key.into(), row);
+            sum.digest
+        };
+        assert_eq!(digest("k", &row), 0xd947818b219196cf45b5acc0282ba1ec, "the digest is part of the protocol");
+        let others = [
+            digest("l", &row),
+            digest("k", &Row { version: 2, ..row.clone() }),
+            digest("k", &Row { flags: 1, ..row.clone() }),
+            digest("k", &Row { expires_at_ms: Some(0), ..row.clone() }),
+            digest("k", &Row { value: "w".into(), ..row.clone() }),
+        ];
+        assert!(!others.contains(&digest("k", &row)));
     }
 
     /// A reader that already has the older rows needs only the newer rows, and can check by the

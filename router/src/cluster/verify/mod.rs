@@ -1,0 +1,240 @@
+//! Verification: compares the replicas of all shards, and rebuilds those that a majority contradicts.
+//!
+//! The node that drives a comparison has the shard's leader propose one log entry for each slice of the rows, and fetches
+//! the [sums](flotilla_shard::comparison) of all voters. Any number of nodes may do so at the same time.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `round` | one entry, and the sums for it |
+//! | `pass` | all slices of a shard: which voters agree, and where the others differ |
+//! | `repair` | rebuilding a replica |
+//! | `record` | the findings and the schedule, in the meta group |
+//! | `schedule` | the periodic run |
+//! | `wire`, `handler` | the requests between nodes |
+//!
+//! Invariants:
+//!
+//! * A voter without a sum is neither equal nor different: it was not compared.
+//! * A difference counts only if a second entry shows it too.
+//! * A replica is rebuilt only if all voters were compared, and a majority agrees on the whole shard. A majority for one
+//!   slice is not enough: the snapshot could spread a difference in another slice, and give that one a majority.
+
+#[cfg(test)]
+mod golden;
+mod handler;
+mod pass;
+mod record;
+mod repair;
+mod round;
+mod schedule;
+mod wire;
+
+pub(crate) use handler::VerifyHandler;
+pub use record::{Difference, Repair, VerifyStatus};
+
+use super::handover::requests::pause;
+use crate::error::RouteError;
+use crate::metadata::cluster_view::FormatMissing;
+use crate::router::Router;
+use flotilla_shard::{FORMAT_20, GroupId, META_GROUP, NodeId};
+use pass::{Pass, PassError};
+use std::time::{Duration, Instant};
+
+/// The most passes over one shard: one more after each rebuilt replica, and after each change of the members.
+const PASSES_MAX: usize = 6;
+
+/// How often a caller checks whether an imminent upgrade is complete.
+const UPGRADE_POLL: Duration = Duration::from_millis(10);
+
+/// Why replicas could not be compared.
+#[derive(Debug, thiserror::Error)]
+pub enum VerifyError {
+    /// The upgrade is not complete.
+    #[error("{}", flotilla_shard::until_upgraded!("replicas are not compared"))]
+    OlderFormat,
+    /// The node is stopping.
+    #[error(transparent)]
+    Route(#[from] RouteError),
+}
+
+/// The result of comparing the replicas of all shards. Shard 0 is the group with the lists of nodes and users.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VerifyReport {
+    /// Shards whose voters were all compared, and had the same rows.
+    pub equal: Vec<GroupId>,
+    /// Shards with one replica, which have nothing to compare with.
+    pub single: Vec<GroupId>,
+    /// The differences that were found, whether repaired or not.
+    pub differences: Vec<Difference>,
+    /// Shards that were not compared completely.
+    pub uncompared: Vec<Uncompared>,
+}
+
+impl VerifyReport {
+    /// True if nothing differed, and nothing was left out.
+    pub fn is_clean(&self) -> bool {
+        self.differences.is_empty() && self.uncompared.is_empty()
+    }
+}
+
+/// A shard that was not compared completely.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Uncompared {
+    /// The shard.
+    pub shard: GroupId,
+    /// The nodes whose replicas gave no result; empty if the shard had no leader, or its members kept changing.
+    pub nodes: Vec<NodeId>,
+}
+
+/// How far a comparison has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VerifyProgress {
+    /// The number of shards. It changes if shards split or merge meanwhile.
+    pub shards: u64,
+    /// The number of shards that are done.
+    pub shards_done: u64,
+    /// Estimated progress within the current shard, in thousandths.
+    pub shard_permille: u64,
+    /// About how many bytes were compared, counting one replica.
+    pub bytes: u64,
+}
+
+/// One run over the shards.
+struct Run<'a> {
+    router: &'a Router,
+    bytes_per_second: u64,
+    progress: VerifyProgress,
+    on_progress: &'a mut (dyn FnMut(VerifyProgress) + Send),
+    report: VerifyReport,
+}
+
+impl Router {
+    /// Compares the replicas of all shards and of the meta group, reading `bytes_per_second` on each. `deadline` limits
+    /// only the wait for an imminent upgrade.
+    ///
+    /// # Errors
+    ///
+    /// [`VerifyError`]. Shards that cannot be compared are listed in the report instead.
+    pub async fn verify(
+        &self,
+        bytes_per_second: u64,
+        deadline: Instant,
+        on_progress: &mut (dyn FnMut(VerifyProgress) + Send),
+    ) -> Result<VerifyReport, VerifyError> {
+        let core = &self.core;
+        while let Err(missing) = core.cluster.require_format(FORMAT_20) {
+            if missing == FormatMissing::UntilUpgrade || core.environment.now() >= deadline {
+                return Err(VerifyError::OlderFormat);
+            }
+            pause(core, UPGRADE_POLL).await?;
+        }
+        let mut run = Run::new(self, bytes_per_second, on_progress);
+        let mut next = META_GROUP;
+        while let Some(group) = run.first_group_from(next) {
+            run.verify_shard(group).await?;
+            next = GroupId(group.0 + 1);
+        }
+        Ok(run.report)
+    }
+
+    /// The findings of all comparisons, as far as this node knows them.
+    pub fn verify_status(&self) -> VerifyStatus {
+        self.core.verify_status.clone()
+    }
+}
+
+impl<'a> Run<'a> {
+    fn new(
+        router: &'a Router,
+        bytes_per_second: u64,
+        on_progress: &'a mut (dyn FnMut(VerifyProgress) + Send),
+    ) -> Run<'a> {
+        let (progress, report) = Default::default();
+        Run { router, bytes_per_second: bytes_per_second.max(1), progress, on_progress, report }
+    }
+
+    /// The lowest group from `first` on. A split creates a higher id, so a run reaches keys that move away from it.
+    fn first_group_from(&mut self, first: GroupId) -> Option<GroupId> {
+        let shards = self.router.known_shards().into_iter().map(|it| it.descriptor.group);
+        let groups = shards.filter(|group| *group != META_GROUP).chain([META_GROUP]);
+        let left: Vec<GroupId> = groups.filter(|group| *group >= first).collect();
+        self.progress.shards = self.progress.shards_done + left.len() as u64;
+        self.progress.shard_permille = 0;
+        (self.on_progress)(self.progress);
+        left.into_iter().min()
+    }
+
+    /// Compares and repairs one shard, and adds the result to the report and to the cluster's findings.
+    async fn verify_shard(&mut self, group: GroupId) -> Result<(), RouteError> {
+        let mut found: Vec<Difference> = Vec::new();
+        let mut uncompared = Some(Vec::new());
+        for _ in 0..PASSES_MAX {
+            let pass = match self.pass(group).await {
+                Ok(pass) => pass,
+                Err(PassError::Stopping(error)) => return Err(error),
+                Err(PassError::MembersChanged) => continue,
+                Err(PassError::NoLeader) => break,
+                Err(PassError::NoKeys) => {
+                    uncompared = None;
+                    break;
+                }
+                Err(PassError::Single) => {
+                    self.report.single.push(group);
+                    uncompared = None;
+                    break;
+                }
+            };
+            uncompared = Some(pass.absent.clone()).filter(|nodes| !nodes.is_empty());
+            if !self.conclude(&pass, &mut found).await? {
+                break;
+            }
+            uncompared = Some(Vec::new());
+        }
+        // An earlier finding stands until a complete comparison replaces it.
+        if uncompared.is_none() || !found.is_empty() {
+            record::set_findings(self.router, group, &found).await;
+        }
+        self.report.uncompared.extend(uncompared.map(|nodes| Uncompared { shard: group, nodes }));
+        self.report.differences.extend(found);
+        self.progress.shards_done += 1;
+        Ok(())
+    }
+
+    /// Acts on the result of a pass. Returns true if another pass has to check a repair.
+    async fn conclude(
+        &mut self,
+        pass: &Pass,
+        found: &mut Vec<Difference>,
+    ) -> Result<bool, RouteError> {
+        let Some(range) = pass.differing.clone() else {
+            if found.is_empty() && pass.absent.is_empty() {
+                self.report.equal.push(pass.group);
+            }
+            return Ok(false);
+        };
+        let (shard, contradicted) = (pass.group, pass.contradicted());
+        let Some(voter) = contradicted.as_ref().and_then(|voters| voters.first().copied()) else {
+            let nodes = pass.classes.iter().flatten().map(|voter| voter.node).collect();
+            tracing::error!(group = shard.0, "replicas differ, and no majority agrees");
+            found.push(Difference::new(shard, range, nodes, Repair::NoMajority));
+            return Ok(false);
+        };
+        tracing::error!(group = shard.0, node = voter.node.0, "a majority contradicts a replica");
+        let not_rebuilt = |reason: &str| Repair::NotRebuilt { reason: reason.to_owned() };
+        let difference = |repair| Difference::new(shard, range.clone(), vec![voter.node], repair);
+        if found.iter().any(|earlier| earlier.nodes == [voter.node]) {
+            found.push(difference(not_rebuilt("it differs again after it was rebuilt")));
+            return Ok(false);
+        }
+        // Recorded first, so that the finding survives a stop of this node.
+        let begun = [&found[..], &[difference(not_rebuilt("its repair has not ended"))]].concat();
+        record::set_findings(self.router, shard, &begun).await;
+        let repair = repair::rebuild(&self.router.core, pass, voter).await?;
+        let is_rebuilt = matches!(repair, Repair::Rebuilt { .. });
+        found.push(difference(repair));
+        Ok(is_rebuilt)
+    }
+}

@@ -1,0 +1,153 @@
+//! A replica's part in a [comparison](crate::comparison): proposing its entries, summing slices, and giving up rows that a
+//! majority contradicts.
+//!
+//! Invariants:
+//!
+//! * Rows are pinned right after their entry is applied, before the next one.
+//! * Sums are kept in memory only, and are forgotten when a snapshot replaces the rows. An order to rebuild needs a sum,
+//!   so a late or repeated order never discards rows that were rebuilt.
+//! * A rebuilt replica keeps its log and its vote, like one whose rows are damaged.
+//!
+//! What is absent: judging sums, and writing the rows aside. The router does both.
+
+use super::Replica;
+use crate::command::{Change, Command, Origin, Slice};
+use crate::comparison::{ComparisonOrder, Proposal, RowsSum, SliceScan, SumId, SumState};
+use crate::forced_recovery::PinnedCopy;
+use crate::format::FORMAT_20;
+use crate::replica::effects::{Effects, Now, RowsUnread};
+use flotilla_raft::Index;
+use std::collections::VecDeque;
+
+/// The number of sums that a replica remembers.
+const SUMS_MAX: usize = 8;
+
+/// The most slices that a replica sums at a time. One that catches up skips further entries.
+const SCANS_MAX: usize = 4;
+
+/// The latest sums of a replica.
+pub(super) struct Comparisons {
+    /// By the id of their entry, oldest first.
+    sums: VecDeque<(u64, SumState)>,
+    scans: usize,
+    /// The end of the log at the start. Entries up to here are replayed, and nobody waits for their sums.
+    replayed_through: Index,
+}
+
+impl Comparisons {
+    pub(super) fn new(replayed_through: Index) -> Comparisons {
+        Comparisons { sums: VecDeque::new(), scans: 0, replayed_through }
+    }
+
+    /// Forgets all sums, because a snapshot has replaced the rows.
+    pub(super) fn forget(&mut self) {
+        self.sums.clear();
+    }
+}
+
+impl Replica {
+    pub(super) fn compare(&mut self, now: &Now, order: ComparisonOrder, effects: &mut Effects) {
+        match order {
+            ComparisonOrder::Propose(slice, tell) => tell(self.propose_slice(now, slice)),
+            ComparisonOrder::Report(sum, tell) => tell(self.sum_state(sum)),
+            ComparisonOrder::Pin { sum, conf_version, tell } => {
+                let is_current = matches!(self.sum_state(sum), SumState::Summed(_))
+                    && self.has_members_of(conf_version);
+                if !is_current {
+                    return tell(None);
+                }
+                // Clients should not read these rows while they are written aside.
+                self.transfer(now, None);
+                let copy = self.pin_copy(vec![self.descriptor().range.clone()]);
+                let copy = PinnedCopy { comparison: Some(sum.id), ..copy };
+                tell(Some((self.machine.shard().generation(), copy)));
+            }
+            ComparisonOrder::Rebuild { generation, conf_version, tell } => {
+                let is_current = generation == self.machine.shard().generation()
+                    && self.raft.installing().is_none()
+                    && self.has_members_of(conf_version);
+                if is_current {
+                    let reason = "a majority of the replicas has other rows";
+                    self.rows_damaged(now, generation, reason, effects);
+                }
+                tell(is_current && self.rows_lost);
+            }
+        }
+    }
+
+    fn has_members_of(&self, conf_version: u64) -> bool {
+        self.descriptor().epoch.conf_version == conf_version && !self.members().is_joint()
+    }
+
+    fn propose_slice(&mut self, now: &Now, slice: Slice) -> Proposal {
+        let refused = Proposal::Refused { leader: self.status.leader_node() };
+        if !self.leads_settled() || self.is_replacing_rows() || self.format() < FORMAT_20 {
+            return refused;
+        }
+        let (shard, rows_estimate) = (self.report(), self.machine.shard().keys_estimate());
+        if shard.members.voters.len() < 2 || shard.descriptor.range.is_empty() {
+            return Proposal::Accepted { index: None, shard, rows_estimate };
+        }
+        self.note_request(now.time);
+        let command = Command {
+            origin: Origin::default(),
+            stamp_ms: self.stamp_ms(now),
+            value_bytes_max: self.options.value_bytes_max,
+            change: Change::Compare(Box::new(slice)),
+        };
+        match self.raft.propose(now.time, command.encode()) {
+            Ok(position) => {
+                Proposal::Accepted { index: Some(position.index), shard, rows_estimate }
+            }
+            Err(_) => refused,
+        }
+    }
+
+    fn sum_state(&self, sum: SumId) -> SumState {
+        let known = self.comparisons.sums.iter().find(|(id, _)| *id == sum.id);
+        match known {
+            _ if sum.replica != self.id => SumState::Missed,
+            _ if self.is_replacing_rows() => SumState::Rebuilding,
+            Some((_, state)) => state.clone(),
+            None if self.apply_queue.applied().index < sum.index => SumState::Pending,
+            None => SumState::Missed,
+        }
+    }
+
+    /// Starts summing `slice`, whose entry was just applied.
+    pub(super) fn slice_applied(&mut self, slice: Slice, effects: &mut Effects) {
+        let comparisons = &mut self.comparisons;
+        let is_replayed = self.apply_queue.applied().index <= comparisons.replayed_through;
+        if is_replayed || comparisons.scans >= SCANS_MAX {
+            return;
+        }
+        if comparisons.sums.len() >= SUMS_MAX {
+            comparisons.sums.pop_front();
+        }
+        comparisons.sums.push_back((slice.id, SumState::Pending));
+        comparisons.scans += 1;
+        let (shard, range) = (self.machine.shard(), self.descriptor().range.clone());
+        let scan = SliceScan::new(self.id, shard, range, self.machine.stamp_ms(), slice);
+        effects.slice_scans.push(scan);
+    }
+
+    /// Handles the result of a [`SliceScan`].
+    pub(super) fn slice_summed(
+        &mut self,
+        now: &Now,
+        (id, generation): (u64, u64),
+        sum: Result<RowsSum, RowsUnread>,
+        effects: &mut Effects,
+    ) {
+        // The scan may have been started by an earlier replica of the group on this node.
+        self.comparisons.scans = self.comparisons.scans.saturating_sub(1);
+        if let Err(RowsUnread::Damaged(error)) = &sum {
+            self.rows_damaged(now, generation, error, effects);
+        }
+        let is_current = generation == self.machine.shard().generation();
+        let known = self.comparisons.sums.iter_mut().find(|(known, _)| *known == id);
+        if let Some((_, state)) = known.filter(|_| is_current) {
+            *state = sum.map_or(SumState::Missed, SumState::Summed);
+        }
+    }
+}

@@ -564,3 +564,25 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="FlotillaKeysLocked", alertstate="firing", instance="a", severity="page"}'
             value: 1
+
+  # All nodes report the cluster's findings, and each alert fires once.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_verify_differences{job="flotilla", cluster="c", instance="a"}'
+        values: '1x5'
+      - series: 'flotilla_verify_differences{job="flotilla", cluster="c", instance="b"}'
+        values: '1x5'
+      - series: 'flotilla_verify_rebuilt_replicas{job="flotilla", cluster="c", instance="a"}'
+        values: '1x5'
+      - series: 'flotilla_verify_uncompared_shards{job="flotilla", cluster="c", instance="a"}'
+        values: '2x5'
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 3m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaReplicasDiffer", alertstate="firing", cluster="c", severity="page"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaReplicaRebuilt", alertstate="firing", cluster="c", severity="ticket"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaReplicasUncompared", alertstate="firing", cluster="c", severity="ticket"}'
+            value: 1

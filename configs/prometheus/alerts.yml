@@ -189,6 +189,33 @@ groups:
           summary: "{{ $labels.instance }} found damaged journal records"
           description: "The disk lost or changed synced records. Replicas that cannot prove that their log is whole become suspect; `flotilla status` names them."
 
+      - alert: FlotillaReplicasDiffer
+        expr: max by (cluster) (flotilla_verify_differences) > 0
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "replicas in {{ $labels.cluster }} have different rows"
+          description: "Clients may read other values after a leader change. `flotilla status` names the shard and the keys, and says why no replica was rebuilt."
+
+      - alert: FlotillaReplicaRebuilt
+        expr: max by (cluster) (flotilla_verify_rebuilt_replicas) > 0
+        for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "a replica in {{ $labels.cluster }} had other rows than its majority, and was rebuilt"
+          description: "`flotilla status` names the node, the keys, and the file with its former rows. Check that machine."
+
+      - alert: FlotillaReplicasUncompared
+        expr: max by (cluster) (flotilla_verify_uncompared_shards) > 0
+        for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "the periodic comparison in {{ $labels.cluster }} has left out {{ $value }} shards"
+          description: "A replica or a leader was away. Run `flotilla verify` when all nodes are up."
+
       - alert: FlotillaJournalFull
         expr: max by (instance) (flotilla_journal_full) > 0
         labels:

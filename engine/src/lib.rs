@@ -45,7 +45,9 @@ pub use flotilla_engine::{
     splits, typed,
 };
 #[doc(inline)]
-pub use flotilla_engine::{ClientBuilder, ConnectFailure, Difference, Repair, Uncompared, VerifyProgress, VerifyReport};
+pub use flotilla_engine::{
+    ClientBuilder, ConnectFailure, Difference, Repair, Uncompared, VerifyProgress, VerifyReport,
+};
 #[cfg(feature = "server")]
 #[doc(inline)]
 pub use flotilla_server::settings;

@@ -68,6 +68,8 @@ mod upgrade;
 #[cfg(feature = "server")]
 mod users;
 #[cfg(feature = "server")]
+mod verify;
+#[cfg(feature = "server")]
 mod web_pages;
 #[cfg(feature = "server")]
 mod zones;

@@ -107,6 +107,8 @@ pub enum SimEvent {
     Rollout,
     /// The next step of the client that watches the counters.
     Watch,
+    /// The leaders on some node propose to compare a slice of their rows.
+    Compare,
     /// The planner checks whether the replicas are on their planned nodes.
     Plan,
     /// A node that is down starts again.
@@ -152,6 +154,8 @@ impl Ord for Scheduled {
 
 /// State that all parts of a simulation share.
 pub struct SimState {
+    /// By group: the last row of the latest slice that a replica has summed.
+    pub slice_ends: BTreeMap<flotilla_shard::GroupId, bytes::Bytes>,
     /// The options of this run.
     pub options: Options,
     /// True time.
@@ -179,6 +183,7 @@ impl SimState {
             random: Random::new(!options.seed),
             options,
             now: 0,
+            slice_ends: BTreeMap::new(),
             judges: Judges::new(),
             inspections: Inspections::default(),
             trace,

@@ -261,9 +261,7 @@ impl Gauges {
 
 impl Collector for Gauges {
     fn desc(&self) -> Vec<&Desc> {
-        self.all()
-            .flat_map(Collector::desc)
-            .collect()
+        self.all().flat_map(Collector::desc).collect()
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
@@ -278,8 +276,6 @@ impl Collector for Gauges {
         self.unrepaired.set(gauge(health.differences.len() - rebuilt));
         self.uncompared.set(self.source.verified.uncompared().cast_signed());
         self.verified_at.set((self.source.verified.ended_ms() / 1000).cast_signed());
-        self.all()
-            .flat_map(Collector::collect)
-            .collect()
+        self.all().flat_map(Collector::collect).collect()
     }
 }

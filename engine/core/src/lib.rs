@@ -65,7 +65,9 @@ pub use entry::{Cas, Entry, Expect, KeyValue, Version};
 pub use error::Error;
 pub use flotilla_router::client::ConnectFailure;
 pub use flotilla_router::cluster::membership::MemberState;
-pub use flotilla_router::cluster::verify::{Difference, Repair, Uncompared, VerifyProgress, VerifyReport};
+pub use flotilla_router::cluster::verify::{
+    Difference, Repair, Uncompared, VerifyProgress, VerifyReport,
+};
 pub use flotilla_shard::{Consistency, Epoch, GroupId, KeyRange, NodeId, Role, ShardStatus};
 pub use health::{FollowersBehind, Health, Lag, Link};
 pub use keys::Keys;

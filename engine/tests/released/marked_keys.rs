@@ -115,6 +115,8 @@ async fn they_are_read_and_backed_up_before_the_upgrade_and_on_top_of_that_after
     check(&db, &written()).await;
     let refused = db.delete(&keys(b'c')[1]).await.unwrap_err();
     assert!(refused.to_string().contains("upgrade finish"), "{refused}");
+    let refused = db.verify().await.unwrap_err();
+    assert!(matches!(&refused, Error::Cluster(why) if why.contains("upgrade finish")), "{refused}");
     let backups = directory.path().join("backups");
     std::fs::create_dir(&backups).unwrap();
     let full = db.backup_to(&backups, BackupOptions::default()).await.unwrap();
@@ -127,6 +129,7 @@ async fn they_are_read_and_backed_up_before_the_upgrade_and_on_top_of_that_after
     expected.remove(&keys(b'c')[1]);
     assert_eq!(db.delete(&keys(b'c')[1]).await, Ok(true));
     eventually_async("all keys are renamed", async || scanned(&db).await == expected).await;
+    assert!(db.verify().await.unwrap().is_clean());
     let next = db.backup_to(&backups, BackupOptions::default()).await.unwrap();
     assert!(next.info.unwrap().base.is_some());
     assert_eq!(backed_up(&backups), expected);

@@ -71,7 +71,8 @@ enum Framing {
 }
 
 impl Topic {
-    const ALL: [Topic; 5] = [Topic::Redis, Topic::Cursor, Topic::Admin, Topic::Recovery, Topic::Verify];
+    const ALL: [Topic; 5] =
+        [Topic::Redis, Topic::Cursor, Topic::Admin, Topic::Recovery, Topic::Verify];
 
     fn rules(self) -> TopicRules {
         match self {

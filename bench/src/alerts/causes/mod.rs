@@ -30,7 +30,10 @@ pub(super) static SCENES: [&Scene; 13] = [
 ];
 
 /// Alerts that no scene triggers, each with the reason.
-pub(super) const NOT_MADE: [(&str, &str); 4] = [
+pub(super) const NOT_MADE: [(&str, &str); 7] = [
+    ("FlotillaReplicasDiffer", "its cause is a bug, or rows that are forged with right checksums"),
+    ("FlotillaReplicaRebuilt", "its cause is a bug, or rows that are forged with right checksums"),
+    ("FlotillaReplicasUncompared", "its cause is a node that is away during the weekly comparison"),
     ("FlotillaBackupMissing", "its cause is only that days pass"),
     (
         "FlotillaKeysLocked",

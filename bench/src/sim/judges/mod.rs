@@ -79,6 +79,8 @@ pub struct Judges {
     cases: BTreeMap<Group, GroupRecord>,
     ownership: Ownership,
     contents: Contents,
+    /// The sums of comparisons, by the ids of their entries.
+    slices: Contents,
     counters: Counters,
     endings: OpenRequests,
     moments: IncrementTimes,
@@ -348,6 +350,17 @@ impl Judges {
         }
     }
 
+    /// The digest that `replica` has computed for the comparison `id`. Ids grow with time.
+    pub fn slice_summed(&mut self, group: Group, replica: Replica, id: u64, digest: u64) {
+        if self.has_stale_ranges {
+            return;
+        }
+        let outcome = self.slices.contents(group, replica, id, digest).map_err(|violation| {
+            Violation::new(violation.rule, format!("at a comparison, {}", violation.text))
+        });
+        self.keep(outcome);
+    }
+
     /// A client requests an increment of the counter `key`.
     pub fn increment_asked(&mut self, key: &[u8]) {
         self.counters.asked(key);
@@ -448,6 +461,7 @@ impl Judges {
     pub fn most_are_lost(&mut self) {
         self.is_worst_day = true;
         self.contents = Contents::default();
+        self.slices = Contents::default();
     }
 
     /// The lost nodes had entries that the surviving nodes lack. From now on clients may see what

@@ -10,9 +10,9 @@ use flotilla_mutation::Mutation;
 use flotilla_shard::FORMAT_NEWEST;
 
 use super::scenes::{
-    absent_keys, after_handover, damage, duplicate_node, failed_checkpoint, late_birth, late_lock,
-    leadership, levels, members, old_copy, overwritten_entries::while_being_written, quiescence,
-    quorum_loss, reads, sessions, snapshot_install,
+    absent_keys, after_handover, comparison, damage, duplicate_node, failed_checkpoint, late_birth,
+    late_lock, leadership, levels, members, old_copy, overwritten_entries::while_being_written,
+    quiescence, quorum_loss, reads, sessions, snapshot_install,
 };
 use crate::sim::judges::Violation;
 use crate::sim::options::combined::{Ballast, CombinedOptions};
@@ -115,6 +115,9 @@ pub fn of(mutation: Mutation) -> Plan {
 /// The plans for mutations of transactions, backups, and forced recovery after quorum loss.
 fn of_requests(mutation: Mutation) -> Plan {
     match mutation {
+        Mutation::SumExpiredRows | Mutation::SumPagesOfExpiredHead => {
+            scene(comparison::one_replica_has_dropped_expired_rows)
+        }
         Mutation::LockAfterEnd => scene(late_lock::a_lock_comes_after_the_abort),
         Mutation::UnlockBeforeAnchor | Mutation::ForgetOwedRows => lives(lost_routers),
         Mutation::ReadPastLock | Mutation::CallPastLock | Mutation::IgnoreMarks => {

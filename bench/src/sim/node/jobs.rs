@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use flotilla_router::{Environment, LocalShards};
 use flotilla_shard::calls::{CallBatch, CallEnd, RunCalls};
-use flotilla_shard::effects::{Effects, ExpiredScan, LogRead, PageScan, RowRead};
+use flotilla_shard::comparison::SliceScan;
+use flotilla_shard::effects::{Effects, Event, ExpiredScan, LogRead, PageScan, RowRead};
 use flotilla_shard::machine::{Overlay, OverlayError};
 use flotilla_shard::outbox::Outbox;
 use flotilla_shard::{Call, ColdRead, Step, StepOutcome, Write, WriteOutcome};
@@ -18,8 +19,10 @@ use flotilla_storage::journal::JournalReader;
 use super::mailbox::Mailbox;
 use crate::sim::clients::bank::number;
 use crate::sim::clients::lists;
+use crate::sim::judges::{Group, Replica};
 use crate::sim::options::Options;
 use crate::sim::random::Random;
+use crate::sim::state::SimState;
 
 /// The most rows that one search for expired rows reads.
 const SCANNED_ROWS_MAX: usize = 64;
@@ -44,6 +47,8 @@ pub enum Job {
     Expired(ExpiredScan),
     /// Searches for dead pages.
     Pages(PageScan),
+    /// Sums a slice of the rows.
+    Slice(SliceScan),
     /// Runs calls of clients.
     Calls(Box<CallBatch>),
 }
@@ -59,16 +64,24 @@ impl Job {
         let pages = std::mem::take(&mut effects.page_scans).into_iter().map(Job::Pages);
         let calls = std::mem::take(&mut effects.calls).into_iter();
         let calls = calls.map(|batch| Job::Calls(Box::new(batch)));
-        log_reads.chain(row_reads).chain(cold_reads).chain(expired).chain(pages).chain(calls)
+        let slices = std::mem::take(&mut effects.slice_scans).into_iter().map(Job::Slice);
+        log_reads
+            .chain(row_reads)
+            .chain(cold_reads)
+            .chain(expired)
+            .chain(pages)
+            .chain(slices)
+            .chain(calls)
     }
 
     /// Performs the job, and delivers its result.
-    pub fn end(self, reader: &JournalReader, mailbox: &Mailbox) {
+    pub fn end(self, reader: &JournalReader, mailbox: &Mailbox, sim: &mut SimState) {
         let (group, event) = match self {
             Job::Log(read) => (read.group, read.perform(reader)),
             Job::Rows(read) => (read.group, read.perform()),
             Job::Expired(scan) => (scan.group, scan.perform(SCANNED_ROWS_MAX)),
             Job::Pages(scan) => (scan.group, scan.perform()),
+            Job::Slice(scan) => (scan.group, sum_slice(scan, sim)),
             Job::Calls(batch) => (batch.group, batch.perform(&AddProgram)),
             Job::Cold(read) => {
                 let (group, outcome, mut replies) = (read.group, read.run(), Effects::default());
@@ -82,6 +95,18 @@ impl Job {
         };
         mailbox.put(group, event);
     }
+}
+
+/// Performs `scan`, and shows its sum to the judges.
+fn sum_slice(scan: SliceScan, sim: &mut SimState) -> Event {
+    let (group, replica) = (scan.group, Replica(scan.replica.0));
+    let event = scan.perform();
+    if let Event::Summed { id, sum: Ok(sum), .. } = &event {
+        sim.count("slices summed");
+        sim.judges.slice_summed(Group(group.0), replica, *id, sum.digest as u64);
+        sim.slice_ends.extend(sum.last.clone().filter(|_| !sum.is_end).map(|last| (group, last)));
+    }
+    event
 }
 
 /// Runs the calls of the simulated clients. A call's body is a list of `key=summand`, and its reply

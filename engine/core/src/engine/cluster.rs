@@ -323,10 +323,12 @@ impl Engine {
         let rate = self.node("verify")?.verify_bytes_per_second;
         self.learn_shards()?;
         let verified = self.router().verify(rate, self.deadline(None), &mut on_progress).await;
-        verified.map_err(|error| match error {
+        let mut report = verified.map_err(|error| match error {
             VerifyError::Route(error) => error.into(),
             VerifyError::OlderFormat => Error::Cluster(error.to_string()),
-        })
+        })?;
+        report.unowned = self.status().unowned;
+        Ok(report)
     }
 
     /// Says which shards split, merge or move next, and why. Any node can be asked.

@@ -23,6 +23,7 @@ use serde_json::value::RawValue;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use super::access::guard::SeesKeys;
 use super::admin_node::AdminNode;
 use super::health::NodeReport;
 use super::refuse;
@@ -209,8 +210,34 @@ impl IntoResponse for NotOpen {
 /// The answers as raw JSON, so that fields of later releases are passed through.
 type RawAnswers = Result<Json<Gathered<Box<RawValue>>>, NotOpen>;
 
-pub(super) async fn status(Extension(asker): Extension<AdminRpc>) -> RawAnswers {
-    asker.gather(Topic::Status).await.map(Json)
+pub(super) async fn status(
+    Extension(asker): Extension<AdminRpc>,
+    Extension(SeesKeys(sees)): Extension<SeesKeys>,
+) -> RawAnswers {
+    let mut gathered: Gathered<Box<RawValue>> = asker.gather(Topic::Status).await?;
+    let has_keys = |body: &RawValue| !sees && body.get().contains("\"differences\"");
+    for answer in gathered.answers.iter_mut().filter(|answer| has_keys(&answer.body)) {
+        answer.body = without_keys(&answer.body).unwrap_or_default();
+    }
+    Ok(Json(gathered))
+}
+
+/// A node's report without the keys of its differences. Fields of other releases are kept.
+fn without_keys(report: &RawValue) -> serde_json::Result<Box<RawValue>> {
+    let mut report: serde_json::Value = serde_json::from_str(report.get())?;
+    let differences = report.pointer_mut("/health/differences").and_then(|it| it.as_array_mut());
+    for keys in differences.into_iter().flatten().filter_map(|it| it.get_mut("keys")) {
+        keys.take();
+    }
+    serde_json::value::to_raw_value(&report)
+}
+
+#[cfg(test)]
+#[test]
+fn readers_of_metrics_get_differences_without_keys() {
+    let report = r#"{"health":{"differences":[{"keys":"secret"}]}}"#.to_owned();
+    let shown = without_keys(&RawValue::from_string(report).unwrap()).unwrap();
+    assert_eq!(shown.get(), r#"{"health":{"differences":[{"keys":null}]}}"#);
 }
 
 pub(super) async fn upgrade(Extension(asker): Extension<AdminRpc>) -> RawAnswers {

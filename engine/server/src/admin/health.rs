@@ -9,6 +9,7 @@
 //!
 //! Invariant: fields may be added, none is removed. Nodes of earlier releases send no `health`.
 
+use super::verify::DifferenceView;
 use super::view::{NodeView, Readiness, ShardView, WaitingShard};
 use flotilla_engine::host::Host;
 use flotilla_engine::{Engine, Health};
@@ -144,6 +145,9 @@ pub struct HealthView {
     /// Members that have stayed unreachable and have no replicas left.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub vacated: Vec<u64>,
+    /// The differences between replicas that the cluster has recorded.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub differences: Vec<DifferenceView>,
 }
 
 /// The zone of a node.
@@ -278,6 +282,7 @@ impl From<&Health> for HealthView {
             zones: Vec::new(),
             meta_group: None,
             vacated: Vec::new(),
+            differences: health.differences.iter().map(DifferenceView::from).collect(),
         }
     }
 }

@@ -15,14 +15,15 @@
 //! | `/backup` | POST reads the rows of all shards as of one moment ([`backup`]) |
 //! | `/shards` | the shards of the cluster, as JSON ([`shards`]); POST splits and merges them |
 //! | `/upgrade` | progress towards the next format, as JSON ([`upgrade`]); POST changes it |
+//! | `/verify` | progress and result of a comparison of all replicas, as JSON ([`verify`]); POST starts one |
 //! | `/console` | a page for browsers, to which `/` redirects ([`console`]) |
 //!
-//! `/backup`, `/recover`, `/restore` and `/restore/rows` take only POST. `/nodes`, `/placement`, `/shards` and `/upgrade`
-//! take POST besides GET and HEAD, and the rest only GET and HEAD. Other methods are 405, other paths 404.
+//! `/backup`, `/recover`, `/restore` and `/restore/rows` take only POST. `/nodes`, `/placement`, `/shards`, `/upgrade`
+//! and `/verify` take POST besides GET and HEAD, and the rest only GET and HEAD. Other methods are 405, other paths 404.
 //!
 //! Invariants:
 //!
-//! * Only `/nodes`, `/placement`, `/restore`, `/recover`, `/shards` and `/upgrade` change anything,
+//! * Only `/nodes`, `/placement`, `/restore`, `/recover`, `/shards`, `/upgrade` and `/verify` change anything,
 //!   and no route writes to a key that clients have written.
 //! * Metrics are gathered on a blocking thread and never delay the lanes.
 //! * The number of connections is limited, and new ones displace unauthenticated ones, so that
@@ -49,6 +50,7 @@ pub mod shards;
 mod single_flight;
 pub(crate) mod telemetry;
 pub mod upgrade;
+pub mod verify;
 pub mod view;
 
 pub use admin_node::AdminNode;
@@ -72,6 +74,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use self::access::cross_site::Hosts;
+use self::access::guard::SeesKeys;
 use self::access::listener::LimitedListener;
 use self::backup::Backups;
 use self::cluster::AdminRpc;
@@ -216,6 +219,12 @@ fn routes(node: Arc<dyn AdminNode>) -> Router {
         .route("/restore/rows", route_post(restore::rows))
         .route("/shards", route_get(shards::show).post(shards::order))
         .route("/upgrade", route_get(upgrade::show).post(upgrade::order))
+        .route(
+            "/verify",
+            route_get(verify::show)
+                .post(verify::order)
+                .layer(Extension(verify::LatestRun::default())),
+        )
         .merge(console::routes(not_found))
         .fallback(not_found)
         .with_state(node)
@@ -264,8 +273,13 @@ fn report(node: &dyn AdminNode) -> NodeReport {
     NodeReport::new(node.view(), node.health())
 }
 
-async fn status(State(node): State<Arc<dyn AdminNode>>) -> Json<NodeReport> {
-    Json(report(&*node))
+async fn status(
+    State(node): State<Arc<dyn AdminNode>>,
+    Extension(sees): Extension<SeesKeys>,
+) -> Json<NodeReport> {
+    let mut report = report(&*node);
+    report.health.iter_mut().for_each(|health| verify::redact(&mut health.differences, sees));
+    Json(report)
 }
 
 async fn metrics(State(node): State<Arc<dyn AdminNode>>) -> HttpResponse {
@@ -293,7 +307,7 @@ async fn not_found() -> HttpResponse {
         "paths": [
             "/healthz", "/readyz", "/metrics", "/status", "/nodes", "/placement", "/backup", "/recover",
             "/restore", "/shards", "/upgrade", "/cluster/status", "/cluster/upgrade", "/overview", "/slow", "/events",
-            "/console"
+            "/verify", "/console"
         ],
     });
     (StatusCode::NOT_FOUND, Json(body)).into_response()

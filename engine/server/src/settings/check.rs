@@ -391,6 +391,7 @@ impl Settings {
         within("storage.merged_memtable_bytes", merged, Size::bytes(0), terabyte);
         within("storage.log_retain", storage.log_retain, Size::mib(16), terabyte);
         within("storage.snapshot_rate", storage.snapshot_rate, Size::mib(1), terabyte);
+        within("storage.verify_rate", storage.verify_rate, Size::mib(1), terabyte);
         let mut at_least = |key: &str, duration: Duration, min: Duration| {
             if duration < min {
                 problems.push(format!(

@@ -174,6 +174,11 @@ pub struct StorageSettings {
     pub log_retain: Size,
     /// Bandwidth limit for sending snapshots, in bytes per second.
     pub snapshot_rate: Size,
+    /// How often the replicas of all shards are compared. 0 turns that off. The same on all nodes.
+    #[serde(with = "text_values::period")]
+    pub verify_interval: Duration,
+    /// How fast a comparison reads each replica, in bytes per second.
+    pub verify_rate: Size,
     /// Starts without data that cannot be read and that no other replica has. Check first what is lost, and
     /// set this to false again afterwards.
     #[serde(deserialize_with = "text_values::switch")]
@@ -251,7 +256,7 @@ pub struct LimitSettings {
 }
 
 /// All keys with their sections, in the order in which they are printed.
-pub(super) const KEYS: [&str; 53] = [
+pub(super) const KEYS: [&str; 55] = [
     "cluster_name",
     "node_id",
     "data_dir",
@@ -290,6 +295,8 @@ pub(super) const KEYS: [&str; 53] = [
     "storage.disk_stall_max",
     "storage.log_retain",
     "storage.snapshot_rate",
+    "storage.verify_interval",
+    "storage.verify_rate",
     "storage.accept_data_loss",
     "storage.accept_old_copies",
     "placement.zone",
@@ -375,6 +382,8 @@ impl Default for StorageSettings {
             disk_stall_max: engine.disk_stall_max,
             log_retain: Size::bytes(engine.log_retain_bytes),
             snapshot_rate: Size::bytes(engine.snapshot_bytes_per_second),
+            verify_interval: engine.verify_interval,
+            verify_rate: Size::bytes(engine.verify_bytes_per_second),
             accept_data_loss: engine.accept_data_loss,
             accept_old_copies: engine.accept_old_copies,
         }
@@ -463,6 +472,8 @@ impl Settings {
             .disk_stall_max(self.storage.disk_stall_max)
             .log_retain_bytes(self.storage.log_retain.get())
             .snapshot_bytes_per_second(self.storage.snapshot_rate.get())
+            .verify_interval(self.storage.verify_interval)
+            .verify_bytes_per_second(self.storage.verify_rate.get())
             .clock_skew_max(self.raft.clock_skew_max)
             .reads(self.raft.reads)
             .clock_drift_max(self.raft.clock_drift_max)

@@ -94,6 +94,8 @@ enum Command {
     Import(transfer::ImportArgs),
     /// Check the data directory of a stopped node for damage.
     Inspect(inspect::InspectArgs),
+    /// Compare the replicas of all shards, and rebuild any that a majority contradicts. Ctrl-C ends only this command.
+    Verify(cluster::verify::VerifyArgs),
     /// List the shards of a running cluster, and split or merge them by hand.
     Shard(cluster::shard::ShardArgs),
     /// Show or control the upgrade of running nodes to the next data format.
@@ -157,6 +159,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Export(args) => transfer::export(&args),
         Command::Import(args) => transfer::import(&args),
         Command::Inspect(args) => inspect::run(&args),
+        Command::Verify(args) => cluster::verify::run(&args),
         Command::Shard(args) => cluster::shard::run(&args),
         Command::Upgrade(args) => cluster::upgrade::run(&args),
         Command::Acl(args) => acl::run(&args),

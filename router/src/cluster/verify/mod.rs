@@ -36,7 +36,7 @@ use super::handover::requests::pause;
 use crate::error::RouteError;
 use crate::metadata::cluster_view::FormatMissing;
 use crate::router::Router;
-use flotilla_shard::{FORMAT_20, GroupId, META_GROUP, NodeId};
+use flotilla_shard::{FORMAT_20, GroupId, KeyRange, META_GROUP, NodeId};
 use pass::{Pass, PassError};
 use std::time::{Duration, Instant};
 
@@ -69,12 +69,14 @@ pub struct VerifyReport {
     pub differences: Vec<Difference>,
     /// Shards that were not compared completely.
     pub uncompared: Vec<Uncompared>,
+    /// Key ranges that were not compared, because this node knows no shard for them while other nodes are unreachable.
+    pub unowned: Vec<KeyRange>,
 }
 
 impl VerifyReport {
     /// True if nothing differed, and nothing was left out.
     pub fn is_clean(&self) -> bool {
-        self.differences.is_empty() && self.uncompared.is_empty()
+        self.differences.is_empty() && self.uncompared.is_empty() && self.unowned.is_empty()
     }
 }
 
@@ -216,14 +218,19 @@ impl<'a> Run<'a> {
             return Ok(false);
         };
         let (shard, contradicted) = (pass.group, pass.contradicted());
-        let Some(voter) = contradicted.as_ref().and_then(|voters| voters.first().copied()) else {
+        let Some(contradicted) = contradicted else {
             let nodes = pass.classes.iter().flatten().map(|voter| voter.node).collect();
             tracing::error!(group = shard.0, "replicas differ, and no majority agrees");
             found.push(Difference::new(shard, range, nodes, Repair::NoMajority));
             return Ok(false);
         };
-        tracing::error!(group = shard.0, node = voter.node.0, "a majority contradicts a replica");
         let not_rebuilt = |reason: &str| Repair::NotRebuilt { reason: reason.to_owned() };
+        let Some(voter) = contradicted.first().copied() else {
+            let repair = not_rebuilt("it has stopped answering");
+            found.push(Difference::new(shard, range, pass.absent.clone(), repair));
+            return Ok(false);
+        };
+        tracing::error!(group = shard.0, node = voter.node.0, "a majority contradicts a replica");
         let difference = |repair| Difference::new(shard, range.clone(), vec![voter.node], repair);
         if found.iter().any(|earlier| earlier.nodes == [voter.node]) {
             found.push(difference(not_rebuilt("it differs again after it was rebuilt")));

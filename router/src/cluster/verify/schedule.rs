@@ -26,7 +26,8 @@ impl Router {
                 && !core.closed.load(Ordering::Acquire)
             {
                 if core.cluster.has_format(FORMAT_20)
-                    && let Err(error) = run_if_due(&Router { core }, interval, bytes_per_second).await
+                    && let Err(error) =
+                        run_if_due(&Router { core }, interval, bytes_per_second).await
                 {
                     tracing::debug!(%error, "the periodic comparison of replicas waits");
                 }

@@ -222,7 +222,8 @@ impl PinnedRows {
         let is_living =
             |head: &Row| !head.is_expired(self.now_ms) || planted(Mutation::SumPagesOfExpiredHead);
         if let Some(key) = key.filter(|key| self.range.contains(key))
-            && let Some(collection) = self.get(key)?.filter(is_living).as_ref().and_then(pages::number_in)
+            && let Some(collection) =
+                self.get(key)?.filter(is_living).as_ref().and_then(pages::number_in)
         {
             let first = PageId { collection, page: pages::OWNER };
             let last = after.filter(|it| pages::is_name(it)).and_then(PageId::of);
@@ -423,7 +424,11 @@ mod tests {
             sum.add(key.into(), row);
             sum.digest
         };
-        assert_eq!(digest("k", &row), 0xd947818b219196cf45b5acc0282ba1ec, "the digest is part of the protocol");
+        assert_eq!(
+            digest("k", &row),
+            0xd947818b219196cf45b5acc0282ba1ec,
+            "the digest is part of the protocol"
+        );
         let others = [
             digest("l", &row),
             digest("k", &Row { version: 2, ..row.clone() }),

@@ -10,10 +10,12 @@
 //! * `late_lock`: a transaction whose steps are reordered. `late_birth`: an order to create a
 //!   replica that was already removed.
 //! * `quorum_loss`: the choice of a survivor when most voters are lost.
+//! * `comparison`: the sums of replicas that drop expired rows at different times.
 //! * `duplicate_node`: two nodes over real sockets, and a copy of one of them.
 
 pub mod absent_keys;
 pub mod after_handover;
+pub mod comparison;
 pub mod damage;
 pub mod duplicate_node;
 pub mod failed_checkpoint;

@@ -4,6 +4,7 @@
 //! file has their state, and starts and polls them. The steps are in one file each:
 //!
 //! * `backups`, `restores`, and `handovers` (splits and merges).
+//! * `comparisons`: entries that make replicas sum their rows.
 //! * `watcher`: a watch on some counters, which is resumed through other nodes.
 //! * `disk_filler` and `audit`: in combined runs, fill the small disks, and check that no permanent
 //!   key is lost.
@@ -11,6 +12,7 @@
 
 mod audit;
 mod backups;
+mod comparisons;
 mod disk_filler;
 mod handovers;
 mod loss_during_faults;

@@ -30,7 +30,7 @@ use crate::admin::AdminNode;
 const OPEN: [&str; 2] = ["/healthz", "/readyz"];
 
 /// Paths whose POST bodies are short text, which is recorded in the audit log.
-const DESCRIBED: [&str; 5] = ["/nodes", "/placement", "/shards", "/upgrade", "/backup"];
+const DESCRIBED: [&str; 6] = ["/nodes", "/placement", "/shards", "/upgrade", "/verify", "/backup"];
 
 /// Maximum body size for the `DESCRIBED` paths. The audit log records at most `RECORDED_BYTES` of
 /// it.
@@ -173,7 +173,9 @@ fn right(method: &Method, path: &str) -> &'static str {
     match path {
         _ if method != Method::POST => READ,
         "/backup" => "flotilla.backup",
-        "/nodes" | "/placement" | "/recover" | "/shards" | "/upgrade" => "flotilla.operate",
+        "/nodes" | "/placement" | "/recover" | "/shards" | "/upgrade" | "/verify" => {
+            "flotilla.operate"
+        }
         _ => "flotilla.admin",
     }
 }

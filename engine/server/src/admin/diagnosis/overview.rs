@@ -191,6 +191,11 @@ impl Diagnosis {
     /// The overview with its findings. It names only keys that the reader may see.
     pub(super) fn shown(self, sees: SeesKeys) -> Overview {
         let Diagnosis { mut overview, mut problems } = self;
+        for problem in &mut problems {
+            if let Problem::Difference(difference) = problem {
+                crate::admin::verify::redact(std::slice::from_mut(difference), sees);
+            }
+        }
         let in_problems = problems.iter_mut().filter_map(|problem| match problem {
             Problem::HotKey { key, .. } => Some(key),
             _ => None,

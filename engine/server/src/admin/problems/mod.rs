@@ -34,6 +34,7 @@ use std::time::Duration;
 
 use self::cluster_state::ClusterState;
 use super::health::{LockView, NodeReport};
+use super::verify::DifferenceView;
 
 /// One thing that is wrong or remarkable, with the data that views need to describe it.
 #[derive(Debug, Clone, PartialEq)]
@@ -71,6 +72,8 @@ pub(super) enum Problem {
     AvoidsLeading { node: u64, reason: String },
     /// The node's oldest lock of a transaction is a second old or more.
     OldLock(LockView),
+    /// A comparison has found replicas with different rows. All nodes report the same ones.
+    Difference(DifferenceView),
 
     // Problems derived from the reports of all nodes together (`cluster_state`, `zones`).
     /// The shard has no known leader, no majority of working replicas, or no replica with all rows.
@@ -186,6 +189,7 @@ impl Assessment {
         let verdict = Verdict::sum_up(all.filter(|it| state.matters(it)), derived.summary);
         let mut problems = links::detect(reports, &verdict);
         problems.extend(own.into_iter().flatten().chain(derived.problems));
+        problems.extend(reported::differences(reports));
         Assessment { verdict, problems }
     }
 

@@ -45,3 +45,16 @@ pub(super) fn detect(report: &NodeReport) -> Vec<Problem> {
         .extend(own.chain(followers).map(|(shard, node)| Problem::ReplicaBehind { shard, node }));
     problems
 }
+
+/// The differences between replicas that any of the reports states, each once.
+pub(super) fn differences(reports: &[NodeReport]) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let healths = reports.iter().filter_map(|report| report.health.as_ref());
+    for problem in healths.flat_map(|health| &health.differences).cloned().map(Problem::Difference)
+    {
+        if !problems.contains(&problem) {
+            problems.push(problem);
+        }
+    }
+    problems
+}

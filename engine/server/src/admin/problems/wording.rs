@@ -23,7 +23,7 @@ fn order(problem: &Problem) -> (u8, Option<u64>) {
         Problem::NoMajority { .. } => (0, None),
         Problem::Leaderless { .. } => (1, None),
         Problem::Outage(_) | Problem::Unreplaced { .. } | Problem::Vacated { .. } => (2, None),
-        Problem::ZoneNeeded(_) => (3, None),
+        Problem::ZoneNeeded(_) | Problem::Difference(_) => (3, None),
         Problem::NoStatistics { node, .. } => (4, Some(*node)),
         Problem::DiskFull { node, .. } | Problem::DiskFillsUp { node, .. } => (5, Some(*node)),
         Problem::DiskSlow { node } | Problem::SlowSync { node, .. } => (6, Some(*node)),
@@ -90,6 +90,7 @@ fn availability_finding(problem: &Problem) -> Option<String> {
              membership with `flotilla node remove {node}`."
         ),
         Problem::ZoneNeeded(dependency) => zone_finding(dependency),
+        Problem::Difference(difference) => difference.to_string(),
         _ => return None,
     })
 }
@@ -252,6 +253,7 @@ pub(super) fn note(problem: &Problem) -> Option<String> {
             let peers = joined(peers, ", ");
             with_reasons(format!("node {node} is not connected with node {peers}"), reasons)
         }
+        Problem::Difference(difference) => difference.to_string(),
         Problem::Unapplied { node, entries } => {
             format!("node {node} has not applied {entries} committed entries yet")
         }

@@ -1,5 +1,5 @@
-//! Commands that show and change a running cluster through its admin ports: `status`, `node`, `shard`, `placement`
-//! and `upgrade`.
+//! Commands that show and change a running cluster through its admin ports: `status`, `node`, `shard`, `placement`,
+//! `upgrade` and `verify`.
 
 pub mod membership;
 pub mod node;
@@ -7,3 +7,4 @@ pub mod placement;
 pub mod shard;
 pub mod status;
 pub mod upgrade;
+pub mod verify;

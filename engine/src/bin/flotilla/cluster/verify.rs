@@ -1,0 +1,96 @@
+//! `flotilla verify`: has a node compare the replicas of all shards, and shows its progress and result.
+
+use std::time::Duration;
+
+use clap::Args;
+use flotilla::server::admin::verify::{VerifyOrderView, VerifyView};
+use flotilla::server::process::Failure;
+use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
+
+use crate::client::admin::AdminTarget;
+use crate::output::Format;
+
+/// Interval between queries for the progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Completes the error message for a release without the `/verify` route.
+const LACK: &str = "cannot compare replicas";
+
+/// Arguments of `flotilla verify`.
+#[derive(Debug, Args)]
+pub struct VerifyArgs {
+    #[command(flatten)]
+    asked: AdminTarget,
+
+    #[command(flatten)]
+    format: Format,
+}
+
+/// Runs `flotilla verify`.
+pub fn run(args: &VerifyArgs) -> Result<(), Failure> {
+    let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
+    let style = ProgressStyle::with_template("{wide_bar} {msg}  {eta}");
+    bar.set_style(style.expect("a constant template is valid"));
+    let ended = follow(&args.asked, &bar);
+    bar.finish_and_clear();
+    let view = ended?;
+    if let Some(error) = &view.error {
+        return Err(Failure::runtime(error));
+    }
+    args.format.print(&view, || show(&view))?;
+    if !view.differences.is_empty() {
+        return Err(Failure::runtime("replicas had different rows"));
+    }
+    if !view.uncompared.is_empty() || !view.unowned.is_empty() {
+        return Err(Failure::runtime("not all replicas were compared: see `flotilla status`"));
+    }
+    Ok(())
+}
+
+/// Starts a comparison, or joins the one that is running, and waits for its end.
+fn follow(asked: &AdminTarget, bar: &ProgressBar) -> Result<VerifyView, Failure> {
+    let mut view: VerifyView = asked.call("/verify", Some(VerifyOrderView::Start), LACK)?;
+    let driver = view.node_id;
+    while view.running {
+        let VerifyView { shards, shards_done, shard_permille, bytes, .. } = view;
+        bar.set_length(shards.max(1) * 1000);
+        bar.set_position(shards_done * 1000 + shard_permille);
+        bar.set_message(format!("{shards_done} of {shards} shards, {}", HumanBytes(bytes)));
+        std::thread::sleep(POLL_INTERVAL);
+        view = asked.get("/verify", LACK)?;
+        if view.node_id != driver {
+            return Err(Failure::runtime(format!(
+                "node {driver}, which ran the comparison, has stopped: repeat the command"
+            )));
+        }
+    }
+    Ok(view)
+}
+
+fn show(view: &VerifyView) {
+    for difference in &view.differences {
+        say!("{difference}");
+    }
+    for shard in &view.uncompared {
+        let nodes: Vec<String> = shard.nodes.iter().map(u64::to_string).collect();
+        let reason = match nodes.is_empty() {
+            true => "it has no leader, or its members keep changing".to_owned(),
+            false => format!("no result from node {}", nodes.join(", ")),
+        };
+        say!("Shard {} was not compared completely: {reason}.", shard.shard);
+    }
+    for keys in &view.unowned {
+        say!("The keys from {keys} were not compared: no shard is known for them.");
+    }
+    let of_all = |shards: &[u64]| format!("{} of {} shards", shards.len(), view.shards);
+    if !view.single.is_empty() {
+        say!("Nothing to compare with in {}: there is only one copy.", of_all(&view.single));
+    }
+    if !view.equal.is_empty() {
+        say!(
+            "All replicas are equal in {} ({} read).",
+            of_all(&view.equal),
+            HumanBytes(view.bytes)
+        );
+    }
+}

@@ -1,0 +1,220 @@
+//! Comparing replicas: rows that were changed behind a replica's back are found, and healthy replicas are left alone.
+
+use crate::kit::{
+    TestCluster, await_three_copies, builder_in, eventually_async, run_with, serve_redis,
+    shut_down, such_that,
+};
+use flotilla::{Builder, Bytes, Engine, GroupId, KeyRange, NodeId, Repair, Role, VerifyReport};
+use flotilla_engine::host::Host;
+use flotilla_shard::pages::{self, PageId};
+use flotilla_storage::store::{RowChange, Shard, Store, StoreMetrics, StoreOptions};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+const SHARD: GroupId = GroupId(1);
+
+/// Changes the stored rows of the stopped node `id`, with right checksums. That takes a version, so the other nodes skip
+/// one too.
+fn tamper(cluster: &TestCluster, id: u64, change: impl Fn(&Shard) -> RowChange) {
+    for node in (1..=3).filter(|node| cluster.dir(*node).exists()) {
+        let options = StoreOptions { must_exist: true, ..StoreOptions::default() };
+        let directory = cluster.dir(node).join("store");
+        let (store, states) = Store::open(&directory, options, StoreMetrics::new()).unwrap();
+        let state = states.into_iter().find(|state| state.group == SHARD).unwrap();
+        let mut shard = store.open_shard(&state, KeyRange::whole());
+        shard.apply((node == id).then(|| change(&shard)).into_iter().collect());
+        store.checkpoint(&[shard.freeze(state.applied, state.meta.clone(), 0)]).unwrap();
+        store.close();
+    }
+}
+
+fn put(key: impl Into<Bytes>) -> RowChange {
+    RowChange::Put { key: key.into(), value: "forged".into(), flags: 0, expires_at_ms: None }
+}
+
+/// A stopped cluster whose stores have 100 strings, and a list with pages.
+async fn filled(nodes: u64) -> TestCluster {
+    let cluster = TestCluster::new(nodes);
+    let nodes = cluster.start_all(|it| it).await;
+    await_three_copies(if nodes.len() == 3 { &nodes } else { &[] }).await;
+    let mut batch = flotilla::WriteBatch::new();
+    for number in 0..100 {
+        batch.put(format!("k{number:02}"), "value");
+    }
+    nodes[0].write(batch).await.unwrap();
+    let server = serve_redis(&nodes[0], 10);
+    let (address, push) = (server.address(), format!("RPUSH list{}", " element".repeat(500)));
+    let pushed = move || crate::kit::Client::connect(address).ask(&push);
+    tokio::task::spawn_blocking(pushed).await.unwrap();
+    server.shutdown().await;
+    // Every replica has applied the writes once it has been compared.
+    assert_clean(&nodes[0].verify().await.unwrap());
+    shut_down(nodes).await;
+    cluster
+}
+
+#[track_caller]
+fn assert_clean(report: &VerifyReport) {
+    assert!(report.is_clean() && report.equal.contains(&GroupId(0)), "{report:?}");
+}
+
+/// Makes node `id` the leader of the shard.
+async fn lead(nodes: &[Engine], id: u64) {
+    eventually_async("the node leads", async || {
+        nodes.iter().for_each(|it| it.lanes().unwrap().transfer(SHARD, Some(NodeId(id))));
+        nodes[id as usize - 1].status().shards[0].role == Role::Leader
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_changed_added_or_removed_row_or_page_is_found_set_aside_and_repaired() {
+    type Forgery = fn(&Shard) -> RowChange;
+    let page: Forgery = |shard| {
+        let head = shard.view().get(b"list").unwrap().unwrap();
+        let id = PageId { collection: pages::number_in(&head).unwrap(), page: 1 };
+        put(pages::name(b"list", id.collection, id.page))
+    };
+    let cases: [(&str, u64, Forgery); 4] = [
+        ("k17", 1, |_| put("k17")),
+        ("k50+", 3, |_| put("k50+")),
+        ("k99", 3, |_| RowChange::Delete { key: "k99".into() }),
+        ("list", 2, page),
+    ];
+    let (cluster, mut files) = (filled(3).await, Vec::new());
+    for (key, leader, forgery) in cases {
+        tamper(&cluster, 3, forgery);
+        let nodes = cluster.start_all(|it| it.balance_leaders(false)).await;
+        lead(&nodes, leader).await;
+        let report = nodes[0].verify().await.unwrap();
+        let [found] = &report.differences[..] else { panic!("{key}: {report:?}") };
+        assert_eq!((found.shard, &found.nodes[..]), (SHARD, &[NodeId(3)][..]));
+        assert_eq!(found.range, KeyRange::only(&Bytes::from(key)));
+        let Repair::Rebuilt { file: Some(file) } = &found.repair else { panic!("{found:?}") };
+        assert!(Path::new(file).starts_with(cluster.dir(3)) && !files.contains(file), "{file}");
+        let exported = run_with(&["backup", "verify", file]);
+        assert!(matches!(exported.code, Some(0 | 3)), "{exported:?}");
+        files.push(file.clone());
+        assert!(report.uncompared.is_empty(), "{report:?}");
+        assert_eq!(nodes[1].status().health.differences, report.differences);
+
+        assert_clean(&nodes[1].verify().await.unwrap());
+        assert_eq!(nodes[2].status().health.differences, []);
+        assert_eq!(nodes[2].get("k17").await.unwrap().unwrap(), "value");
+        shut_down(nodes).await;
+    }
+}
+
+/// With three copies, each slice has a majority, but a snapshot would spread the other difference.
+#[tokio::test]
+async fn without_a_majority_nothing_is_rebuilt_and_new_writes_repair() {
+    for copies in [2, 3] {
+        let cluster = filled(copies).await;
+        tamper(&cluster, 1, |_| put("k10"));
+        tamper(&cluster, 2, |_| put("k80"));
+        let nodes = cluster.start_all(|it| it).await;
+        let report = nodes[0].verify().await.unwrap();
+        let [found] = &report.differences[..] else { panic!("{report:?}") };
+        assert_eq!(found.repair, Repair::NoMajority);
+        assert_eq!(found.range, KeyRange::new("k10", Some("k80\0".into())));
+        assert!((1..=copies).all(|id| !cluster.dir(id).join("set-aside").exists()));
+        for key in ["k10", "k80"] {
+            nodes[0].put(key, "value").await.unwrap();
+        }
+        assert_clean(&nodes[0].verify().await.unwrap());
+        shut_down(nodes).await;
+    }
+}
+
+#[tokio::test]
+async fn the_periodic_run_reports_a_replica_whose_rows_cannot_be_set_aside_and_repairs_it_later() {
+    let cluster = filled(3).await;
+    tamper(&cluster, 2, |_| put("k17"));
+    let obstacle = cluster.dir(2).join("set-aside");
+    std::fs::write(&obstacle, "not a folder").unwrap();
+    let often = |it: Builder| it.verify_interval(Duration::from_millis(100));
+    let nodes = cluster.start_all(often).await;
+    eventually_async("the finding says why", async || {
+        such_that(nodes[0].status().health.differences, |found| {
+            format!("{found:?}").contains("cannot be set aside")
+        })
+    })
+    .await;
+    assert!(!nodes[1].status().shards[0].needs_snapshot);
+    std::fs::remove_file(&obstacle).unwrap();
+    eventually_async("the replica is rebuilt, and found equal", async || {
+        obstacle.is_dir() && nodes[0].status().health.differences.is_empty()
+    })
+    .await;
+    shut_down(nodes).await;
+}
+
+#[tokio::test]
+async fn healthy_replicas_never_differ_under_writes_expiry_splits_and_restarts() {
+    let cluster = filled(3).await;
+    // Each node drops expired rows at other times.
+    let start = |id: u64| cluster.builder(id).checkpoint_age(Duration::from_millis(40 * id * id));
+    let mut nodes = crate::kit::start_together((1..=3).map(start)).await;
+    let (db, has_ended) = (nodes[0].clone(), AtomicBool::new(false));
+    let writing = async {
+        for number in (0_u64..).take_while(|_| !has_ended.load(Relaxed)) {
+            let options =
+                flotilla::PutOptions::new().expires_in(Duration::from_millis(1 + number % 50));
+            db.put_with(format!("k{:02}+", number % 97), "brief", &options).await.unwrap();
+        }
+    };
+    let comparing = async {
+        while !has_ended.load(Relaxed) {
+            assert_eq!(db.verify().await.unwrap().differences, []);
+        }
+    };
+    let changing = async {
+        let upper = db.split("k50").await.unwrap();
+        nodes[2].shutdown().await.unwrap();
+        nodes[2] = start(3).start().await.unwrap();
+        await_three_copies(&nodes).await;
+        db.merge(SHARD, upper).await.unwrap();
+        has_ended.store(true, Relaxed);
+    };
+    tokio::join!(writing, comparing, changing);
+    assert_clean(&db.verify().await.unwrap());
+    assert!((1..=3).all(|id| !cluster.dir(id).join("set-aside").exists()));
+
+    nodes[2].shutdown().await.unwrap();
+    let report = db.verify().await.unwrap();
+    assert!(report.equal.is_empty() && report.differences.is_empty(), "{report:?}");
+    assert!(report.uncompared.len() == 2 && !report.is_clean(), "{report:?}");
+    assert!(report.uncompared.iter().all(|shard| shard.nodes == [NodeId(3)]), "{report:?}");
+    shut_down(nodes).await;
+}
+
+#[tokio::test]
+async fn a_single_copy_has_nothing_to_compare_with() {
+    let directory = tempfile::tempdir().unwrap();
+    let db = builder_in(directory.path()).start().await.unwrap();
+    let report = db.verify().await.unwrap();
+    assert!(report.is_clean() && report.equal.is_empty(), "{report:?}");
+    assert_eq!(report.single, [GroupId(0), SHARD]);
+    db.shutdown().await.unwrap();
+}
+
+#[test]
+fn the_command_and_the_status_name_the_difference() {
+    let cluster = tokio::runtime::Runtime::new().unwrap().block_on(filled(3));
+    tamper(&cluster, 3, |_| put("k17"));
+    let nodes = cluster.serve_all();
+    let run = |words: &[&str]| run_with(&[words, &["--admin-addr", &nodes[0].admin]].concat());
+    let finding = "shard 1 on node 3 differed from the majority in the keys from `k17` to";
+    let ended = run(&["verify"]);
+    assert!(ended.code == Some(1) && ended.stdout.contains(finding), "{ended:?}");
+    for command in ["status", "explain"] {
+        let ended = run(&[command]);
+        let words = ended.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert_eq!(words.matches(finding).count(), 1, "{ended:?}");
+    }
+    assert!(nodes[1].get("/metrics").text().contains("flotilla_verify_rebuilt_replicas 1"));
+    let ended = run(&["verify", "-o", "json"]);
+    let view: serde_json::Value = serde_json::from_str(&ended.stdout).unwrap();
+    assert_eq!((ended.code, &view["equal"]), (Some(0), &serde_json::json!([0, 1])), "{ended:?}");
+}

@@ -182,6 +182,7 @@ async fn calls_that_need_a_node_say_so_and_all_others_work() {
         db.split("m").await.map(drop),
         db.split_in_halves(shard).await.map(drop),
         db.merge(shard, shard).await.map(drop),
+        db.verify().await.map(drop),
     ] {
         assert!(matches!(result, Err(Error::NeedsNode { .. })), "{result:?}");
     }

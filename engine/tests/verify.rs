@@ -6,6 +6,9 @@ use crate::kit::{
 };
 use flotilla::{Builder, Bytes, Engine, GroupId, KeyRange, NodeId, Repair, Role, VerifyReport};
 use flotilla_engine::host::Host;
+use flotilla_shard::command::Slice;
+use flotilla_shard::comparison::{ComparisonOrder, Proposal, SumId, Tell};
+use flotilla_shard::effects::Event;
 use flotilla_shard::pages::{self, PageId};
 use flotilla_storage::store::{RowChange, Shard, Store, StoreMetrics, StoreOptions};
 use std::path::Path;
@@ -186,6 +189,40 @@ async fn healthy_replicas_never_differ_under_writes_expiry_splits_and_restarts()
     assert!(report.equal.is_empty() && report.differences.is_empty(), "{report:?}");
     assert!(report.uncompared.len() == 2 && !report.is_clean(), "{report:?}");
     assert!(report.uncompared.iter().all(|shard| shard.nodes == [NodeId(3)]), "{report:?}");
+    shut_down(nodes).await;
+}
+
+async fn order<T: Send + 'static>(
+    node: &Engine,
+    order: impl FnOnce(Tell<T>) -> ComparisonOrder,
+) -> T {
+    let (sender, answer) = tokio::sync::oneshot::channel();
+    let order = order(Box::new(move |answer| drop(sender.send(answer))));
+    node.lanes().unwrap().tell(SHARD, Event::Compare(Box::new(order)));
+    answer.await.unwrap()
+}
+
+/// The leader's checkpoint is older than the entry, so the rebuilt replica applies the entry again.
+#[tokio::test]
+async fn a_repeated_order_does_not_discard_the_rebuilt_rows() {
+    let cluster = filled(3).await;
+    let nodes = cluster.start_all(|it| it.balance_leaders(false)).await;
+    lead(&nodes, 1).await;
+    assert_clean(&nodes[0].verify().await.unwrap());
+    let slice = Slice { id: 7, after: None, bytes_max: 1 };
+    let proposal = order(&nodes[0], |tell| ComparisonOrder::Propose(slice, tell)).await;
+    let Proposal::Accepted { index: Some(index), shard, .. } = proposal else {
+        panic!("{proposal:?}")
+    };
+    let sum = SumId { replica: shard.members.on(NodeId(3)).unwrap(), id: 7, index };
+    let conf_version = shard.descriptor.epoch.conf_version;
+    let pin = |tell| ComparisonOrder::Pin { sum, conf_version, tell };
+    let pinned = async || order(&nodes[2], pin).await.map(|(generation, _)| generation).ok_or(());
+    let generation = eventually_async("the replica has its sum", pinned).await;
+    let rebuild = |tell| ComparisonOrder::Rebuild { generation, conf_version, tell };
+    assert!(order(&nodes[2], rebuild).await);
+    assert_clean(&nodes[0].verify().await.unwrap());
+    assert!(order(&nodes[2], pin).await.is_none() && !order(&nodes[2], rebuild).await);
     shut_down(nodes).await;
 }
 

@@ -30,7 +30,7 @@ pub(super) struct Comparisons {
     /// By the id of their entry, oldest first.
     sums: VecDeque<(u64, SumState)>,
     scans: usize,
-    /// The end of the log at the start. Entries up to here are replayed, and nobody waits for their sums.
+    /// The end of the log at the start, or at the last snapshot. Entries up to here are replayed, and nobody waits for their sums.
     replayed_through: Index,
 }
 
@@ -39,8 +39,10 @@ impl Comparisons {
         Comparisons { sums: VecDeque::new(), scans: 0, replayed_through }
     }
 
-    /// Forgets all sums, because a snapshot has replaced the rows.
-    pub(super) fn forget(&mut self) {
+    /// Forgets all sums, because a snapshot has replaced the rows. It may be older than entries that were summed, and
+    /// those must not get a second sum, which an order about the first would match.
+    pub(super) fn forget(&mut self, last_index: Index) {
+        self.replayed_through = last_index;
         self.sums.clear();
     }
 }

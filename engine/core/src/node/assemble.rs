@@ -143,9 +143,6 @@ pub(super) async fn assemble(
     let parts = UpgradeContext::of(&options, others, &router, slot, &lanes, changes.risen.clone());
     let (path, port) = (directory.path().to_owned(), opener.port.clone());
     let upgrades = UpgradeThread::start(parts, directory, &registry)?;
-    if options.alone.is_none() {
-        router.verify_periodically(options.verify_interval, options.verify_bytes_per_second);
-    }
     Ok(Node {
         id: options.node_id,
         router: router.clone(),
@@ -199,13 +196,17 @@ fn new_router(
     registry: &Registry,
 ) -> Result<Router, Error> {
     let metrics = RouterMetrics::register(registry).map_err(failed)?;
-    Ok(Router::new(
+    let router = Router::new(
         router_options(options),
         lanes.clone(),
         Arc::new(slot.clone()),
         budget.clone(),
         metrics,
-    ))
+    );
+    if options.alone.is_none() {
+        router.verify_periodically(options.verify_interval, options.verify_bytes_per_second);
+    }
+    Ok(router)
 }
 
 /// The receivers of completion notices: all lanes for journal writes; all lanes and the disk

@@ -108,7 +108,7 @@ pub enum SimEvent {
     /// The next step of the client that watches the counters.
     Watch,
     /// The leaders on some node propose to compare a slice of their rows.
-    Compare,
+    SumSlices,
     /// The planner checks whether the replicas are on their planned nodes.
     Plan,
     /// A node that is down starts again.

@@ -165,7 +165,7 @@ impl World {
         sim.after(Duration::from_secs(2), SimEvent::Compare);
         sim.after(Duration::from_secs(1), SimEvent::BackUp);
         sim.after(Duration::from_secs(1), SimEvent::Watch);
-        sim.after(Duration::from_secs(1), SimEvent::Compare);
+        sim.after(Duration::from_secs(1), SimEvent::SumSlices);
         sim.after(sim.options.life, SimEvent::Review);
         sim.after(PLAN_INTERVAL, SimEvent::Plan);
         if sim.options.changes.interval_max > Duration::ZERO {
@@ -300,7 +300,7 @@ impl World {
             SimEvent::Chance => self.chance_if_any(),
             SimEvent::Change => self.change(),
             SimEvent::Watch => self.watch_counters(),
-            SimEvent::Compare => self.compare_replicas(),
+            SimEvent::SumSlices => self.propose_slices(),
             SimEvent::HandOver => self.hand_over(),
             SimEvent::CombinedClients => self.run_combined_clients(),
             SimEvent::Absence => self.begin_absence(),

@@ -14,12 +14,12 @@ const PAUSE_MAX: Duration = Duration::from_millis(1500);
 
 impl World {
     /// Asks all replicas of one node to propose a slice. Only leaders with format 20 do.
-    pub(crate) fn compare_replicas(&mut self) {
+    pub(crate) fn propose_slices(&mut self) {
         if self.phase != Phase::Faults {
             return;
         }
         let pause = self.sim.delay(PAUSE_MAX / self.nodes.len() as u32);
-        self.sim.after(pause + Duration::from_millis(1), SimEvent::Compare);
+        self.sim.after(pause + Duration::from_millis(1), SimEvent::SumSlices);
         let at = self.sim.random.below(self.nodes.len() as u64) as usize;
         self.with_incarnation(at, None, |life, sim, _| {
             for group in life.replicas.keys() {

@@ -91,18 +91,22 @@ impl Replica {
             return Proposal::Accepted { index: None, shard, rows_estimate };
         }
         self.note_request(now.time);
-        let command = Command {
-            origin: Origin::default(),
-            stamp_ms: self.stamp_ms(now),
-            value_bytes_max: self.options.value_bytes_max,
-            change: Change::Compare(Box::new(slice)),
-        };
-        match self.raft.propose(now.time, command.encode()) {
-            Ok(position) => {
-                Proposal::Accepted { index: Some(position.index), shard, rows_estimate }
-            }
-            Err(_) => refused,
+        match self.propose_change(now, Change::Compare(Box::new(slice))) {
+            Some(index) => Proposal::Accepted { index: Some(index), shard, rows_estimate },
+            None => refused,
         }
+    }
+
+    fn propose_change(&mut self, now: &Now, change: Change) -> Option<Index> {
+        let (origin, value_bytes_max) = (Origin::default(), self.options.value_bytes_max);
+        let command = Command { origin, stamp_ms: self.stamp_ms(now), value_bytes_max, change };
+        self.raft.propose(now.time, command.encode()).ok().map(|position| position.index)
+    }
+
+    /// On a leader, proposes an entry without effect, whose append tells the followers that a slice is committed. In an
+    /// idle group they would learn that only an election timeout later. True if it was proposed.
+    pub(super) fn announce_slice(&mut self, now: &Now) -> bool {
+        self.leads_settled() && self.propose_change(now, Change::Ceiling { ms: 0 }).is_some()
     }
 
     fn sum_state(&self, sum: SumId) -> SumState {

@@ -145,6 +145,7 @@ impl Replica {
             let mut step = self.apply_queue.step(&mut self.machine);
             if let ApplyStep::Compare { position, slice } = step {
                 self.slice_applied(*slice, effects);
+                proposed |= self.announce_slice(now);
                 step = ApplyStep::Applied { position, part: 0, outcome: None };
             }
             match step {

@@ -136,7 +136,7 @@ pub(super) async fn assemble(
     lanes.open(wiring, replicas).await;
     opener.stale_check.opened();
     router.learn(lanes.descriptors());
-    let health = report_health(&lanes, &opener.port, disk.speed(), &registry)?;
+    let health = report_health(&lanes, &router, &opener.port, disk.speed(), &registry)?;
     announce(&options, &bootstrap, &directory, &lanes);
     let balance = balance_leaders(&options, &others, &slot, &lanes, &registry)?;
     let nodes = start_nodes(&options, &opener, &lifecycle, connected, fatal_sender)?;
@@ -155,6 +155,7 @@ pub(super) async fn assemble(
         port: port.clone(),
         health,
         is_temporary: options.temporary.is_some(),
+        verify_bytes_per_second: options.verify_bytes_per_second,
         #[cfg(feature = "redis")]
         disk_reserve_bytes: options.disk_reserve_bytes,
         parts: Mutex::new(Some(NodeHandles { upgrade: upgrades.handle(), changes, opener })),
@@ -195,13 +196,17 @@ fn new_router(
     registry: &Registry,
 ) -> Result<Router, Error> {
     let metrics = RouterMetrics::register(registry).map_err(failed)?;
-    Ok(Router::new(
+    let router = Router::new(
         router_options(options),
         lanes.clone(),
         Arc::new(slot.clone()),
         budget.clone(),
         metrics,
-    ))
+    );
+    if options.alone.is_none() {
+        router.verify_periodically(options.verify_interval, options.verify_bytes_per_second);
+    }
+    Ok(router)
 }
 
 /// The receivers of completion notices: all lanes for journal writes; all lanes and the disk
@@ -218,6 +223,7 @@ fn completions(
 
 fn report_health(
     lanes: &Lanes,
+    router: &Router,
     port: &PeerPort,
     speed: DiskSpeed,
     registry: &Registry,
@@ -225,7 +231,7 @@ fn report_health(
     let watched = lanes.clone();
     crate::metrics::register(registry, move || watched.statuses()).map_err(failed)?;
     lanes.diagnosis().register(registry).map_err(failed)?;
-    let health = HealthSource::new(lanes.clone(), port, speed);
+    let health = HealthSource::new(lanes.clone(), port, speed, router.verify_status());
     health.clone().register(registry)?;
     Ok(health)
 }

@@ -98,7 +98,7 @@ pub use file::record::{Extent, ShardState, TableId};
 pub use gift::Adoption;
 pub use metrics::StoreMetrics;
 pub use options::StoreOptions;
-pub use pinned_rows::{PinnedChunk, PinnedRows};
+pub use pinned_rows::{PinnedChunk, PinnedRows, RowsSum};
 pub use read_pool::ReadPool;
 pub use row::{Lookup, Row, RowChange};
 pub use shard::{Frozen, Shard, ShardReader};

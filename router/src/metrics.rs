@@ -136,10 +136,11 @@ pub(crate) enum HandoverEnd {
     Split,
     Merged,
     Withdrawn,
+    Declined,
 }
 
 impl HandoverEnd {
-    const NAMES: [&'static str; 3] = ["split", "merged", "withdrawn"];
+    const NAMES: [&'static str; 4] = ["split", "merged", "withdrawn", "declined"];
 }
 
 /// Counters and histograms of one router.

@@ -326,6 +326,8 @@ pub struct RouterOptions {
     pub busy_retry_after: Duration,
     /// About how many bytes of rows move at a time when shards split or merge. No shard serves their keys meanwhile.
     pub piece_bytes: u32,
+    /// From this size on, a shard splits without copying: the new shard adopts its tables.
+    pub adopt_bytes_min: u64,
     /// If true, no split or merge begins or continues, and no replica of an ended group is deleted.
     /// For a node that only reads a copy of a data directory.
     pub holds_handovers: bool,
@@ -345,6 +347,7 @@ impl RouterOptions {
             sweep_interval: Duration::from_millis(20),
             busy_retry_after: Duration::from_millis(10),
             piece_bytes: 1 << 20,
+            adopt_bytes_min: 32 << 20,
             holds_handovers: false,
             #[cfg(feature = "test-switches")]
             without_sessions: false,

@@ -63,7 +63,7 @@ pub use collection::Kind;
 pub use command::{
     BatchChange, Call, Called, CalledRow, Changes, Command, CommandFailure, Condition, Decision,
     Entry, Expect, ExpireCondition, Expiry, Guard, HandedPiece, Handover, HandoverOutcome,
-    HandoverRole, HandoverStep, Happened, KeyChange, Lock, Locked, NewRow, Origin, Requirement,
+    HandoverRole, HandoverStep, GiftState, OfferedGift, Happened, KeyChange, Lock, Locked, NewRow, Origin, Requirement,
     RestoreStep, Restores, Restoring, Seen, StagedPages, Step, StepOutcome, Transaction,
     TransactionId, TransactionOutcome, TransactionStep, Write, WriteOutcome,
 };
@@ -101,7 +101,7 @@ pub use replica::{
 };
 pub use request::{
     Answer, ChangedPages, Consistency, CutAnswer, CutStep, HandoverAnswer, HandoverQuery,
-    HandoverState, Marks, Operation, PinnedShard, Refusal, Reply, Request, SharedReply, Standing,
+    HandoverState, HandoverSummary, Marks, Operation, PinnedShard, Refusal, Reply, Request, SharedReply, Standing,
     Turn, Wait, WaitStep,
 };
 pub use snapshot::{

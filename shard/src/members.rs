@@ -12,7 +12,7 @@ use crate::codec;
 use crate::codec::{Codec, DecodeError};
 use crate::descriptor::{Descriptor, Epoch, NodeId, ReplicaDescriptor};
 use bytes::Bytes;
-use flotilla_raft::{Configuration, ReplicaId};
+use flotilla_raft::{Configuration, Position, ReplicaId};
 use flotilla_storage::GroupId;
 
 /// The replicas of a shard, as of one entry of its log. Each list is in ascending order of ids.
@@ -174,6 +174,21 @@ pub enum ReplicaNews {
     /// From a replica that knows no leader to a node that may host a member: asks whether the
     /// sender is still a member.
     Question,
+    /// From the leader of a shard that is about to split to a member: begin a checkpoint. From format
+    /// 20 on, like the following notes.
+    Checkpoint,
+    /// From the leader of a shard that adopts a gift to a member: asks for a [`ReplicaNews::GiftReport`].
+    GiftQuestion {
+        /// The shard's clock.
+        clock_ms: u64,
+    },
+    /// From the replica to its leader.
+    GiftReport {
+        /// The source's entry at which the gift on this node was made; zero without a gift.
+        given_at: Position,
+        /// True if the replica has the adopted rows.
+        has_adopted: bool,
+    },
 }
 
 codec! {
@@ -183,6 +198,9 @@ codec! {
         [3] => Birth { meta },
         [4] => Gone,
         [5] => Question,
+        [6] => Checkpoint,
+        [7] => GiftQuestion { clock_ms },
+        [8] => GiftReport { given_at, has_adopted },
     }
 }
 

@@ -84,6 +84,8 @@ mutations! {
     UpdateSharedRows "update shared rows in place",
     /// Merging LSM levels removes the merged rows from a table although another record shares them.
     TrimSharedRows "trim rows that another shard shares",
+    /// A replica passes an adoption with its own, empty rows.
+    AdoptWithoutGift "pass an adoption without the gift",
     /// A gift includes memtables that were frozen after the marked one.
     GiveNewerRows "make a gift with newer rows",
     /// The oldest segment is freed although it contains live records.

@@ -15,12 +15,21 @@
 //! From format 20 on, the pages of a large collection are copied under a
 //! [reservation](HandoverStep::Reserve) before its key is given.
 //!
+//! Also from format 20 on, a split may copy nothing: the new shard [adopts](HandoverStep::Adopt) the
+//! source's tables on each node.
+//!
+//! ```text
+//! taker:  ExpectGift ───────────> Adopt (or Withdraw) ──────────> Finish
+//! giver:              GiveWhole                        Finish
+//! ```
+//!
 //! What is absent: the effects of the steps (`machine::handovers`), and who sends them (the router's `handover`).
 
 use crate::codec;
 use crate::codec::Codec;
 use crate::descriptor::Descriptor;
 use bytes::Bytes;
+use flotilla_raft::{Index, Position};
 use flotilla_storage::store::Row;
 use flotilla_storage::{GroupId, KeyRange, pages};
 
@@ -87,6 +96,45 @@ pub struct StagedPages {
 
 codec! { struct StagedPages { number, serial, pages, removed } }
 
+/// The gift that the destination of a split adopts, and the source's clock, by which its rows expire.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OfferedGift {
+    /// The handover.
+    pub handover: Handover,
+    /// The source's entry that has given the keys. The destination's leader fills it in.
+    pub given_at: Position,
+    /// The source's clock at some time after that entry.
+    pub clock_ms: u64,
+    /// The offset of the source's clock from the nodes' wall clocks.
+    pub ahead_ms: i64,
+}
+
+codec! { struct OfferedGift { handover, given_at, clock_ms, ahead_ms } }
+
+/// How far a shard has come with adopting the tables of the shard that it is split off.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum GiftState {
+    /// The shard was not created for that.
+    #[default]
+    None,
+    /// The shard waits for [`HandoverStep::Adopt`].
+    Expected,
+    /// The handover has ended without an adoption.
+    Declined,
+    /// The entry at this index has adopted the gift.
+    Adopted(Index),
+}
+
+// In a shard's record a state precedes the role, so their tags must differ.
+codec! {
+    enum GiftState, unknown "unknown state of a gift" {
+        [16] => None,
+        [17] => Expected,
+        [18] => Declined,
+        [19] => Adopted(index),
+    }
+}
+
 /// One step of a handover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandoverStep {
@@ -152,9 +200,23 @@ pub enum HandoverStep {
         /// The number of pieces that the reservation must have.
         pieces: u64,
     },
+    /// As [`HandoverStep::Expect`], for a new shard that takes no piece, but adopts a gift.
+    ExpectGift(Handover),
+    /// As [`HandoverStep::Give`] of all keys. Each replica also makes a *gift*: a copy of its record
+    /// in the store as of this entry, which shares its tables.
+    GiveWhole(Handover),
+    /// To the destination: make the gift on each node the shard's rows, and serve the keys. It has
+    /// the source's other rows too, until [`HandoverStep::Finish`].
+    Adopt(OfferedGift),
 }
 
 impl HandoverStep {
+    /// True for the steps that concern a gift.
+    pub(crate) fn uses_gift(&self) -> bool {
+        use HandoverStep::{Adopt, ExpectGift, GiveWhole};
+        matches!(self, ExpectGift(_) | GiveWhole(_) | Adopt(_))
+    }
+
     /// True for the steps that concern a reservation.
     pub(crate) fn uses_reservation(&self) -> bool {
         use HandoverStep::{Reserve, Stage, TakeReserved, Unreserve};
@@ -175,6 +237,9 @@ codec! {
         [10] => Stage(staged),
         [11] => Unreserve { number },
         [12] => TakeReserved { handover, piece, number, pieces },
+        [13] => ExpectGift(handover),
+        [14] => GiveWhole(handover),
+        [15] => Adopt(offer),
     }
 }
 

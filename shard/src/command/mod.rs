@@ -46,7 +46,7 @@ mod write;
 pub use bundle::{BUNDLED_BYTES_MAX, BUNDLED_WRITES_MAX, Bundle, Commands};
 pub use call::{Call, Called, CalledRow};
 pub use handover::{
-    HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep, StagedPages,
+    GiftState, OfferedGift, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep, StagedPages,
 };
 pub use members::{MembersChange, configuration_in};
 pub use operands::{Entry, Expect, Expiry, Guard, NewRow, Origin, Requirement};

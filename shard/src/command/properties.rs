@@ -54,7 +54,7 @@ impl Write {
         match self {
             Write::Called(called) if called.has_collections() => FORMAT_19,
             Write::Restore { step, .. } if step.has_collections() => FORMAT_19,
-            Write::Handover(step) if step.uses_reservation() => FORMAT_20,
+            Write::Handover(step) if step.uses_reservation() || step.uses_gift() => FORMAT_20,
             Write::Conditional { .. }
             | Write::Handover(_)
             | Write::Steps { .. }

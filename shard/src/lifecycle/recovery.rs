@@ -445,6 +445,19 @@ impl StoredReplica {
     }
 }
 
+/// Removes the gifts that none of the `replicas` of a starting node can adopt any more.
+pub fn remove_unneeded_gifts(store: &Store, replicas: &[ReplicaStart]) {
+    let may_adopt = |taker: &GroupId| {
+        let mut shards = replicas.iter().map(|replica| &replica.meta.descriptor);
+        shards.any(|shard| shard.group == *taker && shard.range.is_empty())
+    };
+    for taker in store.gifts().into_iter().filter(|taker| !may_adopt(taker)) {
+        if let Err(error) = store.abandon_gift(taker) {
+            tracing::warn!(group = taker.0, %error, "cannot remove the tables that were kept for a split");
+        }
+    }
+}
+
 /// True if the replica can become the sole voter in a forced recovery: it has its rows, is a voter,
 /// and is not suspect. A replica that was removed or is still being added may lack days of writes.
 pub fn can_go_on(replica: &ReplicaStart) -> bool {

@@ -211,6 +211,12 @@ impl ApplyQueue {
         self.queue.front()?.write()
     }
 
+    /// The position and the timestamp of the command that is applied next.
+    pub(crate) fn next_entry(&self) -> Option<(Position, u64)> {
+        let next = self.queue.front()?;
+        Some((next.position, next.command.as_ref()?.stamp_ms))
+    }
+
     /// Number of committed writes in the queue.
     pub fn queued(&self) -> usize {
         self.queue.len()

@@ -17,13 +17,18 @@
 use super::sessions::SessionTable;
 use super::{History, Machine};
 use crate::codec::{DecodeError, Reader};
-use crate::command::{Claim, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep};
+use crate::command::{Claim, GiftState, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep};
 use crate::descriptor::{Descriptor, Epoch};
 use crate::format::{FORMAT_19, FORMAT_20};
 use HandoverOutcome::{Done, Later, Refused};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_storage::store::RowChange;
 use flotilla_storage::{KeyRange, pages};
+
+/// How far the range version rises when given keys return. A forced recovery may commit steps that
+/// the destination has logged in vain, and the source must still have the higher version. Part of
+/// the format.
+const RETURN_VERSIONS: u64 = 8;
 
 impl Machine {
     /// The shard's part in handovers.
@@ -56,7 +61,12 @@ impl Machine {
 
     pub(super) fn handover_step(&mut self, step: &HandoverStep, stamp_ms: u64) -> HandoverOutcome {
         let is_idle = self.handovers.role == HandoverRole::Idle;
+        let expects_gift = self.handovers.gift == GiftState::Expected;
         match step {
+            HandoverStep::Take(..) | HandoverStep::Reserve { .. } if expects_gift => Refused,
+            HandoverStep::ExpectGift(handover) => self.expect_gift(handover, stamp_ms),
+            HandoverStep::GiveWhole(handover) => self.give(handover, &handover.range),
+            HandoverStep::Adopt(offer) => self.adoption_outcome(&offer.handover),
             HandoverStep::Expect(handover) if self.handovers.role.takes(handover) => Done,
             HandoverStep::Expect(handover) => {
                 let is_for_this = handover.taker == self.descriptor.group;
@@ -92,6 +102,11 @@ impl Machine {
             HandoverStep::Assign { version, next_version, range, rows_version }
                 if *version == self.descriptor.epoch.version && next_version > version =>
             {
+                if matches!(&self.handovers.role, HandoverRole::Taking(it) if self.has_adopted(it)) {
+                    // The source's rows are stale, and must not come into the range.
+                    self.delete_given();
+                }
+                self.decline_gift();
                 self.shard.apply_above(*rows_version, Vec::new());
                 self.history.keep(&[]);
                 self.change_range(range.clone(), *next_version);
@@ -227,6 +242,7 @@ impl Machine {
     /// Shrinks the handover to the keys taken so far. The shard remains the destination, so that
     /// any of its leaders informs the source.
     fn stop_taking(&mut self, handover: &Handover) -> HandoverOutcome {
+        self.decline_gift();
         let withdrawn = &mut self.handovers.withdrawn;
         withdrawn.retain(|(keys, _)| !handover.range.covers(keys));
         withdrawn.push((handover.range.clone(), handover.giver.epoch.version));
@@ -248,17 +264,25 @@ impl Machine {
     fn finish(&mut self, handover: &Handover) -> HandoverOutcome {
         let role = &self.handovers.role;
         let is_given = self.descriptor.range.clip(&handover.range).is_none();
-        if role.gives(handover) && is_given {
+        if role.gives(handover) && is_given || self.has_adopted(handover) {
             self.delete_given();
         } else if self.format >= FORMAT_20 && role.gives_more_than(handover) && is_given {
             let Some(kept) = handover.giver.range.without(&handover.range) else { return Refused };
-            self.change_range(kept, self.descriptor.epoch.version + 1);
+            self.change_range(kept, self.descriptor.epoch.version + RETURN_VERSIONS);
             self.delete_given();
         } else if !role.takes(handover) {
             return Refused;
         }
+        self.decline_gift();
         let has_keys = !self.descriptor.range.is_empty();
         self.change_role(if has_keys { HandoverRole::Idle } else { HandoverRole::Ended })
+    }
+
+    /// Makes sure that no `Adopt` takes effect any more.
+    fn decline_gift(&mut self) {
+        if self.handovers.gift == GiftState::Expected {
+            self.handovers.gift = GiftState::Declined;
+        }
     }
 
     /// Deletes all rows outside of the range.
@@ -280,7 +304,7 @@ impl Machine {
         Done
     }
 
-    fn change_range(&mut self, range: KeyRange, version: u64) {
+    pub(super) fn change_range(&mut self, range: KeyRange, version: u64) {
         debug_assert!(version > self.descriptor.epoch.version, "the version of a range only grows");
         let before = std::mem::replace(&mut self.descriptor.range, range);
         self.handovers.first.get_or_insert((before, self.descriptor.epoch.version));

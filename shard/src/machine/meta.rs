@@ -5,8 +5,7 @@
 //! record has one.
 
 use crate::codec::{Codec, DecodeError, Reader, Writer};
-use crate::command::HandoverRole;
-use crate::command::Restores;
+use crate::command::{GiftState, HandoverRole, Restores};
 use crate::descriptor::Descriptor;
 use crate::format::{FORMAT_20, FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, Format, is_readable};
 use crate::machine::reservations::Reservation;
@@ -59,11 +58,16 @@ const RECORD_WITH_TRANSACTIONS: Format = 15;
 const RECORD_WITH_HANDOVERS: Format = 16;
 const RECORD_WITH_HISTORY: Format = 17;
 
+/// The tag of [`GiftState::None`], which a record omits. Roles have lower tags, other states higher ones.
+const NO_GIFT_TAG: u8 = 16;
+
 /// A shard's persistent handover state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Handovers {
     /// The shard's current role in a handover.
     pub role: HandoverRole,
+    /// How far the shard has come with adopting a gift. From format 20 on.
+    pub gift: GiftState,
     /// The shard's range and range version at the beginning of its log; `None` if they have never
     /// changed.
     pub(super) first: Option<(KeyRange, u64)>,
@@ -77,6 +81,9 @@ pub struct Handovers {
 
 impl Handovers {
     fn encode(&self, out: &mut Writer<'_>) {
+        if self.gift != GiftState::None {
+            self.gift.encode(out);
+        }
         self.role.encode(out);
         // `withdrawn` and `first` are encoded as one list. A shard that has withdrawn always has
         // `first`, so the last item is unambiguous.
@@ -85,9 +92,11 @@ impl Handovers {
     }
 
     fn decode(input: &mut Reader) -> Result<Handovers, DecodeError> {
+        let has_gift = input.peek().is_some_and(|tag| tag > NO_GIFT_TAG);
+        let gift = if has_gift { input.take()? } else { GiftState::None };
         let role = HandoverRole::decode(input)?;
         let mut ranges: Vec<_> = input.take()?;
-        Ok(Handovers { role, first: ranges.pop(), withdrawn: ranges, ..Handovers::default() })
+        Ok(Handovers { role, gift, first: ranges.pop(), withdrawn: ranges, ..Handovers::default() })
     }
 }
 

@@ -17,6 +17,7 @@
 //! | `restore` | a backup that is being restored |
 //! | `transactions`, `transaction_table`, `locks` | the steps of writes over several shards, and what is kept between them |
 //! | `handovers` | keys that leave for a neighbour, or come from one |
+//! | `adoption` | a new shard that takes over the tables of the shard that it is split off |
 //! | `reservations` | pages that arrive while another shard still serves their collection |
 //! | `history` | the latest changes of watched keys |
 //! | `overlay` | uncommitted writes on top of the rows, for calls and transactions |
@@ -32,6 +33,7 @@
 //!
 //! What is absent: Raft, and replies to clients (`replica` matches outcomes to requests).
 
+mod adoption;
 pub mod apply_queue;
 mod big_uint;
 mod borrowed_pages;

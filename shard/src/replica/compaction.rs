@@ -96,7 +96,7 @@ impl Replica {
         let Some(node) = self.node_of(follower) else { return };
         // The last checkpoint is exported. A follower that lost its rows accepts no snapshot that
         // ends before its own log begins: the next attempt should find a newer checkpoint.
-        self.freeze_for_snapshot();
+        self.freeze_unless_merging();
         if self.snapshots.sending.insert(follower) {
             let is_learner = self.members().learners.iter().any(|it| it.replica == follower);
             self.events.snapshot_begun(node, is_learner, effects);
@@ -181,7 +181,7 @@ impl Replica {
     }
 
     fn accepts_snapshot(&self, position: Position) -> bool {
-        self.raft.installing().is_none() && self.raft.accepts_snapshot_at(position)
+        !self.gifts.is_in_store() && self.raft.installing().is_none() && self.raft.accepts_snapshot_at(position)
     }
 
     /// Declines offers and drops received snapshots.
@@ -258,6 +258,7 @@ impl Replica {
         let meta = meta.unwrap_or_else(|| self.machine.meta());
         self.membership.learn(&meta.current_members());
         self.machine = Machine::new(meta, shard).of_release(self.options.format_newest);
+        self.gift_replaced_by_snapshot(effects);
         if known {
             tracing::info!(group = self.group.0, index = position.index.0, "snapshot installed");
             effects.observed.push(Observed::SnapshotInstalled);
@@ -301,7 +302,7 @@ impl Replica {
         if from > self.apply_queue.applied().index {
             self.mark_rows_lost(now, "the log entries that the rows need are damaged", effects);
         } else {
-            self.forget_damaged(now, Index(*index), effects);
+            self.forget_through(now, Index(*index), effects);
         }
     }
 
@@ -317,6 +318,11 @@ impl Replica {
             );
             return;
         }
+        self.lose_rows(now, reason, effects);
+    }
+
+    /// Stops using the rows, and waits for a snapshot, whether another replica has them or not.
+    pub(super) fn lose_rows(&mut self, now: &Now, reason: &str, effects: &mut Effects) {
         if self.rows_lost || self.suspect {
             return;
         }
@@ -333,10 +339,14 @@ impl Replica {
     /// Freezes the memtable if it has changes that the last checkpoint lacks. A memtable that
     /// cannot be frozen now keeps growing: applying is never delayed.
     pub(super) fn freeze(&mut self) {
-        let applied = self.apply_queue.applied();
-        if applied.index == self.frozen_through || !self.can_freeze() {
-            return;
+        if self.apply_queue.applied().index != self.frozen_through && self.can_freeze() {
+            self.freeze_now();
         }
+    }
+
+    /// Freezes the memtable. No other one may be waiting for the journal.
+    pub(super) fn freeze_now(&mut self) {
+        let applied = self.apply_queue.applied();
         let meta = self.machine.meta().encode();
         let stamp_ms = self.machine.stamp_ms();
         let applied_at = (applied.index.0, applied.term.0);
@@ -353,9 +363,9 @@ impl Replica {
         self.frozen = Some((applied.index, frozen));
     }
 
-    /// Freezes the memtable for a snapshot, unless an earlier memtable is being merged: its
-    /// checkpoint serves the next attempt.
-    fn freeze_for_snapshot(&mut self) {
+    /// Freezes the memtable for a snapshot or before a gift, unless an earlier memtable is being
+    /// merged: its checkpoint serves as well.
+    pub(super) fn freeze_unless_merging(&mut self) {
         if !self.is_merging() {
             self.freeze();
         }
@@ -366,6 +376,7 @@ impl Replica {
     pub fn can_freeze(&self) -> bool {
         self.frozen.is_none()
             && self.machine.shard().frozen_count() < 2
+            && !self.gifts.holds_apply()
             && !self.is_replacing_rows()
     }
 
@@ -439,8 +450,8 @@ impl Replica {
         followers.map(|follower| follower.matched.0).min().unwrap_or(u64::MAX)
     }
 
-    /// Compacts the log through a damaged entry, so that followers that lack it get a snapshot.
-    fn forget_damaged(&mut self, now: &Now, index: Index, effects: &mut Effects) {
+    /// Compacts the log through an entry that followers cannot use, so that those that lack it get a snapshot.
+    pub(super) fn forget_through(&mut self, now: &Now, index: Index, effects: &mut Effects) {
         let is_pinned = self.snapshots.pinned().is_some_and(|pinned| pinned < index);
         if index <= self.checkpointed && !is_pinned {
             self.compact_through(now, index, effects);

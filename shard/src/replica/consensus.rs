@@ -142,6 +142,10 @@ impl Replica {
         loop {
             self.check_grant_before_entry();
             self.inspect_next_write();
+            if !self.adopt_if_due(now, effects) {
+                break;
+            }
+            let gift = self.next_gift();
             let mut step = self.apply_queue.step(&mut self.machine);
             if let ApplyStep::Compare { position, slice } = step {
                 self.slice_applied(*slice, effects);
@@ -153,6 +157,7 @@ impl Replica {
                 ApplyStep::Applied { position, part, outcome } => {
                     self.recount = true;
                     self.inspect_applied(position, outcome.as_ref());
+                    gift.into_iter().for_each(|taker| self.make_gift(taker, effects));
                     self.handover_applied(position.index, outcome.as_ref());
                     self.calls_applied(now, position, outcome.as_ref(), effects);
                     let place = ProposalId { index: position.index.0, term: position.term.0, part };
@@ -300,6 +305,7 @@ impl Replica {
         self.proposals.orphan();
         self.backup_points.end_drain();
         self.handover.given_at = Index(0);
+        self.gifts.forget_leadership();
         let refusal = self.not_leader(change.leader);
         self.locks.reset(&refusal, effects);
         self.watchers.refuse_all(&refusal, effects);

@@ -28,7 +28,7 @@ use crate::snapshot::{SnapshotEvent, TransferId};
 use bytes::Bytes;
 use flotilla_raft::{self as raft, Index, Position, ReplicaId, Term, Time};
 use flotilla_storage::journal::{ReadError, Write as JournalWrite};
-use flotilla_storage::store::{Frozen, View};
+use flotilla_storage::store::{Adoption, Frozen, Shard, StoreError, View};
 use flotilla_storage::{GroupId, KeyRange};
 use std::time::Instant;
 
@@ -180,6 +180,8 @@ pub enum Event {
     },
     /// The checkpoint of everything through this position is durable.
     Checkpointed(Position),
+    /// The store has made the shard's gift its rows, or cannot do so.
+    Adopted(Box<Result<Shard, StoreError>>),
     /// An event of the snapshot service.
     Snapshot(Box<SnapshotEvent>),
     /// The replica's rows are damaged.
@@ -378,6 +380,10 @@ pub struct Effects {
     pub handovers: Vec<Descriptor>,
     /// Frozen memtables, for the checkpoint.
     pub frozen: Vec<Frozen>,
+    /// Groups that adopt their gifts, after `frozen`; answered by [`Event::Adopted`].
+    pub adoptions: Vec<(GroupId, Adoption)>,
+    /// Groups whose gifts are to be removed unless they may still adopt them, before `frozen` is submitted.
+    pub unneeded_gifts: Vec<GroupId>,
     /// Requests to the snapshot service, to be sent after `frozen`.
     pub snapshots: Vec<SnapshotOrder>,
     /// Observations for the metrics.
@@ -386,7 +392,7 @@ pub struct Effects {
     pub happened: Vec<OperatorEvent>,
     /// Replicas that their groups have removed: to be closed, and their data deleted.
     pub died: Vec<(GroupId, ReplicaId)>,
-    /// Groups whose rows are to be deleted, after `frozen` was submitted.
+    /// Groups whose rows and gifts are to be deleted, after `frozen` was submitted.
     pub removed: Vec<GroupId>,
     /// A replica found that the node's data is an old copy.
     pub is_old_copy: bool,

@@ -78,13 +78,33 @@ impl Replica {
         *self.handover_role() != HandoverRole::Idle || self.checkpointed < self.handover.deleted_at
     }
 
+    /// True if `step` is to be answered with `Later`, instead of being proposed.
+    pub(super) fn defers_handover(
+        &mut self,
+        now: &Now,
+        step: &mut HandoverStep,
+        effects: &mut Effects,
+    ) -> bool {
+        // Give no keys away while a backup drains locks, since the backup needs each key in some
+        // shard, or while legacy keys still have to be renamed. A gift would include all of those.
+        let keys = match step {
+            HandoverStep::Give(_, keys) => keys.clone(),
+            HandoverStep::GiveWhole(_) => KeyRange::whole(),
+            HandoverStep::Adopt(offer) => {
+                return self.leads() && !self.prepare_adoption(now, offer, effects);
+            }
+            _ => return false,
+        };
+        self.backup_points.is_draining(now) || self.leads() && self.has_legacy_keys_in(&keys)
+    }
+
     /// Prepares a handover step for the log, where it will have the timestamp `stamp_ms`.
     pub(super) fn prepare_handover(&mut self, now: &Now, stamp_ms: u64, step: &mut HandoverStep) {
         match step {
             // Keys that another shard has written meanwhile may move back, so reset the tracking of
             // absent keys.
             HandoverStep::Expect(_) => self.absent_keys = AbsentKeys::default(),
-            HandoverStep::Give(_, keys) if self.leads() => {
+            HandoverStep::Give(_, keys) | HandoverStep::GiveWhole(Handover { range: keys, .. }) if self.leads() => {
                 self.handover.leaving = Some((keys.clone(), now.time + LEAVING_MAX));
                 self.handover.given_at = self.raft.last().index.next();
             }
@@ -157,6 +177,11 @@ impl Replica {
                 let state = HandoverAnswer::State(Box::new(self.handover_state(now)));
                 return answer(read.reply, Ok(Answer::Handover(state)), effects);
             }
+            HandoverQuery::Summary { checkpoints } => {
+                let summary = Box::new(self.summarize(now, *checkpoints, effects));
+                let summary = Answer::Handover(HandoverAnswer::Summary(summary));
+                return answer(read.reply, Ok(summary), effects);
+            }
             HandoverQuery::Piece { handover, range, .. } if self.has_given(handover, range) => {
                 Some(Box::new(self.piece_without_rows(now, range)))
             }
@@ -180,7 +205,7 @@ impl Replica {
                 let none = HandoverAnswer::Changed(None);
                 return answer(read.reply, Ok(Answer::Handover(none)), effects);
             }
-            HandoverQuery::Middle | HandoverQuery::Changed { .. } => None,
+            HandoverQuery::Middle | HandoverQuery::Halves | HandoverQuery::Changed { .. } => None,
         };
         let clock = self.read_clock(now, false);
         let view = self.machine.shard().view();
@@ -250,8 +275,15 @@ impl Replica {
 /// Transit time cannot be told from clock skew, so it counts as skew, and the rows live longer by
 /// as much.
 fn shift_ms(piece: &HandedPiece, clock_ms: u64, ahead_ms: i64) -> i64 {
-    let later_ms = clock_ms.cast_signed().wrapping_sub(piece.clock_ms.cast_signed());
-    let is_same_clock = ahead_ms.abs_diff(piece.ahead_ms) <= SAME_CLOCK_MS
-        && (-1..=TRANSIT_MAX_MS).contains(&later_ms);
-    if is_same_clock { 0 } else { later_ms }
+    match is_same_clock((piece.clock_ms, piece.ahead_ms), (clock_ms, ahead_ms)) {
+        true => 0,
+        false => clock_ms.cast_signed().wrapping_sub(piece.clock_ms.cast_signed()),
+    }
+}
+
+/// True if two shards' clocks agree. Each is given as a reading and its offset from the wall clocks;
+/// the source's was read first.
+pub(super) fn is_same_clock(source: (u64, i64), own: (u64, i64)) -> bool {
+    let later_ms = own.0.cast_signed().wrapping_sub(source.0.cast_signed());
+    own.1.abs_diff(source.1) <= SAME_CLOCK_MS && (-1..=TRANSIT_MAX_MS).contains(&later_ms)
 }

@@ -15,6 +15,7 @@
 //! | `backup` | consistent backup points over all shards |
 //! | `comparison` | sums of rows, by which replicas are compared |
 //! | `handovers` | keys that move to or from a neighbour in a split or merge |
+//! | `adoption` | a split that passes tables instead of rows |
 //! | `expiry`, `sweep` | the shard's clock and expired rows; garbage collection of pages |
 //! | `compaction`, `log_size` | checkpoints, log compaction, snapshots |
 //! | `membership` | membership changes, including forced recovery |
@@ -40,6 +41,7 @@
 //!
 //! What is absent: threads, clocks, disks, sockets. `now` is an argument of each call.
 
+mod adoption;
 mod backup;
 mod calls;
 mod compaction;
@@ -91,6 +93,7 @@ pub use read_clock::shift_ms;
 pub use start::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
 pub(crate) use watchers::HistoryUsage;
 
+use adoption::Gifts;
 use backup::BackupPoints;
 use calls::Calls;
 use compaction::SnapshotTransfers;
@@ -163,6 +166,7 @@ pub struct Replica {
     calls: Calls,
     locks: LeaderLocks,
     handover: HandoverProgress,
+    gifts: Gifts,
     watchers: Watchers,
     waiters: Waiters,
     inspector: Option<Box<dyn Inspector>>,
@@ -230,6 +234,7 @@ impl Replica {
             calls: Calls::default(),
             locks: LeaderLocks::default(),
             handover: HandoverProgress::default(),
+            gifts: Gifts::default(),
             watchers: Watchers::default(),
             waiters: Waiters::default(),
             inspector: None,
@@ -242,6 +247,7 @@ impl Replica {
             recount: true,
             status: Arc::new(PublishedStatus::of(id)),
         };
+        replica.resume_gifts();
         replica.publish(now.time);
         if suspect {
             replica.status.suspect();
@@ -390,7 +396,11 @@ impl Replica {
                 self.answer_removed(node, message.from, &message.message, effects);
                 self.receive(now, message, effects);
             }
-            Event::Note(node, note) => self.receive_note(node, note, effects),
+            Event::Note(node, note) => {
+                self.receive_gift_note(now, node, &note, effects);
+                self.receive_note(node, note, effects);
+            }
+            Event::Adopted(result) => self.adopted(now, *result, effects),
             Event::Place(placement) => self.set_placement(placement),
             Event::GroupEnded => self.end_as_removed(effects),
             Event::LogUnread { from, error } => {
@@ -492,9 +502,14 @@ impl Replica {
             // An election is in progress already: starting over would only delay it.
             return;
         }
-        let frozen_may_go = matches!(event, raft::Event::Persisted(_)) && self.frozen.is_some();
+        let is_awaited = matches!(event, raft::Event::Persisted(_)) && self.awaits_journal();
         self.raft.step(now.time, event);
-        self.needs_turn |= self.raft.has_ready() || frozen_may_go;
+        self.needs_turn |= self.raft.has_ready() || is_awaited;
+    }
+
+    /// True while a frozen memtable or an adoption may wait until entries are durable.
+    fn awaits_journal(&self) -> bool {
+        self.frozen.is_some() || self.gifts.holds_apply()
     }
 
     /// Ends a turn: adds to `effects` what the events since the last turn have caused.
@@ -525,6 +540,7 @@ impl Replica {
         }
         // The entries that waiting calls depended on may be applied now.
         self.start_calls(now, effects);
+        self.poll_gifts(now, effects);
         self.poll_handover(now, effects);
         self.submit_frozen(effects);
         self.end_lane_reliance();
@@ -557,7 +573,7 @@ impl Replica {
         loop {
             self.holds_apply = self.must_hold_apply(now);
             self.raft.pause_apply(
-                self.holds_apply || self.apply_queue.is_parked() || self.is_replacing_rows(),
+                self.holds_apply || self.apply_queue.is_parked() || self.gifts.holds_apply() || self.is_replacing_rows(),
             );
             let ready = self.raft.ready(now.time);
             let applied_before = self.apply_queue.applied();
@@ -671,8 +687,7 @@ impl Replica {
 
     /// The events that the replica needs at once.
     pub fn awaits(&self) -> raft::Awaits {
-        // A frozen memtable needs the journal's report at once.
-        if self.needs_turn || self.frozen.is_some() || self.suspect || self.is_replacing_rows() {
+        if self.needs_turn || self.awaits_journal() || self.suspect || self.is_replacing_rows() {
             return raft::Awaits::Everything;
         }
         self.raft.awaits()

@@ -2,7 +2,8 @@
 
 use crate::codec;
 use crate::codec::option_as_list;
-use crate::command::{HandedPiece, Handover, HandoverRole};
+use crate::command::{GiftState, HandedPiece, Handover, HandoverRole};
+use crate::format::Format;
 use crate::members::ShardReport;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
@@ -44,6 +45,13 @@ pub enum HandoverQuery {
         /// The answer's size limit. The first changed page is returned even if it is larger.
         bytes_max: u32,
     },
+    /// The shard's size, clock and progress with a gift. From format 20 on, like the next query.
+    Summary {
+        /// True if all replicas should begin a checkpoint.
+        checkpoints: bool,
+    },
+    /// As [`HandoverQuery::Middle`], and how many bytes the search has counted.
+    Halves,
 }
 
 codec! {
@@ -53,6 +61,8 @@ codec! {
         [3] => Piece { handover, range, bytes_max },
         [4] => Pages { handover, first, bytes_max },
         [6] => Changed { first, since, bytes_max },
+        [7] => Summary { checkpoints },
+        [8] => Halves,
     }
 }
 
@@ -68,6 +78,15 @@ pub enum HandoverAnswer {
     Piece(Option<Box<HandedPiece>>),
     /// To [`HandoverQuery::Changed`]; `None` if the shard does not have that collection at that key.
     Changed(Option<Box<ChangedPages>>),
+    /// To [`HandoverQuery::Summary`].
+    Summary(Box<HandoverSummary>),
+    /// To [`HandoverQuery::Halves`].
+    Halves {
+        /// The first key of the upper half; `None` for fewer than two rows.
+        middle: Option<Bytes>,
+        /// The bytes of the shard's keys and values, with the pages of their collections.
+        bytes: u64,
+    },
 }
 
 codec! {
@@ -76,6 +95,8 @@ codec! {
         [2] => Middle(key via option_as_list),
         [3] => Piece(piece via option_as_list),
         [5] => Changed(changed via option_as_list),
+        [6] => Summary(summary),
+        [7] => Halves { middle via option_as_list, bytes },
     }
 }
 
@@ -122,12 +143,40 @@ codec! {
     }
 }
 
+/// What a split that adopts tables needs to know about a shard, according to its leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HandoverSummary {
+    /// The shard's format.
+    pub format: Format,
+    /// Estimated bytes of the stored rows, including dead pages.
+    pub bytes: u64,
+    /// The shard's clock.
+    pub clock_ms: u64,
+    /// The offset of that clock from the nodes' wall clocks.
+    pub ahead_ms: i64,
+    /// A memtable of the leader waits for its checkpoint.
+    pub is_merging: bool,
+    /// How far the shard has come with adopting a gift.
+    pub gift: GiftState,
+    /// Before the adoption: the voters are on the source's nodes, respond, and have the whole log.
+    /// After it: all members on those nodes have the rows.
+    pub are_members_ready: bool,
+}
+
+codec! {
+    struct HandoverSummary {
+        format, bytes, clock_ms, ahead_ms, is_merging, gift, are_members_ready,
+    }
+}
+
 impl HandoverQuery {
     pub(super) fn is_answered_by(&self, answer: &HandoverAnswer) -> bool {
         matches!(
             (self, answer),
             (HandoverQuery::State, HandoverAnswer::State(_))
                 | (HandoverQuery::Changed { .. }, HandoverAnswer::Changed(_))
+                | (HandoverQuery::Summary { .. }, HandoverAnswer::Summary(_))
+                | (HandoverQuery::Halves, HandoverAnswer::Halves { .. })
                 | (HandoverQuery::Middle, HandoverAnswer::Middle(_))
                 | (
                     HandoverQuery::Piece { .. } | HandoverQuery::Pages { .. },

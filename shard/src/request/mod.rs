@@ -20,7 +20,7 @@ mod wait;
 
 pub use answer::{Answer, Marks, Refusal, decode_result, encode_result};
 pub use backup::{CutAnswer, CutStep, PinnedShard};
-pub use handover::{ChangedPages, HandoverAnswer, HandoverQuery, HandoverState};
+pub use handover::{ChangedPages, HandoverAnswer, HandoverQuery, HandoverState, HandoverSummary};
 pub use operation::{Operation, OperationKind, Target};
 pub use wait::{Standing, Turn, Wait, WaitStep};
 

@@ -10,7 +10,7 @@ use flotilla_mutation::Mutation;
 use flotilla_shard::FORMAT_NEWEST;
 
 use super::scenes::{
-    absent_keys, after_handover, comparison, damage, duplicate_node, failed_checkpoint, late_birth,
+    absent_keys, after_handover, comparison, damage, duplicate_node, failed_checkpoint, gifts, late_birth,
     late_lock, leadership, levels, members, old_copy, overwritten_entries::while_being_written,
     quiescence, quorum_loss, reads, sessions, snapshot_install,
 };
@@ -96,6 +96,10 @@ pub fn of(mutation: Mutation) -> Plan {
         Mutation::CorruptionIsTornTail => lives_or(rot, damage::in_the_middle),
         Mutation::CheckpointWithoutAppliedIndex => lives(short_logs),
         Mutation::MergeForgetsDeletions => scene(levels::a_deleted_key_stays_deleted),
+        Mutation::UpdateSharedRows => scene(gifts::a_gift_keeps_updated_rows),
+        Mutation::TrimSharedRows => scene(gifts::a_gift_keeps_merged_rows),
+        Mutation::GiveNewerRows => scene(gifts::a_gift_has_no_newer_rows),
+        Mutation::AdoptWithoutGift => lives(adoptions),
         Mutation::FreeLiveSegment
         | Mutation::ParseRecycledBytes
         | Mutation::CopySupersedesNewer => lives(small_segments),
@@ -188,11 +192,18 @@ fn busy(options: &mut Options) {
     options.handover_interval_max = Duration::ZERO;
 }
 
+/// As `handovers`, but splits adopt tables.
+fn adoptions(options: &mut Options) {
+    handovers(options);
+    options.adopt_bytes_min = 0;
+}
+
 /// Shards split and merge all the time, while leaders change and replicas move.
 fn handovers(options: &mut Options) {
     elections(options);
     (options.keys, options.transactions) = (12, 400);
     (options.handover_interval_max, options.piece_bytes) = (Duration::from_millis(200), 1);
+    options.adopt_bytes_min = u64::MAX;
     options.changes = Changes {
         interval_max: Duration::from_secs(5),
         joins_max: 2,

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use flotilla_shard::effects::{Effects, SnapshotOrder};
+use flotilla_shard::effects::{Effects, Event, SnapshotOrder};
 use flotilla_shard::outbox::Outbox;
 use flotilla_shard::raft::{AppendOutcome, Message};
 use flotilla_shard::{GroupMessage, OutboundMessage, ReplicaId};
@@ -60,6 +60,12 @@ impl Incarnation {
             sim.count("disk reads");
             sim.after(delay, SimEvent::Job(at, number, Box::new(job)));
         }
+        for taker in effects.unneeded_gifts {
+            if !self.survives() {
+                return false;
+            }
+            self.checkpoint_handle.release_gift(0, taker);
+        }
         if !effects.frozen.is_empty() {
             if !self.survives() {
                 return false;
@@ -67,11 +73,21 @@ impl Incarnation {
             sim.add("memtables frozen", effects.frozen.len() as u64);
             self.checkpoint_handle.submit(0, effects.frozen);
         }
+        for (group, adoption) in effects.adoptions {
+            if !self.survives() {
+                return false;
+            }
+            sim.count("gifts adopted");
+            let mailbox = self.mailbox.clone();
+            let done = move |result| mailbox.put(group, Event::Adopted(Box::new(result)));
+            self.checkpoint_handle.adopt(group, adoption, Box::new(done));
+        }
         for group in effects.removed {
             if !self.survives() {
                 return false;
             }
             self.checkpoint_handle.remove(0, group);
+            self.checkpoint_handle.remove_gift(0, group);
         }
         for order in effects.snapshots {
             if !self.survives() {

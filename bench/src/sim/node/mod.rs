@@ -330,6 +330,7 @@ impl Node {
             let opened = remains.open(start, sim.random.number(), false, store, journal);
             starts.push(opened.map_err(not_opened)?);
         }
+        recovery::remove_unneeded_gifts(store, &starts);
         Ok((inventory, starts))
     }
 
@@ -486,12 +487,13 @@ fn start_options(node: NodeId, options: &Options) -> StartOptions {
 
 fn router_of(
     at: usize,
-    piece_bytes: u32,
+    options: &Options,
     mailbox: &Mailbox,
     interpreter: Arc<Interpreter>,
 ) -> Result<Router, OpenFailure> {
+    let Options { piece_bytes, adopt_bytes_min, .. } = *options;
     let router = Router::with_environment(
-        RouterOptions { piece_bytes, ..RouterOptions::new(name(at)) },
+        RouterOptions { piece_bytes, adopt_bytes_min, ..RouterOptions::new(name(at)) },
         mailbox.clone(),
         Arc::new(mailbox.clone()) as Arc<dyn Transport>,
         Budget::new(BUDGET_BYTES),
@@ -542,7 +544,7 @@ fn assemble(
     // sleeps until the end.
     liveness.set_replicas([1, 200, 100_000, 100_000][(seed % 4) as usize]);
     let interpreter = Arc::new(Interpreter::new(mailbox.clone(), options));
-    let router = router_of(at, options.piece_bytes, &mailbox, interpreter.clone())?;
+    let router = router_of(at, options, &mailbox, interpreter.clone())?;
     Ok(Incarnation {
         tasks: Tasks::new(mailbox.clone()),
         sink: router.sink(),

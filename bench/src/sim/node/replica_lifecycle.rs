@@ -55,6 +55,11 @@ impl ReplicaLifecycle {
         ReplicaLifecycle { at, lifecycle, fs, store, start, waiting: None, is_due: false }
     }
 
+    /// The groups for which the node's store keeps gifts.
+    pub fn gifts(&self) -> Vec<GroupId> {
+        self.store.gifts()
+    }
+
     /// True if nothing is left to do.
     pub fn is_idle(&self) -> bool {
         self.waiting.is_none() && !self.is_due

@@ -155,6 +155,8 @@ pub struct Options {
     pub handover_interval_max: Duration,
     /// Bytes of rows that a split or merge moves at a time.
     pub piece_bytes: u32,
+    /// Shards of at least this size split by adopting tables.
+    pub adopt_bytes_min: u64,
     /// If true, most nodes are permanently lost at the end of the run.
     pub has_worst_day: bool,
     /// The options of a combined run, in which all features are in use at once; `None` for other
@@ -222,6 +224,7 @@ impl Options {
             // do not change the other options of a seed.
             handover_interval_max: ms(handing.pick(&[0, 0, 0, 500, 3000, 10_000])),
             piece_bytes: handing.pick(&[1, 200, 100_000]),
+            adopt_bytes_min: if seed.is_multiple_of(2) { 0 } else { u64::MAX },
             has_worst_day: Random::new(seed.rotate_left(16)).permille(500),
             combined: None,
         }

@@ -20,7 +20,7 @@ use flotilla_router::cluster::bootstrap::BootstrapRecord;
 use flotilla_shard::LocalReplica;
 use flotilla_shard::lifecycle::recovery::{
     RecoveryError, StartOptions, StoredReplica, bootstrap_groups, can_go_on, end_groups,
-    is_log_whole, mark_suspect, newest_write_ms, take_group,
+    is_log_whole, mark_suspect, newest_write_ms, remove_unneeded_gifts, take_group,
 };
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::raft::{Leases, Limits};
@@ -132,6 +132,7 @@ pub(crate) fn recover(
     losses.settle()?;
     remove_orphaned_rows(&store, damaged.keys().chain(states.keys()), &found);
     let replicas = open_replicas(options, found, &losses, &store, &mut journal)?;
+    remove_unneeded_gifts(&store, &replicas);
     if let Some(remaining) = &options.alone {
         *remaining.lock() = Remaining { damage, ..remaining_in(&replicas, &journal) };
     }

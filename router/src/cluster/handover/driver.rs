@@ -16,6 +16,7 @@
 //! * A handover is active for at most half of the time, which leaves the other half to clients. Only
 //!   the copy of a large collection does not pause: it has to catch up with their writes.
 
+use super::adoption::AdoptionProgress;
 use super::large::EarlyCopy;
 use super::{group_ids, requests, sizes};
 use crate::core::RouterCore;
@@ -25,7 +26,7 @@ use crate::transport::PeerMessage;
 use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::pages::{self, PageId};
 use flotilla_shard::{
-    Descriptor, FORMAT_20, Handover, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverRole,
+    Descriptor, FORMAT_20, GiftState, Handover, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverRole,
     HandoverState, HandoverStep, KeyRange,
 };
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -37,29 +38,35 @@ use std::time::{Duration, Instant};
 const FIRST_ROWS: u32 = 16;
 
 /// Pause before the next round if this round could not move a piece.
-const WAITING_PAUSE: Duration = Duration::from_millis(20);
+pub(super) const WAITING_PAUSE: Duration = Duration::from_millis(20);
 
 /// Pause before the next round after an error, and while a backup pins the rows of a source shard
 /// that is about to end.
 const BLOCKED_PAUSE: Duration = Duration::from_millis(250);
 
 /// A handover that could not begin in this time is withdrawn.
-const WAITING_MAX: Duration = Duration::from_secs(30);
+pub(super) const WAITING_MAX: Duration = Duration::from_secs(30);
 
 /// How long to keep requesting a piece with locked keys, which blocks new locks on them. After that
 /// the handover backs off for `LOCKED_PAUSE`.
-const LOCKED_MAX: Duration = Duration::from_secs(1);
+pub(super) const LOCKED_MAX: Duration = Duration::from_secs(1);
 const LOCKED_PAUSE: Duration = Duration::from_secs(2);
 
 /// The longest pause after a piece, however long it took.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-struct HandoverDriver {
-    core: Arc<RouterCore>,
-    handover: Handover,
-    giver: Descriptor,
-    taker: Descriptor,
-    begun: Instant,
+/// Pause before the next round while some replicas have not adopted their gifts.
+const ADOPTING_PAUSE: Duration = Duration::from_millis(50);
+
+pub(super) struct HandoverDriver {
+    pub(super) core: Arc<RouterCore>,
+    pub(super) handover: Handover,
+    pub(super) giver: Descriptor,
+    pub(super) taker: Descriptor,
+    pub(super) begun: Instant,
+    /// The destination's progress with a gift when this driver began.
+    pub(super) gift: GiftState,
+    pub(super) adoption: AdoptionProgress,
     /// The most rows in the next piece.
     rows: u32,
     /// When the source shard first deferred the next piece.
@@ -104,6 +111,11 @@ async fn resume(core: &Arc<RouterCore>, shard: &Descriptor) -> Result<(), RouteE
         HandoverRole::Idle | HandoverRole::Giving(_) => Ok(()),
         HandoverRole::Ended => group_ids::end_group(core, taker.group).await,
         HandoverRole::Taking(handover) => {
+            // Ask the shard, whatever this node knows about the cluster's format: it may be late.
+            let gift = match handover.is_merge() {
+                true => GiftState::None,
+                false => requests::summary_of(core, &taker, false).await?.gift,
+            };
             let (core, giver, begun) =
                 (core.clone(), handover.giver.clone(), core.environment.now());
             let mut driver = HandoverDriver {
@@ -112,6 +124,8 @@ async fn resume(core: &Arc<RouterCore>, shard: &Descriptor) -> Result<(), RouteE
                 giver,
                 taker,
                 begun,
+                gift,
+                adoption: AdoptionProgress::default(),
                 rows: FIRST_ROWS,
                 deferred_since: None,
                 next_page: None,
@@ -158,6 +172,13 @@ impl HandoverDriver {
     async fn round(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
         let (core, begun) = (self.core.clone(), self.core.environment.now());
         let taker = self.refresh_taker().await?;
+        if let HandoverRole::Taking(part) = &taker.role
+            && self.adopts()
+            && part.range.is_empty()
+        {
+            // The adoption is declined, and the keys wait to be returned.
+            self.handover = Handover::clone(part);
+        }
         if !taker.role.takes(&self.handover) {
             return Ok(Break(()));
         }
@@ -168,6 +189,10 @@ impl HandoverDriver {
         let rest = self.handover.rest(&self.taker.range);
         let has_begun = giver.role.gives(&self.handover);
         if rest.is_empty() && has_begun {
+            // The source keeps its rows until each of its nodes has them in the new shard.
+            if self.adopts() && !requests::summary_of(&core, &self.taker, false).await?.are_members_ready {
+                return Ok(Continue(ADOPTING_PAUSE));
+            }
             return self.finish_giver(&giver).await;
         }
         if !has_begun && self.giver.epoch.version != self.handover.giver.epoch.version {
@@ -184,6 +209,9 @@ impl HandoverDriver {
             let step = HandoverStep::Withdraw(self.handover.clone());
             requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await?;
             return Ok(Continue(WAITING_PAUSE));
+        }
+        if self.adopts() {
+            return self.advance_adoption(&taker, has_begun).await.map(Continue);
         }
         let mut given = rest.without(&self.giver.range).unwrap_or_else(KeyRange::empty);
         if given.is_empty() {
@@ -406,7 +434,9 @@ impl HandoverDriver {
             return Ok(Continue(BLOCKED_PAUSE));
         }
         let (giver, taker) = (self.giver.group.0, self.taker.group.0);
+        if !self.adopts() {
         tracing::warn!(giver, taker, "a split or merge ends early, because the disk has no room");
+        }
         // Refresh the shard map: requests for the keys that returned to the source wait for that.
         self.refresh_giver().await?;
         self.finish_as(false).await
@@ -429,6 +459,7 @@ impl HandoverDriver {
         let (end, words) = match (is_whole, self.handover.is_merge()) {
             (true, true) => (HandoverEnd::Merged, "two shards have merged"),
             (true, false) => (HandoverEnd::Split, "a shard has split"),
+            (false, _) if self.adopts() => (HandoverEnd::Declined, "a split without copying is declined"),
             (false, _) => (HandoverEnd::Withdrawn, "a split or merge is withdrawn"),
         };
         tracing::info!(giver = self.giver.group.0, taker = self.taker.group.0, "{words}");
@@ -440,7 +471,7 @@ impl HandoverDriver {
             HandoverEnd::Split => {
                 (EventKind::Split, format!("has split shard {} off shard {}", taker.0, giver.0))
             }
-            HandoverEnd::Withdrawn => {
+            HandoverEnd::Withdrawn | HandoverEnd::Declined => {
                 let kind =
                     if self.handover.is_merge() { EventKind::Merge } else { EventKind::Split };
                 (

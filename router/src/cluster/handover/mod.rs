@@ -7,6 +7,7 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `driver` | the steps of a handover, on the node that leads the taker |
+//! | `adoption` | the steps of a split that copies no rows |
 //! | `sizes` | where the next piece ends |
 //! | `large` | copying a large collection before its key is given |
 //! | `requests` | requests that are addressed to a group, and not to a key |
@@ -15,6 +16,7 @@
 //!
 //! What is absent: when shards should split or merge. The planner or an operator decides that.
 
+mod adoption;
 pub(crate) mod driver;
 pub(super) mod group_ids;
 mod large;
@@ -28,7 +30,7 @@ use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::effects::Event;
 use flotilla_shard::{
-    Descriptor, Epoch, FORMAT_19, GroupId, Handover, HandoverAnswer, HandoverOutcome,
+    Descriptor, Epoch, FORMAT_19, FORMAT_20, GroupId, Handover, HandoverAnswer, HandoverOutcome,
     HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, NodeId, ReplicaDescriptor,
     ReplicaId,
 };
@@ -44,6 +46,12 @@ const FOUNDING_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a split waits for nodes that may just be connecting.
 const CONNECTING_MAX: Duration = Duration::from_secs(3);
+
+/// How often a split tries to adopt tables before it copies rows.
+const ADOPTION_TRIES: u32 = 3;
+
+/// A shard does not split by size while fewer eighths of its stored bytes than this are live.
+const LIVE_EIGHTHS_MIN: u64 = 5;
 
 /// The background tasks of handovers on this node, tracked so that at most one of each kind runs for a group.
 #[derive(Debug, Default)]
@@ -82,6 +90,9 @@ pub enum HandoverError {
     /// The shard has fewer than two keys.
     #[error("shard {} has fewer than two keys, so it has no middle: name a key", .0.0)]
     TooSmall(GroupId),
+    /// Much of the shard's size is dead, and about to be removed.
+    #[error("shard {} is smaller than it seems: it is still removing rows that it no longer needs", .0.0)]
+    Shrinking(GroupId),
     /// The split key is the shard's first key, or belongs to another shard.
     #[error("the key does not lie inside of shard {}: name one after its first key, and before its end", .0.0)]
     Outside(GroupId),
@@ -132,21 +143,91 @@ impl Router {
         at: SplitAt,
         deadline: Instant,
     ) -> Result<GroupId, HandoverError> {
-        let core = &self.core;
         let giver = self.idle_shard(group, deadline).await?;
         let key = match at {
             SplitAt::Key(key) => key,
             SplitAt::Middle => {
-                match requests::query(core, &giver, HandoverQuery::Middle, deadline).await? {
+                match requests::query(&self.core, &giver, HandoverQuery::Middle, deadline).await? {
                     HandoverAnswer::Middle(Some(key)) => key,
                     _ => return Err(HandoverError::TooSmall(group)),
                 }
             }
         };
-        if key == giver.range.start || !giver.range.encloses(&key) {
-            return Err(HandoverError::Outside(group));
+        self.split_at(giver, key, deadline).await
+    }
+
+    /// Splits a shard in the middle because of its size, unless much of that size is dead. After a split
+    /// each half also stores the pages of the other, until it has swept them.
+    ///
+    /// # Errors
+    ///
+    /// [`HandoverError`].
+    pub async fn split_large(
+        &self,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<GroupId, HandoverError> {
+        let core = &self.core;
+        if !core.cluster.has_format(FORMAT_20) {
+            return self.split(group, SplitAt::Middle, deadline).await;
         }
-        self.await_nodes(&giver, deadline).await?;
+        let giver = self.idle_shard(group, deadline).await?;
+        let stored = requests::summary_of(core, &giver, false).await?.bytes;
+        let HandoverAnswer::Halves { middle: Some(key), bytes } =
+            requests::query(core, &giver, HandoverQuery::Halves, deadline).await?
+        else {
+            return Err(HandoverError::TooSmall(group));
+        };
+        if stored >= core.options.adopt_bytes_min && bytes < stored / 8 * LIVE_EIGHTHS_MIN {
+            return Err(HandoverError::Shrinking(group));
+        }
+        self.split_at(giver, key, deadline).await
+    }
+
+    /// Splits `giver` by an adoption if that is possible, and else by pieces.
+    async fn split_at(
+        &self,
+        mut giver: Descriptor,
+        key: Bytes,
+        deadline: Instant,
+    ) -> Result<GroupId, HandoverError> {
+        let (group, mut tries) = (giver.group, 0);
+        loop {
+            if key == giver.range.start || !giver.range.encloses(&key) {
+                return Err(HandoverError::Outside(group));
+            }
+            self.await_nodes(&giver, deadline).await?;
+            let adopts = tries < ADOPTION_TRIES && self.can_adopt(&giver).await?;
+            match self.split_once(giver, key.clone(), adopts, deadline).await {
+                Err(HandoverError::Withdrawn(_) | HandoverError::Stopped(_)) if adopts => tries += 1,
+                result => return result,
+            }
+            giver = self.idle_shard(group, deadline).await?;
+        }
+    }
+
+    /// True if `giver` is large, has the format for gifts, and all its voters are connected.
+    async fn can_adopt(&self, giver: &Descriptor) -> Result<bool, RouteError> {
+        let core = &self.core;
+        let is_connected = |voter: &ReplicaDescriptor| {
+            voter.node == core.options.node || core.transport.is_connected(voter.node)
+        };
+        if !core.cluster.has_format(FORMAT_20) || !giver.replicas.iter().all(is_connected) {
+            return Ok(false);
+        }
+        let summary = requests::summary_of(core, giver, false).await?;
+        Ok(summary.format >= FORMAT_20 && summary.bytes >= core.options.adopt_bytes_min)
+    }
+
+    /// Creates a shard for the keys of `giver` from `key` on, and waits for the end of the handover.
+    async fn split_once(
+        &self,
+        giver: Descriptor,
+        key: Bytes,
+        adopts: bool,
+        deadline: Instant,
+    ) -> Result<GroupId, HandoverError> {
+        let (core, group) = (&self.core, giver.group);
         let node = core.options.node;
         let child = Descriptor {
             group: group_ids::reserve_groups(core, 1, requests::step_deadline(core).min(deadline))
@@ -157,11 +238,12 @@ impl Router {
         };
         let range = KeyRange::new(key, giver.range.end.clone());
         let handover = Handover { giver, taker: child.group, range, is_downward: true };
+        let expect = if adopts { HandoverStep::ExpectGift } else { HandoverStep::Expect };
         loop {
             core.lanes.found(child.clone());
             core.lanes.tell(vec![(child.group, Event::RaiseFormat(core.cluster.risen()))]);
             let until = deadline.min(core.environment.now() + FOUNDING_INTERVAL);
-            match requests::step(core, &child, HandoverStep::Expect(handover.clone()), until).await
+            match requests::step(core, &child, expect(handover.clone()), until).await
             {
                 Ok(HandoverOutcome::Done) => break,
                 Ok(_) => return Err(HandoverError::Withdrawn(group)),

@@ -4,7 +4,7 @@ use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::route::pending::Pending;
 use flotilla_shard::{
-    Answer, Descriptor, GroupId, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverState,
+    Answer, Descriptor, GroupId, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverState, HandoverSummary,
     HandoverStep, META_GROUP, Operation, Write, WriteOutcome,
 };
 use std::sync::Arc;
@@ -74,6 +74,18 @@ pub(crate) async fn state_of(
     core.learn(vec![state.report.descriptor.clone()]);
     core.cluster.receive_shards(vec![state.report.clone()]);
     Ok(*state)
+}
+
+/// Asks the shard's leader for its summary. With `checkpoints`, its replicas begin a checkpoint.
+pub(super) async fn summary_of(
+    core: &Arc<RouterCore>,
+    shard: &Descriptor,
+    checkpoints: bool,
+) -> Result<HandoverSummary, RouteError> {
+    match query(core, shard, HandoverQuery::Summary { checkpoints }, step_deadline(core)).await? {
+        HandoverAnswer::Summary(summary) => Ok(*summary),
+        _ => unreachable!("the router has checked the type"),
+    }
 }
 
 pub(crate) async fn step(

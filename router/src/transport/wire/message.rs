@@ -13,7 +13,7 @@ use crate::metadata::node_list::NodeList;
 use crate::metadata::order::Order;
 use crate::metadata::user_list::UserList;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use flotilla_shard::{
+use flotilla_shard::{HandoverQuery, 
     Answer, Codec, Consistency, CutStep, DecodeError, Epoch, FORMAT_10, FORMAT_19, FORMAT_OLDEST,
     FORMAT_WITH_USERS, Format, GroupId, GroupMessage, LaneHeartbeat, NodeId, Operation, Origin,
     OutboundMessage, Placement, Reader, Refusal, ReplicaNote, ShardReport, SnapshotMessage, Write,
@@ -359,6 +359,7 @@ fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
             *operation = Operation::GetWithin { keys, bytes_max, keys_only };
             fit_operation(operation, reads)
         }
+        Operation::Handover(HandoverQuery::Summary { .. } | HandoverQuery::Halves) => reads >= FORMAT_20,
         Operation::Handover(_) | Operation::Write(Write::Handover(_)) => reads >= FORMAT_19,
         Operation::LockedPage { .. }
         | Operation::Cut { step: CutStep::Drain { .. }, .. }

@@ -68,6 +68,7 @@ pub(crate) fn perform(
     let Effects { journal, outbound, log_reads, .. } = effects;
     let Effects { row_reads, cold_reads, expired_scans, page_scans, calls, .. } = effects;
     let Effects { frozen, removed, snapshots, observed, happened, slice_scans, .. } = effects;
+    let Effects { adoptions, unneeded_gifts, .. } = effects;
     let Effects { wakeups, reads_by_lease, reads_by_round, .. } = effects;
     if !journal.is_empty() {
         wiring.journal.submit(lane, journal);
@@ -89,10 +90,19 @@ pub(crate) fn perform(
         let inbox = inbox.clone();
         wiring.pool.spawn_long(move || inbox.put(LaneEvent::Replica(scan.group, scan.perform())));
     }
+    unneeded_gifts.into_iter().for_each(|taker| wiring.checkpoints.release_gift(lane, taker));
     if !frozen.is_empty() {
         wiring.checkpoints.submit(lane, frozen);
     }
-    removed.into_iter().for_each(|group| wiring.checkpoints.remove(lane, group));
+    for (group, adoption) in adoptions {
+        let inbox = inbox.clone();
+        let done = move |result| inbox.put(LaneEvent::Replica(group, Event::Adopted(Box::new(result))));
+        wiring.checkpoints.adopt(group, adoption, Box::new(done));
+    }
+    for group in removed {
+        wiring.checkpoints.remove(lane, group);
+        wiring.checkpoints.remove_gift(lane, group);
+    }
     snapshots.into_iter().for_each(|order| request_snapshot(wiring, order));
     for observed in observed {
         if let Observed::Write { timing, .. } = &observed {

@@ -181,6 +181,7 @@ impl Replica {
     /// Accepts a target placement for this shard, unless the placement was made for another
     /// membership version.
     pub(super) fn set_placement(&mut self, placement: Placement) {
+        let placement = self.placement_for_gift().unwrap_or(placement);
         let Placement { epoch, voters, learners, .. } = placement;
         // Compare only the membership version: the range version changes many times a second during
         // a handover.
@@ -265,7 +266,7 @@ impl Replica {
     }
 
     fn propose_members(&mut self, now: &Now, members: Members) -> bool {
-        if self.machine.format() == FORMAT_OLDEST || self.is_replacing_rows() {
+        if self.machine.format() == FORMAT_OLDEST || self.is_replacing_rows() || self.is_adoption_proposed() {
             return false;
         }
         if let Err(error) = members.configuration() {
@@ -289,7 +290,7 @@ impl Replica {
         self.membership.learn(&change.members);
         let command = Command {
             origin: Origin::default(),
-            stamp_ms: self.stamp_ms(now),
+            stamp_ms: self.optional_stamp_ms(now),
             value_bytes_max: self.options.value_bytes_max,
             change: Change::Members(Box::new(change)),
         };
@@ -361,7 +362,7 @@ impl Replica {
         }
     }
 
-    fn send_note(
+    pub(super) fn send_note(
         &self,
         node: NodeId,
         replica: ReplicaId,
@@ -425,8 +426,11 @@ impl Replica {
                 let is_new = members.learners.iter().any(|learner| learner.replica == replica)
                     && self.raft.acknowledged_by(replica).is_none_or(|matched| matched == Index(0));
                 if news == ReplicaNews::Unborn && is_new {
-                    let meta = self.initial_meta();
-                    self.send_note(node, replica, ReplicaNews::Birth { meta }, effects);
+                    // A new replica has no gift, so it must not get an adoption from the log.
+                    if self.adoption_in_log().is_none() {
+                        let meta = self.initial_meta();
+                        self.send_note(node, replica, ReplicaNews::Birth { meta }, effects);
+                    }
                 } else if members.contains(replica) {
                     self.replace_lost(replica, &members);
                 }

@@ -132,12 +132,12 @@ fn paged_bytes(row: &Row) -> u64 {
 }
 
 /// The key that splits `range` into halves by bytes; `None` for fewer than two rows, or if
-/// `goes_on` returns false.
+/// `goes_on` returns false. Also returns the bytes that were counted.
 pub(super) fn find_middle(
     view: &View,
     range: &KeyRange,
     goes_on: impl Fn() -> bool,
-) -> Result<Option<Bytes>, StoreError> {
+) -> Result<(Option<Bytes>, u64), StoreError> {
     // Sampled keys, each with the total bytes before it.
     let mut samples: Vec<(u64, Bytes)> = Vec::new();
     let (mut total, mut gap, mut rest) = (0, 1, Some(range.clone()));
@@ -156,10 +156,10 @@ pub(super) fn find_middle(
             }
         }
         if !goes_on() {
-            return Ok(None);
+            return Ok((None, total));
         }
         rest = page.more;
     }
     let middle = samples.into_iter().min_by_key(|(before, _)| before.abs_diff(total / 2));
-    Ok(middle.map(|(_, key)| key))
+    Ok((middle.map(|(_, key)| key), total))
 }

@@ -272,7 +272,7 @@ impl ColdRead {
     /// True if the read may take so long that other reads must not queue behind it.
     pub(crate) fn is_long(&self) -> bool {
         match &self.request.operation {
-            Operation::Count { .. } | Operation::Handover(HandoverQuery::Middle) => true,
+            Operation::Count { .. } | Operation::Handover(HandoverQuery::Middle | HandoverQuery::Halves) => true,
             Operation::GetMany { keys }
             | Operation::GetWithin { keys, .. }
             | Operation::GetMarked { keys, .. } => keys.len() > HOT_KEYS_MAX,
@@ -374,7 +374,11 @@ impl ColdRead {
             }
             _ => {
                 let goes_on = || !self.request.reply.is_abandoned();
-                HandoverAnswer::Middle(find_middle(&self.view, &self.range, goes_on)?)
+                let (middle, bytes) = find_middle(&self.view, &self.range, goes_on)?;
+                match query {
+                    HandoverQuery::Halves => HandoverAnswer::Halves { middle, bytes },
+                    _ => HandoverAnswer::Middle(middle),
+                }
             }
         })
     }

@@ -335,13 +335,7 @@ impl Replica {
             refuse(reply, permit, Refusal::Storage(reason), effects);
             return false;
         }
-        // Give no keys away while a backup drains locks, since the backup needs each key in some
-        // shard, or while legacy keys still have to be renamed.
-        if let Write::Handover(step) = &write
-            && let HandoverStep::Give(_, keys) = &**step
-            && (self.backup_points.is_draining(now)
-                || self.leads() && self.has_legacy_keys_in(keys))
-        {
+        if let Write::Handover(step) = &mut write && self.defers_handover(now, step, effects) {
             answer(
                 reply,
                 Ok(Answer::Written(WriteOutcome::Handover(HandoverOutcome::Later))),
@@ -376,7 +370,12 @@ impl Replica {
         origin: &Origin,
         write: &mut Write,
     ) -> Result<raft::Position, raft::ProposeError> {
-        let stamp_ms = self.stamp_ms(now);
+        let stamp_ms = match write {
+            Write::Handover(step) if matches!(**step, HandoverStep::ExpectGift(_)) => {
+                self.optional_stamp_ms(now)
+            }
+            _ => self.stamp_ms(now),
+        };
         let shift_ms = self.shift_ms(now);
         if shift_ms != 0 {
             write.shift_times(shift_ms);
@@ -637,7 +636,7 @@ impl Replica {
         effects.row_reads.push(RowRead { group: self.group, serial, view, keys });
     }
 
-    fn has_applied_all(&self) -> bool {
+    pub(super) fn has_applied_all(&self) -> bool {
         self.apply_queue.applied().index == self.raft.last().index
     }
 
@@ -745,7 +744,7 @@ impl Replica {
         }
         let command = Command {
             origin: Origin::default(),
-            stamp_ms: self.stamp_ms(now),
+            stamp_ms: self.optional_stamp_ms(now),
             value_bytes_max: self.options.value_bytes_max,
             change: Change::RaiseFormat { format },
         };

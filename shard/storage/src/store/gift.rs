@@ -19,6 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::error::StoreError;
+use super::file::RedbFile;
 use super::file::record::{ShardState, gift_number, taker_of};
 use super::transfer::import::{ImportDone, replace_record};
 use super::{Shard, Store};
@@ -45,10 +46,16 @@ impl Store {
     /// The gift for `taker`: the giver's record as of the marked memtable, with `taker` as its
     /// group. `None` if there is none, or if it is known to be damaged. Never reads the disk.
     pub fn gift(&self, taker: GroupId) -> Option<ShardState> {
-        let (snapshot, number) = (self.redb().snapshot(), gift_number(taker));
-        let is_sound = self.redb().health().damage(number, snapshot.generation(number)).is_none();
-        let gift = snapshot.state(number).filter(|_| is_sound)?;
-        Some(ShardState { group: taker, ..ShardState::clone(gift) })
+        sound_gift(self.redb(), taker)
+    }
+
+    /// Removes the gift for `taker` now, while no checkpoint thread runs.
+    ///
+    /// # Errors
+    ///
+    /// As [`Store::abandon`].
+    pub fn abandon_gift(&self, taker: GroupId) -> Result<(), StoreError> {
+        self.abandon(gift_number(taker))
     }
 
     /// The takers of all gifts, in order. Damaged gifts are included, because they too keep their
@@ -58,6 +65,25 @@ impl Store {
         numbers.extend(self.redb().snapshot().states().map(|state| state.group));
         numbers.into_iter().filter_map(taker_of).collect()
     }
+}
+
+impl Shard {
+    /// The [gift](Store::gift) for this shard.
+    pub fn gift(&self) -> Option<ShardState> {
+        sound_gift(self.shared().store.redb(), self.group())
+    }
+
+    /// True if the store has a readable record of a gift for this shard, even with damaged rows.
+    pub fn has_gift(&self) -> bool {
+        self.shared().store.redb().snapshot().state(gift_number(self.group())).is_some()
+    }
+}
+
+fn sound_gift(redb: &RedbFile, taker: GroupId) -> Option<ShardState> {
+    let (snapshot, number) = (redb.snapshot(), gift_number(taker));
+    let is_sound = redb.health().damage(number, snapshot.generation(number)).is_none();
+    let gift = snapshot.state(number).filter(|_| is_sound)?;
+    Some(ShardState { group: taker, ..ShardState::clone(gift) })
 }
 
 /// An adoption that waits for the checkpoint thread.

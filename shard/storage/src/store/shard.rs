@@ -339,6 +339,11 @@ impl Frozen {
         self.gift = Some(gift_number(taker));
     }
 
+    /// Undoes [`Frozen::give_to`], if it was called for `taker`.
+    pub fn cancel_gift(&mut self, taker: GroupId) {
+        self.gift.take_if(|gift| *gift == gift_number(taker));
+    }
+
     /// True if an import has replaced the rows that this memtable belongs to.
     pub(crate) fn is_stale(&self) -> bool {
         self.shared.store.redb().snapshot().generation(self.group()) != self.shared.generation

@@ -9,6 +9,7 @@
 //!   `absent_keys`: a watched key.
 //! * `late_lock`: a transaction whose steps are reordered. `late_birth`: an order to create a
 //!   replica that was already removed.
+//! * `gifts`: a shard writes while a gift shares its tables.
 //! * `quorum_loss`: the choice of a survivor when most voters are lost.
 //! * `comparison`: the sums of replicas that drop expired rows at different times.
 //! * `duplicate_node`: two nodes over real sockets, and a copy of one of them.
@@ -19,6 +20,7 @@ pub mod comparison;
 pub mod damage;
 pub mod duplicate_node;
 pub mod failed_checkpoint;
+pub mod gifts;
 pub mod late_birth;
 pub mod late_lock;
 pub mod leadership;

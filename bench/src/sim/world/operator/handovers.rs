@@ -209,6 +209,11 @@ impl World {
                 }
             }
         }
+        for life in self.nodes.iter().filter_map(|node| node.life.as_ref()) {
+            if let Some(taker) = life.lifecycle.gifts().first() {
+                return Some(format!("node {} keeps a gift for group {taker}", name(life.at)));
+            }
+        }
         let shards = self.led_shards();
         let all = shards.iter().try_fold(KeyRange::empty(), |all, shard| all.adjoin(&shard.range));
         (!all.is_some_and(|all| all.is_whole()))

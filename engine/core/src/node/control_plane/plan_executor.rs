@@ -164,7 +164,7 @@ async fn execute(
         OrderKind::Transfer(to) => {
             return transfer(&placement_state, group, to).await.map(|()| false);
         }
-        OrderKind::SplitBySize => router.split(group, SplitAt::Middle, deadline).await.map(drop),
+        OrderKind::SplitBySize => router.split_large(group, deadline).await.map(drop),
         OrderKind::SplitByLoad => {
             let key = dividing_key(&placement_state.lanes, group)
                 .await

@@ -72,6 +72,13 @@ impl CheckpointHandle {
         self.remove(lane, gift_number(taker));
     }
 
+    /// As [`CheckpointHandle::remove_gift`], unless `taker` is open here and has version 0: a shard
+    /// that has never had a row may still adopt the gift. Nothing is reported then.
+    pub fn release_gift(&self, lane: usize, taker: GroupId) {
+        // After a shutdown the next start finds the gift.
+        let _ = self.send(WorkerMessage::ReleaseGift { lane, taker });
+    }
+
     /// Sends `message` to the thread; returns it if the thread has stopped.
     fn send(&self, message: WorkerMessage) -> Option<WorkerMessage> {
         if message.is_awaited() {

@@ -25,6 +25,11 @@ pub(crate) enum WorkerMessage {
         /// The removal cancels the group's imports whose ids are lower than this.
         next_import: u64,
     },
+    /// Removes the gift for `taker`, unless that shard may still adopt it.
+    ReleaseGift {
+        lane: usize,
+        taker: GroupId,
+    },
     /// A read failed, and the reader asks for the file to be reopened. The number identifies the
     /// opening of the file in which the read failed.
     Reopen(u64),

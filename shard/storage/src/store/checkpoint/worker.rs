@@ -32,7 +32,7 @@ use crate::GroupId;
 use crate::range::KeyRange;
 use crate::store::Store;
 use crate::store::error::StoreError;
-use crate::store::file::record::{ShardState, is_gift, taker_of};
+use crate::store::file::record::{ShardState, gift_number, is_gift, taker_of};
 use crate::store::gift::AdoptionTask;
 use crate::store::levels::plan::{LevelMerge, MergeConditions, MergePlan};
 use crate::store::levels::room::StepRoom;
@@ -279,6 +279,12 @@ impl Worker {
             }
             match message {
                 WorkerMessage::Adopt(task) => self.adoptions.push_back(task),
+                WorkerMessage::ReleaseGift { lane, taker } => {
+                    let open = self.store.registered(taker);
+                    if open.is_none_or(|shard| shard.stack().active.version() > 0) {
+                        self.begin_removal(lane, gift_number(taker), 0);
+                    }
+                }
                 WorkerMessage::Submit { lane, frozen } => {
                     assert!(lane < self.completions.len(), "lane {lane} has no completion");
                     self.pending.extend(frozen.into_iter().map(|frozen| (lane, frozen)));

@@ -33,6 +33,22 @@ fn lives_of_any_kind_break_no_rule() {
     assert!(counts["operations done"] > 10_000, "{counts:?}");
 }
 
+/// Splits that adopt tables meet all faults, also together with backups, upgrades and forced recoveries.
+#[test]
+fn splits_that_adopt_tables_break_no_rule() {
+    let life = |seed: u64| {
+        let length = Some(Duration::from_secs(20));
+        let plain = Options::plain(seed, length);
+        let mut options = if seed <= 2 { plain.combine(length) } else { plain };
+        options.changes.starts_newest |= seed > 2;
+        (options.handover_interval_max, options.adopt_bytes_min) = (Duration::from_millis(300), 0);
+        let report = live(options, Trace::new(None));
+        assert_eq!(report.violation, None, "seed {seed}");
+        report.counts.get("gifts adopted").copied().unwrap_or(0)
+    };
+    assert!((1..=6).map(life).sum::<u64>() > 0);
+}
+
 /// Torn journal tails are too rare in a few general runs, so this test provokes them.
 #[test]
 fn torn_tails_are_cut() {

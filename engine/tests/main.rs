@@ -2,6 +2,7 @@
 
 mod across_shards;
 mod admin;
+mod adoption;
 mod backup;
 #[cfg(feature = "server")]
 mod certificates;

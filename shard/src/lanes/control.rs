@@ -186,8 +186,7 @@ impl Lanes {
     pub fn raise_format(&self, format: Format) {
         let statuses = self.inner.shared.statuses.load();
         let lower = statuses.iter().filter(|(_, entry)| entry.status.format() < format);
-        let led = lower.filter(|(_, entry)| entry.status.role() == Role::Leader);
-        self.tell_many(led.map(|(group, _)| (*group, Event::RaiseFormat(format))).collect());
+        self.tell_many(lower.map(|(group, _)| (*group, Event::RaiseFormat(format))).collect());
     }
 
     /// The lowest and the highest format of the shards on this node; `None` until all replicas are

@@ -125,6 +125,13 @@ fn pin_withdrawn_handover(file: &mut Golden) {
     assert_eq!(ShardMeta::decode(bytes.into()), Ok(meta));
 }
 
+fn pin_adoption(file: &mut Golden) {
+    let mut meta = ShardMeta { format: 20, ..ShardMeta::new(descriptor()) };
+    meta.handovers.gift = crate::command::GiftState::Adopted(flotilla_raft::Index(37));
+    let bytes = file.bytes("record_with_adoption", meta.encode());
+    assert_eq!(ShardMeta::decode(bytes.into()), Ok(meta));
+}
+
 fn pin_reservation(file: &mut Golden) {
     let mut meta = ShardMeta { format: 20, ..ShardMeta::new(descriptor()) };
     let reservation = Reservation { key: "key".into(), is_incoming: true, pieces: 36 };
@@ -149,6 +156,7 @@ fn records_of_all_formats_keep_their_bytes() {
         pin_sessions_of_pieces(file);
         pin_withdrawn_handover(file);
         pin_reservation(file);
+        pin_adoption(file);
         // A forced recovery writes this key to advance the version counter.
         file.bytes(
             "recovery_key",

@@ -7,7 +7,7 @@ use flotilla_shard::command::{Bundle, Change, Commands, MembersChange};
 use flotilla_shard::raft::Index;
 use flotilla_shard::{
     BatchChange, Call, Called, CalledRow, Command, Condition, ExpireCondition, Expiry,
-    HandoverStep, Lock, Members, NewRow, Origin, Requirement, RestoreStep, StagedPages, Step,
+    HandoverStep, Lock, Members, NewRow, Origin, Requirement, RestoreStep, StagedPages, OfferedGift, Step,
     Transaction, TransactionId, TransactionStep, Write, WriteOutcome,
 };
 use flotilla_testkit::golden::Samples;
@@ -164,6 +164,8 @@ fn handover_steps() -> Samples<HandoverStep> {
     let assign =
         HandoverStep::Assign { version: 12, next_version: 13, range: range(), rows_version: 14 };
     let staged = StagedPages { number: 15, serial: 16, pages: numbered_pages(), removed: vec![17] };
+    let given_at = flotilla_shard::raft::Position::new(19, 20);
+    let offer = OfferedGift { handover: handover(true), given_at, clock_ms: 21, ahead_ms: -22 };
     let take_reserved = HandoverStep::TakeReserved {
         handover: handover(true),
         piece: piece(),
@@ -182,6 +184,9 @@ fn handover_steps() -> Samples<HandoverStep> {
         ("stage", HandoverStep::Stage(staged)),
         ("unreserve", HandoverStep::Unreserve { number: 15 }),
         ("take_reserved", take_reserved),
+        ("expect_gift", HandoverStep::ExpectGift(handover(true))),
+        ("give_whole", HandoverStep::GiveWhole(handover(true))),
+        ("adopt", HandoverStep::Adopt(offer)),
     ]);
     every_variant!(
         samples,
@@ -197,7 +202,10 @@ fn handover_steps() -> Samples<HandoverStep> {
             Reserve,
             Stage,
             Unreserve,
-            TakeReserved
+            TakeReserved,
+            ExpectGift,
+            GiveWhole,
+            Adopt
         ]
     )
 }

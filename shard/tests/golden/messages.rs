@@ -91,14 +91,18 @@ fn lane_heartbeats() -> Samples<LaneHeartbeat> {
 }
 
 fn notes() -> Samples<ReplicaNote> {
+    let given_at = flotilla_shard::raft::Position::new(4, 5);
     let samples = Samples::of([
         ("unborn", ReplicaNews::Unborn),
         ("lost", ReplicaNews::Lost),
         ("birth", ReplicaNews::Birth { meta: "record".into() }),
         ("gone", ReplicaNews::Gone),
         ("question", ReplicaNews::Question),
+        ("checkpoint", ReplicaNews::Checkpoint),
+        ("gift_question", ReplicaNews::GiftQuestion { clock_ms: 3 }),
+        ("gift_report", ReplicaNews::GiftReport { given_at, has_adopted: true }),
     ]);
-    every_variant!(samples, ReplicaNews, [Unborn, Lost, Birth, Gone, Question])
+    every_variant!(samples, ReplicaNews, [Unborn, Lost, Birth, Gone, Question, Checkpoint, GiftQuestion, GiftReport])
         .map(|news| ReplicaNote { group: GroupId(1), replica: ReplicaId(2), news })
 }
 

@@ -6,7 +6,7 @@ use super::parts::*;
 use super::{check, whole, written};
 use flotilla_shard::request::{decode_result, encode_result};
 use flotilla_shard::{
-    Answer, ChangedPages, Changes, CutAnswer, CutStep, Descriptor, Entry, GroupId, HandoverAnswer,
+    Answer, ChangedPages, Changes, CutAnswer, CutStep, Descriptor, Entry, GiftState, HandoverSummary, GroupId, HandoverAnswer,
     HandoverQuery, HandoverRole, HandoverState, Happened, KeyChange, KeyRange, Marks, NodeId,
     Operation, PinnedChunk, PinnedShard, Refusal, Restores, Restoring, Seen, ShardReport, Standing,
     Turn, Wait, WaitStep,
@@ -38,8 +38,10 @@ fn handover_queries() -> Samples<HandoverQuery> {
         ("piece", HandoverQuery::Piece { handover: handover(), range: open_range(), bytes_max: 3 }),
         ("pages", HandoverQuery::Pages { handover: handover(), first: key(), bytes_max: 4 }),
         ("changed", HandoverQuery::Changed { first: key(), since: 5, bytes_max: 6 }),
+        ("summary", HandoverQuery::Summary { checkpoints: true }),
+        ("halves", HandoverQuery::Halves),
     ]);
-    every_variant!(samples, HandoverQuery, [State, Middle, Piece, Pages, Changed])
+    every_variant!(samples, HandoverQuery, [State, Middle, Piece, Pages, Changed, Summary, Halves])
 }
 
 fn wait_steps() -> Samples<WaitStep> {
@@ -162,9 +164,33 @@ fn handover_answers() -> Samples<HandoverAnswer> {
         ("piece.none", HandoverAnswer::Piece(None)),
         ("changed", HandoverAnswer::Changed(Some(Box::new(changed)))),
         ("changed.none", HandoverAnswer::Changed(None)),
+        ("halves", HandoverAnswer::Halves { middle: Some(key()), bytes: 40 }),
     ])
+    .nest("summary", gift_states(), summary)
     .nest("state", roles, |role| state(role, [true, false, false]));
-    every_variant!(samples, HandoverAnswer, [State, Middle, Piece, Changed])
+    every_variant!(samples, HandoverAnswer, [State, Middle, Piece, Changed, Summary, Halves])
+}
+
+fn gift_states() -> Samples<GiftState> {
+    let samples = Samples::of([
+        ("none", GiftState::None),
+        ("expected", GiftState::Expected),
+        ("declined", GiftState::Declined),
+        ("adopted", GiftState::Adopted(flotilla_shard::raft::Index(41))),
+    ]);
+    every_variant!(samples, GiftState, [None, Expected, Declined, Adopted])
+}
+
+fn summary(gift: GiftState) -> HandoverAnswer {
+    HandoverAnswer::Summary(Box::new(HandoverSummary {
+        format: 20,
+        bytes: 42,
+        clock_ms: 43,
+        ahead_ms: -44,
+        is_merging: gift == GiftState::None,
+        gift,
+        are_members_ready: gift != GiftState::None,
+    }))
 }
 
 fn changes() -> Samples<Changes> {

@@ -33,7 +33,7 @@ use crate::command::{
     HandoverOutcome, HandoverStep, Origin, TransactionStep, Write, WriteOutcome,
 };
 use crate::descriptor::META_GROUP;
-use crate::format::{FORMAT_10, FORMAT_19, Format};
+use crate::format::{FORMAT_10, FORMAT_19, FORMAT_20, Format};
 use crate::machine::sessions::SessionLookup;
 use crate::machine::{Fetched, is_lost, lost_row};
 use crate::replica::effects::{Effects, Now, RowRead, RowsUnread, answer, refuse};
@@ -737,6 +737,11 @@ impl Replica {
     /// Proposes `format` if this replica leads and its shard has a lower format. Call this
     /// repeatedly until the shard is upgraded, since the leadership may change.
     pub(super) fn raise_format(&mut self, now: &Now, format: Format) {
+        if format >= FORMAT_20 {
+            // On a new node no shard has been upgraded yet, and the first snapshot would become one
+            // long table, which is slow to divide in a split.
+            self.machine.shard().use_levels();
+        }
         let proposing = Some(FormatProposal { term: self.raft.term(), format });
         let is_needed = self.machine.format() < format && self.proposed_format != proposing;
         if !is_needed || !self.leads() || !self.is_settled() || self.is_replacing_rows() {

@@ -14,14 +14,14 @@ const ELEMENTS: usize = 2000;
 async fn ask(engine: &Engine, command: String) -> String {
     let server = serve_redis(engine, 10);
     let address = server.address();
-    let asked = move || format!("{:?}", Client::connect(address).ask(&command));
+    let asked = move || Client::connect(address).ask(&command);
     let reply = tokio::task::spawn_blocking(asked).await.unwrap();
     server.shutdown().await;
     reply
 }
 
 fn total(nodes: &[Engine], name: &str) -> f64 {
-    let families = nodes.iter().flat_map(|node| node.metrics().gather());
+    let families = nodes.iter().flat_map(|node| node.registry().gather());
     let named: Vec<_> = families.filter(|family| family.name() == name).collect();
     assert!(!named.is_empty(), "{name}");
     named.iter().flat_map(|it| it.get_metric()).map(|it| it.get_counter().value()).sum()

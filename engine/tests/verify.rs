@@ -4,7 +4,7 @@ use crate::kit::{
     TestCluster, await_three_copies, builder_in, eventually_async, run_with, serve_redis,
     shut_down, such_that,
 };
-use flotilla::{Builder, Bytes, Engine, GroupId, KeyRange, NodeId, Repair, Role, VerifyReport};
+use flotilla::{Bytes, Engine, GroupId, KeyRange, NodeId, Repair, Role, VerifyReport};
 use flotilla_engine::host::Host;
 use flotilla_shard::command::Slice;
 use flotilla_shard::comparison::{ComparisonOrder, Proposal, SumId, Tell};
@@ -86,6 +86,9 @@ async fn a_changed_added_or_removed_row_or_page_is_found_set_aside_and_repaired(
         ("list", 2, page),
     ];
     let (cluster, mut files) = (filled(3).await, Vec::new());
+    let unfinished = cluster.dir(3).join("set-aside/shard-1-0.backup.partial");
+    std::fs::create_dir_all(unfinished.parent().unwrap()).unwrap();
+    std::fs::write(&unfinished, "rows").unwrap();
     for (key, leader, forgery) in cases {
         tamper(&cluster, 3, forgery);
         let nodes = cluster.start_all(|it| it.balance_leaders(false)).await;
@@ -99,6 +102,7 @@ async fn a_changed_added_or_removed_row_or_page_is_found_set_aside_and_repaired(
         let exported = run_with(&["backup", "verify", file]);
         assert!(matches!(exported.code, Some(0 | 3)), "{exported:?}");
         files.push(file.clone());
+        assert!(!unfinished.exists());
         assert!(report.uncompared.is_empty(), "{report:?}");
         assert_eq!(nodes[1].status().health.differences, report.differences);
 
@@ -109,7 +113,7 @@ async fn a_changed_added_or_removed_row_or_page_is_found_set_aside_and_repaired(
     }
 }
 
-/// With three copies, each slice has a majority, but a snapshot would spread the other difference.
+/// With three copies, each key has a majority, but no two replicas agree on the whole shard.
 #[tokio::test]
 async fn without_a_majority_nothing_is_rebuilt_and_new_writes_repair() {
     for copies in [2, 3] {
@@ -130,14 +134,36 @@ async fn without_a_majority_nothing_is_rebuilt_and_new_writes_repair() {
     }
 }
 
+/// The driver cannot tell whether a write or a snapshot has made two replicas agree.
+#[tokio::test]
+async fn a_majority_that_arises_after_a_finding_without_one_rebuilds_nothing() {
+    let cluster = filled(3).await;
+    tamper(&cluster, 1, |_| put("k10"));
+    tamper(&cluster, 3, |_| put("k80"));
+    let nodes = cluster.start_all(|it| it).await;
+    assert_eq!(nodes[0].verify().await.unwrap().differences[0].repair, Repair::NoMajority);
+    nodes[0].put("k10", "value").await.unwrap();
+    for _ in 0..2 {
+        let report = nodes[0].verify().await.unwrap();
+        assert!(format!("{report:?}").contains("since an earlier finding"), "{report:?}");
+    }
+    assert!(!cluster.dir(3).join("set-aside").exists());
+    nodes[0].put("k80", "value").await.unwrap();
+    assert_clean(&nodes[0].verify().await.unwrap());
+    assert_eq!(nodes[0].status().health.differences, []);
+    shut_down(nodes).await;
+}
+
 #[tokio::test]
 async fn the_periodic_run_reports_a_replica_whose_rows_cannot_be_set_aside_and_repairs_it_later() {
     let cluster = filled(3).await;
     tamper(&cluster, 2, |_| put("k17"));
     let obstacle = cluster.dir(2).join("set-aside");
     std::fs::write(&obstacle, "not a folder").unwrap();
-    let often = |it: Builder| it.verify_interval(Duration::from_millis(100));
-    let nodes = cluster.start_all(often).await;
+    let often = |id: u64| cluster.builder(id).verify_interval(Duration::from_millis(100));
+    // Node 2 starts last: a comparison of it with only one other node would find no majority.
+    let mut nodes = crate::kit::start_together([1, 3].into_iter().map(often)).await;
+    nodes.insert(1, often(2).start().await.unwrap());
     eventually_async("the finding says why", async || {
         such_that(nodes[0].status().health.differences, |found| {
             format!("{found:?}").contains("cannot be set aside")

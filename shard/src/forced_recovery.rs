@@ -116,6 +116,8 @@ pub struct PinnedCopy {
     pub expiring_until_ms: u64,
     /// The rows, by key range.
     pub parts: Vec<(KeyRange, PinnedRows)>,
+    /// Estimated size of all rows of the replica.
+    pub bytes_estimate: u64,
     /// The id of the comparison in which a majority has contradicted the rows; `None` in a forced recovery.
     pub comparison: Option<u64>,
 }

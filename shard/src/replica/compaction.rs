@@ -248,7 +248,7 @@ impl Replica {
         (self.checkpointed, self.frozen_through) = (position.index, position.index);
         self.apply_queue.restart(position);
         self.freshness.forget();
-        self.comparisons.forget(self.raft.last().index);
+        self.comparisons.forget(self.raft.last());
         for waiting in self.proposals.take_through(position.index.0) {
             let refusal = Refusal::Timeout { maybe_committed: true };
             refuse(waiting.reply, waiting.permit, refusal, effects);

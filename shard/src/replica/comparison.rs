@@ -16,7 +16,7 @@ use crate::comparison::{ComparisonOrder, Proposal, RowsSum, SliceScan, SumId, Su
 use crate::forced_recovery::PinnedCopy;
 use crate::format::FORMAT_20;
 use crate::replica::effects::{Effects, Now, RowsUnread};
-use flotilla_raft::Index;
+use flotilla_raft::{Position, Recovered};
 use std::collections::VecDeque;
 
 /// The number of sums that a replica remembers.
@@ -31,18 +31,21 @@ pub(super) struct Comparisons {
     sums: VecDeque<(u64, SumState)>,
     scans: usize,
     /// The end of the log at the start, or at the last snapshot. Entries up to here are replayed, and nobody waits for their sums.
-    replayed_through: Index,
+    /// Entries of a later term are new: they have replaced that end.
+    replayed_through: Position,
 }
 
 impl Comparisons {
-    pub(super) fn new(replayed_through: Index) -> Comparisons {
+    pub(super) fn new(log: &Recovered) -> Comparisons {
+        let term = log.term_starts.last().unwrap_or(&log.base).term;
+        let replayed_through = Position { index: log.last_index, term };
         Comparisons { sums: VecDeque::new(), scans: 0, replayed_through }
     }
 
     /// Forgets all sums, because a snapshot has replaced the rows. It may be older than entries that were summed, and
     /// those must not get a second sum, which an order about the first would match.
-    pub(super) fn forget(&mut self, last_index: Index) {
-        self.replayed_through = last_index;
+    pub(super) fn forget(&mut self, last: Position) {
+        self.replayed_through = last;
         self.sums.clear();
     }
 }
@@ -58,8 +61,6 @@ impl Replica {
                 if !is_current {
                     return tell(None);
                 }
-                // Clients should not read these rows while they are written aside.
-                self.transfer(now, None);
                 let copy = self.pin_copy(vec![self.descriptor().range.clone()]);
                 let copy = PinnedCopy { comparison: Some(sum.id), ..copy };
                 tell(Some((self.machine.shard().generation(), copy)));
@@ -123,7 +124,8 @@ impl Replica {
     /// Starts summing `slice`, whose entry was just applied.
     pub(super) fn slice_applied(&mut self, slice: Slice, effects: &mut Effects) {
         let comparisons = &mut self.comparisons;
-        let is_replayed = self.apply_queue.applied().index <= comparisons.replayed_through;
+        let (entry, end) = (self.apply_queue.applied(), comparisons.replayed_through);
+        let is_replayed = entry.index <= end.index && entry.term <= end.term;
         if is_replayed || comparisons.scans >= SCANS_MAX {
             return;
         }

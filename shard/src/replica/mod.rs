@@ -194,7 +194,7 @@ impl Replica {
         let (rows_lost, is_level) = (restored.needs_snapshot, restored.applied == applied.index);
         assert!(rows_lost || is_level, "Raft applies from the index at which the rows end");
         let log = LogSize::new(restored.base.index, restored.last_index, log_bytes);
-        let comparisons = Comparisons::new(restored.last_index);
+        let comparisons = Comparisons::new(&restored);
         let mut replica = Replica {
             group,
             id,

@@ -1,7 +1,7 @@
 //! Saves the rows that a replica discards in a forced recovery, or because a majority contradicts them, as a
 //! partial backup in the folder [`FOLDER`] of its data directory.
 //!
-//! Invariant: only the operator deletes these files.
+//! Invariant: only the operator deletes these files, once they are complete.
 
 use super::create::{BackupOptions, create, sync_folder};
 use super::source::{CHUNK_BYTES, Source, SourceShard};
@@ -13,6 +13,7 @@ use flotilla_router::cluster::forced_recovery::{SetAsideOutcome, SetAsideWriter}
 use flotilla_shard::forced_recovery::PinnedCopy;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::{Descriptor, KeyRange};
+use flotilla_storage::fs::free_bytes;
 use flotilla_storage::pages::draw;
 use flotilla_storage::store::{RowsCheck, StoreError};
 use parking_lot::Mutex;
@@ -30,25 +31,71 @@ pub(crate) struct DiscardedRowsFolder {
     path: PathBuf,
     cluster_id: u64,
     cluster_name: String,
+    /// The free space that a rebuild after a comparison must leave.
+    reserve_bytes: u64,
     /// Serializes writes: a recovery that timed out may be retried while the first file is still
     /// being written.
     writing: Arc<Mutex<()>>,
 }
 
 impl DiscardedRowsFolder {
-    pub(crate) fn new(directory: &Path, record: &BootstrapRecord) -> DiscardedRowsFolder {
+    pub(crate) fn new(
+        directory: &Path,
+        record: &BootstrapRecord,
+        reserve_bytes: u64,
+    ) -> DiscardedRowsFolder {
         let path = directory.join(FOLDER);
         let path = std::path::absolute(&path).unwrap_or(path);
         DiscardedRowsFolder {
             path,
             cluster_id: record.cluster_id as u64,
             cluster_name: record.cluster_name.clone(),
+            reserve_bytes,
             writing: Arc::default(),
         }
     }
 
     fn write_file(&self, copy: PinnedCopy) -> SetAsideOutcome {
         let _writing = self.writing.lock();
+        if copy.comparison.is_none() {
+            return self.write_rows(copy);
+        }
+        // Each comparison has its own file name, so none continues an unfinished file.
+        self.remove_unfinished();
+        let bytes = copy.bytes_estimate;
+        if let Some(refusal) = self.lack_of_room(bytes.saturating_mul(2), "them and a snapshot") {
+            return refusal;
+        }
+        let outcome = self.write_rows(copy);
+        self.remove_unfinished();
+        match outcome {
+            SetAsideOutcome::Written(_) => {
+                self.lack_of_room(bytes, "a snapshot").unwrap_or(outcome)
+            }
+            _ => outcome,
+        }
+    }
+
+    /// A refusal if the disk is known to have less than `bytes` free beyond its reserve.
+    fn lack_of_room(&self, bytes: u64, purpose: &str) -> Option<SetAsideOutcome> {
+        let needed = bytes.saturating_add(self.reserve_bytes);
+        (free_bytes(self.path.parent()?).ok()? < needed).then(|| {
+            let mib = needed.div_ceil(1 << 20);
+            SetAsideOutcome::Failed(format!("its disk needs {mib} MiB free for {purpose}"))
+        })
+    }
+
+    /// Deletes what interrupted writes have left. No replica has given up its rows for such a file.
+    fn remove_unfinished(&self) {
+        for entry in std::fs::read_dir(&self.path).into_iter().flatten().flatten() {
+            let path = entry.path();
+            if path.extension().is_some_and(|it| it == "partial" || it == "interrupted") {
+                let _ = std::fs::remove_file(path);
+            }
+        }
+    }
+
+    fn write_rows(&self, copy: PinnedCopy) -> SetAsideOutcome {
         let file = self.path.join(file_name(&copy));
         let written = SetAsideOutcome::Written(file.display().to_string());
         if file.exists() {

@@ -304,6 +304,7 @@ impl Engine {
     /// # Errors
     ///
     /// * [`Error::Cluster`] if the cluster is not yet upgraded to the data format of this release.
+    /// * [`Error::NeedsNode`] on a client without data.
     /// * [`Error::Shutdown`] if the engine has ended.
     ///
     /// Differences and unreachable replicas are not errors: check [`VerifyReport::is_clean`].

@@ -107,7 +107,7 @@ pub(super) async fn assemble(
     let slot = TransportSlot::new();
     let budget = Budget::paced(options.budget_bytes, Pace::of_budget(options.budget_bytes));
     let router = new_router(&options, &lanes, &slot, &budget, &registry)?;
-    let aside = DiscardedRowsFolder::new(directory.path(), &bootstrap);
+    let aside = DiscardedRowsFolder::new(directory.path(), &bootstrap, options.disk_reserve_bytes);
     router.set_aside_with(Arc::new(aside));
     let outbox = Arc::new(slot.clone());
     let counters = metrics.snapshots;

@@ -137,7 +137,8 @@ impl std::fmt::Display for DifferenceView {
             (None, false) => write!(
                 f,
                 "The replicas of {shard} on nodes {nodes} differ{keys}, and no majority agrees, so none is rebuilt. Start \
-                 all nodes, write the right values again, and run `flotilla verify`."
+                 all nodes, write the right values again or replace the replicas that you distrust with `flotilla node \
+                 drain` while a trusted one leads, and run `flotilla verify`."
             ),
         }
     }

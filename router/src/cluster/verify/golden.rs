@@ -24,7 +24,10 @@ fn a_comparison_keeps_its_bytes() {
     let requests = Samples::of([
         ("propose", VerifyRequest::Propose { group, slice }),
         ("report", VerifyRequest::Report { group, sum }),
-        ("rebuild", VerifyRequest::Rebuild { group, sum, conf_version: 13 }),
+        (
+            "rebuild",
+            VerifyRequest::Rebuild { group, sum, conf_version: 13, majority: vec![NodeId(6)] },
+        ),
         ("learn", VerifyRequest::Learn { record: row.clone() }),
     ]);
     let (index, shard) = (Some(Index(4)), shard_report());

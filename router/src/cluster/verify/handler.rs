@@ -3,14 +3,25 @@
 use super::record::Repair;
 use super::wire::VerifyRequest;
 use crate::cluster::forced_recovery::SetAsideOutcome;
+use crate::cluster::handover::requests::pause;
 use crate::cluster::rpc::{Responder, RpcHandler};
 use crate::core::RouterCore;
 use bytes::Bytes;
 use flotilla_shard::comparison::{ComparisonOrder, SumId, Tell};
 use flotilla_shard::effects::Event;
-use flotilla_shard::{GroupId, codec};
+use flotilla_shard::{GroupId, NodeId, codec};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::sync::oneshot;
+
+/// How often the leader is checked before a rebuild.
+const LEADER_POLL: Duration = Duration::from_millis(20);
+
+/// The number of checks after which the leadership is offered to the next node of the majority.
+const POLLS_PER_TRANSFER: usize = 50;
+
+/// The most attempts to transfer the leadership.
+const TRANSFERS_MAX: usize = 10;
 
 /// The handler of [`Topic::Verify`](crate::cluster::rpc::Topic::Verify). Every router has one.
 pub(crate) struct VerifyHandler(pub(crate) Weak<RouterCore>);
@@ -33,8 +44,8 @@ async fn serve(core: &Arc<RouterCore>, request: VerifyRequest) -> Option<Bytes> 
         VerifyRequest::Report { group, sum } => {
             codec::to_bytes(&order(core, group, |it| ComparisonOrder::Report(sum, it)).await?)
         }
-        VerifyRequest::Rebuild { group, sum, conf_version } => {
-            codec::to_bytes(&match rebuild(core, group, sum, conf_version).await {
+        VerifyRequest::Rebuild { group, sum, conf_version, majority } => {
+            codec::to_bytes(&match rebuild(core, group, sum, conf_version, &majority).await {
                 Ok(file) => Repair::Rebuilt { file },
                 Err(reason) => Repair::NotRebuilt { reason },
             })
@@ -58,12 +69,33 @@ async fn order<T: Send + 'static>(
     answer.await.ok()
 }
 
+/// Waits until a node of `majority` leads `group`, and transfers the leadership there if this node has it.
+async fn follow_majority(
+    core: &Arc<RouterCore>,
+    group: GroupId,
+    majority: &[NodeId],
+) -> Result<(), String> {
+    for to in majority.iter().cycle().take(TRANSFERS_MAX) {
+        if core.lanes.leader(group) == Some(core.options.node) {
+            core.lanes.tell(vec![(group, Event::Transfer(Some(*to)))]);
+        }
+        for _ in 0..POLLS_PER_TRANSFER {
+            if core.lanes.leader(group).is_some_and(|leader| majority.contains(&leader)) {
+                return Ok(());
+            }
+            pause(core, LEADER_POLL).await.map_err(|_| "its node is stopping".to_owned())?;
+        }
+    }
+    Err("no replica of the majority leads the shard".to_owned())
+}
+
 /// Sets the rows of the local replica aside, and then gives them up. Returns their file, or why the replica keeps them.
 async fn rebuild(
-    core: &RouterCore,
+    core: &Arc<RouterCore>,
     group: GroupId,
     sum: SumId,
     conf_version: u64,
+    majority: &[NodeId],
 ) -> Result<Option<String>, String> {
     const CHANGED: &str = "its rows or the shard's members have changed meanwhile";
     let not_set_aside = |reason: &str| format!("its rows cannot be set aside: {reason}");
@@ -72,6 +104,8 @@ async fn rebuild(
     }
     let writer = core.recovery.aside_writer.load_full();
     let writer = writer.ok_or_else(|| not_set_aside("its node has no folder for them"))?;
+    // Clients should not read these rows while they are written aside.
+    follow_majority(core, group, majority).await?;
     let pinned = order(core, group, |tell| ComparisonOrder::Pin { sum, conf_version, tell }).await;
     let (generation, rows) = pinned.flatten().ok_or(CHANGED)?;
     let file = match writer.write(rows).await {
@@ -81,6 +115,8 @@ async fn rebuild(
         Ok(SetAsideOutcome::Failed(reason)) => return Err(not_set_aside(&reason)),
         Err(_) => return Err(not_set_aside("the writer has stopped")),
     };
+    // The snapshot comes from the leader, which may have changed meanwhile.
+    follow_majority(core, group, majority).await?;
     let give_up = |tell| ComparisonOrder::Rebuild { generation, conf_version, tell };
     match order(core, group, give_up).await {
         Some(true) => Ok(file),

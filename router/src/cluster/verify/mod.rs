@@ -18,6 +18,7 @@
 //! * A difference counts only if a second entry shows it too.
 //! * A replica is rebuilt only if all voters were compared, and a majority agrees on the whole shard. A majority for one
 //!   slice is not enough: the snapshot could spread a difference in another slice, and give that one a majority.
+//! * A majority that snapshots of a differing replica may have created rebuilds nothing.
 
 #[cfg(test)]
 mod golden;
@@ -111,6 +112,8 @@ struct Run<'a> {
     progress: VerifyProgress,
     on_progress: &'a mut (dyn FnMut(VerifyProgress) + Send),
     report: VerifyReport,
+    /// The findings at the start of the run. It clears no others.
+    earlier: Vec<Difference>,
 }
 
 impl Router {
@@ -133,7 +136,8 @@ impl Router {
             }
             pause(core, UPGRADE_POLL).await?;
         }
-        let mut run = Run::new(self, bytes_per_second, on_progress);
+        let earlier = record::update(self, |_| {}).await.unwrap_or_default().findings;
+        let mut run = Run::new(self, bytes_per_second, earlier, on_progress);
         let mut next = META_GROUP;
         while let Some(group) = run.first_group_from(next) {
             run.verify_shard(group).await?;
@@ -152,10 +156,18 @@ impl<'a> Run<'a> {
     fn new(
         router: &'a Router,
         bytes_per_second: u64,
+        earlier: Vec<Difference>,
         on_progress: &'a mut (dyn FnMut(VerifyProgress) + Send),
     ) -> Run<'a> {
         let (progress, report) = Default::default();
-        Run { router, bytes_per_second: bytes_per_second.max(1), progress, on_progress, report }
+        Run {
+            router,
+            bytes_per_second: bytes_per_second.max(1),
+            progress,
+            on_progress,
+            report,
+            earlier,
+        }
     }
 
     /// The lowest group from `first` on. A split creates a higher id, so a run reaches keys that move away from it.
@@ -172,7 +184,7 @@ impl<'a> Run<'a> {
     /// Compares and repairs one shard, and adds the result to the report and to the cluster's findings.
     async fn verify_shard(&mut self, group: GroupId) -> Result<(), RouteError> {
         let mut found: Vec<Difference> = Vec::new();
-        let mut uncompared = Some(Vec::new());
+        let (mut uncompared, mut differs) = (Some(Vec::new()), false);
         for _ in 0..PASSES_MAX {
             let pass = match self.pass(group).await {
                 Ok(pass) => pass,
@@ -190,14 +202,21 @@ impl<'a> Run<'a> {
                 }
             };
             uncompared = Some(pass.absent.clone()).filter(|nodes| !nodes.is_empty());
+            differs = pass.differing.is_some();
             if !self.conclude(&pass, &mut found).await? {
                 break;
             }
             uncompared = Some(Vec::new());
         }
-        // An earlier finding stands until a complete comparison replaces it.
+        // An unrepaired finding stands until a complete comparison finds the shard equal.
         if uncompared.is_none() || !found.is_empty() {
-            record::set_findings(self.router, group, &found).await;
+            let is_equal = uncompared.is_none() && !differs;
+            let ended = self
+                .earlier
+                .iter()
+                .filter(|it| it.shard == group && (is_equal || it.is_repaired()));
+            let ended: Vec<Difference> = ended.cloned().collect();
+            record::change_findings(self.router, &ended, &found).await;
         }
         self.report.uncompared.extend(uncompared.map(|nodes| Uncompared { shard: group, nodes }));
         self.report.differences.extend(found);
@@ -225,23 +244,51 @@ impl<'a> Run<'a> {
             return Ok(false);
         };
         let not_rebuilt = |reason: &str| Repair::NotRebuilt { reason: reason.to_owned() };
-        let Some(voter) = contradicted.first().copied() else {
+        // The leader comes first, because the others would get its rows.
+        let leader = contradicted.iter().find(|it| it.node == pass.leader);
+        let Some(voter) = leader.or(contradicted.first()).copied() else {
             let repair = not_rebuilt("it has stopped answering");
             found.push(Difference::new(shard, range, pass.absent.clone(), repair));
             return Ok(false);
         };
         tracing::error!(group = shard.0, node = voter.node.0, "a majority contradicts a replica");
-        let difference = |repair| Difference::new(shard, range.clone(), vec![voter.node], repair);
-        if found.iter().any(|earlier| earlier.nodes == [voter.node]) {
-            found.push(difference(not_rebuilt("it differs again after it was rebuilt")));
-            return Ok(false);
-        }
-        // Recorded first, so that the finding survives a stop of this node.
-        let begun = [&found[..], &[difference(not_rebuilt("its repair has not ended"))]].concat();
-        record::set_findings(self.router, shard, &begun).await;
-        let repair = repair::rebuild(&self.router.core, pass, voter).await?;
+        let difference = |node, repair| Difference::new(shard, range.clone(), vec![node], repair);
+        let begun = difference(voter.node, not_rebuilt(record::REPAIR_UNENDED));
+        let repair = match self.begin_repair(pass, found, begun).await {
+            Ok(()) => repair::rebuild(&self.router.core, pass, voter).await?,
+            Err(reason) => not_rebuilt(reason),
+        };
         let is_rebuilt = matches!(repair, Repair::Rebuilt { .. });
-        found.push(difference(repair));
+        found.push(difference(voter.node, repair));
+        for other in contradicted.iter().filter(|it| !is_rebuilt && **it != voter) {
+            found.push(difference(
+                other.node,
+                not_rebuilt("another replica has to be rebuilt first"),
+            ));
+        }
         Ok(is_rebuilt)
+    }
+
+    /// Records `begun`, so that the finding survives a stop of this node. An error says why the repair must not begin.
+    async fn begin_repair(
+        &mut self,
+        pass: &Pass,
+        found: &[Difference],
+        begun: Difference,
+    ) -> Result<(), &'static str> {
+        const UNRECORDED: &str = "the finding cannot be recorded";
+        if found.iter().any(|earlier| earlier.nodes == begun.nodes) {
+            return Err("it differs again after it was rebuilt");
+        }
+        let stored = record::change_findings(self.router, &[], found).await.ok_or(UNRECORDED)?;
+        let majority = pass.majority_nodes();
+        if stored.iter().any(|it| it.shard == pass.group && it.discredits(&majority)) {
+            return Err(
+                "the majority may have copied wrong rows since an earlier finding, so write the right values \
+                 again, or replace the replicas that you distrust with `flotilla node drain` while a trusted one leads",
+            );
+        }
+        record::change_findings(self.router, &[], &[begun]).await.ok_or(UNRECORDED)?;
+        Ok(())
     }
 }

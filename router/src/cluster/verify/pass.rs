@@ -22,6 +22,8 @@ pub(super) struct Pass {
     /// The version of the members, which was the same for all slices.
     pub(super) conf_version: u64,
     voters: usize,
+    /// The node that led at the last slice.
+    pub(super) leader: NodeId,
     /// The voters that have summed every slice. Those in one class had the same sums.
     pub(super) classes: Vec<Vec<ReplicaDescriptor>>,
     /// The nodes of the other voters.
@@ -39,6 +41,7 @@ impl Pass {
             group,
             conf_version: first.shard.descriptor.epoch.conf_version,
             voters: voters.len(),
+            leader: first.leader,
             classes: vec![voters],
             absent: Vec::new(),
             differing: None,
@@ -51,6 +54,11 @@ impl Pass {
         self.classes.iter().find(|class| class.len() > self.voters / 2).map(Vec::as_slice)
     }
 
+    /// The nodes of the majority; empty without one.
+    pub(super) fn majority_nodes(&self) -> Vec<NodeId> {
+        self.majority().unwrap_or_default().iter().map(|voter| voter.node).collect()
+    }
+
     /// The compared voters outside the majority; `None` without a majority.
     pub(super) fn contradicted(&self) -> Option<Vec<ReplicaDescriptor>> {
         let majority = self.majority()?;
@@ -59,6 +67,7 @@ impl Pass {
 
     /// Divides the classes by the sums of `round`, and drops the voters that have none.
     fn refine(&mut self, after: &Option<Bytes>, round: &Round) {
+        self.leader = round.leader;
         let mut is_divided = false;
         for class in std::mem::take(&mut self.classes) {
             let mut parts: Vec<Vec<ReplicaDescriptor>> = Vec::new();
@@ -180,7 +189,14 @@ mod tests {
             shard.members = Members::of_voters(voters.clone());
             let sums = voters.iter().zip(digests).filter(|(_, digest)| **digest != 0);
             let sums = sums.map(|(it, &digest)| (*it, RowsSum { digest, ..RowsSum::default() }));
-            Round { id: 1, index: Index(1), shard, rows_estimate: 0, sums: sums.collect() }
+            Round {
+                id: 1,
+                index: Index(1),
+                leader: NodeId(1),
+                shard,
+                rows_estimate: 0,
+                sums: sums.collect(),
+            }
         };
         let mut pass = Pass::new(GroupId(1), &round(&slices[0]));
         slices.iter().for_each(|digests| pass.refine(&None, &round(digests)));

@@ -22,6 +22,9 @@ const FINDINGS_MAX: usize = 64;
 /// Longer bounds of a finding's range are shortened, which widens the range.
 const BOUND_BYTES_MAX: usize = 256;
 
+/// The reason in a finding from before the order to rebuild until the replica confirms its snapshot.
+pub(super) const REPAIR_UNENDED: &str = "the end of its repair is not confirmed";
+
 /// Replicas of a shard had different rows at the same entry of its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -56,6 +59,28 @@ impl Difference {
     pub fn is_repaired(&self) -> bool {
         matches!(self.repair, Repair::Rebuilt { .. })
     }
+
+    /// True if the replicas on `majority` may agree only because snapshots have spread this difference.
+    pub(super) fn discredits(&self, majority: &[NodeId]) -> bool {
+        match self.repair {
+            Repair::Rebuilt { .. } => false,
+            Repair::NotRebuilt { .. } => self.nodes.iter().any(|node| majority.contains(node)),
+            Repair::NoMajority => true,
+        }
+    }
+
+    /// True if this finding makes the `earlier` one redundant.
+    fn supersedes(&self, earlier: &Difference) -> bool {
+        self.shard == earlier.shard
+            && match (&self.repair, &earlier.repair) {
+                (Repair::NoMajority, Repair::NoMajority) => true,
+                (Repair::Rebuilt { .. }, Repair::Rebuilt { .. })
+                | (Repair::Rebuilt { .. } | Repair::NotRebuilt { .. }, Repair::NotRebuilt { .. }) => {
+                    self.nodes == earlier.nodes
+                }
+                _ => false,
+            }
+    }
 }
 
 /// What was done about a [`Difference`].
@@ -64,7 +89,7 @@ impl Difference {
 pub enum Repair {
     /// The replica has got the rows of the others.
     Rebuilt {
-        /// The backup file on its node that has its former rows; `None` if it had none.
+        /// The backup file on its node that has its former rows; `None` if it had none, or if the answer to the order was lost.
         file: Option<String>,
     },
     /// A majority contradicts the replica, but it may still have its rows.
@@ -102,27 +127,55 @@ codec! { struct VerifyRecord { begun_ms, next, ended_ms, uncompared, findings } 
 
 /// A node's copy of the cluster's findings. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct VerifyStatus(Arc<Mutex<VerifyRecord>>);
+pub struct VerifyStatus {
+    record: Arc<Mutex<VerifyRecord>>,
+    /// Findings of this node that could not be written. The next update of the row adds them.
+    unrecorded: Arc<Mutex<Vec<Difference>>>,
+}
 
 impl VerifyStatus {
     /// The differences that the latest comparison of each shard has found.
     pub fn findings(&self) -> Vec<Difference> {
-        self.0.lock().findings.clone()
+        self.record.lock().findings.clone()
     }
 
     /// When the last periodic run ended, in milliseconds since the Unix epoch; 0 if none has.
     pub fn ended_ms(&self) -> u64 {
-        self.0.lock().ended_ms
+        self.record.lock().ended_ms
     }
 
     /// The number of shards that the latest periodic run could not compare completely.
     pub fn uncompared(&self) -> u64 {
-        self.0.lock().uncompared
+        self.record.lock().uncompared
     }
 
-    pub(super) fn learn(&self, record: VerifyRecord) {
-        *self.0.lock() = record;
+    pub(super) fn learn(&self, mut record: VerifyRecord) {
+        add(&mut record.findings, &self.unrecorded.lock());
+        *self.record.lock() = record;
     }
+}
+
+/// Adds `found` to `findings`, in place of those that they supersede.
+fn add(findings: &mut Vec<Difference>, found: &[Difference]) {
+    for new in found {
+        findings.retain(|it| !new.supersedes(it));
+        findings.push(new.clone());
+    }
+    findings.sort_by_key(|it| (it.is_repaired(), it.shard));
+    findings.truncate(FINDINGS_MAX);
+}
+
+/// Removes `ended` from `findings`. An unconfirmed repair of a shard that is equal now remains as a rebuild, which
+/// would otherwise never be reported.
+fn clear(findings: &mut Vec<Difference>, ended: &[Difference]) {
+    let mut rebuilt = Vec::new();
+    for finding in findings.iter().filter(|it| ended.contains(it)) {
+        if matches!(&finding.repair, Repair::NotRebuilt { reason } if reason == REPAIR_UNENDED) {
+            rebuilt.push(Difference { repair: Repair::Rebuilt { file: None }, ..finding.clone() });
+        }
+    }
+    findings.retain(|it| !ended.contains(it));
+    add(findings, &rebuilt);
 }
 
 /// Applies `change` to the row, and caches the result. Writes nothing if the row stays the same. `change` may be applied
@@ -132,38 +185,91 @@ pub(super) async fn update(
     change: impl Fn(&mut VerifyRecord),
 ) -> Result<VerifyRecord, MetaRowError> {
     let deadline = router.core.environment.now() + REQUEST_TIMEOUT;
+    let status = &router.core.verify_status;
+    let unrecorded = status.unrecorded.lock().clone();
     let updated = ROW.update(router, deadline, |before| {
         let before = before.unwrap_or_default();
         let mut record = before.clone();
+        add(&mut record.findings, &unrecorded);
         change(&mut record);
         if record == before { ControlFlow::Break(record) } else { ControlFlow::Continue(record) }
     });
     let (ControlFlow::Break(record) | ControlFlow::Continue(record)) = updated.await?;
-    router.core.verify_status.learn(record.clone());
+    status.unrecorded.lock().retain(|it| !unrecorded.contains(it));
+    status.learn(record.clone());
     Ok(record)
 }
 
-/// Replaces the findings about `group`, drops those about ended groups, and tells the other nodes.
-pub(super) async fn set_findings(router: &Router, group: GroupId, found: &[Difference]) {
+/// Clears the findings `ended` and those about ended groups, adds `found`, and tells the other nodes. Returns all
+/// findings, or `None` if the row cannot be updated.
+pub(super) async fn change_findings(
+    router: &Router,
+    ended: &[Difference],
+    found: &[Difference],
+) -> Option<Vec<Difference>> {
     let core = &router.core;
     let change = |record: &mut VerifyRecord| {
-        record.findings.retain(|it| it.shard != group && !core.cluster.has_ended(it.shard));
-        record.findings.extend_from_slice(found);
-        record.findings.sort_by_key(|it| (it.is_repaired(), it.shard));
-        record.findings.truncate(FINDINGS_MAX);
+        record.findings.retain(|it| !core.cluster.has_ended(it.shard));
+        clear(&mut record.findings, ended);
+        add(&mut record.findings, found);
     };
     let before = core.verify_status.findings();
     match update(router, change).await {
-        Ok(record) if record.findings == before => {}
+        Ok(record) if record.findings == before => Some(before),
         Ok(record) => {
+            let findings = record.findings.clone();
             let request = codec::to_bytes(&VerifyRequest::Learn { record });
             let deadline = core.environment.now() + REQUEST_TIMEOUT;
             // A node that misses this reads the row later.
             router.broadcast_rpc(Topic::Verify, request, deadline).await;
+            Some(findings)
         }
         Err(error) => {
-            tracing::warn!(group = group.0, %error, "cannot record the result of a comparison");
-            change(&mut core.verify_status.0.lock());
+            tracing::warn!(%error, "cannot record the result of a comparison");
+            add(&mut core.verify_status.unrecorded.lock(), found);
+            add(&mut core.verify_status.record.lock().findings, found);
+            None
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn finding(node: u64, repair: Repair) -> Difference {
+        Difference::new(GroupId(1), KeyRange::whole(), vec![NodeId(node)], repair)
+    }
+
+    fn unended(node: u64) -> Difference {
+        finding(node, Repair::NotRebuilt { reason: REPAIR_UNENDED.to_owned() })
+    }
+
+    #[test]
+    fn an_unrepaired_finding_outlasts_later_ones_and_discredits_a_majority() {
+        let mut findings = vec![finding(2, Repair::NoMajority), unended(1)];
+        add(&mut findings, &[unended(2), unended(2)]);
+        let majority = [NodeId(1), NodeId(3)];
+        let discredits: Vec<bool> = findings.iter().map(|it| it.discredits(&majority)).collect();
+        assert_eq!(discredits, [true, true, false]);
+        add(&mut findings, &[finding(1, Repair::Rebuilt { file: None })]);
+        assert!(findings.len() == 3 && !findings[2].discredits(&majority));
+    }
+
+    #[test]
+    fn an_equal_shard_keeps_newer_findings_and_shows_an_unconfirmed_rebuild_once() {
+        let mut findings = vec![unended(1), unended(2)];
+        clear(&mut findings, &[unended(1)]);
+        assert_eq!(findings, [unended(2), finding(1, Repair::Rebuilt { file: None })]);
+        clear(&mut findings, &[finding(1, Repair::Rebuilt { file: None })]);
+        assert_eq!(findings, [unended(2)]);
+    }
+
+    #[test]
+    fn an_unrecorded_finding_survives_a_read_of_the_row() {
+        let status = VerifyStatus::default();
+        status.unrecorded.lock().push(unended(1));
+        status.learn(VerifyRecord::default());
+        assert_eq!(status.findings(), [unended(1)]);
     }
 }

@@ -1,7 +1,7 @@
 //! Rebuilds a replica that a majority contradicts, and waits until it has its new rows.
 
 use super::pass::{Pass, PassError};
-use super::record::Repair;
+use super::record::{REPAIR_UNENDED, Repair};
 use super::round::{self, REQUEST_TIMEOUT};
 use super::wire::{VerifyRequest, ask};
 use crate::cluster::handover::requests::pause;
@@ -33,11 +33,12 @@ pub(super) async fn rebuild(
         return not_rebuilt("a last comparison has not shown the difference again".to_owned());
     };
     let (group, conf_version) = (pass.group, pass.conf_version);
-    let order = VerifyRequest::Rebuild { group, sum, conf_version };
+    let order =
+        VerifyRequest::Rebuild { group, sum, conf_version, majority: pass.majority_nodes() };
     let repair = match ask(core, voter.node, &order, STEP_TIMEOUT).await {
         Ok(repair @ Repair::Rebuilt { .. }) => repair,
         Ok(refusal) => return Ok(refusal),
-        Err(_) => return not_rebuilt("its node has not answered the order".to_owned()),
+        Err(_) => return not_rebuilt(REPAIR_UNENDED.to_owned()),
     };
     let (report, until) =
         (VerifyRequest::Report { group, sum }, core.environment.now() + STEP_TIMEOUT);
@@ -48,7 +49,7 @@ pub(super) async fn rebuild(
             Err(_) => break,
         }
     }
-    not_rebuilt("its rows are set aside, but it has not confirmed its snapshot".to_owned())
+    not_rebuilt(REPAIR_UNENDED.to_owned())
 }
 
 /// A new sum of `voter` that the majority contradicts. The sums of the pass are too old for an order: the replica may

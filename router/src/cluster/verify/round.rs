@@ -9,7 +9,9 @@ use bytes::Bytes;
 use flotilla_shard::command::Slice;
 use flotilla_shard::comparison::{Proposal, RowsSum, SumId, SumState};
 use flotilla_shard::raft::Index;
-use flotilla_shard::{Descriptor, GroupId, META_GROUP, ReplicaDescriptor, ShardReport, pages};
+use flotilla_shard::{
+    Descriptor, GroupId, META_GROUP, NodeId, ReplicaDescriptor, ShardReport, pages,
+};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,6 +52,8 @@ impl From<RouteError> for PassError {
 pub(super) struct Round {
     pub(super) id: u64,
     pub(super) index: Index,
+    /// The node that has proposed the entry.
+    pub(super) leader: NodeId,
     /// The shard as its leader saw it when it proposed the entry.
     pub(super) shard: ShardReport,
     pub(super) rows_estimate: u64,
@@ -137,7 +141,14 @@ async fn propose(
         let slice = Slice { id, after: after.clone(), bytes_max };
         match ask(core, node, &VerifyRequest::Propose { group, slice }, REQUEST_TIMEOUT).await {
             Ok(Proposal::Accepted { index: Some(index), shard, rows_estimate }) => {
-                return Ok(Round { id, index, shard, rows_estimate, sums: Vec::new() });
+                return Ok(Round {
+                    id,
+                    index,
+                    leader: node,
+                    shard,
+                    rows_estimate,
+                    sums: Vec::new(),
+                });
             }
             Ok(Proposal::Accepted { shard, .. }) if shard.descriptor.range.is_empty() => break,
             Ok(Proposal::Accepted { .. }) => return Err(PassError::Single),

@@ -62,14 +62,17 @@ async fn run_if_due(
         }
     })
     .await?;
+    let earlier = record.findings.clone();
     while let Some(next) = record.next.filter(|_| drives()) {
         let mut ignore = |_| {};
-        let mut run = Run::new(router, bytes_per_second, &mut ignore);
+        let mut run = Run::new(router, bytes_per_second, earlier.clone(), &mut ignore);
         let group = run.first_group_from(next);
         if let Some(group) = group {
             run.verify_shard(group).await?;
         }
-        let uncompared = run.report.uncompared.len() as u64;
+        // Key ranges without a known shard count once, at the end of the run.
+        let unowned = if group.is_none() { router.stranded_keys().len() } else { 0 };
+        let uncompared = (run.report.uncompared.len() + unowned) as u64;
         record = record::update(router, |record| {
             if record.next == Some(next) {
                 record.next = group.map(|group| GroupId(group.0 + 1));

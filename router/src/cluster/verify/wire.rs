@@ -16,8 +16,9 @@ pub(super) enum VerifyRequest {
     Propose { group: GroupId, slice: Slice },
     /// Answered by a [`SumState`](flotilla_shard::comparison::SumState).
     Report { group: GroupId, sum: SumId },
-    /// Set the rows aside, and give them up. Answered by a [`Repair`](super::Repair) before the snapshot arrives.
-    Rebuild { group: GroupId, sum: SumId, conf_version: u64 },
+    /// Set the rows aside, and give them up while a node of `majority` leads. Answered by a [`Repair`](super::Repair)
+    /// before the snapshot arrives.
+    Rebuild { group: GroupId, sum: SumId, conf_version: u64, majority: Vec<NodeId> },
     /// The findings have changed. The response is empty.
     Learn { record: VerifyRecord },
 }
@@ -26,7 +27,7 @@ codec! {
     enum VerifyRequest, unknown "unknown request of a comparison" {
         [1] => Propose { group, slice },
         [2] => Report { group, sum },
-        [3] => Rebuild { group, sum, conf_version },
+        [3] => Rebuild { group, sum, conf_version, majority },
         [4] => Learn { record },
     }
 }

@@ -542,7 +542,8 @@ impl Replica {
 
     /// The rows of `keys`, as far as this replica has applied its log.
     pub(super) fn pin_copy(&self, keys: Vec<KeyRange>) -> PinnedCopy {
-        let view = self.machine.shard().view().at(self.machine.stamp_ms());
+        let shard = self.machine.shard();
+        let view = shard.view().at(self.machine.stamp_ms());
         let pin = |range: KeyRange| (range.clone(), view.pin_rows().within(range));
         PinnedCopy {
             descriptor: self.descriptor().clone(),
@@ -551,6 +552,7 @@ impl Replica {
             version: self.version(),
             expiring_until_ms: self.machine.meta().expiring_until_ms,
             parts: keys.into_iter().map(pin).collect(),
+            bytes_estimate: shard.keys_estimate().saturating_mul(shard.row_bytes_estimate()),
             comparison: None,
         }
     }

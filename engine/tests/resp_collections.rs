@@ -29,9 +29,13 @@ fn length(client: &mut Client, key: &str) -> usize {
 }
 
 fn swept_pages(cluster: &ServedCluster) -> u64 {
+    counter(cluster, "flotilla_shard_swept_pages_total")
+}
+
+fn counter(cluster: &ServedCluster, name: &str) -> u64 {
     let families = cluster.nodes.iter().flat_map(|node| node.registry().gather());
-    let swept = families.filter(|family| family.name() == "flotilla_shard_swept_pages_total");
-    swept.map(|family| family.get_metric()[0].get_counter().get_value() as u64).sum()
+    let named = families.filter(|family| family.name() == name);
+    named.map(|family| family.get_metric()[0].get_counter().get_value() as u64).sum()
 }
 
 #[test]
@@ -62,6 +66,46 @@ fn lists_of_all_sizes_move_with_their_keys_while_they_grow() {
     });
     assert_eq!(lists.map(|(key, _)| length(&mut reader, key)), [3000, 3, pushed, 40, 40]);
     assert_eq!(reader.ask("DBSIZE"), ":5\r\n");
+    cluster.stop();
+}
+
+#[test]
+fn a_large_queue_is_copied_before_its_key_is_given_and_keeps_its_expiry() {
+    const ITEMS: usize = 1500;
+    const WIDTH: usize = 4000;
+    let cluster = ServedCluster::start(&[]);
+    let (mut client, db) = (cluster.clients().remove(0), &cluster.nodes[0]);
+    push(&mut client, "queue", 0..ITEMS, WIDTH);
+    assert_eq!(client.ask("EXPIRE queue 1000"), ":1\r\n");
+    let expiry = |client: &mut Client| -> u64 {
+        client.ask("PEXPIRETIME queue").trim_start_matches(':').trim_end().parse().unwrap()
+    };
+    let (expires_ms, mut turns) = (expiry(&mut client), 0);
+    std::thread::scope(|scope| {
+        let split = scope.spawn(|| cluster.runtime.block_on(db.split("m")).unwrap());
+        while !split.is_finished() {
+            assert_eq!(numbers(&client.ask("LMOVE queue queue LEFT RIGHT")), [turns % ITEMS]);
+            turns += 1;
+        }
+    });
+    let found = numbers(&client.ask("LRANGE queue 0 -1"));
+    assert!(found.into_iter().eq((turns..turns + ITEMS).map(|number| number % ITEMS)));
+    assert!(expiry(&mut client).abs_diff(expires_ms) < 1000);
+
+    // A merge brings it back. Whenever its source no longer serves it, its pages have arrived.
+    let handed = || counter(&cluster, "flotilla_router_handed_bytes_total");
+    let (before, shards) = (handed(), cluster.runtime.block_on(db.shards()).unwrap());
+    let (deadline, [taker, giver]) = (Instant::now() + DEADLINE, [0, 1].map(|at| shards[at].id));
+    std::thread::scope(|scope| {
+        scope
+            .spawn(|| cluster.runtime.block_on(db.router().merge(giver, taker, deadline)).unwrap());
+        eventually("the key is given", || {
+            let state = cluster.runtime.block_on(db.router().shard_state(giver, deadline));
+            !state.is_ok_and(|it| it.report.descriptor.range.contains(b"queue"))
+        });
+        assert!(handed() - before >= (ITEMS * WIDTH) as u64);
+    });
+    assert_eq!(numbers(&client.ask("LRANGE queue 0 -1")).len(), ITEMS);
     cluster.stop();
 }
 
@@ -131,6 +175,61 @@ fn commands_over_two_shards_get_the_pages_that_they_need() {
         "redis.call('rpop','b') redis.call('rename','b','d') return redis.call('lindex','d',-1)";
     assert_eq!(numbers(&client.ask(&format!("EVAL \"{script}\" 0"))), [1997]);
     assert_eq!(length(&mut other, "d"), 1998);
+    cluster.stop();
+}
+
+#[test]
+fn transactions_and_scripts_use_a_large_list_before_and_after_they_move_it() {
+    let cluster = ServedCluster::start(&["m"]);
+    let [mut client, mut other, _] = cluster.clients().try_into().ok().unwrap();
+    push(&mut client, "a", 0..600, 4000);
+    assert_eq!(client.ask("EXPIRE a 1000"), ":1\r\n");
+    let mut execute = |requests: &[&str]| {
+        for request in ["MULTI"].iter().chain(requests) {
+            client.ask(request);
+        }
+        let reply = client.ask("EXEC");
+        assert!(reply.starts_with('*') && !reply.contains("\n-"), "{reply:.200}");
+    };
+    execute(&[
+        "RPOP a 9",
+        "COPY a x",
+        "RPOP a 9",
+        "RENAME a y",
+        "RPOP y 9",
+        "RENAME y z",
+        "RPOP x",
+    ]);
+    assert_eq!(["a", "x", "y", "z"].map(|key| length(&mut other, key)), [0, 590, 0, 573]);
+    // The list stays in its shard, and must not see what happens to its original afterwards.
+    execute(&["RPOP z 3", "COPY z w", "LTRIM z 0 9", "DEL z", "RPOP w 10", "SET b 1"]);
+    assert_eq!(["w", "z"].map(|key| length(&mut other, key)), [560, 0]);
+    let script = "redis.call('renamenx','w','c') return redis.call('lindex','c',300)";
+    assert_eq!(numbers(&client.ask(&format!("EVAL \"{script}\" 0"))), [300]);
+    assert_eq!(client.ask("RENAMENX c x") + &client.ask("MOVE c 1"), ":0\r\n:1\r\n");
+    assert_eq!(other.ask("SELECT 1") + &other.ask("PERSIST c"), "+OK\r\n:1\r\n");
+    assert_eq!(length(&mut other, "c"), 560);
+    cluster.stop();
+}
+
+#[test]
+fn a_large_queue_is_renamed_whole_while_it_is_served_and_its_target_splits() {
+    const ITEMS: usize = 1000;
+    let cluster = ServedCluster::start(&["m"]);
+    let [mut client, mut worker, _] = cluster.clients().try_into().ok().unwrap();
+    push(&mut client, "a", 0..ITEMS, 4000);
+    let mut turns = 0;
+    std::thread::scope(|scope| {
+        scope.spawn(|| assert_eq!(client.ask("RENAME a z"), "+OK\r\n"));
+        scope.spawn(|| cluster.runtime.block_on(cluster.nodes[0].split("t")).unwrap());
+        let deadline = Instant::now() + DEADLINE;
+        while let [moved] = numbers(&worker.ask("LMOVE a a LEFT RIGHT"))[..] {
+            assert!(moved == turns % ITEMS && Instant::now() < deadline);
+            turns += 1;
+        }
+    });
+    let found = numbers(&worker.ask("LRANGE z 0 -1"));
+    assert!(found.into_iter().eq((turns..turns + ITEMS).map(|number| number % ITEMS)));
     cluster.stop();
 }
 

@@ -4,8 +4,8 @@
 //! Deleting or overwriting a head needs no work here: the leader finds the orphaned pages later
 //! (`replica::sweep`).
 
-use super::Machine;
 use super::execution::{Execution, MissingRows, ResolvedExpiry};
+use super::{Machine, Overlay};
 use crate::collection::{Head, Kind, Node};
 use crate::command::{Entry, HandoverRole, WriteOutcome};
 use bytes::Bytes;
@@ -45,6 +45,11 @@ impl Execution<'_> {
             return Ok(PageTransfer::Value(source.value.clone()));
         }
         let Some(head) = Head::read(&source.value) else { return Ok(PageTransfer::Broken) };
+        let borrow = |overlay: &Overlay| overlay.borrow_pages(from, number, head.paged_bytes(), to);
+        if let Some(provisional) = self.overlay().and_then(borrow) {
+            self.put(&pages::name(to, provisional, OWNER), to.clone(), ResolvedExpiry::Never);
+            return Ok(PageTransfer::Value(pages::with_number(&source.value, provisional)));
+        }
         if head.paged_bytes() > COPIED_BYTES_MAX {
             return Ok(PageTransfer::TooLarge);
         }
@@ -98,7 +103,8 @@ impl Execution<'_> {
 impl Machine {
     /// The key ranges whose pages must be kept although this shard has no head for them. A
     /// handover's destination and a restore may get pages before their head. At the source, a head
-    /// may expire after it was read, while its pages are still being copied.
+    /// may expire after it was read, while its pages are still being copied. A reservation
+    /// keeps the pages of its key too.
     pub fn keys_in_transit(&self) -> Vec<KeyRange> {
         let handed = match self.handover_role() {
             _ if planted(Mutation::SweepInHandover) => None,
@@ -107,7 +113,10 @@ impl Machine {
             }
             HandoverRole::Idle | HandoverRole::Ended => None,
         };
-        handed.into_iter().chain(self.restoring().map(|it| it.range.clone())).collect()
+        let reserved = self.handovers.reservations.values();
+        let reserved = reserved.map(|it| KeyRange::only(&pages::into_unaliased(it.key.clone())));
+        let restored = self.restoring().map(|it| it.range.clone());
+        handed.into_iter().chain(restored).chain(reserved).collect()
     }
 
     /// Called when the shard is upgraded to a format with collections. Existing keys in the key

@@ -5,6 +5,7 @@
 use crate::kit::{Client, DEADLINE, ServedCluster, eventually, runs_with_short_waits, such_that};
 use flotilla::GroupId;
 use flotilla_engine::host::Host;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 
 /// Appends the numbers of `numbers`, each as `width` digits.
@@ -106,6 +107,31 @@ fn a_large_queue_is_copied_before_its_key_is_given_and_keeps_its_expiry() {
         assert!(handed() - before >= (ITEMS * WIDTH) as u64);
     });
     assert_eq!(numbers(&client.ask("LRANGE queue 0 -1")).len(), ITEMS);
+    cluster.stop();
+}
+
+#[test]
+fn a_large_queue_moves_although_it_gets_new_pages_with_every_commit() {
+    const ITEMS: usize = 750;
+    let cluster = ServedCluster::start(&[]);
+    let mut client = cluster.clients().remove(0);
+    push(&mut client, "queue", 0..ITEMS, 4000);
+    let (deadline, is_split) = (Instant::now() + DEADLINE, AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        for mut worker in [cluster.clients(), cluster.clients()].into_iter().flatten() {
+            let is_split = &is_split;
+            scope.spawn(move || {
+                while !is_split.load(Relaxed) {
+                    assert!(Instant::now() < deadline, "the copy does not end");
+                    assert_eq!(numbers(&worker.ask("LMOVE queue queue LEFT RIGHT")).len(), 1);
+                }
+            });
+        }
+        cluster.runtime.block_on(cluster.nodes[0].split("m")).unwrap();
+        is_split.store(true, Relaxed);
+    });
+    let found = numbers(&client.ask("LRANGE queue 0 -1"));
+    assert!(found.iter().copied().eq((found[0]..found[0] + ITEMS).map(|number| number % ITEMS)));
     cluster.stop();
 }
 

@@ -71,13 +71,16 @@ pub(crate) struct Round {
     next: Option<u64>,
     /// The version of the head when the round began.
     begun_at: Option<u64>,
+    /// The highest page number when the round began. Later pages are left to the next round, or a
+    /// collection that keeps allocating pages would keep the round from ending.
+    last_page: u64,
     /// The bytes of the pages read so far.
     pub(crate) bytes: usize,
 }
 
 impl Round {
     fn after(since: u64) -> Round {
-        Round { since, next: Some(OWNER + 1), begun_at: None, bytes: 0 }
+        Round { since, next: Some(OWNER + 1), begun_at: None, last_page: u64::MAX, bytes: 0 }
     }
 
     pub(crate) fn is_over(&self) -> bool {
@@ -220,11 +223,13 @@ impl PageCopy {
         let Answer::Handover(HandoverAnswer::Changed(Some(changed))) = asked.await? else {
             return Err(CopyError::Ended);
         };
-        let ChangedPages { conf_version, head_version, mut pages, unchanged, mut next } = *changed;
+        let ChangedPages { conf_version, head_version, last_page, mut pages, unchanged, mut next } =
+            *changed;
         if *self.conf_version.get_or_insert(conf_version) != conf_version {
             return Err(CopyError::Ended);
         }
         round.begun_at.get_or_insert(head_version);
+        round.last_page = round.last_page.min(last_page);
         let mut removed = Vec::new();
         if head_version > round.since {
             let is_gone = |page: &u64| {
@@ -238,7 +243,7 @@ impl PageCopy {
             next = removed.pop();
             pages.retain(|(page, _)| Some(*page) < next);
         }
-        round.next = next;
+        round.next = next.filter(|page| *page <= round.last_page);
         round.bytes += pages.iter().map(|(_, row)| row.value.len()).sum::<usize>();
         round.bytes += removed.len() * pages::SUFFIX_BYTES;
         Ok(Difference { pages, removed })

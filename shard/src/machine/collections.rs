@@ -103,8 +103,7 @@ impl Execution<'_> {
 impl Machine {
     /// The key ranges whose pages must be kept although this shard has no head for them. A
     /// handover's destination and a restore may get pages before their head. At the source, a head
-    /// may expire after it was read, while its pages are still being copied. A reservation
-    /// keeps the pages of its key too.
+    /// may expire after it was read, while its pages are still being copied.
     pub fn keys_in_transit(&self) -> Vec<KeyRange> {
         let handed = match self.handover_role() {
             _ if planted(Mutation::SweepInHandover) => None,
@@ -113,10 +112,8 @@ impl Machine {
             }
             HandoverRole::Idle | HandoverRole::Ended => None,
         };
-        let reserved = self.handovers.reservations.values();
-        let reserved = reserved.map(|it| KeyRange::only(&pages::into_unaliased(it.key.clone())));
         let restored = self.restoring().map(|it| it.range.clone());
-        handed.into_iter().chain(restored).chain(reserved).collect()
+        handed.into_iter().chain(restored).collect()
     }
 
     /// Called when the shard is upgraded to a format with collections. Existing keys in the key

@@ -326,6 +326,8 @@ pub struct PageScan {
     pub locks: std::sync::Arc<crate::machine::Locks>,
     /// The keys that were in transit at that version: their pages stay.
     pub in_transit: Vec<KeyRange>,
+    /// The collection ids that were reserved at that version: their pages stay too.
+    pub reserved: Vec<u128>,
     /// The shard's range at that version.
     pub range: KeyRange,
     /// The shard's format.

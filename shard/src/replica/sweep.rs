@@ -14,7 +14,8 @@
 //!   removal cannot come too late.
 //! * Pages count as live while their key is locked: the transaction may write back a head that has
 //!   expired meanwhile.
-//! * So do the pages of [keys in transit](crate::machine::Machine::keys_in_transit). All other
+//! * So do the pages of [keys in transit](crate::machine::Machine::keys_in_transit), and those of
+//!   reservations. All other
 //!   pages are collected during handovers and restores too, which may be waiting for that space.
 //! * The leader ends a reservation that gets no piece for a minute, so abandoned copies are
 //!   collected too.
@@ -139,8 +140,18 @@ impl Replica {
         let view = self.machine.shard().view().fixed().at(self.machine.stamp_ms());
         let locks = self.machine.transactions().locks().clone();
         let in_transit = self.machine.keys_in_transit();
+        let reserved = self.machine.reservations().map(|(number, _)| number).collect();
         let (group, range, format) = (self.group, self.descriptor().range.clone(), self.format());
-        effects.page_scans.push(PageScan { group, view, locks, in_transit, range, format, first });
+        effects.page_scans.push(PageScan {
+            group,
+            view,
+            locks,
+            in_transit,
+            reserved,
+            range,
+            format,
+            first,
+        });
     }
 
     /// Handles the result of a search.
@@ -249,7 +260,7 @@ impl PageScan {
 }
 
 fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
-    let PageScan { view, locks, in_transit, range, format, first, .. } = scan;
+    let PageScan { view, locks, in_transit, reserved, range, format, first, .. } = scan;
     let mut found =
         DeadPages { pages: Vec::new(), keys: Vec::new(), has_met_pages: false, next: Some(*first) };
     let options = |rows_max, keys_only| PageOptions {
@@ -272,6 +283,7 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
         // Without its owner page, a collection cannot be proved dead.
         if id.page != OWNER
             || in_transit.iter().any(|keys| keys.contains(&owner.value))
+            || reserved.contains(&id.collection)
             || locks.holder(Claim::Key(&owner.value), |_| true).is_some()
             || view.get(&owner.value)?.and_then(|head| pages::number_in(&head))
                 == Some(id.collection)

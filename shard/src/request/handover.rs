@@ -87,6 +87,8 @@ pub struct ChangedPages {
     pub conf_version: u64,
     /// The version of the collection's head.
     pub head_version: u64,
+    /// The highest page number that the collection has allocated.
+    pub last_page: u64,
     /// The changed pages, by ascending page number.
     pub pages: Vec<(u64, Row)>,
     /// The numbers of the other pages, in ascending order.
@@ -95,7 +97,7 @@ pub struct ChangedPages {
     pub next: Option<u64>,
 }
 
-codec! { struct ChangedPages { conf_version, head_version, pages, unchanged, next } }
+codec! { struct ChangedPages { conf_version, head_version, last_page, pages, unchanged, next } }
 
 /// A shard's state for handovers, according to its leader.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -151,8 +151,14 @@ fn handover_answers() -> Samples<HandoverAnswer> {
         }))
     };
     let (pages, unchanged) = (numbered_pages(), vec![38]);
-    let changed =
-        ChangedPages { conf_version: 1, head_version: 2, pages, unchanged, next: Some(39) };
+    let changed = ChangedPages {
+        conf_version: 1,
+        head_version: 2,
+        last_page: 40,
+        pages,
+        unchanged,
+        next: Some(39),
+    };
     let samples = Samples::of([
         ("state.pinned", state(HandoverRole::Idle, [false, true, false])),
         ("state.restoring", state(HandoverRole::Idle, [false, false, true])),

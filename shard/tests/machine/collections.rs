@@ -82,8 +82,9 @@ impl Fixture {
         let view = self.machine.shard().view().fixed().at(self.machine.stamp_ms());
         let locks = self.machine.transactions().locks().clone();
         let in_transit = self.machine.keys_in_transit();
+        let reserved = self.machine.reservations().map(|(number, _)| number).collect();
         let (range, format) = (self.machine.descriptor().range.clone(), self.machine.format());
-        PageScan { group: GroupId(1), view, locks, in_transit, range, format, first: 0 }
+        PageScan { group: GroupId(1), view, locks, in_transit, reserved, range, format, first: 0 }
     }
 
     fn dead(&self) -> Write {

@@ -32,6 +32,7 @@ fn search_damaged_store() -> Event {
         view,
         locks: Default::default(),
         in_transit: Vec::new(),
+        reserved: Vec::new(),
         range: KeyRange::whole(),
         format: FORMAT_NEWEST,
         first: 0,

@@ -154,6 +154,21 @@ fn keys_that_cannot_be_renamed_do_not_stop_the_sweep() {
 }
 
 #[test]
+fn a_reservation_does_not_keep_other_pages_of_its_key() {
+    let mut group = with_dead_page();
+    let mut reserve = || {
+        let step = HandoverStep::Reserve { key: key("k"), is_incoming: false };
+        write(&mut group, Write::Handover(Box::new(step)))
+    };
+    let [WriteOutcome::Handover(HandoverOutcome::Reserved(number)), _] = [reserve(), reserve()]
+    else {
+        panic!()
+    };
+    write(&mut group, Write::Handover(Box::new(HandoverStep::Unreserve { number })));
+    assert_eq!(sweep(&mut group), 1, "only the owner page of the living reservation is left");
+}
+
+#[test]
 fn a_leader_ends_a_reservation_that_gets_no_pieces_even_in_an_idle_shard() {
     let mut group = with_dead_page();
     let reserve = HandoverStep::Reserve { key: key("k"), is_incoming: false };

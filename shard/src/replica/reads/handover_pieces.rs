@@ -97,7 +97,9 @@ pub(super) fn read_changed(
     let (key, Some(first)) = (pages::key_of(first), PageId::of(first)) else { return Ok(None) };
     let head = view.get(key)?.filter(|head| pages::number_in(head) == Some(first.collection));
     let Some(head) = head else { return Ok(None) };
-    let mut changed = ChangedPages { head_version: head.version, ..ChangedPages::default() };
+    let last_page = Head::read(&head.value).map_or(u64::MAX, |it| it.last_page);
+    let mut changed =
+        ChangedPages { head_version: head.version, last_page, ..ChangedPages::default() };
     if head.version <= since {
         return Ok(Some(changed));
     }

@@ -16,7 +16,7 @@ use crate::comparison::{ComparisonOrder, Proposal, RowsSum, SliceScan, SumId, Su
 use crate::forced_recovery::PinnedCopy;
 use crate::format::FORMAT_20;
 use crate::replica::effects::{Effects, Now, RowsUnread};
-use flotilla_raft::{Position, Recovered};
+use flotilla_raft::{Index, Position, Recovered};
 use std::collections::VecDeque;
 
 /// The number of sums that a replica remembers.

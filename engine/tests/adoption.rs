@@ -24,7 +24,7 @@ fn total(nodes: &[Engine], name: &str) -> f64 {
     let families = nodes.iter().flat_map(|node| node.registry().gather());
     let named: Vec<_> = families.filter(|family| family.name() == name).collect();
     assert!(!named.is_empty(), "{name}");
-    named.iter().flat_map(|it| it.get_metric()).map(|it| it.get_counter().value()).sum()
+    named.iter().flat_map(|it| it.get_metric()).map(|it| it.get_counter().get_value()).sum()
 }
 
 async fn assert_whole(engine: &Engine, lists: [&str; 2]) {

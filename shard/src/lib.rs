@@ -62,10 +62,11 @@ pub use codec::{Codec, DecodeError, Reader, Writer};
 pub use collection::Kind;
 pub use command::{
     BatchChange, Call, Called, CalledRow, Changes, Command, CommandFailure, Condition, Decision,
-    Entry, Expect, ExpireCondition, Expiry, Guard, HandedPiece, Handover, HandoverOutcome,
-    HandoverRole, HandoverStep, GiftState, OfferedGift, Happened, KeyChange, Lock, Locked, NewRow, Origin, Requirement,
-    RestoreStep, Restores, Restoring, Seen, StagedPages, Step, StepOutcome, Transaction,
-    TransactionId, TransactionOutcome, TransactionStep, Write, WriteOutcome,
+    Entry, Expect, ExpireCondition, Expiry, GiftState, Guard, HandedPiece, Handover,
+    HandoverOutcome, HandoverRole, HandoverStep, Happened, KeyChange, Lock, Locked, NewRow,
+    OfferedGift, Origin, Requirement, RestoreStep, Restores, Restoring, Seen, StagedPages, Step,
+    StepOutcome, Transaction, TransactionId, TransactionOutcome, TransactionStep, Write,
+    WriteOutcome,
 };
 pub use descriptor::{Descriptor, Epoch, META_GROUP, NodeId, ReplicaDescriptor};
 pub use flotilla_raft as raft;
@@ -101,8 +102,8 @@ pub use replica::{
 };
 pub use request::{
     Answer, ChangedPages, Consistency, CutAnswer, CutStep, HandoverAnswer, HandoverQuery,
-    HandoverState, HandoverSummary, Marks, Operation, PinnedShard, Refusal, Reply, Request, SharedReply, Standing,
-    Turn, Wait, WaitStep,
+    HandoverState, HandoverSummary, Marks, Operation, PinnedShard, Refusal, Reply, Request,
+    SharedReply, Standing, Turn, Wait, WaitStep,
 };
 pub use snapshot::{
     SnapshotEvent, SnapshotHandle, SnapshotMessage, SnapshotMetrics, SnapshotOptions, SnapshotSink,

@@ -46,7 +46,8 @@ mod write;
 pub use bundle::{BUNDLED_BYTES_MAX, BUNDLED_WRITES_MAX, Bundle, Commands};
 pub use call::{Call, Called, CalledRow};
 pub use handover::{
-    GiftState, OfferedGift, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep, StagedPages,
+    GiftState, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep, OfferedGift,
+    StagedPages,
 };
 pub use members::{MembersChange, configuration_in};
 pub use operands::{Entry, Expect, Expiry, Guard, NewRow, Origin, Requirement};

@@ -17,7 +17,9 @@
 use super::sessions::SessionTable;
 use super::{History, Machine};
 use crate::codec::{DecodeError, Reader};
-use crate::command::{Claim, GiftState, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep};
+use crate::command::{
+    Claim, GiftState, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep,
+};
 use crate::descriptor::{Descriptor, Epoch};
 use crate::format::{FORMAT_19, FORMAT_20};
 use HandoverOutcome::{Done, Later, Refused};
@@ -102,7 +104,8 @@ impl Machine {
             HandoverStep::Assign { version, next_version, range, rows_version }
                 if *version == self.descriptor.epoch.version && next_version > version =>
             {
-                if matches!(&self.handovers.role, HandoverRole::Taking(it) if self.has_adopted(it)) {
+                if matches!(&self.handovers.role, HandoverRole::Taking(it) if self.has_adopted(it))
+                {
                     // The source's rows are stale, and must not come into the range.
                     self.delete_given();
                 }

@@ -154,6 +154,7 @@ impl Replica {
             clock_ms,
             ahead_ms: self.ahead_ms(now, clock_ms),
             is_merging: self.is_merging(),
+            may_have_pages: self.machine.may_have_pages(),
             gift: self.machine.gift_state(),
             are_members_ready,
         }
@@ -353,7 +354,11 @@ impl Replica {
         let gift = self.gift_of(&offer.handover).filter(|(at, ..)| *at == offer.given_at);
         let Some((_, giver, version)) = gift else {
             self.needs_turn = true;
-            return self.lose_rows(now, "the tables that the shard has adopted are not here", effects);
+            return self.lose_rows(
+                now,
+                "the tables that the shard has adopted are not here",
+                effects,
+            );
         };
         let meta = self.machine.meta_with_gift(offer, (position.index, stamp_ms), giver, version);
         let adoption = Adoption {

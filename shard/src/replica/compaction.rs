@@ -181,7 +181,9 @@ impl Replica {
     }
 
     fn accepts_snapshot(&self, position: Position) -> bool {
-        !self.gifts.is_in_store() && self.raft.installing().is_none() && self.raft.accepts_snapshot_at(position)
+        !self.gifts.is_in_store()
+            && self.raft.installing().is_none()
+            && self.raft.accepts_snapshot_at(position)
     }
 
     /// Declines offers and drops received snapshots.
@@ -248,7 +250,7 @@ impl Replica {
         (self.checkpointed, self.frozen_through) = (position.index, position.index);
         self.apply_queue.restart(position);
         self.freshness.forget();
-        self.comparisons.forget(self.raft.last().index);
+        self.comparisons.forget(self.raft.last());
         for waiting in self.proposals.take_through(position.index.0) {
             let refusal = Refusal::Timeout { maybe_committed: true };
             refuse(waiting.reply, waiting.permit, refusal, effects);

@@ -104,7 +104,9 @@ impl Replica {
             // Keys that another shard has written meanwhile may move back, so reset the tracking of
             // absent keys.
             HandoverStep::Expect(_) => self.absent_keys = AbsentKeys::default(),
-            HandoverStep::Give(_, keys) | HandoverStep::GiveWhole(Handover { range: keys, .. }) if self.leads() => {
+            HandoverStep::Give(_, keys) | HandoverStep::GiveWhole(Handover { range: keys, .. })
+                if self.leads() =>
+            {
                 self.handover.leaving = Some((keys.clone(), now.time + LEAVING_MAX));
                 self.handover.given_at = self.raft.last().index.next();
             }

@@ -198,7 +198,7 @@ impl Replica {
         let (rows_lost, is_level) = (restored.needs_snapshot, restored.applied == applied.index);
         assert!(rows_lost || is_level, "Raft applies from the index at which the rows end");
         let log = LogSize::new(restored.base.index, restored.last_index, log_bytes);
-        let comparisons = Comparisons::new(restored.last_index);
+        let comparisons = Comparisons::new(&restored);
         let mut replica = Replica {
             group,
             id,
@@ -573,7 +573,10 @@ impl Replica {
         loop {
             self.holds_apply = self.must_hold_apply(now);
             self.raft.pause_apply(
-                self.holds_apply || self.apply_queue.is_parked() || self.gifts.holds_apply() || self.is_replacing_rows(),
+                self.holds_apply
+                    || self.apply_queue.is_parked()
+                    || self.gifts.holds_apply()
+                    || self.is_replacing_rows(),
             );
             let ready = self.raft.ready(now.time);
             let applied_before = self.apply_queue.applied();

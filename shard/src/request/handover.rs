@@ -108,6 +108,8 @@ pub struct ChangedPages {
     pub conf_version: u64,
     /// The version of the collection's head.
     pub head_version: u64,
+    /// The highest page number that the collection has allocated.
+    pub last_page: u64,
     /// The changed pages, by ascending page number.
     pub pages: Vec<(u64, Row)>,
     /// The numbers of the other pages, in ascending order.
@@ -116,7 +118,7 @@ pub struct ChangedPages {
     pub next: Option<u64>,
 }
 
-codec! { struct ChangedPages { conf_version, head_version, pages, unchanged, next } }
+codec! { struct ChangedPages { conf_version, head_version, last_page, pages, unchanged, next } }
 
 /// A shard's state for handovers, according to its leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,6 +158,8 @@ pub struct HandoverSummary {
     pub ahead_ms: i64,
     /// A memtable of the leader waits for its checkpoint.
     pub is_merging: bool,
+    /// False only if the shard certainly stores no pages.
+    pub may_have_pages: bool,
     /// How far the shard has come with adopting a gift.
     pub gift: GiftState,
     /// Before the adoption: the voters are on the source's nodes, respond, and have the whole log.
@@ -165,7 +169,7 @@ pub struct HandoverSummary {
 
 codec! {
     struct HandoverSummary {
-        format, bytes, clock_ms, ahead_ms, is_merging, gift, are_members_ready,
+        format, bytes, clock_ms, ahead_ms, is_merging, may_have_pages, gift, are_members_ready,
     }
 }
 

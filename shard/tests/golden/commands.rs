@@ -7,8 +7,8 @@ use flotilla_shard::command::{Bundle, Change, Commands, MembersChange};
 use flotilla_shard::raft::Index;
 use flotilla_shard::{
     BatchChange, Call, Called, CalledRow, Command, Condition, ExpireCondition, Expiry,
-    HandoverStep, Lock, Members, NewRow, Origin, Requirement, RestoreStep, StagedPages, OfferedGift, Step,
-    Transaction, TransactionId, TransactionStep, Write, WriteOutcome,
+    HandoverStep, Lock, Members, NewRow, OfferedGift, Origin, Requirement, RestoreStep,
+    StagedPages, Step, Transaction, TransactionId, TransactionStep, Write, WriteOutcome,
 };
 use flotilla_testkit::golden::Samples;
 use flotilla_testkit::{every_variant, unit_variants};

@@ -102,8 +102,12 @@ fn notes() -> Samples<ReplicaNote> {
         ("gift_question", ReplicaNews::GiftQuestion { clock_ms: 3 }),
         ("gift_report", ReplicaNews::GiftReport { given_at, has_adopted: true }),
     ]);
-    every_variant!(samples, ReplicaNews, [Unborn, Lost, Birth, Gone, Question, Checkpoint, GiftQuestion, GiftReport])
-        .map(|news| ReplicaNote { group: GroupId(1), replica: ReplicaId(2), news })
+    every_variant!(
+        samples,
+        ReplicaNews,
+        [Unborn, Lost, Birth, Gone, Question, Checkpoint, GiftQuestion, GiftReport]
+    )
+    .map(|news| ReplicaNote { group: GroupId(1), replica: ReplicaId(2), news })
 }
 
 fn survivors() -> Samples<Survivor> {

@@ -6,10 +6,10 @@ use super::parts::*;
 use super::{check, whole, written};
 use flotilla_shard::request::{decode_result, encode_result};
 use flotilla_shard::{
-    Answer, ChangedPages, Changes, CutAnswer, CutStep, Descriptor, Entry, GiftState, HandoverSummary, GroupId, HandoverAnswer,
-    HandoverQuery, HandoverRole, HandoverState, Happened, KeyChange, KeyRange, Marks, NodeId,
-    Operation, PinnedChunk, PinnedShard, Refusal, Restores, Restoring, Seen, ShardReport, Standing,
-    Turn, Wait, WaitStep,
+    Answer, ChangedPages, Changes, CutAnswer, CutStep, Descriptor, Entry, GiftState, GroupId,
+    HandoverAnswer, HandoverQuery, HandoverRole, HandoverState, HandoverSummary, Happened,
+    KeyChange, KeyRange, Marks, NodeId, Operation, PinnedChunk, PinnedShard, Refusal, Restores,
+    Restoring, Seen, ShardReport, Standing, Turn, Wait, WaitStep,
 };
 use flotilla_testkit::every_variant;
 use flotilla_testkit::golden::Samples;
@@ -153,8 +153,14 @@ fn handover_answers() -> Samples<HandoverAnswer> {
         }))
     };
     let (pages, unchanged) = (numbered_pages(), vec![38]);
-    let changed =
-        ChangedPages { conf_version: 1, head_version: 2, pages, unchanged, next: Some(39) };
+    let changed = ChangedPages {
+        conf_version: 1,
+        head_version: 2,
+        last_page: 40,
+        pages,
+        unchanged,
+        next: Some(39),
+    };
     let samples = Samples::of([
         ("state.pinned", state(HandoverRole::Idle, [false, true, false])),
         ("state.restoring", state(HandoverRole::Idle, [false, false, true])),
@@ -188,6 +194,7 @@ fn summary(gift: GiftState) -> HandoverAnswer {
         clock_ms: 43,
         ahead_ms: -44,
         is_merging: gift == GiftState::None,
+        may_have_pages: gift == GiftState::Expected,
         gift,
         are_members_ready: gift != GiftState::None,
     }))

@@ -10,9 +10,10 @@ use flotilla_mutation::Mutation;
 use flotilla_shard::FORMAT_NEWEST;
 
 use super::scenes::{
-    absent_keys, after_handover, comparison, damage, duplicate_node, failed_checkpoint, gifts, late_birth,
-    late_lock, leadership, levels, members, old_copy, overwritten_entries::while_being_written,
-    quiescence, quorum_loss, reads, sessions, snapshot_install,
+    absent_keys, after_handover, comparison, damage, duplicate_node, failed_checkpoint, gifts,
+    late_birth, late_lock, leadership, levels, members, old_copy,
+    overwritten_entries::while_being_written, quiescence, quorum_loss, reads, sessions,
+    snapshot_install,
 };
 use crate::sim::judges::Violation;
 use crate::sim::options::combined::{Ballast, CombinedOptions};

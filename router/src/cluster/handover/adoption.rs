@@ -74,7 +74,9 @@ impl HandoverDriver {
         let is_first = self.adoption.checkpoint_at.is_none();
         let giver = requests::summary_of(&core, &self.giver, is_first).await?;
         let asked_at = *self.adoption.checkpoint_at.get_or_insert(now);
-        if giver.is_merging && now < asked_at + CHECKPOINT_MAX && self.adoption.deferred_at.is_none()
+        if giver.is_merging
+            && now < asked_at + CHECKPOINT_MAX
+            && self.adoption.deferred_at.is_none()
         {
             return Ok(WAITING_PAUSE);
         }

@@ -26,8 +26,8 @@ use crate::transport::PeerMessage;
 use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::pages::{self, PageId};
 use flotilla_shard::{
-    Descriptor, FORMAT_20, GiftState, Handover, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverRole,
-    HandoverState, HandoverStep, KeyRange,
+    Descriptor, FORMAT_20, GiftState, Handover, HandoverAnswer, HandoverOutcome, HandoverQuery,
+    HandoverRole, HandoverState, HandoverStep, KeyRange,
 };
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -190,7 +190,9 @@ impl HandoverDriver {
         let has_begun = giver.role.gives(&self.handover);
         if rest.is_empty() && has_begun {
             // The source keeps its rows until each of its nodes has them in the new shard.
-            if self.adopts() && !requests::summary_of(&core, &self.taker, false).await?.are_members_ready {
+            if self.adopts()
+                && !requests::summary_of(&core, &self.taker, false).await?.are_members_ready
+            {
                 return Ok(Continue(ADOPTING_PAUSE));
             }
             return self.finish_giver(&giver).await;
@@ -435,7 +437,11 @@ impl HandoverDriver {
         }
         let (giver, taker) = (self.giver.group.0, self.taker.group.0);
         if !self.adopts() {
-        tracing::warn!(giver, taker, "a split or merge ends early, because the disk has no room");
+            tracing::warn!(
+                giver,
+                taker,
+                "a split or merge ends early, because the disk has no room"
+            );
         }
         // Refresh the shard map: requests for the keys that returned to the source wait for that.
         self.refresh_giver().await?;
@@ -459,7 +465,9 @@ impl HandoverDriver {
         let (end, words) = match (is_whole, self.handover.is_merge()) {
             (true, true) => (HandoverEnd::Merged, "two shards have merged"),
             (true, false) => (HandoverEnd::Split, "a shard has split"),
-            (false, _) if self.adopts() => (HandoverEnd::Declined, "a split without copying is declined"),
+            (false, _) if self.adopts() => {
+                (HandoverEnd::Declined, "a split without copying is declined")
+            }
             (false, _) => (HandoverEnd::Withdrawn, "a split or merge is withdrawn"),
         };
         tracing::info!(giver = self.giver.group.0, taker = self.taker.group.0, "{words}");

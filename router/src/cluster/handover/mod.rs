@@ -172,13 +172,15 @@ impl Router {
             return self.split(group, SplitAt::Middle, deadline).await;
         }
         let giver = self.idle_shard(group, deadline).await?;
-        let stored = requests::summary_of(core, &giver, false).await?.bytes;
+        let stored = requests::summary_of(core, &giver, false).await?;
         let HandoverAnswer::Halves { middle: Some(key), bytes } =
             requests::query(core, &giver, HandoverQuery::Halves, deadline).await?
         else {
             return Err(HandoverError::TooSmall(group));
         };
-        if stored >= core.options.adopt_bytes_min && bytes < stored / 8 * LIVE_EIGHTHS_MIN {
+        let may_have_inherited =
+            stored.may_have_pages && stored.bytes >= core.options.adopt_bytes_min;
+        if may_have_inherited && bytes < stored.bytes / 8 * LIVE_EIGHTHS_MIN {
             return Err(HandoverError::Shrinking(group));
         }
         self.split_at(giver, key, deadline).await
@@ -199,7 +201,9 @@ impl Router {
             self.await_nodes(&giver, deadline).await?;
             let adopts = tries < ADOPTION_TRIES && self.can_adopt(&giver).await?;
             match self.split_once(giver, key.clone(), adopts, deadline).await {
-                Err(HandoverError::Withdrawn(_) | HandoverError::Stopped(_)) if adopts => tries += 1,
+                Err(HandoverError::Withdrawn(_) | HandoverError::Stopped(_)) if adopts => {
+                    tries += 1
+                }
                 result => return result,
             }
             giver = self.idle_shard(group, deadline).await?;
@@ -243,8 +247,7 @@ impl Router {
             core.lanes.found(child.clone());
             core.lanes.tell(vec![(child.group, Event::RaiseFormat(core.cluster.risen()))]);
             let until = deadline.min(core.environment.now() + FOUNDING_INTERVAL);
-            match requests::step(core, &child, expect(handover.clone()), until).await
-            {
+            match requests::step(core, &child, expect(handover.clone()), until).await {
                 Ok(HandoverOutcome::Done) => break,
                 Ok(_) => return Err(HandoverError::Withdrawn(group)),
                 Err(_) => self.await_next_poll(group, deadline).await?,

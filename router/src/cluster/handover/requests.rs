@@ -4,8 +4,8 @@ use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::route::pending::Pending;
 use flotilla_shard::{
-    Answer, Descriptor, GroupId, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverState, HandoverSummary,
-    HandoverStep, META_GROUP, Operation, Write, WriteOutcome,
+    Answer, Descriptor, GroupId, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverState,
+    HandoverStep, HandoverSummary, META_GROUP, Operation, Write, WriteOutcome,
 };
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -96,7 +96,8 @@ pub(crate) fn perform(
     }
     for (group, adoption) in adoptions {
         let inbox = inbox.clone();
-        let done = move |result| inbox.put(LaneEvent::Replica(group, Event::Adopted(Box::new(result))));
+        let done =
+            move |result| inbox.put(LaneEvent::Replica(group, Event::Adopted(Box::new(result))));
         wiring.checkpoints.adopt(group, adoption, Box::new(done));
     }
     for group in removed {

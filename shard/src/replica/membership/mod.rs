@@ -266,7 +266,10 @@ impl Replica {
     }
 
     fn propose_members(&mut self, now: &Now, members: Members) -> bool {
-        if self.machine.format() == FORMAT_OLDEST || self.is_replacing_rows() || self.is_adoption_proposed() {
+        if self.machine.format() == FORMAT_OLDEST
+            || self.is_replacing_rows()
+            || self.is_adoption_proposed()
+        {
             return false;
         }
         if let Err(error) = members.configuration() {
@@ -546,7 +549,8 @@ impl Replica {
 
     /// The rows of `keys`, as far as this replica has applied its log.
     pub(super) fn pin_copy(&self, keys: Vec<KeyRange>) -> PinnedCopy {
-        let view = self.machine.shard().view().at(self.machine.stamp_ms());
+        let shard = self.machine.shard();
+        let view = shard.view().at(self.machine.stamp_ms());
         let pin = |range: KeyRange| (range.clone(), view.pin_rows().within(range));
         PinnedCopy {
             descriptor: self.descriptor().clone(),
@@ -555,6 +559,7 @@ impl Replica {
             version: self.version(),
             expiring_until_ms: self.machine.meta().expiring_until_ms,
             parts: keys.into_iter().map(pin).collect(),
+            bytes_estimate: shard.keys_estimate().saturating_mul(shard.row_bytes_estimate()),
             comparison: None,
         }
     }

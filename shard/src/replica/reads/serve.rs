@@ -272,7 +272,8 @@ impl ColdRead {
     /// True if the read may take so long that other reads must not queue behind it.
     pub(crate) fn is_long(&self) -> bool {
         match &self.request.operation {
-            Operation::Count { .. } | Operation::Handover(HandoverQuery::Middle | HandoverQuery::Halves) => true,
+            Operation::Count { .. }
+            | Operation::Handover(HandoverQuery::Middle | HandoverQuery::Halves) => true,
             Operation::GetMany { keys }
             | Operation::GetWithin { keys, .. }
             | Operation::GetMarked { keys, .. } => keys.len() > HOT_KEYS_MAX,

@@ -335,7 +335,9 @@ impl Replica {
             refuse(reply, permit, Refusal::Storage(reason), effects);
             return false;
         }
-        if let Write::Handover(step) = &mut write && self.defers_handover(now, step, effects) {
+        if let Write::Handover(step) = &mut write
+            && self.defers_handover(now, step, effects)
+        {
             answer(
                 reply,
                 Ok(Answer::Written(WriteOutcome::Handover(HandoverOutcome::Later))),

@@ -61,8 +61,12 @@ impl Giver {
 
     /// Overwrites the first `rows` rows, and submits the memtable.
     fn write(&mut self, rows: u32, tag: &str, gives: bool) {
-        let put =
-            |row| RowChange::Put { key: key(row), value: value(tag), flags: 0, expires_at_ms: None };
+        let put = |row| RowChange::Put {
+            key: key(row),
+            value: value(tag),
+            flags: 0,
+            expires_at_ms: None,
+        };
         self.shard.apply((0..rows).map(put).collect());
         self.applied += 1;
         let mut frozen = self.shard.freeze((self.applied, 1), Bytes::new(), 0);
@@ -85,7 +89,9 @@ impl Giver {
         self.handle.adopt(TAKER, adoption, Box::new(move |result| drop(sender.send(result))));
         self.settle();
         let broken = |text: String| Err(Violation::new(Rule::SameContents, text));
-        let Ok(Ok(taker)) = adopted.try_recv() else { return broken("the gift is lost".to_owned()) };
+        let Ok(Ok(taker)) = adopted.try_recv() else {
+            return broken("the gift is lost".to_owned());
+        };
         for row in 0..self.rows {
             match taker.view().get(&key(row)) {
                 Ok(Some(found)) if found.value == value("given") => {}

@@ -14,10 +14,10 @@ use crate::metadata::order::Order;
 use crate::metadata::user_list::UserList;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_shard::{
-    Answer, Codec, Consistency, CutStep, DecodeError, Epoch, FORMAT_10, FORMAT_19, FORMAT_OLDEST,
-    FORMAT_WITH_USERS, Format, GroupId, GroupMessage, HandoverQuery, LaneHeartbeat, NodeId,
-    Operation, Origin, OutboundMessage, Placement, Reader, Refusal, ReplicaNote, ShardReport,
-    SnapshotMessage, Write, Writer, codec, is_counted,
+    Answer, Codec, Consistency, CutStep, DecodeError, Epoch, FORMAT_10, FORMAT_19, FORMAT_20,
+    FORMAT_OLDEST, FORMAT_WITH_USERS, Format, GroupId, GroupMessage, HandoverQuery, LaneHeartbeat,
+    NodeId, Operation, Origin, OutboundMessage, Placement, Reader, Refusal, ReplicaNote,
+    ShardReport, SnapshotMessage, Write, Writer, codec, is_counted,
 };
 use std::time::Duration;
 

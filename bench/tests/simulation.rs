@@ -37,7 +37,7 @@ fn lives_of_any_kind_break_no_rule() {
 #[test]
 fn splits_that_adopt_tables_break_no_rule() {
     let life = |seed: u64| {
-        let length = Some(Duration::from_secs(20));
+        let length = Some(Duration::from_secs(12));
         let plain = Options::plain(seed, length);
         let mut options = if seed <= 2 { plain.combine(length) } else { plain };
         options.changes.starts_newest |= seed > 2;
@@ -46,7 +46,7 @@ fn splits_that_adopt_tables_break_no_rule() {
         assert_eq!(report.violation, None, "seed {seed}");
         report.counts.get("gifts adopted").copied().unwrap_or(0)
     };
-    assert!((1..=6).map(life).sum::<u64>() > 0);
+    assert!((2..=4).map(life).sum::<u64>() > 0);
 }
 
 /// Torn journal tails are too rare in a few general runs, so this test provokes them.

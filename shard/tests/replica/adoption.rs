@@ -42,11 +42,14 @@ impl Split {
 
     /// A split in which all nodes have gifts, and `Adopt` is committed. No store has adopted yet.
     fn decided(size: u64, ahead_ms: i64) -> Split {
-        let mut split = Split::new(size, ahead_ms);
-        (1..=size).for_each(|n| split.give(n));
-        assert!((0..2).any(|_| split.adopt().is_none()), "the step waits for the store");
-        split.group.pass(Duration::from_millis(100));
-        split
+        Split::new(size, ahead_ms).decide()
+    }
+
+    fn decide(mut self) -> Split {
+        (1..=self.group.members.len() as u64).for_each(|n| self.give(n));
+        assert!((0..2).any(|_| self.adopt().is_none()), "the step waits for the store");
+        self.group.pass(Duration::from_millis(100));
+        self
     }
 
     fn clock_ms(&self) -> u64 {
@@ -160,7 +163,9 @@ fn the_source_keeps_its_rows_until_each_node_has_adopted() {
 #[test]
 fn a_power_loss_before_or_after_the_commit_of_the_store_loses_nothing() {
     for (size, is_committed) in [(1, false), (1, true), (3, false), (3, true)] {
-        let mut split = Split::decided(size, -60_000);
+        let mut split = Split::new(size, -60_000);
+        (1..=size).for_each(|n| assert_eq!(split.group.checkpoint(n), 1));
+        let mut split = split.decide();
         if is_committed {
             split.commit(None);
         }

@@ -4,6 +4,7 @@ use crate::kit::{
     Client, TestCluster, await_three_copies, eventually_async, serve_redis, shut_down,
 };
 use flotilla::{Engine, GroupId};
+use std::net::SocketAddr;
 
 /// Together more than the size from which a split adopts tables.
 const VALUES: usize = 34;
@@ -11,13 +12,8 @@ const VALUE_BYTES: usize = 1 << 20;
 
 const ELEMENTS: usize = 2000;
 
-async fn ask(engine: &Engine, command: String) -> String {
-    let server = serve_redis(engine, 10);
-    let address = server.address();
-    let asked = move || Client::connect(address).ask(&command);
-    let reply = tokio::task::spawn_blocking(asked).await.unwrap();
-    server.shutdown().await;
-    reply
+async fn ask(address: SocketAddr, command: String) -> String {
+    tokio::task::spawn_blocking(move || Client::connect(address).ask(&command)).await.unwrap()
 }
 
 fn total(nodes: &[Engine], name: &str) -> f64 {
@@ -27,9 +23,9 @@ fn total(nodes: &[Engine], name: &str) -> f64 {
     named.iter().flat_map(|it| it.get_metric()).map(|it| it.get_counter().get_value()).sum()
 }
 
-async fn assert_whole(engine: &Engine, lists: [&str; 2]) {
-    for list in lists {
-        let elements = ask(engine, format!("LRANGE {list} 0 -1")).await;
+async fn assert_whole(engine: &Engine, address: SocketAddr) {
+    for list in ["b", "y"] {
+        let elements = ask(address, format!("LRANGE {list} 0 -1")).await;
         assert_eq!(elements.matches("element").count(), ELEMENTS, "{list}");
     }
     for number in [0, VALUES - 1] {
@@ -44,29 +40,33 @@ async fn both_halves_keep_their_own_rows_and_sweep_the_pages_of_the_other() {
     let cluster = TestCluster::new(3);
     let nodes = cluster.start_all(|it| it).await;
     await_three_copies(&nodes).await;
+    let server = serve_redis(&nodes[0], 10);
     for number in 0..VALUES {
         nodes[0].put(format!("k{number:02}"), vec![7; VALUE_BYTES]).await.unwrap();
     }
     for list in ["a", "z"] {
-        ask(&nodes[0], format!("RPUSH {list}{}", " element".repeat(ELEMENTS))).await;
+        ask(server.address(), format!("RPUSH {list}{}", " element".repeat(ELEMENTS))).await;
     }
     let upper = nodes[1].split("k32").await.unwrap();
     assert_eq!(total(&nodes, "flotilla_router_handed_bytes_total"), 0.0);
 
     // The lists change sides, each to a shard that has inherited its old pages.
-    ask(&nodes[0], "RENAME a y".to_owned()).await;
-    ask(&nodes[0], "RENAME z b".to_owned()).await;
+    ask(server.address(), "RENAME a y".to_owned()).await;
+    ask(server.address(), "RENAME z b".to_owned()).await;
     nodes[0].delete("k01").await.unwrap();
     let has_swept = async || total(&nodes, "flotilla_shard_swept_pages_total") > 0.0;
     eventually_async("pages are swept", has_swept).await;
-    assert_whole(&nodes[2], ["y", "b"]).await;
+    assert_whole(&nodes[2], server.address()).await;
     let report = nodes[0].verify().await.unwrap();
     assert!(report.is_clean() && report.equal.contains(&upper), "{report:?}");
 
+    server.shutdown().await;
     shut_down(nodes).await;
     let nodes = cluster.start_all(|it| it).await;
-    assert_whole(&nodes[0], ["y", "b"]).await;
+    let server = serve_redis(&nodes[0], 10);
+    assert_whole(&nodes[0], server.address()).await;
     nodes[0].merge(upper, GroupId(1)).await.unwrap();
-    assert_whole(&nodes[1], ["y", "b"]).await;
+    assert_whole(&nodes[1], server.address()).await;
+    server.shutdown().await;
     shut_down(nodes).await;
 }

@@ -136,6 +136,8 @@ impl Replica {
         self.handover.remind_at = None;
         if *self.handover_role() == HandoverRole::Idle {
             self.handover.deleted_at = index;
+            // The pages of the deleted heads are dead now.
+            self.page_sweep.search_at = None;
         }
     }
 

@@ -229,9 +229,9 @@ impl Engine {
     /// Splits a shard so that `key` is the first key of a shard, and returns that shard's id.
     /// Clients are served meanwhile. Does nothing if a shard already begins there.
     ///
-    /// The rows from `key` on are copied, so the duration grows with their number. Once keys have
-    /// begun to move, the split runs to completion even if this future is dropped, or the node
-    /// stops.
+    /// A shard of 32 MiB or more splits without copying; of a smaller one the rows from `key` on are
+    /// copied. Once the new shard has keys, the split runs to completion even if this future is
+    /// dropped, or the node stops.
     ///
     /// # Examples
     ///

@@ -27,6 +27,8 @@ pub(super) struct Remaining {
     pub(super) levels: Vec<Vec<Extent>>,
     /// True if any extent was removed or cut, whose table may stay in use.
     pub(super) leaves_rows: bool,
+    /// True if a range is large enough to be cut out.
+    pub(super) has_large: bool,
 }
 
 /// Removes from the levels of `rows` the extents that `ranges` cover, and cuts the large ranges out
@@ -46,7 +48,8 @@ pub(super) fn remaining(
             large.push(range.clone());
         }
     }
-    let mut remaining = Remaining { levels: Vec::new(), leaves_rows: false };
+    let mut remaining =
+        Remaining { levels: Vec::new(), leaves_rows: false, has_large: !large.is_empty() };
     for (positions, level) in rows.levels().iter().zip(rows.state.to_levels()) {
         let mut kept = Vec::new();
         for (position, extent) in positions.clone().zip(level) {

@@ -23,7 +23,7 @@ use super::changes::{Change, ShardChanges};
 use super::cut;
 use super::progress::CheckpointProgress;
 use crate::range::KeyRange;
-use crate::store::error::StoreError;
+use crate::store::error::{StoreError, guarded};
 use crate::store::file::RedbFile;
 use crate::store::file::filters::{self, Filter};
 use crate::store::file::hidden::{HiddenBytes, SAMPLES};
@@ -84,6 +84,8 @@ pub(super) struct LevelBuilder<'a> {
     /// The next key of the `deleted` scan, and the size of its row.
     deleted_key: Option<Bytes>,
     deleted_bytes: u64,
+    /// True if the rows in the deleted ranges were counted in advance.
+    is_counted: bool,
     /// Version given to the tombstones of range deletions.
     version: u64,
     now_ms: u64,
@@ -105,10 +107,16 @@ impl<'a> LevelBuilder<'a> {
         redb: &RedbFile,
     ) -> Result<LevelBuilder<'a>, StoreError> {
         let (mut built, mut below) = (BuiltLevel::default(), None);
+        let mut is_counted = false;
         let ranges = KeyRange::joined(&changes.deleted);
         if let Some(old) = changes.old {
             let rows = current.shard(old.group, redb.metrics())?.expect("the shard has a record");
             let remaining = cut::remaining(&rows, &ranges, redb.options().piece_bytes)?;
+            // Without the tombstones of a removed extent, older rows would count as deleted again.
+            let is_small = remaining.leaves_rows && !remaining.has_large;
+            let count = || guarded("walk over rows", || visible_rows(&rows, &ranges)).ok();
+            let counted = is_small.then(count).flatten();
+            is_counted = counted.is_some();
             below = Some(rows);
             if remaining.leaves_rows {
                 let rest = Arc::new(ShardState::clone(old).with_extents(&remaining.levels));
@@ -116,7 +124,7 @@ impl<'a> LevelBuilder<'a> {
                 // The visible rows are assumed to shrink like the entries of all levels.
                 let (before, after) = (entries(&old.to_levels()), entries(&remaining.levels));
                 let deleted = u128::from(old.rows) * before.saturating_sub(after) / before.max(1);
-                built.range_deleted = deleted as u64;
+                built.range_deleted = counted.unwrap_or(deleted as u64);
             }
             (built.older, built.leaves_rows) = (remaining.levels, remaining.leaves_rows);
         }
@@ -127,6 +135,7 @@ impl<'a> LevelBuilder<'a> {
             deleted: None,
             deleted_key: None,
             deleted_bytes: 0,
+            is_counted,
             version,
             now_ms: changes.now_ms,
             progress: changes.progress,
@@ -218,7 +227,7 @@ impl<'a> LevelBuilder<'a> {
             let found = row::decode_entry(key, entry.stored.value())
                 .map_err(|what| below.corrupt(entry.position, what))?;
             if found.is_some() {
-                self.built.range_deleted += 1;
+                self.built.range_deleted += u64::from(!self.is_counted);
                 self.deleted_bytes = (key.len() + entry.stored.value().len()) as u64;
                 self.deleted_key = Some(Bytes::copy_from_slice(key));
             }
@@ -278,6 +287,19 @@ impl<'a> LevelBuilder<'a> {
         row::encode_deletion(key, version, &mut self.stored);
         push(rows, piece, key, &self.stored)
     }
+}
+
+/// Number of visible rows in `ranges`.
+fn visible_rows(rows: &Arc<ShardRows>, ranges: &[KeyRange]) -> Result<u64, StoreError> {
+    let mut count = 0;
+    for range in ranges {
+        let mut scan = MergedRows::new(rows, range.clone(), false);
+        while let Some(entry) = scan.next(|_| ())? {
+            let found = row::decode_entry(entry.key.value(), entry.stored.value());
+            count += u64::from(matches!(found, Ok(Some(_))));
+        }
+    }
+    Ok(count)
 }
 
 /// Number of rows and tombstones in `levels`.

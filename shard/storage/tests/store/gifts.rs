@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crossbeam_channel::Receiver;
 use flotilla_storage::store::{
     Adoption, CheckpointCompletion, CheckpointHandle, CheckpointWork, Checkpointed, Checkpointer,
-    NextTurn, RowChange, Shard, Store, StoreError, StoreMetrics, StoreOptions, push_row,
+    Frozen, NextTurn, RowChange, Shard, Store, StoreError, StoreMetrics, StoreOptions, push_row,
     stored_form,
 };
 use flotilla_storage::{GroupId, KeyRange, pages};
@@ -136,7 +136,7 @@ impl Node {
         Node::open(disk, history)
     }
 
-    fn submit(&mut self, group: GroupId, changes: Vec<RowChange>, taker: Option<GroupId>) {
+    fn freeze(&mut self, group: GroupId, changes: Vec<RowChange>) -> Frozen {
         let (shard, rows) = self.shards.get_mut(&group).unwrap();
         for change in &changes {
             match change {
@@ -147,7 +147,17 @@ impl Node {
             }
         }
         shard.apply(changes);
-        let mut frozen = shard.freeze(self.history.add(rows), "giver".into(), 0);
+        shard.freeze(self.history.add(rows), "giver".into(), 0)
+    }
+
+    /// Writes a checkpoint of which the checkpoint thread learns nothing, so no other work follows.
+    fn checkpoint(&mut self, group: GroupId, changes: Vec<RowChange>) {
+        let frozen = self.freeze(group, changes);
+        self.store.checkpoint(&[frozen]).unwrap();
+    }
+
+    fn submit(&mut self, group: GroupId, changes: Vec<RowChange>, taker: Option<GroupId>) {
+        let mut frozen = self.freeze(group, changes);
         if let Some(taker) = taker {
             frozen.give_to(taker);
         }
@@ -537,5 +547,17 @@ fn an_import_has_tables_of_the_usual_size_once_levels_are_allowed() {
     drop(shard);
     let mut node = node.restart(&mut StdRng::seed_from_u64(0));
     node.split(300);
+    node.check();
+}
+
+/// Each deletion removes the extent with the tombstones of the one before.
+#[test]
+fn repeated_small_range_deletions_count_each_row_once() {
+    let mut node = Node::with_giver(300, true);
+    let before = node.store.state(GIVER).unwrap().rows;
+    for end in [2, 3, 3, 3] {
+        node.checkpoint(GIVER, vec![RowChange::DeleteRange(keys(1..end))]);
+        assert_eq!(node.store.state(GIVER).unwrap().rows, before - u64::from(end - 1));
+    }
     node.check();
 }

@@ -142,6 +142,7 @@ mod tests {
         let conditions = MergeConditions {
             generation: &|_| 0,
             is_damaged: &|_| false,
+            is_shared: &|_, _| false,
             scarce: None,
             hidden: &|_| None,
             piece_bytes: 1,

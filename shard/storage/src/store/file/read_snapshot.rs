@@ -14,7 +14,7 @@ use foldhash::fast::FixedState;
 use redb::ReadTransaction;
 
 use super::filters::KnownTables;
-use super::record::{ShardState, TableId};
+use super::record::{Extent, ShardState, TableId};
 use super::shard_rows::ShardRows;
 use super::sharing::{self, TableUsers, Tables};
 use crate::GroupId;
@@ -214,10 +214,13 @@ impl ReadSnapshot {
 
     /// True if a clip of another record overlaps one of `state`, a record of this snapshot.
     pub(crate) fn shares_rows(&self, state: &ShardState) -> bool {
-        state.extents.iter().any(|extent| {
-            let mut others = self.tables()[&extent.table].clips_of_others(state.group);
-            others.any(|other| other.clip(&extent.clip).is_some())
-        })
+        state.extents.iter().any(|extent| self.is_shared(state.group, extent))
+    }
+
+    /// True if a clip of another record overlaps `extent`, which `group` has in this snapshot.
+    pub(crate) fn is_shared(&self, group: GroupId, extent: &Extent) -> bool {
+        let mut others = self.tables()[&extent.table].clips_of_others(group);
+        others.any(|other| other.clip(&extent.clip).is_some())
     }
 
     /// All tables of rows in the file.

@@ -11,6 +11,10 @@
 //! * An extent of the base is merged once the newer levels hide a quarter of its bytes. This rule
 //!   comes first on a disk that is nearly full, and last otherwise.
 //!
+//! Merging rows that another record shares frees nothing. So on a nearly full disk a shard with
+//! such rows in its base is merged by the last two rules only, and a shared extent only once little
+//! of it is left to copy.
+//!
 //! Levels with damaged rows are not merged. Only the newer levels are joined then, so that their
 //! number stays bounded.
 //!
@@ -33,6 +37,10 @@ const BASE_SHARE: u64 = 2;
 
 /// An extent of the base is merged once that would free 1/`HIDDEN_SHARE` of its bytes.
 const HIDDEN_SHARE: u64 = 4;
+
+/// On a nearly full disk, a shared extent is merged only if at most 1/`COPIED_SHARE` of its bytes
+/// would be copied.
+const COPIED_SHARE: u64 = 4;
 
 /// A merge is urgent, and checkpoints wait for it, once the size or number of levels reaches this
 /// multiple of its limit.
@@ -102,12 +110,21 @@ pub(crate) struct MergeConditions<'a> {
     pub(crate) generation: &'a dyn Fn(GroupId) -> u64,
     /// True for a table above the base with a damaged row: it cannot be merged.
     pub(crate) is_damaged: &'a dyn Fn(TableId) -> bool,
+    /// True if another record keeps rows of this extent of a shard, so that a merge cannot free them.
+    pub(crate) is_shared: &'a dyn Fn(GroupId, &Extent) -> bool,
     /// Free bytes, if the disk is nearly full.
     pub(crate) scarce: Option<u64>,
     /// The estimate of older bytes that a table above the base hides, if there is one.
     pub(crate) hidden: &'a dyn Fn(TableId) -> Option<Arc<HiddenBytes>>,
     /// The target size of a table.
     pub(crate) piece_bytes: u64,
+}
+
+impl MergeConditions<'_> {
+    /// True if the disk is nearly full, and merging `extent` would take space without freeing any.
+    fn is_costly(&self, group: GroupId, extent: &Extent) -> bool {
+        self.scarce.is_some() && (self.is_shared)(group, extent)
+    }
 }
 
 /// How close a shard's levels are to their limits, in percent. At 100 a merge is due.
@@ -140,10 +157,11 @@ impl Pressure {
         let count = (100 * joined_max / (above_max + 1)) as u64;
         let above_bytes = sum(bytes, above_base);
         let is_eager = conditions.scarce.is_some_and(|free| above_bytes * FREE_SHARE > free);
+        let is_costly = base.iter().any(|extent| conditions.is_costly(state.group, extent));
         let pressure = Pressure {
-            share: share(rows).max(share(bytes)),
+            share: if is_costly { 0 } else { share(rows).max(share(bytes)) },
             count,
-            is_eager,
+            is_eager: is_eager && !is_costly,
             reaches_base: true,
             joined_max,
         };
@@ -329,8 +347,12 @@ fn most_hidden(state: &ShardState, conditions: &MergeConditions<'_>) -> Option<(
             *sum += bytes;
         }
     }
+    let own = |at: usize| state.extents[at].totals.map_or(state.bytes, |totals| totals.bytes);
+    parts.retain(|position, (_, sum)| {
+        let costly = position.filter(|at| conditions.is_costly(state.group, &state.extents[*at]));
+        costly.is_none_or(|at| own(at).saturating_sub(*sum) * COPIED_SHARE <= own(at))
+    });
     let percent = |(position, (first, sum)): (Option<usize>, (Bytes, u64))| {
-        let own = |at: usize| state.extents[at].totals.map_or(state.bytes, |totals| totals.bytes);
         (100 * sum / position.map_or(0, own).max(conditions.piece_bytes).max(1), first)
     };
     let (percent, from) = parts.into_iter().map(percent).max()?;
@@ -406,6 +428,7 @@ mod tests {
         MergeConditions {
             generation: &|_| 0,
             is_damaged,
+            is_shared: &|_, _| false,
             scarce,
             hidden: &|_| None,
             piece_bytes: 1,
@@ -429,6 +452,25 @@ mod tests {
             let eager = plan.next([&shard(&[200, 1000])].into_iter(), &conditions);
             assert_eq!(eager.map(|(merge, _)| merge.levels), merged);
         }
+    }
+
+    #[test]
+    fn a_nearly_full_disk_gets_no_copies_of_shared_rows() {
+        let state = shard(&[600, 1000]);
+        let merges = |scarce: Option<u64>, hidden_bytes: u64| {
+            let mut hidden = HiddenBytes::new(1);
+            hidden.add(&Bytes::from_static(b"key"), hidden_bytes);
+            let hidden = Arc::new(hidden);
+            let conditions = MergeConditions {
+                is_shared: &|_, _| true,
+                hidden: &|_| Some(hidden.clone()),
+                ..conditions(&|_| false, scarce)
+            };
+            MergePlan::new(ABOVE_MAX).next([&state].into_iter(), &conditions).is_some()
+        };
+        assert!(merges(None, 500));
+        assert!(!merges(Some(0), 500));
+        assert!(merges(Some(0), 900), "deleting the rows in both shards frees their space");
     }
 
     #[test]

@@ -561,3 +561,15 @@ fn repeated_small_range_deletions_count_each_row_once() {
     }
     node.check();
 }
+
+/// The totals of the parts on both sides would take a read of the whole table.
+#[test]
+fn a_few_rows_in_the_middle_of_a_long_table_get_tombstones() {
+    let mut node = Node::with_giver(2000, false);
+    node.shards[&GIVER].0.use_levels();
+    let table = node.store.state(GIVER).unwrap().extents[0].table;
+    node.checkpoint(GIVER, vec![RowChange::DeleteRange(keys(1000..1010))]);
+    let extents = node.store.state(GIVER).unwrap().extents;
+    assert_eq!(extents.iter().filter(|extent| extent.table == table).count(), 1);
+    node.check();
+}

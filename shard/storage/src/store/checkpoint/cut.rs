@@ -5,6 +5,7 @@
 //!
 //! * Every part that remains of an extent has exact totals.
 //! * An extent in which a damaged row is met stays whole.
+//! * The bytes read of an extent are bounded by a few tables plus a multiple of its deleted rows.
 //!
 //! What is absent: tombstones for the deleted rows that remain (`level`), and freeing the space of
 //! rows that no clip covers (`maintenance::unused_rows`).
@@ -20,6 +21,10 @@ use crate::store::row;
 /// A range is cut out if it has 1/`CUT_SHARE` of the bytes of a table. For a smaller one, tombstones
 /// are cheaper than reading whole tables, and do not make the record longer.
 const CUT_SHARE: u64 = 8;
+
+/// A long extent stays whole if a cut would read more than this many bytes for each deleted one,
+/// besides [`READ_TABLES_MAX`] tables.
+const READ_PER_DELETED_MAX: u64 = 8;
 
 /// The levels of a shard after range deletions.
 pub(super) struct Remaining {
@@ -110,7 +115,12 @@ fn cut(
     let is_long = whole.bytes > READ_TABLES_MAX * piece_bytes;
     // The parts are read in turns, since it is unknown which is the largest.
     let mut turn = 0;
+    let (mut read_bytes, mut budget) = (0, READ_TABLES_MAX * piece_bytes);
     while walks.len() > usize::from(is_long) {
+        // Once the deleted parts have ended, the budget grows no more.
+        if is_long && read_bytes > budget && walks.iter().all(|(place, _)| *place < kept.len()) {
+            return Ok(None);
+        }
         turn = (turn + 1) % walks.len();
         let (place, walk) = &mut walks[turn];
         let Some(entry) = walk.next() else {
@@ -122,6 +132,11 @@ fn cut(
             return Ok(None);
         }
         totals[*place].add(key.value(), stored.value());
+        let bytes = (key.value().len() + stored.value().len()) as u64;
+        read_bytes += bytes;
+        if *place >= kept.len() {
+            budget += READ_PER_DELETED_MAX * bytes;
+        }
     }
     if let Some((largest, _)) = walks.first() {
         // A damaged key could have misled the search for the start of a part.

@@ -74,6 +74,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::store::error::StoreError;
+    use crate::store::file::record::TableId;
+    use crate::store::file::row_tables;
     use crate::store::levels::plan::{MergeConditions, MergePlan};
     use crate::store::{Checkpointer, PageOptions, RowChange, Store, StoreMetrics, StoreOptions};
     use crate::{GroupId, KeyRange};
@@ -112,6 +115,42 @@ mod tests {
         let before = merges();
         while work.turn() == NextTurn::Now {}
         assert!(merges() > before, "levels were still being merged");
+    }
+
+    /// An update in place, a clear and the merge of a long table would each remove rows.
+    #[test]
+    fn tables_that_a_damaged_record_may_share_keep_their_rows() {
+        let key = |row: u64| Bytes::from(format!("{row:04}"));
+        let put = |row: u64| RowChange::Put {
+            key: key(row),
+            value: vec![b'v'; 100].into(),
+            flags: 0,
+            expires_at_ms: None,
+        };
+        let scenes: [(u64, Vec<RowChange>); 3] = [
+            (20, vec![RowChange::Delete { key: key(3) }]),
+            (20, vec![RowChange::DeleteRange(KeyRange::whole())]),
+            (1000, (0..1000).map(put).collect()),
+        ];
+        for (rows, changes) in scenes {
+            let dir = tempfile::tempdir().unwrap();
+            let options = StoreOptions { piece_bytes: 16 << 10, ..StoreOptions::default() };
+            let (store, _) = Store::open(dir.path(), options, StoreMetrics::new()).unwrap();
+            let mut shard = store.create_shard(GroupId(1), KeyRange::whole(), Bytes::new());
+            shard.apply((0..rows).map(put).collect());
+            store.checkpoint(&[shard.freeze((1, 1), Bytes::new(), 0)]).unwrap();
+            let table = store.state(GroupId(1)).unwrap().extents[0].table;
+            let (redb, table_next) = (store.redb(), store.redb().snapshot().table_next);
+            redb.use_levels();
+            redb.health().mark_record_damaged(GroupId(2), 0, &StoreError::Reopened, table_next);
+            shard.apply(changes);
+            store.checkpoint(&[shard.freeze((2, 1), Bytes::new(), 0)]).unwrap();
+            let (_, mut work) = Checkpointer::without_thread(store.clone(), Vec::new());
+            while work.turn() == NextTurn::Now {}
+            let snapshot = redb.snapshot();
+            assert_eq!(row_tables::count(&snapshot.transaction, table).unwrap(), rows);
+            assert!(!snapshot.is_preserved(TableId(table_next)), "newer tables are freed");
+        }
     }
 
     #[test]

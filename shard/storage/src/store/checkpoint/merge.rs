@@ -7,7 +7,7 @@
 //! * A gift is a copy of the record that the same commit writes for its giver.
 //! * A table is dropped in the commit that removes its last reference, and its number is never
 //!   reused. After a damaged row, a damaged page or a failed attempt the table may not be a valid
-//!   B-tree, so it is left to the orphan sweep.
+//!   B-tree, so it is left to the orphan sweep. So is a table that a damaged record may share.
 //! * Rows that are expired at the timestamp of the newest merged command are not written to redb.
 //! * An error names the shard that caused it, and other shards are not affected.
 //!
@@ -162,7 +162,9 @@ impl<'a> Merger<'a> {
         for (table, _) in self.table_uses.iter().filter(|(_, uses)| **uses == 0) {
             dropped_bytes += self.released_bytes.get(table).copied().unwrap_or(0);
             let is_much = self.redb.uses_levels() && dropped_bytes > DROPPED_BYTES_MAX;
-            match is_sure && !is_much && !self.damaged_tables.contains(table) {
+            // Before levels are allowed, no table is shared.
+            let is_preserved = self.redb.uses_levels() && self.current.is_preserved(*table);
+            match is_sure && !is_much && !is_preserved && !self.damaged_tables.contains(table) {
                 true => row_tables::delete(self.transaction, *table)?,
                 false => self.merged.leaves_tables = true,
             }

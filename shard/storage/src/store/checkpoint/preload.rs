@@ -33,7 +33,7 @@ use crate::store::error::{StoreError, guarded};
 use crate::store::file::RedbFile;
 use crate::store::file::catalog;
 use crate::store::file::read_snapshot::{Committed, ReadSnapshot};
-use crate::store::file::record::{Extent, TableId};
+use crate::store::file::record::{Extent, ShardState, TableId};
 use crate::store::shard::Frozen;
 
 /// New tables of large shards, loaded before their checkpoint and not referenced yet.
@@ -64,7 +64,10 @@ impl PreloadedTables {
             let bytes = old.map_or(0, |state| state.bytes) + memory_bytes(batch);
             let is_large = bytes > redb.options().piece_bytes;
             // Without levels, the changes could be written into rows that another record shares.
-            let is_shared = |old| current.shares_rows(old) && !planted(Mutation::UpdateSharedRows);
+            let is_shared = |old: &ShardState| {
+                old.extents.iter().any(|extent| current.may_be_shared(old.group, extent))
+                    && !planted(Mutation::UpdateSharedRows)
+            };
             let needs_level = old.is_some_and(|old| old.has_levels() || is_shared(old.as_ref()));
             redb.uses_levels() && (is_large || needs_level)
         });

@@ -515,7 +515,7 @@ impl Worker {
             let conditions = MergeConditions {
                 generation: &|group| snapshot.generation(group),
                 is_damaged: &|table| self.store.redb().known().is_damaged(table),
-                is_shared: &|group, extent| snapshot.is_shared(group, extent),
+                is_shared: &|group, extent| snapshot.may_be_shared(group, extent),
                 scarce: self.store.scarce_bytes(),
                 hidden: &|table| self.store.redb().known().hidden(table),
                 piece_bytes: self.store.redb().options().piece_bytes,

@@ -157,7 +157,7 @@ impl RedbFile {
         let (database, loaded, confirmed) = opened.map_err(StoreError::of_whole_file)?;
         let health = Arc::new(Health::new(file_io.clone()));
         for DamagedShard { group, error } in &loaded.damaged {
-            health.mark_record_damaged(*group, 0, error);
+            health.mark_record_damaged(*group, 0, error, loaded.table_next);
         }
         // Mark the damage as reported: the caller receives the list of damaged shards as this
         // call's result.

@@ -218,9 +218,19 @@ impl ReadSnapshot {
     }
 
     /// True if a clip of another record overlaps `extent`, which `group` has in this snapshot.
-    pub(crate) fn is_shared(&self, group: GroupId, extent: &Extent) -> bool {
+    fn is_shared(&self, group: GroupId, extent: &Extent) -> bool {
         let mut others = self.tables()[&extent.table].clips_of_others(group);
         others.any(|other| other.clip(&extent.clip).is_some())
+    }
+
+    /// True if a damaged record may refer to `table`. It is then neither changed nor dropped.
+    pub(crate) fn is_preserved(&self, table: TableId) -> bool {
+        self.health.is_preserved(table)
+    }
+
+    /// True if another record, readable or not, may have rows of `extent`.
+    pub(crate) fn may_be_shared(&self, group: GroupId, extent: &Extent) -> bool {
+        self.is_preserved(extent.table) || self.is_shared(group, extent)
     }
 
     /// All tables of rows in the file.

@@ -343,7 +343,8 @@ impl<'a> Copier<'a> {
             let Some(clip) = extent.clip.clip(region).filter(|_| is_long || trims_all) else {
                 continue;
             };
-            if new.extents.iter().all(|rest| rest.table != extent.table) {
+            let is_unused = new.extents.iter().all(|rest| rest.table != extent.table);
+            if is_unused || current.is_preserved(extent.table) {
                 continue;
             }
             let shared = current.tables()[&extent.table].clips_of_others(merge.group);
@@ -387,7 +388,7 @@ impl<'a> Copier<'a> {
 }
 
 /// Drops the tables that only `old` refers to. Returns true if some had to be left because the file
-/// has damaged pages.
+/// has damaged pages or records.
 fn drop_unused(
     transaction: &WriteTransaction,
     current: &ReadSnapshot,
@@ -403,7 +404,7 @@ fn drop_unused(
     }
     let mut leaves_tables = false;
     for (table, _) in uses.iter().filter(|(_, uses)| **uses == 0) {
-        match current.has_damaged_pages() {
+        match current.has_damaged_pages() || current.is_preserved(*table) {
             true => leaves_tables = true,
             false => row_tables::delete(transaction, *table)?,
         }

@@ -18,7 +18,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use crate::GroupId;
 use crate::store::error::StoreError;
 use crate::store::file::backend::FileIo;
-use crate::store::file::record::is_gift;
+use crate::store::file::record::{TableId, is_gift};
 
 /// Failed reads between two checkpoints after which a shard counts as unreadable because of bad
 /// sectors. The file is reopened after each of them. Fewer could be a transient disk fault.
@@ -30,6 +30,8 @@ struct Damage {
     generation: u64,
     error: StoreError,
     part: DamagedPart,
+    /// A damaged record may refer to any table with a lower number. 0 for damaged rows.
+    table_next: u64,
 }
 
 /// The damaged part of a shard.
@@ -158,7 +160,8 @@ impl Health {
 
     /// Records that `group` is damaged in `generation`; the first error is kept.
     pub(crate) fn mark_damaged(&self, group: GroupId, generation: u64, error: &StoreError) {
-        self.insert(group, Damage { generation, error: error.clone(), part: DamagedPart::Rows });
+        let (error, part) = (error.clone(), DamagedPart::Rows);
+        self.insert(group, Damage { generation, error, part, table_next: 0 });
     }
 
     /// Records that the rows of `group` lie on unreadable sectors.
@@ -166,12 +169,23 @@ impl Health {
         let what = format!("its rows cannot be read from the disk: {error}");
         let table = "unknown".to_owned();
         let error = StoreError::Corrupt { group, table, what };
-        self.insert(group, Damage { generation, error, part: DamagedPart::Unreadable });
+        self.insert(
+            group,
+            Damage { generation, error, part: DamagedPart::Unreadable, table_next: 0 },
+        );
     }
 
-    /// Records that the record of `group` cannot be read.
-    pub(crate) fn mark_record_damaged(&self, group: GroupId, generation: u64, error: &StoreError) {
-        self.insert(group, Damage { generation, error: error.clone(), part: DamagedPart::Record });
+    /// Records that the record of `group` cannot be read. `table_next`: the number of the file's
+    /// next table.
+    pub(crate) fn mark_record_damaged(
+        &self,
+        group: GroupId,
+        generation: u64,
+        error: &StoreError,
+        table_next: u64,
+    ) {
+        let (error, part) = (error.clone(), DamagedPart::Record);
+        self.insert(group, Damage { generation, error, part, table_next });
     }
 
     fn insert(&self, group: GroupId, damage: Damage) {
@@ -222,6 +236,12 @@ impl Health {
     /// True if some record is damaged, so that it is unknown which tables are referenced.
     pub(crate) fn any_record_damaged(&self) -> bool {
         self.damage.read().values().any(|damage| damage.part == DamagedPart::Record)
+    }
+
+    /// True if a damaged record may refer to `table`, which existed when the damage was found.
+    pub(crate) fn is_preserved(&self, table: TableId) -> bool {
+        self.any_damage.load(Ordering::Acquire)
+            && self.damage.read().values().any(|damage| table.0 < damage.table_next)
     }
 
     /// The shards whose records are damaged.

@@ -193,7 +193,7 @@ impl RedbFile {
         // rows.
         for DamagedShard { group, error } in damaged {
             let generation = generations.get(&group).copied().unwrap_or(0);
-            self.health.mark_record_damaged(group, generation, &error);
+            self.health.mark_record_damaged(group, generation, &error, table_next);
         }
         // Clear the filters before publishing the snapshot: its tables may reuse the numbers of
         // tables that were lost.

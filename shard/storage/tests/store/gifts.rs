@@ -92,10 +92,14 @@ fn adoption(applied: (u64, u64)) -> Adoption {
 
 impl Node {
     fn open(disk: Disk, history: History) -> Node {
+        Node::open_with(disk, history, 64 << 10)
+    }
+
+    fn open_with(disk: Disk, history: History, compact_file_bytes_min: u64) -> Node {
         let options = StoreOptions {
             cache_bytes: 4 << 20,
             merged_bytes_max: 0,
-            compact_file_bytes_min: 64 << 10,
+            compact_file_bytes_min,
             free_bytes_min: 0,
             piece_bytes: PIECE_BYTES,
             levels_max: 2,
@@ -125,6 +129,22 @@ impl Node {
         node.write(GIVER, puts((0..rows).step_by(9), "above"));
         node.work.turn();
         node
+    }
+
+    /// Starts again with an empty cache, and never compacts the file: that would free unused rows
+    /// as well.
+    fn without_compaction(self) -> Node {
+        let (disk, history) = (self.disk.clone(), self.history.clone());
+        drop(self);
+        Node::open_with(disk, history, 1 << 40)
+    }
+
+    /// A giver that has 100 of the 600 rows of its table. The others are yet to be removed.
+    fn with_unused_rows() -> Node {
+        let mut node = Node::with_giver(600, false);
+        node.split(100);
+        node.store.abandon(TAKER).unwrap();
+        node.without_compaction()
     }
 
     /// Loses power, and starts again.
@@ -571,5 +591,18 @@ fn a_few_rows_in_the_middle_of_a_long_table_get_tombstones() {
     node.checkpoint(GIVER, vec![RowChange::DeleteRange(keys(1000..1010))]);
     let extents = node.store.state(GIVER).unwrap().extents;
     assert_eq!(extents.iter().filter(|extent| extent.table == table).count(), 1);
+    node.check();
+}
+
+#[test]
+fn unreadable_unused_rows_do_not_reopen_the_file_for_ever() {
+    let mut node = Node::with_unused_rows();
+    node.disk.make_unreadable(node.disk.find("base 00400 ".repeat(10).as_bytes()));
+    // Each removal requests a pass over the unused rows.
+    for group in 10..16 {
+        node.remove(GroupId(group));
+        node.settle();
+    }
+    assert_eq!(node.metric("reopens_total"), 3.0);
     node.check();
 }

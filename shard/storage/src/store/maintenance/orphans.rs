@@ -27,7 +27,7 @@ pub(super) const REMOVED_BYTES_MAX: usize = 16 << 20;
 
 /// Number of failures after which an orphaned table is abandoned and its pages are never freed. The
 /// file is reopened after each failure.
-const FAILURES_MAX: u32 = 3;
+pub(super) const FAILURES_MAX: u32 = 3;
 /// Number of interruptions by failures elsewhere after which an orphaned table is abandoned.
 const INTERRUPTIONS_MAX: u32 = 32;
 

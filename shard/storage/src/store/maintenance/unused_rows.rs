@@ -8,8 +8,11 @@
 //! * Nothing is removed while damage is known: a damaged record may refer to any row, and a damaged
 //!   tree to pages of other tables.
 //! * A pass visits each table once, so that it ends although merges keep narrowing clips.
+//! * A table that keeps failing is left out: each failure reopens the file, which ends all pins.
 //!
 //! What is absent: tables that no record refers to (`orphans`), and when to run (`worker`).
+
+use std::collections::BTreeMap;
 
 use crate::range::KeyRange;
 use crate::store::error::{StoreError, guarded};
@@ -19,7 +22,7 @@ use crate::store::file::record::TableId;
 use crate::store::file::row_tables::{self, KeyOrder};
 use crate::store::row;
 
-use super::orphans::{REMOVED_BYTES_MAX, REMOVED_ROWS_MAX};
+use super::orphans::{FAILURES_MAX, REMOVED_BYTES_MAX, REMOVED_ROWS_MAX};
 
 /// Progress of removing unused rows.
 #[derive(Debug, Default)]
@@ -28,6 +31,8 @@ pub(crate) struct UnusedRows {
     is_due: bool,
     /// The tables that the current pass has yet to visit.
     tables: Vec<TableId>,
+    /// Number of failures of each table since its last removed slice.
+    failures: BTreeMap<TableId, u32>,
 }
 
 impl UnusedRows {
@@ -48,32 +53,55 @@ impl UnusedRows {
     /// If the disk fails. Reopen the file then. The pass continues with the next table.
     pub(crate) fn step(&mut self, redb: &RedbFile) -> Result<(), StoreError> {
         if redb.health().has_damaged_pages() || redb.health().any_shard_damaged() {
-            *self = UnusedRows::default();
+            (self.is_due, self.tables) = (false, Vec::new());
             return Ok(());
         }
-        let snapshot = redb.snapshot();
         if self.tables.is_empty() && std::mem::take(&mut self.is_due) {
-            for (table, users) in snapshot.tables() {
-                let rows = row_tables::count(&snapshot.transaction, *table)?;
-                if users.totals().is_none_or(|used| used.rows < rows) {
-                    self.tables.push(*table);
-                }
-            }
+            self.begin_pass(&redb.snapshot())?;
         }
         let Some(table) = self.tables.pop() else { return Ok(()) };
-        let Some(slice) = guarded("walk over rows", || first_slice(&snapshot, table))? else {
-            return Ok(());
-        };
-        drop(snapshot);
-        redb.commit(|transaction, current| {
-            row_tables::open_mut(transaction, table)?
-                .retain_in::<&[u8], _>(slice.bounds(), |_, _| false)
-                .map_err(|error| StoreError::database("remove unused rows", error))?;
-            Ok(Committed::unchanged(current))
-        })?;
-        self.tables.push(table);
+        if remove_slice(redb, table).inspect_err(|error| self.note_failure(table, error))? {
+            self.failures.remove(&table);
+            self.tables.push(table);
+        }
         Ok(())
     }
+
+    /// Lists the tables that may have unused rows.
+    fn begin_pass(&mut self, snapshot: &ReadSnapshot) -> Result<(), StoreError> {
+        self.failures.retain(|table, _| snapshot.tables().contains_key(table));
+        for (table, users) in snapshot.tables() {
+            if self.failures.get(table).is_some_and(|failures| *failures >= FAILURES_MAX) {
+                continue;
+            }
+            let rows = row_tables::count(&snapshot.transaction, *table)
+                .inspect_err(|error| self.note_failure(*table, error))?;
+            if users.totals().is_none_or(|used| used.rows < rows) {
+                self.tables.push(*table);
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts `error` against `table`, unless it was caused elsewhere or by a full disk.
+    fn note_failure(&mut self, table: TableId, error: &StoreError) {
+        if !error.is_consequence() && !error.is_disk_full() {
+            *self.failures.entry(table).or_default() += 1;
+        }
+    }
+}
+
+/// Removes the first unused rows of `table`; false if there are none to remove.
+fn remove_slice(redb: &RedbFile, table: TableId) -> Result<bool, StoreError> {
+    let slice = guarded("walk over rows", || first_slice(&redb.snapshot(), table))?;
+    let Some(slice) = slice else { return Ok(false) };
+    redb.commit(|transaction, current| {
+        row_tables::open_mut(transaction, table)?
+            .retain_in::<&[u8], _>(slice.bounds(), |_, _| false)
+            .map_err(|error| StoreError::database("remove unused rows", error))?;
+        Ok(Committed::unchanged(current))
+    })?;
+    Ok(true)
 }
 
 /// The keys of the first unused rows of `table`; `None` if it has none, or if they are damaged.

@@ -231,6 +231,14 @@ impl Node {
         assert!((0..10_000).any(|_| self.work.turn() == NextTurn::WhenAsked), "the work ends");
     }
 
+    /// Closes the store, and returns the number of rows in the giver's oldest table, used or not.
+    fn into_stored_rows(self) -> u64 {
+        let (disk, state) = (self.disk.clone(), self.store.state(GIVER).unwrap());
+        drop(self);
+        disk.set_full(false);
+        crate::store::extents::rows_in(&disk, state.extents.last().unwrap().table)
+    }
+
     fn metric(&self, name: &str) -> f64 {
         metric(&self.store, &format!("flotilla_store_{name}"))
     }
@@ -605,4 +613,15 @@ fn unreadable_unused_rows_do_not_reopen_the_file_for_ever() {
     }
     assert_eq!(node.metric("reopens_total"), 3.0);
     node.check();
+}
+
+#[test]
+fn the_rows_of_a_cleared_half_leave_a_shared_table() {
+    let mut node = Node::with_giver(600, false).without_compaction();
+    node.split(100);
+    node.settle();
+    node.write(TAKER, vec![RowChange::DeleteRange(KeyRange::whole())]);
+    node.settle();
+    node.check();
+    assert_eq!(node.into_stored_rows(), 100);
 }

@@ -219,7 +219,15 @@ impl Merger<'_> {
         tally: MergeTally,
     ) -> ShardState {
         self.acquire(&rows.extents);
-        before.into_iter().for_each(|before| self.release(before));
+        if let Some(before) = before {
+            self.release(before);
+            // A table that the shard has given up stays if another record refers to it.
+            let kept: BTreeSet<TableId> = rows.extents.iter().map(|extent| extent.table).collect();
+            let stays =
+                |old: &Extent| !kept.contains(&old.table) && self.table_uses[&old.table] > 0;
+            let leaves_rows = before.extents.iter().any(stays);
+            self.merged.leaves_rows |= leaves_rows;
+        }
         self.merged.rows += tally.puts + tally.deletes;
         self.merged.shards.push((rows.group, rows.rows, tally));
         let applied = match planted(Mutation::CheckpointWithoutAppliedIndex) {

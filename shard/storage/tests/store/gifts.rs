@@ -625,3 +625,19 @@ fn the_rows_of_a_cleared_half_leave_a_shared_table() {
     node.check();
     assert_eq!(node.into_stored_rows(), 100);
 }
+
+#[test]
+fn unused_rows_are_removed_after_a_checkpoint_of_unknown_outcome() {
+    let mut node = Node::with_giver(600, false).without_compaction();
+    node.shards[&GIVER].0.use_levels();
+    node.settle();
+    // For the checkpoint thread this is a cut that takes effect although it seems to fail.
+    node.checkpoint(GIVER, vec![RowChange::DeleteRange(keys(100..600))]);
+    node.write(GIVER, Vec::new());
+    node.disk.set_without_a_block(true);
+    assert!(matches!(node.work.turn(), NextTurn::After(_)));
+    node.disk.set_without_a_block(false);
+    node.settle();
+    node.check();
+    assert_eq!(node.into_stored_rows(), 100);
+}

@@ -711,8 +711,9 @@ impl Worker {
             Ok(report) => report,
             Err(error) => {
                 // The failed checkpoint may have written tables of new levels, which are orphaned
-                // now.
+                // now. If it has taken effect, its retry will not report the rows that it cut off.
                 self.sweep.get_or_insert_default();
+                self.unused_rows.request();
                 self.pending.splice(..0, lanes.into_iter().zip(frozen));
                 self.begin_outage(&error);
                 return false;

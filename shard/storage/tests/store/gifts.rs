@@ -641,3 +641,20 @@ fn unused_rows_are_removed_after_a_checkpoint_of_unknown_outcome() {
     node.check();
     assert_eq!(node.into_stored_rows(), 100);
 }
+
+#[test]
+fn a_gift_that_does_not_fit_lets_the_sweep_go_on() {
+    let mut node = Node::with_unused_rows();
+    node.shards[&GIVER].0.use_levels();
+    node.disk.set_without_a_block(true);
+    assert!((0..10).any(|_| matches!(node.work.turn(), NextTurn::After(_))), "the sweep fails");
+    node.submit(GIVER, puts(1000..1100, &"large".repeat(1000)), Some(TAKER));
+    // The free pages of the file suffice for the sweep, but not for the gift.
+    node.disk.set_without_a_block(false);
+    node.disk.set_full(true);
+    for _ in 0..4 {
+        node.work.turn();
+    }
+    assert!(node.store.gifts().is_empty());
+    assert_eq!(node.into_stored_rows(), 100);
+}

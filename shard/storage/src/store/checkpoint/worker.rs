@@ -100,7 +100,8 @@ pub(super) struct Worker {
     sweep: Option<OrphanSweep>,
     /// The last part of a sweep, which removes unused rows from the tables that stay.
     unused_rows: UnusedRows,
-    /// The orphan sweep found the disk full, and waits until the next checkpoint has run.
+    /// The orphan sweep found the disk full, and waits for the next attempt at a checkpoint, a gift
+    /// or an adoption.
     sweep_waits: bool,
     compactions: Compactions,
     /// When [`Worker::compaction_pause`] ends. Other work does not postpone this deadline.
@@ -428,16 +429,19 @@ impl Worker {
                 if planted(Mutation::GiveNewerRows) { self.pending.len() } else { source + 1 };
             let slice = self.pending.extract_if(..end, |(_, frozen)| frozen.group() == giver);
             let slice = slice.collect();
+            // Even if this fails, the sweep gets another try: it may free the space for the retry.
+            self.sweep_waits = false;
             if !self.checkpoint_slice(slice) {
                 return false;
             }
             self.store.metrics().checkpoints_total.inc();
-            (self.merges_levels, self.sweep_waits) = (true, false);
+            self.merges_levels = true;
         }
         // At a shutdown the file may not have been reopened after a failure.
         while !self.stop
             && let Some(mut task) = self.adoptions.pop_front()
         {
+            self.sweep_waits = false;
             match task.run(&self.store) {
                 Err(error) if !matches!(error, StoreError::Import { .. }) => {
                     // The outcome is unknown: retry after the file has been reopened.

@@ -149,7 +149,12 @@ fn cut(
         let mut seen = Totals::default();
         totals.iter().for_each(|part| seen.add_all(part));
         if !whole.matches(&seen) {
-            return rows.verify_extent(position).map(|()| None);
+            // A damaged key may have misled the search for a part, so a plain scan decides.
+            let (seen, damaged) = rows.scrub_extent(position, false)?;
+            return match whole.matches_damaged(&seen, damaged) {
+                true => Ok(None),
+                false => Err(rows.totals_mismatch(&whole, &seen)),
+            };
         }
     }
     let kept = kept.into_iter().zip(totals).filter(|(_, totals)| totals.rows > 0);
@@ -159,4 +164,47 @@ fn cut(
 
 fn walking(error: redb::StorageError) -> StoreError {
     StoreError::database("walk over rows", error)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::GroupId;
+    use crate::store::file::read_snapshot::Committed;
+    use crate::store::file::row_tables;
+    use crate::store::{RowChange, Store, StoreMetrics, StoreOptions};
+
+    /// The smaller shard has a single table and no levels.
+    #[test]
+    fn a_missing_row_is_reported_although_its_extent_was_verified() {
+        for count in [20, 100] {
+            let dir = tempfile::tempdir().unwrap();
+            let options = StoreOptions { piece_bytes: 4 << 10, ..StoreOptions::default() };
+            let (store, _) = Store::open(dir.path(), options, StoreMetrics::new()).unwrap();
+            let redb = store.redb();
+            redb.use_levels();
+            let mut shard = store.create_shard(GroupId(1), KeyRange::whole(), Bytes::new());
+            let put = |row: u32| RowChange::Put {
+                key: format!("{row:04}").into(),
+                value: vec![b'v'; 100].into(),
+                flags: 0,
+                expires_at_ms: None,
+            };
+            shard.apply((0..count).map(put).collect());
+            store.checkpoint(&[shard.freeze((1, 1), Bytes::new(), 0)]).unwrap();
+            let rows = || redb.snapshot().shard(GroupId(1), redb.metrics()).unwrap().unwrap();
+            rows().verify_extent(0).unwrap();
+            let table = rows().state.extents[0].table;
+            redb.commit(|transaction, current| {
+                row_tables::open_mut(transaction, table)?.remove(&b"0001"[..]).unwrap();
+                Ok(Committed::unchanged(current))
+            })
+            .unwrap();
+            let deleted = [KeyRange::new("0005", Some("0015".into()))];
+            let result = remaining(&rows(), &deleted, options.piece_bytes);
+            assert!(matches!(result, Err(StoreError::Corrupt { .. })), "{count} rows");
+        }
+    }
 }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use crossbeam_channel::Receiver;
 use flotilla_storage::store::{
-    Adoption, CheckpointCompletion, CheckpointHandle, CheckpointWork, Checkpointed, Checkpointer,
-    Frozen, NextTurn, RowChange, Shard, Store, StoreError, StoreMetrics, StoreOptions, push_row,
-    stored_form,
+    Adoption, CheckpointCompletion, CheckpointHandle, CheckpointReport, CheckpointWork,
+    Checkpointed, Checkpointer, Frozen, NextTurn, RowChange, Shard, Store, StoreError,
+    StoreMetrics, StoreOptions, push_row, stored_form,
 };
 use flotilla_storage::{GroupId, KeyRange, pages};
 use parking_lot::Mutex;
@@ -657,4 +657,11 @@ fn a_gift_that_does_not_fit_lets_the_sweep_go_on() {
     }
     assert!(node.store.gifts().is_empty());
     assert_eq!(node.into_stored_rows(), 100);
+}
+
+/// Programs may name all fields of the report, so it cannot get more.
+#[test]
+fn the_report_of_a_checkpoint_keeps_its_fields() {
+    let CheckpointReport { left_out, damaged, leaves_tables } = CheckpointReport::default();
+    assert!(left_out.is_empty() && damaged.is_empty() && !leaves_tables);
 }

@@ -67,8 +67,6 @@ pub struct CheckpointReport {
     pub damaged: BTreeSet<GroupId>,
     /// True if some unreferenced tables were not dropped: an orphan sweep has to follow.
     pub leaves_tables: bool,
-    /// True if tables that stay in use may have rows that no record refers to any more.
-    pub leaves_rows: bool,
 }
 
 impl Store {
@@ -90,10 +88,16 @@ impl Store {
     /// If the source of a [gift](Frozen::give_to) is followed by a memtable of the same shard, or
     /// by another gift for the same taker. They belong in a later call.
     pub fn checkpoint(&self, frozen: &[Frozen]) -> Result<CheckpointReport, StoreError> {
+        self.write_checkpoint(frozen).map(|(report, _)| report)
+    }
+
+    /// Like [`Store::checkpoint`]. Also returns true if tables that stay in use may have rows that
+    /// no record refers to any more.
+    fn write_checkpoint(&self, frozen: &[Frozen]) -> Result<(CheckpointReport, bool), StoreError> {
         let mut report = CheckpointReport::default();
         let frozen: Vec<&Frozen> = frozen.iter().filter(|frozen| !frozen.is_stale()).collect();
         if frozen.is_empty() {
-            return Ok(report);
+            return Ok((report, false));
         }
         let metrics = self.metrics();
         let timer = metrics.checkpoint_duration_seconds.start_timer();
@@ -137,10 +141,9 @@ impl Store {
         metrics.progress.end_commit(true);
         self.merged().trim();
         report.leaves_tables |= merged.leaves_tables;
-        report.leaves_rows = merged.leaves_rows;
         report.damaged.extend(merged.damaged);
         report.damaged.extend(&report.left_out);
-        Ok(report)
+        Ok((report, merged.leaves_rows))
     }
 
     /// Removes memtables from their stacks before redb has their rows: a planted bug.

@@ -709,10 +709,10 @@ impl Worker {
         let redb = self.store.redb();
         let memory = frozen.iter().map(|frozen| frozen.memtable.memory_bytes()).sum();
         *redb.writing.lock() = redb.file.space().map(|space| (space.taken, memory));
-        let written = self.store.checkpoint(&frozen);
+        let written = self.store.write_checkpoint(&frozen);
         *redb.writing.lock() = None;
-        let report = match written {
-            Ok(report) => report,
+        let (report, leaves_rows) = match written {
+            Ok(written) => written,
             Err(error) => {
                 // The failed checkpoint may have written tables of new levels, which are orphaned
                 // now. If it has taken effect, its retry will not report the rows that it cut off.
@@ -742,7 +742,7 @@ impl Worker {
         if report.leaves_tables {
             self.sweep.get_or_insert_default();
         }
-        if report.leaves_rows {
+        if leaves_rows {
             self.unused_rows.request();
         }
         if !report.damaged.is_empty() {

@@ -14,6 +14,8 @@
 //! * The store is never ahead of the journal, and nothing is frozen or installed during an adoption.
 //! * Once the members change again, the log begins after `Adopt`. So a new replica gets a snapshot.
 //!   It would otherwise acknowledge entries, and look complete, before it finds that it has no gift.
+//! * So it does when the handover has ended, and at once on a sole voter. A start takes a whole log
+//!   for a substitute of lost rows, which this one is not.
 //! * Adopted rows keep their expiry times, so the shard takes over the source's clock. Until then
 //!   its entries carry no time, because timestamps cannot go back.
 //! * A gift stays while the destination's replica on its node has no rows, even if the keys have
@@ -401,12 +403,14 @@ impl Replica {
         }
     }
 
-    /// Removes the gift of a handover that has ended, and drops the log through `Adopt` once the
-    /// members change.
+    /// Removes the gift of a handover that has ended, and drops the log through `Adopt` unless
+    /// another of the first members may still need that entry.
     pub(super) fn poll_gifts(&mut self, now: &Now, effects: &mut Effects) {
         self.end_gift(self.split_off(), effects);
         if let Some(index) = self.adoption_in_log()
-            && self.raft.configuration_index() > index
+            && (self.raft.configuration_index() > index
+                || !self.has_other_voters()
+                || !matches!(self.handover_role(), HandoverRole::Taking(_)))
         {
             self.forget_through(now, index, effects);
         }

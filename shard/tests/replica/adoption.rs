@@ -225,3 +225,17 @@ fn rows_expire_by_the_clock_of_their_source_under_any_leader() {
         assert_eq!(split.group.value(leader, "x"), None, "{ahead_ms}");
     }
 }
+
+/// A start reports lost rows only if the log has lost its beginning.
+#[test]
+fn the_log_of_an_adoption_does_not_pass_for_a_whole_one() {
+    for size in [1, 3] {
+        let mut split = Split::decided(size, 0);
+        let is_whole = |split: &mut Split, n| split.group.member(n).journal.base() == 0;
+        split.commit(None);
+        assert!((1..=size).all(|n| is_whole(&mut split, n) == (size == 3)));
+        assert_eq!(split.step(HandoverStep::Finish(split.handover.clone())), Some(Done));
+        split.group.pass(Duration::from_millis(100));
+        assert!((1..=size).all(|n| !is_whole(&mut split, n)));
+    }
+}

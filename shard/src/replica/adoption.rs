@@ -35,7 +35,7 @@ use crate::members::{Placement, ReplicaNews, ReplicaNote};
 use crate::replica::effects::{Effects, Now};
 use crate::request::HandoverSummary;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_raft::{Index, Position, ReplicaId};
+use flotilla_raft::{Index, Position, ReplicaId, Time};
 use flotilla_storage::store::{Adoption, Shard, StoreError};
 use flotilla_storage::{GroupId, KeyRange};
 use std::collections::BTreeMap;
@@ -43,6 +43,9 @@ use std::time::Duration;
 
 /// A gift is made although this many memtables wait for a checkpoint, one more than otherwise.
 const FROZEN_BEFORE_GIFT_MAX: usize = 2;
+
+/// A leader that has waited this long for members to adopt their gifts names them in an event.
+const ADOPTION_PATIENCE: Duration = Duration::from_secs(10);
 
 /// A replica's in-memory state of gifts, as their source or their destination.
 #[derive(Default)]
@@ -52,6 +55,8 @@ pub(super) struct Gifts {
     reports: BTreeMap<ReplicaId, GiftReport>,
     /// The `Adopt` that this leader has proposed.
     proposed_at: Index,
+    /// When this leader names the members that have not adopted; [`Time::NEVER`] once it has.
+    overdue_at: Option<Time>,
     /// The shard for which this replica may have made a gift, in this process run or an earlier one.
     made_for: Option<GroupId>,
 }
@@ -90,6 +95,7 @@ impl Gifts {
     pub(super) fn forget_leadership(&mut self) {
         self.reports.clear();
         self.proposed_at = Index(0);
+        self.overdue_at = None;
     }
 }
 
@@ -147,7 +153,7 @@ impl Replica {
         let clock_ms = self.stamp_ms(now);
         let are_members_ready = match self.placement_for_gift() {
             Some(placement) => self.gather_members(now, placement),
-            None => self.have_members_adopted(clock_ms, effects),
+            None => self.have_members_adopted(now, clock_ms, effects),
         };
         let shard = self.machine.shard();
         HandoverSummary {
@@ -188,7 +194,7 @@ impl Replica {
 
     /// False while a member on one of the source's nodes may lack the adopted rows. The source must
     /// keep them until then, or that node would have no shard with these keys.
-    fn have_members_adopted(&self, clock_ms: u64, effects: &mut Effects) -> bool {
+    fn have_members_adopted(&mut self, now: &Now, clock_ms: u64, effects: &mut Effects) -> bool {
         let (GiftState::Adopted(_), HandoverRole::Taking(handover)) =
             (self.machine.gift_state(), self.handover_role())
         else {
@@ -199,11 +205,17 @@ impl Replica {
                 || handover.giver.replica_on(member.node).is_none()
                 || self.gifts.reports.get(&member.replica).is_some_and(|it| it.has_adopted)
         };
-        let are_done = self.members().all().iter().all(is_done);
-        if !are_done {
-            self.tell_members(&ReplicaNews::GiftQuestion { clock_ms }, effects);
+        let late: Vec<NodeId> =
+            self.members().all().iter().filter(|it| !is_done(it)).map(|it| it.node).collect();
+        if late.is_empty() {
+            return true;
         }
-        are_done
+        self.tell_members(&ReplicaNews::GiftQuestion { clock_ms }, effects);
+        if now.time >= *self.gifts.overdue_at.get_or_insert(now.time + ADOPTION_PATIENCE) {
+            self.gifts.overdue_at = Some(Time::NEVER);
+            self.events.adoption_overdue(&late, effects);
+        }
+        false
     }
 
     fn tell_members(&self, news: &ReplicaNews, effects: &mut Effects) {

@@ -98,6 +98,18 @@ impl ReportedEvents {
         self.report(EventKind::Move, text, effects);
     }
 
+    /// Reports that a split stays unfinished, because `nodes` have not adopted their gifts.
+    pub(super) fn adoption_overdue(&self, nodes: &[NodeId], effects: &mut Effects) {
+        let nodes = nodes.iter().map(|node| format!("node {node}")).collect::<Vec<_>>();
+        let text = format!(
+            "waits for {} to finish the split of {}: until then both halves keep the disk space \
+             of the whole",
+            nodes.join(" and "),
+            self.title()
+        );
+        self.report(EventKind::Split, text, effects);
+    }
+
     /// Reports that this replica's rows are lost, and have to be replaced by a snapshot.
     pub(super) fn rows_lost(&self, reason: &str, effects: &mut Effects) {
         self.report(

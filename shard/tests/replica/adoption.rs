@@ -239,3 +239,17 @@ fn the_log_of_an_adoption_does_not_pass_for_a_whole_one() {
         assert!((1..=size).all(|n| !is_whole(&mut split, n)));
     }
 }
+
+#[test]
+fn a_node_that_holds_the_split_up_is_named_once() {
+    let mut split = Split::decided(3, 0);
+    let late = split.follower();
+    split.commit(Some(late));
+    assert!(!split.are_members_ready());
+    for count in [0, 1, 1] {
+        split.group.pass(Duration::from_secs(6));
+        assert!(!split.are_members_ready());
+        let words = format!("waits for node {late} to finish the split");
+        assert_eq!(split.group.happened.iter().filter(|it| it.contains(&words)).count(), count);
+    }
+}

@@ -119,6 +119,23 @@ impl ShardMeta {
         }
     }
 
+    /// The first record of a replica that is added after the entry at `adopted_at` has adopted a
+    /// gift. It only carries that index: see [`ShardMeta::take_adoption_mark`].
+    pub(crate) fn after_adoption(descriptor: Descriptor, adopted_at: Index) -> ShardMeta {
+        let handovers = Handovers { gift: GiftState::Adopted(adopted_at), ..Handovers::default() };
+        ShardMeta { format: FORMAT_20, handovers, ..ShardMeta::new(descriptor) }
+    }
+
+    /// Turns a record of [`ShardMeta::after_adoption`] into a new one, and returns its index.
+    pub(crate) fn take_adoption_mark(&mut self) -> Option<Index> {
+        let GiftState::Adopted(index) = self.handovers.gift else { return None };
+        if *self != ShardMeta::after_adoption(self.descriptor.clone(), index) {
+            return None;
+        }
+        *self = ShardMeta::new(self.descriptor.clone());
+        Some(index)
+    }
+
     /// The shard's current members, whether they have ever changed or not.
     pub fn current_members(&self) -> Members {
         match &self.members {

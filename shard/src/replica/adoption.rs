@@ -14,8 +14,9 @@
 //! * The store is never ahead of the journal, and nothing is frozen or installed during an adoption.
 //! * Once the members change again, the log begins after `Adopt`. So a new replica gets a snapshot.
 //!   It would otherwise acknowledge entries, and look complete, before it finds that it has no gift.
-//! * So it does when the handover has ended, and at once on a sole voter. A start takes a whole log
-//!   for a substitute of lost rows, which this one is not.
+//!   It also ignores earlier entries and snapshots, from a leader that has not applied `Adopt` yet.
+//! * The log also begins after `Adopt` when the handover has ended, and at once on a sole voter.
+//!   A start would otherwise expect it to rebuild lost rows.
 //! * Adopted rows keep their expiry times, so the shard takes over the source's clock. Until then
 //!   its entries carry no time, because timestamps cannot go back.
 //! * A gift stays while the destination's replica on its node has no rows, even if the keys have
@@ -59,6 +60,8 @@ pub(super) struct Gifts {
     overdue_at: Option<Time>,
     /// The shard for which this replica may have made a gift, in this process run or an earlier one.
     made_for: Option<GroupId>,
+    /// The `Adopt` after which this replica was added, according to its creation record.
+    added_after: Option<Index>,
 }
 
 /// How far a replica has come with the `Adopt` that is next in its apply queue.
@@ -81,6 +84,10 @@ struct GiftReport {
 }
 
 impl Gifts {
+    pub(super) fn new(added_after: Option<Index>) -> Gifts {
+        Gifts { added_after, ..Gifts::default() }
+    }
+
     /// True while applying waits at an `Adopt`.
     pub(super) fn holds_apply(&self) -> bool {
         !matches!(self.stage, Stage::None)
@@ -133,9 +140,16 @@ impl Replica {
     }
 
     /// The index of the `Adopt` that has taken effect, if the log still has it.
-    pub(super) fn adoption_in_log(&self) -> Option<Index> {
+    fn adoption_in_log(&self) -> Option<Index> {
         let GiftState::Adopted(index) = self.machine.gift_state() else { return None };
         (index.0 > self.log.base()).then_some(index)
+    }
+
+    /// True if this empty replica would meet an `Adopt` for which it has no gift, if its log began
+    /// after `base`.
+    pub(super) fn would_meet_adoption(&self, base: Index) -> bool {
+        self.gifts.added_after.is_some_and(|index| base < index)
+            && self.raft.last().index == Index(0)
     }
 
     /// Answers [`HandoverQuery::Summary`](crate::HandoverQuery::Summary), and moves the members on.

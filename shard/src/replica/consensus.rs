@@ -202,6 +202,11 @@ impl Replica {
         if self.lacks_room_for(now, &message.message) {
             return;
         }
+        if let Message::Append { prev, .. } = &message.message
+            && self.would_meet_adoption(prev.index)
+        {
+            return;
+        }
         let GroupMessage { from, message, generations, piggyback, .. } = message;
         let (named, context) =
             (ReceivedGenerations::of(&message, generations), self.context_of(&message));

@@ -190,8 +190,9 @@ pub struct Replica {
 impl Replica {
     /// A replica that starts from the data on disk.
     pub fn new(start: ReplicaStart, now: Now) -> Replica {
-        let ReplicaStart { meta, shard, applied, raft, restored, .. } = start;
+        let ReplicaStart { mut meta, shard, applied, raft, restored, .. } = start;
         let ReplicaStart { later_members, log_bytes, options, .. } = start;
+        let gifts = Gifts::new(meta.take_adoption_mark());
         let membership = Membership::new(raft.id, &meta, &later_members);
         let (group, id) = (meta.descriptor.group, raft.id);
         let suspect = raft.suspect && !planted(Mutation::SuspectVotes);
@@ -234,7 +235,7 @@ impl Replica {
             calls: Calls::default(),
             locks: LeaderLocks::default(),
             handover: HandoverProgress::default(),
-            gifts: Gifts::default(),
+            gifts,
             watchers: Watchers::default(),
             waiters: Waiters::default(),
             inspector: None,

@@ -253,3 +253,28 @@ fn a_node_that_holds_the_split_up_is_named_once() {
         assert_eq!(split.group.happened.iter().filter(|it| it.contains(&words)).count(), count);
     }
 }
+
+#[test]
+fn a_leader_that_has_not_adopted_does_not_feed_a_later_member() {
+    let mut split = Split::decided(3, 0);
+    let first = split.leader;
+    let slow: Vec<_> = split.group.adoptions.extract_if(.., |(n, _)| *n != first).collect();
+    split.commit(None);
+    split.group.orders_held = true;
+    split.group.place(first, &[1, 2, 3], &[4]);
+    split.group.pass(Duration::from_millis(500));
+    assert_eq!(split.group.hosts(), [1, 2, 3, 4]);
+
+    split.group.cut = vec![NodeId(first)];
+    split.leader = split.group.elect();
+    split.group.pass(Duration::from_millis(500));
+    let learner = &split.group.member(4).replica;
+    assert_eq!(learner.status().snapshot(learner.descriptor()).last_index, 0);
+
+    split.group.adoptions = slow;
+    split.commit(None);
+    split.group.cut.clear();
+    split.group.orders_held = false;
+    split.group.pass(Duration::from_secs(2));
+    assert!(split.stores(4, "x"));
+}

@@ -429,11 +429,8 @@ impl Replica {
                 let is_new = members.learners.iter().any(|learner| learner.replica == replica)
                     && self.raft.acknowledged_by(replica).is_none_or(|matched| matched == Index(0));
                 if news == ReplicaNews::Unborn && is_new {
-                    // A new replica has no gift, so it must not get an adoption from the log.
-                    if self.adoption_in_log().is_none() {
-                        let meta = self.initial_meta();
-                        self.send_note(node, replica, ReplicaNews::Birth { meta }, effects);
-                    }
+                    let meta = self.initial_meta();
+                    self.send_note(node, replica, ReplicaNews::Birth { meta }, effects);
                 } else if members.contains(replica) {
                     self.replace_lost(replica, &members);
                 }
@@ -447,7 +444,13 @@ impl Replica {
         // If the log is complete, its first entries must be applied by the rules of the oldest
         // format, as on all other replicas. Later entries upgrade the format, and change the
         // members and the range.
-        ShardMeta::new(self.machine.first_descriptor()).encode()
+        let descriptor = self.machine.first_descriptor();
+        match self.machine.gift_state() {
+            crate::GiftState::Adopted(index) => {
+                ShardMeta::after_adoption(descriptor, index).encode()
+            }
+            _ => ShardMeta::new(descriptor).encode(),
+        }
     }
 
     /// Replaces a member that has lost its state. It is removed from the group at once; unless

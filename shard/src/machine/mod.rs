@@ -229,8 +229,23 @@ impl Machine {
             sessions: self.sessions.clone(),
             transactions: self.transactions.clone(),
             handovers: self.handovers.clone(),
-            history: self.history.newest_of(&KeyRange::whole()),
+            history: self.recorded_history(),
         }
+    }
+
+    /// The change history for the record. During a split each half has its own size limit, because
+    /// the record may become a gift.
+    fn recorded_history(&self) -> History {
+        if let crate::HandoverRole::Giving(handover) = &self.handovers.role
+            && self.format >= FORMAT_20
+            && let Some(kept) = handover.giver.range.without(&handover.range)
+            && !kept.is_empty()
+        {
+            let mut history = self.history.newest_of(&kept);
+            history.absorb(self.history.newest_of(&handover.range), &handover.range);
+            return history;
+        }
+        self.history.newest_of(&KeyRange::whole())
     }
 
     /// The members, with the index of their entry, as of the last applied entry; `None` if they

@@ -334,3 +334,16 @@ fn after_a_lost_majority_a_giver_takes_back_what_nobody_has() {
     assert_eq!((pair.giver.write(add("n")), pair.giver.text("x")), (WriteOutcome::Number(2), None));
     assert!(pair.giver.get("n").unwrap().version > 500);
 }
+
+#[test]
+fn changes_of_the_half_that_stays_do_not_displace_those_in_a_gift() {
+    let Pair { mut giver, handover, .. } = Pair::new();
+    giver.write(Write::Watch { range: KeyRange::whole() });
+    giver.set("x", "needle", Expiry::Never);
+    (0..20).for_each(|_| giver.set("a", &"v".repeat(100_000), Expiry::Never));
+    let is_recorded =
+        |giver: &Fixture| giver.machine.meta().encode().windows(6).any(|it| it == b"needle");
+    assert!(!is_recorded(&giver));
+    assert_eq!(apply(&mut giver, HandoverStep::GiveWhole(handover)), Done);
+    assert!(is_recorded(&giver));
+}

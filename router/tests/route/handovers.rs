@@ -1,12 +1,13 @@
 //! The router drives a handover between two scripted shards.
 
-use crate::route::world::World;
+use crate::route::world::{World, late};
 use bytes::Bytes;
+use flotilla_router::cluster::handover::HandoverError;
 use flotilla_shard::pages::{self, HAS_PAGES, PageId};
 use flotilla_shard::{
-    Answer, Descriptor, HandedPiece, Handover, HandoverAnswer, HandoverOutcome, HandoverQuery,
-    HandoverRole, HandoverState, HandoverStep, KeyRange, Kind, Members, Operation, Request, Row,
-    ShardReport, Write, WriteOutcome,
+    Answer, Descriptor, FORMAT_20, GiftState, HandedPiece, Handover, HandoverAnswer,
+    HandoverOutcome, HandoverQuery, HandoverRole, HandoverState, HandoverStep, HandoverSummary,
+    KeyRange, Kind, Members, Operation, Request, Row, ShardReport, Write, WriteOutcome,
 };
 use flotilla_testkit::DEADLINE;
 use tokio::sync::mpsc;
@@ -110,4 +111,50 @@ async fn the_head_of_a_collection_carries_the_clock_from_after_the_copy_of_its_p
     let head = next().await;
     assert!(head.lacks_pages().is_some());
     assert_eq!(head.clock_ms, PAGES * PAGE_MS);
+}
+
+/// Orders a split by size of a half that stores 8 GiB with the pages of the other one, and has
+/// `live` GiB. Returns the number of scans before the refusal.
+async fn scans_before_refusal(is_sweeping: bool, live: u64) -> usize {
+    let world = World::new(&[]);
+    let descriptor = world.shared.lock().descriptors[0].clone();
+    let (group, members) = (descriptor.group, Members::of_voters(descriptor.replicas.clone()));
+    let state = HandoverState {
+        report: ShardReport { descriptor, members },
+        role: HandoverRole::Idle,
+        keys_estimate: 0,
+        rows_version: 1,
+        has_room: true,
+        is_pinned: false,
+        is_restoring: false,
+    };
+    let summary = HandoverSummary {
+        format: FORMAT_20,
+        bytes: 8 << 30,
+        clock_ms: 0,
+        ahead_ms: 0,
+        is_merging: false,
+        may_have_pages: true,
+        gift: GiftState::None,
+        are_members_ready: true,
+        is_sweeping,
+    };
+    world.shared.lock().script = Some(Box::new(move |request| {
+        let Operation::Handover(query) = &request.operation else { return Answer::Value(None) };
+        Answer::Handover(match query {
+            HandoverQuery::State => HandoverAnswer::State(Box::new(state.clone())),
+            HandoverQuery::Summary { .. } => HandoverAnswer::Summary(Box::new(summary.clone())),
+            _ => HandoverAnswer::Halves { middle: Some("m".into()), bytes: live << 30 },
+        })
+    }));
+    world.router(1).cluster().note_risen(FORMAT_20);
+    let result = world.router(1).split_large(group, late()).await;
+    assert_eq!(result, Err(HandoverError::Shrinking(group)));
+    let scan = Operation::Handover(HandoverQuery::Halves);
+    world.shared.lock().seen.iter().filter(|seen| seen.operation == scan).count()
+}
+
+#[tokio::test]
+async fn a_half_is_neither_scanned_nor_split_again_while_it_sweeps() {
+    assert_eq!(scans_before_refusal(true, 6).await, 0);
 }

@@ -179,6 +179,7 @@ impl Replica {
             may_have_pages: self.machine.may_have_pages(),
             gift: self.machine.gift_state(),
             are_members_ready,
+            is_sweeping: self.may_have_foreign_pages(),
         }
     }
 

@@ -138,6 +138,7 @@ impl Replica {
             self.handover.deleted_at = index;
             // The pages of the deleted heads are dead now.
             self.page_sweep.search_at = None;
+            self.page_sweep.handed_at = self.version();
         }
     }
 

@@ -75,6 +75,10 @@ pub(super) struct PageSweep {
     /// The shard's version and timestamp when the last round began. No page can die while both are
     /// unchanged.
     searched: Option<(u64, u64)>,
+    /// The shard's version when the last complete round began.
+    completed_from: Option<u64>,
+    /// The shard's version after the last handover.
+    pub(super) handed_at: u64,
     /// The log index of the last proposed removal.
     removed_at: Index,
     /// The end of the pause after a round.
@@ -122,6 +126,13 @@ impl Replica {
             && self.apply_queue.applied().index >= page_sweep.removed_at
             && self.leads_settled()
             && !self.is_replacing_rows()
+    }
+
+    /// True until this leader has completed a round that began after the last handover. Later
+    /// garbage does not count, since a busy shard always has some.
+    pub(super) fn may_have_foreign_pages(&self) -> bool {
+        let PageSweep { completed_from, handed_at, .. } = self.page_sweep;
+        self.machine.may_have_pages() && completed_from.is_none_or(|version| version < handed_at)
     }
 
     fn version_and_time(&self) -> (u64, u64) {
@@ -193,6 +204,7 @@ impl Replica {
             self.page_sweep.round = Some(SweepRound { next, ..round });
             return;
         }
+        self.page_sweep.completed_from = Some(round.begun.0);
         if !round.has_met_keys {
             self.machine.clear_legacy_keys();
         }

@@ -165,11 +165,14 @@ pub struct HandoverSummary {
     /// Before the adoption: the voters are on the source's nodes, respond, and have the whole log.
     /// After it: all members on those nodes have the rows.
     pub are_members_ready: bool,
+    /// The leader has not swept all pages since its election, or since the last handover.
+    pub is_sweeping: bool,
 }
 
 codec! {
     struct HandoverSummary {
         format, bytes, clock_ms, ahead_ms, is_merging, may_have_pages, gift, are_members_ready,
+        is_sweeping,
     }
 }
 

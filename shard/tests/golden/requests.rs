@@ -197,6 +197,7 @@ fn summary(gift: GiftState) -> HandoverAnswer {
         may_have_pages: gift == GiftState::Expected,
         gift,
         are_members_ready: gift != GiftState::None,
+        is_sweeping: gift == GiftState::Declined,
     }))
 }
 

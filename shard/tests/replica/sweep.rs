@@ -183,3 +183,24 @@ fn a_leader_ends_a_reservation_that_gets_no_pieces_even_in_an_idle_shard() {
     let left: Vec<_> = (0..9).map(|_| sweep(&mut group)).collect();
     assert_eq!((left[4], left[8]), (1, 0), "{left:?}");
 }
+
+#[test]
+fn a_shard_counts_as_sweeping_from_a_split_to_the_end_of_the_next_round() {
+    let is_sweeping = |group: &mut Group| match group
+        .answer(1, Operation::Handover(HandoverQuery::Summary { checkpoints: false }))
+    {
+        Ok(Answer::Handover(HandoverAnswer::Summary(summary))) => summary.is_sweeping,
+        other => panic!("{other:?}"),
+    };
+    let mut group = with_dead_page();
+    sweep(&mut group);
+    store_first_page(&mut group, "x", 2);
+    assert!(!is_sweeping(&mut group), "ordinary garbage does not count");
+    let (giver, range) = (group.member(1).replica.descriptor().clone(), KeyRange::new("m", None));
+    let split = Handover { giver, taker: GroupId(98), range, is_downward: true };
+    step(&mut group, HandoverStep::GiveWhole(split.clone()));
+    step(&mut group, HandoverStep::Finish(split));
+    assert!(is_sweeping(&mut group));
+    sweep(&mut group);
+    assert!(!is_sweeping(&mut group));
+}

@@ -173,13 +173,17 @@ impl Router {
         }
         let giver = self.idle_shard(group, deadline).await?;
         let stored = requests::summary_of(core, &giver, false).await?;
+        let may_have_inherited =
+            stored.may_have_pages && stored.bytes >= core.options.adopt_bytes_min;
+        if may_have_inherited && stored.is_sweeping {
+            return Err(HandoverError::Shrinking(group));
+        }
         let HandoverAnswer::Halves { middle: Some(key), bytes } =
             requests::query(core, &giver, HandoverQuery::Halves, deadline).await?
         else {
             return Err(HandoverError::TooSmall(group));
         };
-        let may_have_inherited =
-            stored.may_have_pages && stored.bytes >= core.options.adopt_bytes_min;
+        // The size is an estimate, which may lag behind the sweep.
         if may_have_inherited && bytes < stored.bytes / 8 * LIVE_EIGHTHS_MIN {
             return Err(HandoverError::Shrinking(group));
         }

@@ -158,3 +158,8 @@ async fn scans_before_refusal(is_sweeping: bool, live: u64) -> usize {
 async fn a_half_is_neither_scanned_nor_split_again_while_it_sweeps() {
     assert_eq!(scans_before_refusal(true, 6).await, 0);
 }
+
+#[tokio::test]
+async fn a_half_of_mostly_pages_is_not_split_again_while_its_size_lags_behind_the_sweep() {
+    assert!(scans_before_refusal(false, 4).await > 0);
+}

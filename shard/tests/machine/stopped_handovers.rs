@@ -95,3 +95,16 @@ fn in_format_19_no_handover_stops() {
     let left = Handover { range: range("t", ""), ..whole };
     assert_eq!(apply(&mut pair.giver, HandoverStep::Finish(left)), Refused);
 }
+
+#[test]
+fn a_write_is_not_repeated_after_a_declined_gift_has_returned_its_key() {
+    let mut pair = Pair { taker: shard(2, KeyRange::empty()), ..Pair::new() };
+    let add = || Write::Add { key: bytes("x"), delta: 1 };
+    assert_eq!(apply(&mut pair.taker, HandoverStep::ExpectGift(pair.handover.clone())), Done);
+    assert_eq!(pair.giver.write_as(origin(5, 1, 1), add()), WriteOutcome::Number(1));
+    assert_eq!(apply(&mut pair.giver, HandoverStep::GiveWhole(pair.handover.clone())), Done);
+    pair.handover = pair.stop();
+    pair.finish();
+    assert_eq!(pair.giver.write_as(origin(5, 1, 1), add()), WriteOutcome::Number(1));
+    assert_eq!(pair.giver.write_as(origin(5, 2, 1), add()), WriteOutcome::Number(2));
+}

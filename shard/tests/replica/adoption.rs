@@ -7,7 +7,7 @@ use flotilla_shard::effects::Event;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::raft::Position;
 use flotilla_shard::*;
-use flotilla_storage::store::{Checkpointer, RowChange};
+use flotilla_storage::store::{Checkpointer, RowChange, rows_of};
 use std::time::Duration;
 
 const GIVER: GroupId = GroupId(1);
@@ -22,6 +22,8 @@ struct Split {
     handover: Handover,
     /// How far the source's clock is ahead of the wall clocks.
     ahead_ms: i64,
+    /// A write that the source has answered with the number 7.
+    answered: Origin,
 }
 
 impl Split {
@@ -34,7 +36,8 @@ impl Split {
         let giver = Descriptor { group: GIVER, range: KeyRange::whole(), ..own };
         let range = KeyRange::new("m", None);
         let handover = Handover { giver, taker: GROUP, range, is_downward: true };
-        let mut split = Split { group, leader, handover: handover.clone(), ahead_ms };
+        let answered = Origin::default();
+        let mut split = Split { group, leader, handover: handover.clone(), ahead_ms, answered };
         assert_eq!(split.step(HandoverStep::ExpectGift(handover)), Some(Done));
         split.group.pass(Duration::from_millis(100));
         split
@@ -63,6 +66,7 @@ impl Split {
         (meta.format, meta.stamp_ms) = (FORMAT_NEWEST, stamp_ms);
         meta.expiring_until_ms = stamp_ms + LIFE_MS;
         meta.handovers.role = HandoverRole::Giving(Box::new(self.handover.clone()));
+        meta.sessions.record(&self.answered, stamp_ms, &WriteOutcome::Number(7));
         let mut shard = store.create_shard(GIVER, KeyRange::whole(), meta.encode());
         let expires_at_ms = Some(stamp_ms + LIFE_MS);
         let put = |it| RowChange::Put { key: key(it), value: key(it), flags: 0, expires_at_ms };
@@ -112,6 +116,23 @@ impl Split {
             Ok(Answer::Handover(HandoverAnswer::Summary(summary))) => summary.are_members_ready,
             other => panic!("{other:?}"),
         }
+    }
+
+    /// The keys in the backup `cut` of a router that expects `range` here; `None` if it is refused.
+    fn backed_up(&mut self, cut: u64, range: KeyRange) -> Option<Vec<bytes::Bytes>> {
+        let mut ask = |step| match self
+            .group
+            .answer(self.leader, Operation::Cut { cut, range: range.clone(), step })
+        {
+            Ok(Answer::Cut(answer)) => answer,
+            other => panic!("{other:?}"),
+        };
+        ask(CutStep::Pin);
+        ask(CutStep::Confirm);
+        let found = ask(CutStep::Chunk { after: None, since: 0, bytes_max: 1 << 20 });
+        ask(CutStep::Release);
+        let CutAnswer::Chunk(chunk) = found else { return None };
+        Some(rows_of(&chunk.rows).unwrap().into_iter().map(|(key, _)| key).collect())
     }
 
     fn stores(&mut self, n: u64, key: &str) -> bool {
@@ -277,4 +298,31 @@ fn a_leader_that_has_not_adopted_does_not_feed_a_later_member() {
     split.group.orders_held = false;
     split.group.pass(Duration::from_secs(2));
     assert!(split.stores(4, "x"));
+}
+
+#[test]
+fn a_write_that_the_source_has_answered_is_not_repeated_after_the_adoption() {
+    let mut split = Split::new(3, 0);
+    let session_born_ms = split.clock_ms();
+    let origin = Origin { session: 5, session_born_ms, sequence: 1, lowest_unacknowledged: 1 };
+    split.answered = origin;
+    let mut split = split.decide();
+    split.commit(None);
+    let (again, timeout) =
+        (Operation::Write(Write::Add { key: key("y"), delta: 1 }), Duration::from_secs(5));
+    let mut waiter =
+        split.group.request_as(split.leader, again, timeout, origin, Consistency::Linearizable);
+    split.group.settle();
+    assert!(matches!(waiter.try_recv(), Ok(Ok(Answer::Written(WriteOutcome::Number(7))))));
+    assert_eq!(split.group.value(split.leader, "y"), None);
+}
+
+#[test]
+fn a_backup_between_the_steps_gets_only_the_half_that_the_new_shard_owns() {
+    let mut split = Split::decided(3, 0);
+    split.commit(None);
+    assert!(split.stores(split.leader, "a"));
+    assert_eq!(split.backed_up(1, split.handover.range.clone()), Some(vec![key("x")]));
+    assert_eq!(split.step(HandoverStep::Finish(split.handover.clone())), Some(Done));
+    assert_eq!(split.backed_up(2, split.handover.range.clone()), Some(vec![key("x")]));
 }

@@ -145,3 +145,38 @@ fn rows_are_kept_while_they_are_asked_for_and_there_is_room() {
     assert_eq!(refused.try_recv().unwrap(), Err(Refusal::DiskFull));
     assert!(group.answer(leader, Operation::Write(put("b", "1"))).is_ok(), "writes go on");
 }
+
+#[test]
+fn a_backup_keeps_its_half_of_a_split_whenever_it_has_pinned() {
+    for (steps_before, expected) in [(0, &["a", "x"][..]), (1, &["a"][..]), (2, &["a"][..])] {
+        let (mut group, leader) = super::ready();
+        // No gift is made before the first search for legacy keys.
+        group.pass(Duration::from_millis(100));
+        for key in ["a", "x"] {
+            assert!(group.answer(leader, Operation::Write(put(key, "1"))).is_ok());
+        }
+        let (giver, range) =
+            (group.member(leader).replica.descriptor().clone(), KeyRange::new("m", None));
+        let split = Handover { giver, taker: GroupId(98), range, is_downward: true };
+        let take = |group: &mut Group, step: &HandoverStep| {
+            let write = Operation::Write(Write::Handover(Box::new(step.clone())));
+            let Ok(Answer::Written(outcome)) = group.answer(leader, write) else {
+                panic!("{step:?}")
+            };
+            assert_eq!(outcome, WriteOutcome::Handover(HandoverOutcome::Done));
+        };
+        let steps = [HandoverStep::GiveWhole(split.clone()), HandoverStep::Finish(split)];
+        steps[..steps_before].iter().for_each(|step| take(&mut group, step));
+        let range = group.member(leader).replica.descriptor().range.clone();
+        let ask = |group: &mut Group, step| match group
+            .answer(leader, Operation::Cut { cut: MOMENT, range: range.clone(), step })
+        {
+            Ok(Answer::Cut(answer)) => answer,
+            other => panic!("{other:?}"),
+        };
+        assert!(matches!(ask(&mut group, CutStep::Pin), CutAnswer::Pinned(_)));
+        assert_eq!(ask(&mut group, CutStep::Confirm), CutAnswer::Done);
+        steps[steps_before..].iter().for_each(|step| take(&mut group, step));
+        assert_eq!(keys(&mut group, leader), expected);
+    }
+}

@@ -70,6 +70,29 @@ pub(super) mod tests {
         KeyRange::new(start, (!end.is_empty()).then(|| Bytes::from(end)))
     }
 
+    /// What one node may have of a split by adoption at `m`: the source, whether it still stores the
+    /// upper half as given, the new shard, and the ranges after a recovery.
+    pub(in crate::cluster::forced_recovery) fn steps_of_adoption()
+    -> Vec<(Descriptor, bool, Descriptor, Vec<KeyRange>)> {
+        let whole = |version| shard(1, version, range("", ""));
+        let lower = |version| shard(1, version, range("", "m"));
+        let upper = |version| shard(2, version, range("m", ""));
+        let empty = || shard(2, 2, KeyRange::empty());
+        let (one, two) = (|| vec![range("", "")], || vec![range("", "m"), range("m", "")]);
+        vec![
+            (whole(1), false, empty(), one()),
+            (lower(2), true, empty(), one()),
+            // The source's replica lags behind that of the new shard.
+            (whole(1), false, upper(3), two()),
+            (lower(2), true, upper(3), two()),
+            (lower(3), false, upper(3), two()),
+            (lower(3), false, upper(4), two()),
+            // The keys have returned, and then the recovery may commit an overwritten `Adopt`.
+            (whole(10), false, empty(), one()),
+            (whole(10), false, upper(3), one()),
+        ]
+    }
+
     pub(in crate::cluster::forced_recovery) fn shard(
         group: u64,
         version: u64,

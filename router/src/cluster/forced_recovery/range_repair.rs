@@ -373,7 +373,7 @@ fn fill_gaps(shards: &mut [(&HandoverState, KeyRange)]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::forced_recovery::key_ownership::tests::{range, shard};
+    use crate::cluster::forced_recovery::key_ownership::tests::{range, shard, steps_of_adoption};
     use flotilla_shard::{Handover, Members, ShardReport};
 
     const SKIPPED_TO: u64 = 1000;
@@ -423,6 +423,21 @@ mod tests {
         states.retain(|state| state.role != HandoverRole::Ended);
         assert!(states.iter().all(|state| descriptor(state).epoch.version >= SKIPPED_TO));
         states.iter().map(|state| descriptor(state).range.clone()).collect()
+    }
+
+    #[test]
+    fn each_step_of_an_adoption_is_mended_without_a_gap() {
+        let handover = split(shard(1, 1, range("", "")), "m", 2);
+        for (giver, is_giving, taker, expected) in steps_of_adoption() {
+            let gives =
+                if is_giving { HandoverRole::Giving(handover.clone()) } else { HandoverRole::Idle };
+            let is_taking = taker.epoch.version < 4;
+            let takes =
+                if is_taking { HandoverRole::Taking(handover.clone()) } else { HandoverRole::Idle };
+            let states = [(giver, gives), (taker, takes)]
+                .map(|(it, role)| left(it.group.0, it.epoch.version, it.range, role));
+            assert_eq!(mended(states.to_vec(), false), expected, "{states:?}");
+        }
     }
 
     #[test]

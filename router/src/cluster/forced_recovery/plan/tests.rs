@@ -2,7 +2,7 @@
 
 use super::orders::EMPTY_RESTART_VERSION_BASE;
 use super::*;
-use crate::cluster::forced_recovery::key_ownership::tests::{range, shard};
+use crate::cluster::forced_recovery::key_ownership::tests::{range, shard, steps_of_adoption};
 use crate::metadata::node_list::{ListedNode, MemberState, NodeList};
 use flotilla_shard::ReplicaNews;
 use flotilla_shard::forced_recovery::{Condition, SKIPPED};
@@ -280,4 +280,16 @@ fn numbers_that_the_lost_may_have_used_are_skipped() {
     assert_eq!(order.conf_version, 1 + SKIPPED);
     assert_eq!(order.next_replica, ReplicaId(4 + SKIPPED));
     assert!(order.learners.is_empty() && plan.orders(5, |_| false).is_empty());
+}
+
+#[test]
+fn the_plan_shows_what_the_repair_makes_of_each_step_of_an_adoption() {
+    for (giver, is_giving, taker, expected) in steps_of_adoption() {
+        let before_giving = is_giving.then(|| shard(1, 1, range("", "")));
+        let copies = vec![Survivor { before_giving, ..last_copy(giver) }, last_copy(taker)];
+        let plan = plan(&[4, 5], copies);
+        let ranges = plan.shards.values().map(|it| it.range.clone()).filter(|it| !it.is_empty());
+        assert_eq!(Vec::from_iter(ranges), expected, "{plan:?}");
+        assert!(plan.missing().is_empty(), "{plan:?}");
+    }
 }

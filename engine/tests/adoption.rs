@@ -16,7 +16,7 @@ async fn ask(address: SocketAddr, command: String) -> String {
     tokio::task::spawn_blocking(move || Client::connect(address).ask(&command)).await.unwrap()
 }
 
-fn total(nodes: &[Engine], name: &str) -> f64 {
+pub fn total(nodes: &[Engine], name: &str) -> f64 {
     let families = nodes.iter().flat_map(|node| node.registry().gather());
     let named: Vec<_> = families.filter(|family| family.name() == name).collect();
     assert!(!named.is_empty(), "{name}");

@@ -9,6 +9,7 @@
 pub mod archive;
 mod files;
 mod history;
+mod large_splits;
 mod marked_keys;
 mod sessions_of_users;
 mod states;

@@ -14,6 +14,9 @@
 //! * The store is never ahead of the journal, and nothing is frozen or installed during an adoption.
 //! * Once the members change again, the log begins after `Adopt`. So a new replica gets a snapshot.
 //!   It would otherwise acknowledge entries, and look complete, before it finds that it has no gift.
+//!   It also ignores earlier entries and snapshots, from a leader that has not applied `Adopt` yet.
+//! * The log also begins after `Adopt` when the handover has ended, and at once on a sole voter.
+//!   A start would otherwise expect it to rebuild lost rows.
 //! * Adopted rows keep their expiry times, so the shard takes over the source's clock. Until then
 //!   its entries carry no time, because timestamps cannot go back.
 //! * A gift stays while the destination's replica on its node has no rows, even if the keys have
@@ -33,7 +36,7 @@ use crate::members::{Placement, ReplicaNews, ReplicaNote};
 use crate::replica::effects::{Effects, Now};
 use crate::request::HandoverSummary;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_raft::{Index, Position, ReplicaId};
+use flotilla_raft::{Index, Position, ReplicaId, Time};
 use flotilla_storage::store::{Adoption, Shard, StoreError};
 use flotilla_storage::{GroupId, KeyRange};
 use std::collections::BTreeMap;
@@ -41,6 +44,9 @@ use std::time::Duration;
 
 /// A gift is made although this many memtables wait for a checkpoint, one more than otherwise.
 const FROZEN_BEFORE_GIFT_MAX: usize = 2;
+
+/// A leader that has waited this long for members to adopt their gifts names them in an event.
+const ADOPTION_PATIENCE: Duration = Duration::from_secs(10);
 
 /// A replica's in-memory state of gifts, as their source or their destination.
 #[derive(Default)]
@@ -50,8 +56,12 @@ pub(super) struct Gifts {
     reports: BTreeMap<ReplicaId, GiftReport>,
     /// The `Adopt` that this leader has proposed.
     proposed_at: Index,
+    /// When this leader names the members that have not adopted; [`Time::NEVER`] once it has.
+    overdue_at: Option<Time>,
     /// The shard for which this replica may have made a gift, in this process run or an earlier one.
     made_for: Option<GroupId>,
+    /// The `Adopt` after which this replica was added, according to its creation record.
+    added_after: Option<Index>,
 }
 
 /// How far a replica has come with the `Adopt` that is next in its apply queue.
@@ -74,6 +84,10 @@ struct GiftReport {
 }
 
 impl Gifts {
+    pub(super) fn new(added_after: Option<Index>) -> Gifts {
+        Gifts { added_after, ..Gifts::default() }
+    }
+
     /// True while applying waits at an `Adopt`.
     pub(super) fn holds_apply(&self) -> bool {
         !matches!(self.stage, Stage::None)
@@ -88,6 +102,7 @@ impl Gifts {
     pub(super) fn forget_leadership(&mut self) {
         self.reports.clear();
         self.proposed_at = Index(0);
+        self.overdue_at = None;
     }
 }
 
@@ -125,9 +140,16 @@ impl Replica {
     }
 
     /// The index of the `Adopt` that has taken effect, if the log still has it.
-    pub(super) fn adoption_in_log(&self) -> Option<Index> {
+    fn adoption_in_log(&self) -> Option<Index> {
         let GiftState::Adopted(index) = self.machine.gift_state() else { return None };
         (index.0 > self.log.base()).then_some(index)
+    }
+
+    /// True if this empty replica would meet an `Adopt` for which it has no gift, if its log began
+    /// after `base`.
+    pub(super) fn would_meet_adoption(&self, base: Index) -> bool {
+        self.gifts.added_after.is_some_and(|index| base < index)
+            && self.raft.last().index == Index(0)
     }
 
     /// Answers [`HandoverQuery::Summary`](crate::HandoverQuery::Summary), and moves the members on.
@@ -145,7 +167,7 @@ impl Replica {
         let clock_ms = self.stamp_ms(now);
         let are_members_ready = match self.placement_for_gift() {
             Some(placement) => self.gather_members(now, placement),
-            None => self.have_members_adopted(clock_ms, effects),
+            None => self.have_members_adopted(now, clock_ms, effects),
         };
         let shard = self.machine.shard();
         HandoverSummary {
@@ -157,6 +179,7 @@ impl Replica {
             may_have_pages: self.machine.may_have_pages(),
             gift: self.machine.gift_state(),
             are_members_ready,
+            is_sweeping: self.may_have_foreign_pages(),
         }
     }
 
@@ -186,7 +209,7 @@ impl Replica {
 
     /// False while a member on one of the source's nodes may lack the adopted rows. The source must
     /// keep them until then, or that node would have no shard with these keys.
-    fn have_members_adopted(&self, clock_ms: u64, effects: &mut Effects) -> bool {
+    fn have_members_adopted(&mut self, now: &Now, clock_ms: u64, effects: &mut Effects) -> bool {
         let (GiftState::Adopted(_), HandoverRole::Taking(handover)) =
             (self.machine.gift_state(), self.handover_role())
         else {
@@ -197,11 +220,17 @@ impl Replica {
                 || handover.giver.replica_on(member.node).is_none()
                 || self.gifts.reports.get(&member.replica).is_some_and(|it| it.has_adopted)
         };
-        let are_done = self.members().all().iter().all(is_done);
-        if !are_done {
-            self.tell_members(&ReplicaNews::GiftQuestion { clock_ms }, effects);
+        let late: Vec<NodeId> =
+            self.members().all().iter().filter(|it| !is_done(it)).map(|it| it.node).collect();
+        if late.is_empty() {
+            return true;
         }
-        are_done
+        self.tell_members(&ReplicaNews::GiftQuestion { clock_ms }, effects);
+        if now.time >= *self.gifts.overdue_at.get_or_insert(now.time + ADOPTION_PATIENCE) {
+            self.gifts.overdue_at = Some(Time::NEVER);
+            self.events.adoption_overdue(&late, effects);
+        }
+        false
     }
 
     fn tell_members(&self, news: &ReplicaNews, effects: &mut Effects) {
@@ -401,12 +430,14 @@ impl Replica {
         }
     }
 
-    /// Removes the gift of a handover that has ended, and drops the log through `Adopt` once the
-    /// members change.
+    /// Removes the gift of a handover that has ended, and drops the log through `Adopt` unless
+    /// another of the first members may still need that entry.
     pub(super) fn poll_gifts(&mut self, now: &Now, effects: &mut Effects) {
         self.end_gift(self.split_off(), effects);
         if let Some(index) = self.adoption_in_log()
-            && self.raft.configuration_index() > index
+            && (self.raft.configuration_index() > index
+                || !self.has_other_voters()
+                || !matches!(self.handover_role(), HandoverRole::Taking(_)))
         {
             self.forget_through(now, index, effects);
         }

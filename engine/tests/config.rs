@@ -64,7 +64,7 @@ fn the_size_limit_of_shards_grows_unless_it_is_set_even_to_its_default() {
     let limit = |loaded: &Loaded| {
         let printed = loaded.to_toml();
         assert_eq!(from_file(&printed).unwrap().settings, loaded.settings, "{printed}");
-        let grows = printed.contains("# split_bytes is not set");
+        let grows = printed.contains("grows with the data");
         (loaded.settings.placement.split_bytes.get() >> 20, grows)
     };
     assert_eq!(limit(&load(&Layers::default()).unwrap()), (256, true));

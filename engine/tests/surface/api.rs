@@ -423,6 +423,10 @@ fn placement(db: &Engine) {
     future::<Result<flotilla::PlacementPlan, Error>>(db.placement_plan());
     future::<Result<(), Error>>(db.pause_placement());
     future::<Result<(), Error>>(db.resume_placement());
+    future::<Result<flotilla::VerifyReport, Error>>(db.verify());
+    future::<Result<flotilla::VerifyReport, Error>>(
+        db.verify_with(|_: flotilla::VerifyProgress| {}),
+    );
     let _: fn(&BlockingEngine) -> Result<flotilla::PlacementPlan, Error> =
         BlockingEngine::placement_plan;
     let _: [fn(&BlockingEngine) -> Result<(), Error>; 2] =

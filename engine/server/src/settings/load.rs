@@ -19,7 +19,7 @@ use super::file;
 use super::keys::{Variable, example, flag_of, variable_of};
 use super::ports::{ADMIN_PORT, PEER_PORT, RESP_PORT};
 use super::typed::{address, unquoted, visible};
-use super::values::{KEYS, Settings};
+use super::values::{Given, KEYS, Settings};
 use flotilla_engine::host::Owner;
 
 /// The one key whose default value means something else when it is written down.
@@ -119,8 +119,7 @@ pub fn load(layers: &Layers) -> Result<Loaded, SettingsError> {
         settings.data_dir = path;
         notes.extend(note);
     }
-    settings.placement.is_split_bytes_pinned =
-        given.values.contains_key(SPLIT_BYTES) && !settings.placement.is_split_bytes_set();
+    settings.placement.split_bytes_given = Given(given.values.contains_key(SPLIT_BYTES));
     notes.extend(quoted_keys(&settings.split_at));
     let origin = |key| given.values.get(key).map_or(Origin::Default, |(_, origin)| origin.clone());
     let mut origins: BTreeMap<_, _> = KEYS.iter().map(|key| (*key, origin(*key))).collect();
@@ -334,7 +333,7 @@ fn complete_addresses(settings: &mut Settings) {
 
 impl Loaded {
     /// Formats the settings as TOML, each line with its origin as a comment. Reading the result as a file
-    /// gives the same settings.
+    /// gives the same settings, but sets `placement.split_bytes`, which then no longer grows.
     pub fn to_toml(&self) -> String {
         let mut text = String::new();
         let mut section = "";
@@ -345,11 +344,13 @@ impl Loaded {
                 section = table;
             }
             let grows = key == SPLIT_BYTES && !self.settings.placement.is_split_bytes_set();
-            let line = match value.filter(|_| !grows) {
+            let note =
+                if grows { "; grows with the data unless this line is in a file" } else { "" };
+            let line = match value {
                 Some(value) => format!("{name} = {value}"),
                 None => format!("# {name} is not set"),
             };
-            text.push_str(&format!("{line:<40} # {}\n", self.origins[key]));
+            text.push_str(&format!("{line:<40} # {}{note}\n", self.origins[key]));
         }
         text
     }

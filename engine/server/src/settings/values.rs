@@ -200,9 +200,9 @@ pub struct PlacementSettings {
     /// A shard with more bytes of keys and values than this is split. 0 disables splits by size,
     /// and merges. If it is not set, the limit grows from this default with the data, up to 2 GiB.
     pub split_bytes: Size,
-    /// True if `split_bytes` was set to its default value, which then holds like any other.
+    /// Whether `split_bytes` was given. Its default value then holds like any other.
     #[serde(skip)]
-    pub(super) is_split_bytes_pinned: bool,
+    pub(super) split_bytes_given: Given,
     /// A shard in which more keys than this are read or written per second is split. 0 disables
     /// splits and moves by load.
     #[serde(with = "text_values::number")]
@@ -220,6 +220,17 @@ pub struct PlacementSettings {
     /// The replicas of a node that has been unreachable for this long are replaced.
     #[serde(with = "text_values::duration")]
     pub replace_after: Duration,
+}
+
+/// Whether a file, variable or flag has set a key. Like the origins of all values, this does not count when
+/// settings are compared.
+#[derive(Debug, Clone, Copy, Default, Eq)]
+pub(super) struct Given(pub(super) bool);
+
+impl PartialEq for Given {
+    fn eq(&self, _: &Given) -> bool {
+        true
+    }
 }
 
 /// Settings for the diagnostic data that is recorded for operators: `[diagnosis]`.
@@ -399,7 +410,7 @@ impl Default for PlacementSettings {
         PlacementSettings {
             zone: engine.zone,
             split_bytes: Size::bytes(engine.placement.split_bytes),
-            is_split_bytes_pinned: false,
+            split_bytes_given: Given(false),
             split_load: engine.placement.split_load,
             split_idle_percent: engine.placement.idle_percent,
             load_period: engine.placement.period,
@@ -412,7 +423,7 @@ impl Default for PlacementSettings {
 impl PlacementSettings {
     /// True if `split_bytes` is a fixed limit, and not the start of a growing one.
     pub(super) fn is_split_bytes_set(&self) -> bool {
-        self.is_split_bytes_pinned || self.split_bytes != PlacementSettings::default().split_bytes
+        self.split_bytes_given.0 || self.split_bytes != PlacementSettings::default().split_bytes
     }
 }
 

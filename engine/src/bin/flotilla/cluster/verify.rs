@@ -1,5 +1,6 @@
 //! `flotilla verify`: has a node compare the replicas of all shards, and shows its progress and result.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
@@ -85,6 +86,13 @@ fn show(view: &VerifyView) {
     let of_all = |shards: &[u64]| format!("{} of {} shards", shards.len(), view.shards);
     if !view.single.is_empty() {
         say!("Nothing to compare with in {}: there is only one copy.", of_all(&view.single));
+    }
+    let differing = view.differences.iter().map(|it| it.shard);
+    let listed: BTreeSet<u64> = (view.equal.iter().chain(&view.single).copied())
+        .chain(differing.chain(view.uncompared.iter().map(|it| it.shard)))
+        .collect();
+    if let keyless @ 1.. = view.shards.saturating_sub(listed.len() as u64) {
+        say!("No keys in {keyless} of {} shards: a split or merge is under way.", view.shards);
     }
     if !view.equal.is_empty() {
         say!(

@@ -11,6 +11,9 @@ const NULL: &str = "*-1\r\n";
 /// A pop stops waiting for a preferred key after this time, as it may on a stalled machine.
 const PREFERENCE_TIME: Duration = Duration::from_millis(400);
 
+/// After this time such a pop lets the next client have the later key.
+const GIVE_BACK_AFTER: Duration = Duration::from_millis(50);
+
 /// Three nodes, with the keys below `m` in one shard and the others in a second one, and a client of each node.
 struct Scene {
     cluster: ServedCluster,
@@ -121,11 +124,15 @@ fn keys_in_several_shards_are_served_in_the_order_of_the_command() {
 
     // The later key is served once the earlier one is empty, or has another type.
     let mut waiters = ["BLPOP z 0", "BLPOP z a 0", "BLPOP z a 0"].map(|it| scene.block(1, it));
+    let begun = Instant::now();
     fill(&mut scene, "RPUSH", ["z", "a"], "x");
-    assert_eq!([words(&mut waiters[0]), words(&mut waiters[1])], ["z x", "a x"]);
+    assert_eq!(words(&mut waiters[0]), "z x");
+    scene.clients[0].await_reply("EXISTS a", ":0\r\n");
+    let has_stalled = begun.elapsed() >= GIVE_BACK_AFTER;
     scene.ask("SET z string");
     scene.ask("RPUSH a y");
-    assert_eq!(words(&mut waiters[2]), "a y");
+    let served = [words(&mut waiters[1]), words(&mut waiters[2])];
+    assert!(served == ["a x", "a y"] || has_stalled && served == ["a y", "a x"], "{served:?}");
     scene.stop();
 }
 

@@ -100,6 +100,10 @@ impl StatefulSet {
         let mut set = StatefulSet::new();
         (1..=3).for_each(|ordinal| set.start(ordinal));
         (1..=3).for_each(|ordinal| set.await_ready(ordinal));
+        // A founder can be replaced only after all founders have agreed on the data format.
+        for pod in set.running.values() {
+            pod.await_log("all members are marked");
+        }
         succeeds(&mut set.exec(1, &["put", "greeting", "hello"]));
         set
     }

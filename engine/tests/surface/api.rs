@@ -424,9 +424,8 @@ fn placement(db: &Engine) {
     future::<Result<(), Error>>(db.pause_placement());
     future::<Result<(), Error>>(db.resume_placement());
     future::<Result<flotilla::VerifyReport, Error>>(db.verify());
-    future::<Result<flotilla::VerifyReport, Error>>(
-        db.verify_with(|_: flotilla::VerifyProgress| {}),
-    );
+    let on_progress = |_: flotilla::VerifyProgress| {};
+    future::<Result<flotilla::VerifyReport, Error>>(db.verify_with(on_progress));
     let _: fn(&BlockingEngine) -> Result<flotilla::PlacementPlan, Error> =
         BlockingEngine::placement_plan;
     let _: [fn(&BlockingEngine) -> Result<(), Error>; 2] =

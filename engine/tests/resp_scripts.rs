@@ -138,7 +138,9 @@ fn scripts_with_many_values_end_and_leave_nothing() {
     let left = client.ask("EVAL \"return {#math, type(string.line)}\" 0");
     assert_eq!(left, "*2\r\n:0\r\n$3\r\nnil\r\n");
     for _ in 0..10 {
-        let code = "local t = {} for i = 1, 30 do t[i] = i .. ('x'):rep(1000000) end return #t";
+        // `rep` is slow in unoptimized builds: called 30 times, it can exceed a script's time limit.
+        let code =
+            "local t, s = {}, ('x'):rep(1000000) for i = 1, 30 do t[i] = i .. s end return #t";
         assert_eq!(client.ask(&format!("EVAL \"{code}\" 0")), ":30\r\n");
     }
     // Searches that need much stack.
@@ -148,7 +150,7 @@ fn scripts_with_many_values_end_and_leave_nothing() {
                   local function g() d = d + 1 if d > 185 then return tostring(#cjson.encode(t)) end \
                   return (string.gsub('a', 'a', g)) end return g()";
     assert!(!client.ask(&format!("EVAL \"{nested}\" 0")).is_empty());
-    let code = "for i = 1, 40 do redis.call('set', 'a' .. i, ('x'):rep(1000000)) end";
+    let code = "local s = ('x'):rep(1000000) for i = 1, 40 do redis.call('set', 'a' .. i, s) end";
     let reply = client.ask(&format!("EVAL \"{code}\" 1 a"));
     assert!(reply.contains("nothing was written"), "{reply}");
     assert_eq!(client.ask("GET a1"), "$-1\r\n");

@@ -423,6 +423,9 @@ fn placement(db: &Engine) {
     future::<Result<flotilla::PlacementPlan, Error>>(db.placement_plan());
     future::<Result<(), Error>>(db.pause_placement());
     future::<Result<(), Error>>(db.resume_placement());
+    future::<Result<flotilla::VerifyReport, Error>>(db.verify());
+    let on_progress = |_: flotilla::VerifyProgress| {};
+    future::<Result<flotilla::VerifyReport, Error>>(db.verify_with(on_progress));
     let _: fn(&BlockingEngine) -> Result<flotilla::PlacementPlan, Error> =
         BlockingEngine::placement_plan;
     let _: [fn(&BlockingEngine) -> Result<(), Error>; 2] =

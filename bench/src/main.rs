@@ -44,7 +44,7 @@ enum Command {
     Run(Box<RunCommand>),
     /// Compare with etcd, NATS, Redis, redb and fjall in one run.
     Peers(Box<peers::PeersArgs>),
-    /// Measure one workload over numbers of shards and of clients.
+    /// Measure one workload over numbers of shards and of clients, or of nodes.
     Scale(Box<scale::ScaleArgs>),
     /// Measure the CPU time and memory of idle shards: after the start, later, and with a dead node.
     Idle(idle::IdleArgs),

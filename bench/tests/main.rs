@@ -2,6 +2,7 @@
 
 mod judge;
 mod linearizable;
+mod scale;
 mod simulation;
 mod spec_trace;
 mod tidy;

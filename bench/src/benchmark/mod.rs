@@ -1,7 +1,7 @@
 //! Commands that measure performance and compare results.
 //!
 //! * [`run`]: one workload against one store.
-//! * [`scale`]: the same workload over numbers of shards and of clients.
+//! * [`scale`]: the same workload over numbers of shards and of clients, or of nodes.
 //! * [`idle`]: the cost of idle shards.
 //! * [`embedded`]: the embedded engine, compared with redb and fjall.
 //! * [`peers`]: the same workloads against several stores in turn.

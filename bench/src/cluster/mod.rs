@@ -11,6 +11,7 @@
 //! What is absent: clients.
 
 mod admin;
+mod cpu_groups;
 pub mod handovers;
 mod members;
 mod options;
@@ -18,12 +19,15 @@ mod placement;
 mod ports;
 mod process;
 pub mod proxy;
+mod rest;
 
+pub use cpu_groups::{CpuGroups, Quota};
 pub use options::{ClusterArgs, Layout};
 pub use placement::{NodePlace, Placement};
 pub(crate) use ports::free_ports;
 pub(crate) use process::log_end;
 pub use process::{Addresses, Server};
+pub use rest::{Leaderships, Rest};
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -84,7 +84,7 @@ fn file_system(directory: &Path) -> anyhow::Result<String> {
 fn mount_type<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
     let containing = mounts.lines().filter_map(|line| {
         let (before, after) = line.split_once(" - ")?;
-        let point = PathBuf::from(unescape(before.split(' ').nth(4)?));
+        let point = PathBuf::from(unescape_mount(before.split(' ').nth(4)?));
         let depth = point.components().count();
         path.starts_with(&point).then_some((depth, after.split(' ').next()?))
     });
@@ -92,7 +92,7 @@ fn mount_type<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
 }
 
 /// The kernel writes a space in a mount point as `\040`.
-fn unescape(text: &str) -> String {
+pub(crate) fn unescape_mount(text: &str) -> String {
     text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
 }
 

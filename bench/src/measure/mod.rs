@@ -3,6 +3,7 @@
 //! * [`describe_machine`]: hardware, kernel and the disk's sync latency.
 //! * [`cpu`], [`sampling`], [`disk`]: CPU time, memory and disk usage of processes, and synced
 //!   writes.
+//! * [`threads`]: how busy the threads of the load generator are.
 //! * [`revision`]: the revision from which the harness was built.
 //! * [`Meter`]: CPU time and memory of processes, and bytes written to a [`Device`], during a load.
 //!
@@ -16,9 +17,11 @@ mod machine;
 mod meter;
 mod revision;
 pub mod sampling;
+pub mod threads;
 
 pub use device::Device;
 pub use machine::describe_machine;
+pub(crate) use machine::unescape_mount;
 pub use meter::{MeasureError, Meter, Usage};
 pub use revision::revision;
 

@@ -183,7 +183,7 @@ pub fn kinds(measurement: &Measurement<'_>) -> Vec<String> {
 }
 
 impl Grid {
-    fn new(words: &[&str], figures: &[&str]) -> Grid {
+    pub(super) fn new(words: &[&str], figures: &[&str]) -> Grid {
         let head = words.iter().chain(figures).map(|text| (*text).to_owned()).collect();
         Grid { head, rows: Vec::new(), words: words.len() }
     }

@@ -16,6 +16,7 @@ pub(crate) mod format;
 mod grid;
 mod hgrm;
 mod live;
+mod nodes;
 mod page;
 mod pictures;
 pub mod result;

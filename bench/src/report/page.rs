@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 use super::chart::{Size, escape};
 use super::format::{bytes, duration, number, optional, plain};
 use super::grid::{self, Grid};
+use super::nodes;
 use super::pictures::{pictures, worst};
 use crate::report::result::{Document, Kind, Measurement, RunResult};
 
@@ -63,6 +64,7 @@ fn title(document: &Document) -> String {
         Kind::Run => format!("{stores}: {workload}"),
         Kind::Sweep => format!("{stores}: {workload}, rates rising"),
         Kind::Scale => format!("{stores}: {workload}, over shards and clients"),
+        Kind::Nodes => format!("{stores}: over numbers of nodes"),
         Kind::Peers => format!("Side by side: {stores}"),
         Kind::Failover => format!("{stores}: {workload}, while nodes die"),
     }
@@ -313,7 +315,13 @@ fn tables(out: &mut String, document: &Document) {
     }
     let rounds = document.measurements().iter().map(|one| one.rounds.len()).max().unwrap_or(1);
     let medians = if rounds > 1 { "Medians of the rounds." } else { "" };
-    for (title, text, grid) in [
+    let over_nodes = (document.kind == Kind::Nodes).then(|| {
+        [
+            ("Throughput", medians, nodes::throughput(document)),
+            ("Work of the nodes", medians, nodes::work(document)),
+        ]
+    });
+    for (title, text, grid) in over_nodes.into_iter().flatten().chain([
         ("Latencies", medians, grid::latencies(document)),
         ("Cost", medians, grid::costs(document)),
         (
@@ -321,7 +329,7 @@ fn tables(out: &mut String, document: &Document) {
             "Figures are comparable only for equal guarantees.",
             grid::guarantees(document),
         ),
-    ] {
+    ]) {
         let _ = write!(
             out,
             "<section>\n<h2>{title}</h2>\n<p class=\"soft\">{text}</p>\n<div class=\"scroll\">{}</div>\n</section>\n",

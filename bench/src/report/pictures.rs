@@ -82,6 +82,7 @@ pub fn pictures(document: &Document) -> Vec<Picture> {
             }
             return pictures;
         }
+        Kind::Nodes => return super::nodes::pictures(document),
         Kind::Run | Kind::Failover => {}
     }
     for (workload, group) in by_workload() {

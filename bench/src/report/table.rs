@@ -7,7 +7,8 @@ use comfy_table::{CellAlignment, ContentArrangement, Table};
 
 use super::format::{bytes, duration};
 use super::grid::{self, Grid};
-use crate::report::result::{Document, Machine};
+use super::nodes;
+use crate::report::result::{Document, Kind, Machine};
 
 /// The width for pipes and files.
 const WIDTH_DEFAULT: u16 = 120;
@@ -21,8 +22,13 @@ pub fn table(document: &Document) -> String {
 pub fn table_of_width(document: &Document, width: u16) -> String {
     let mut out = String::new();
     if !document.results.is_empty() {
-        let _ = writeln!(out, "{}", grid_text(&grid::latencies(document), width));
-        let _ = writeln!(out, "{}", grid_text(&grid::costs(document), width));
+        let grids = match document.kind {
+            Kind::Nodes => [nodes::throughput(document), nodes::work(document)],
+            _ => [grid::latencies(document), grid::costs(document)],
+        };
+        for grid in &grids {
+            let _ = writeln!(out, "{}", grid_text(grid, width));
+        }
     }
     out + &background(document, width)
 }

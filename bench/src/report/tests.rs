@@ -19,6 +19,7 @@ fn documents() -> Vec<Document> {
         document(Kind::Failover, vec![failing]),
         document(Kind::Sweep, sample::sweep()),
         document(Kind::Scale, sample::scale()),
+        document(Kind::Nodes, sample::nodes()),
         document(Kind::Peers, sample::peers()),
     ]
 }

@@ -132,7 +132,7 @@ pub(super) fn at_least_one(text: &str) -> Result<usize, String> {
 }
 
 /// Parses `20%` as 0.2.
-fn share(text: &str) -> Result<f64, String> {
+pub(crate) fn share(text: &str) -> Result<f64, String> {
     let percent = text.strip_suffix('%').unwrap_or(text).parse::<f64>();
     match percent {
         Ok(percent) if (0.0..100.0).contains(&percent) => Ok(percent / 100.0),

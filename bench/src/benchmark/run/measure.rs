@@ -114,6 +114,7 @@ fn result(
             .map(|(kind, latencies)| (kind.name().to_owned(), OperationResult::curve(latencies)))
             .collect(),
         figures: Vec::new(),
+        cluster: None,
         notes,
     }
 }

@@ -9,6 +9,7 @@ mod knee;
 mod measure;
 mod setup;
 
+pub(crate) use args::share;
 pub use args::{LoadArgs, ServerArgs};
 pub use flotilla::settings::typed::seconds as duration;
 pub use measure::{Context, measure, settings};

@@ -1,14 +1,21 @@
-//! `scale`: the same load over increasing numbers of shards and of clients.
+//! `scale`: the same load over increasing numbers of shards and of clients, or of nodes (`nodes`).
 //!
 //! Each number of shards has its own store, started from scratch. Rounds are interleaved: all
 //! numbers are measured once before any is measured again, so that other load on the machine
 //! affects all of them equally.
 
+mod counters;
+mod nodes;
+mod testbed;
+
+pub use nodes::{Access, NodesArgs};
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::ensure;
-use clap::Args;
+use clap::builder::ArgPredicate;
+use clap::{Arg, Args};
 
 use crate::benchmark::interrupt::Interrupt;
 use crate::benchmark::run::{
@@ -25,6 +32,11 @@ const FIRST_PHASE: u16 = 16;
 
 /// Arguments of `scale`.
 #[derive(Clone, Debug, Args)]
+#[command(
+    mut_arg("workload", default_with_nodes("put,get")),
+    mut_arg("pipeline", default_with_nodes("32")),
+    mut_arg("value_size", default_with_nodes("256"))
+)]
 pub struct ScaleArgs {
     /// Numbers of shards to measure. Give no value to skip this sweep.
     #[arg(long, value_delimiter = ',', value_name = "N,...", num_args = 0..,
@@ -53,12 +65,20 @@ pub struct ScaleArgs {
     /// Write result.json and report.html into this directory.
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
+    /// The sweep over numbers of nodes.
+    #[command(flatten)]
+    pub sweep: NodesArgs,
     /// The load.
     #[command(flatten)]
     pub load: LoadArgs,
     /// The clusters to start.
     #[command(flatten)]
     pub servers: ServerArgs,
+}
+
+/// Gives an argument another default in the sweep over nodes.
+fn default_with_nodes(value: &'static str) -> impl FnOnce(Arg) -> Arg {
+    move |arg| arg.default_value_if("nodes", ArgPredicate::IsPresent, value)
 }
 
 /// Parses the target of `scale`. Only embedded engines can be created with any number of shards.
@@ -76,22 +96,20 @@ fn embedded(text: &str) -> Result<TargetSpec, String> {
 ///
 /// If a store does not start, or a load run fails.
 pub async fn run(args: &ScaleArgs, interrupt: &Interrupt) -> anyhow::Result<bool> {
-    ensure!(
-        args.shards.iter().all(|shards| *shards > 0) && args.clients.iter().all(|n| *n > 0),
-        "numbers of shards and of clients are 1 or more"
-    );
-    let workload = args.load.workload()?;
-    let plan = plan(args);
-    ensure!(!plan.is_empty(), "there is nothing to measure: name --shards or --clients");
     let mut results = Vec::new();
-    let measured = interrupt.run(measure_all(args, &workload, &plan, &mut results)).await;
+    let (kind, measured) = match args.sweep.nodes.is_empty() {
+        true => (Kind::Scale, interrupt.run(measure_all(args, &mut results)).await),
+        false => (Kind::Nodes, interrupt.run(nodes::measure_all(args, &mut results)).await),
+    };
     if results.is_empty() {
         return measured.map(|()| false);
     }
     // Results before a failure are reported too.
-    let document = Document::new(Kind::Scale, results, Vec::new());
+    let document = Document::new(kind, results, Vec::new());
     print!("{}", report::table(&document));
-    println!("{}", spread(&document));
+    if kind == Kind::Scale {
+        println!("{}", spread(&document));
+    }
     if let Some(directory) = &args.out {
         for file in report::write(directory, &document, &[])? {
             println!("written: {}", file.display());
@@ -101,15 +119,17 @@ pub async fn run(args: &ScaleArgs, interrupt: &Interrupt) -> anyhow::Result<bool
     Ok(document.results.iter().all(RunResult::is_clean))
 }
 
-async fn measure_all(
-    args: &ScaleArgs,
-    workload: &Workload,
-    plan: &BTreeMap<u32, Vec<usize>>,
-    results: &mut Vec<RunResult>,
-) -> anyhow::Result<()> {
+async fn measure_all(args: &ScaleArgs, results: &mut Vec<RunResult>) -> anyhow::Result<()> {
+    ensure!(
+        args.shards.iter().all(|shards| *shards > 0) && args.clients.iter().all(|n| *n > 0),
+        "numbers of shards and of clients are 1 or more"
+    );
+    let workload = args.load.workload()?;
+    let plan = plan(args);
+    ensure!(!plan.is_empty(), "there is nothing to measure: name --shards or --clients");
     for round in 1..=args.rounds {
-        for (shards, clients) in plan {
-            measure_store(args, workload, round, *shards, clients, results).await?;
+        for (shards, clients) in &plan {
+            measure_store(args, &workload, round, *shards, clients, results).await?;
         }
     }
     Ok(())
@@ -230,6 +250,20 @@ mod tests {
         assert_eq!(all.keys().copied().collect::<Vec<_>>(), [1, 4, 8, 16, 64, 256, 1_024]);
         assert_eq!(all[&8], [1, 4, 16, 64, 256, 1_024]);
         assert!(parse("--target redis://127.0.0.1:1").is_err());
+    }
+
+    #[test]
+    fn the_sweep_over_nodes_has_its_own_defaults_and_flags() {
+        let load = |arguments| {
+            let load = parse(arguments).unwrap().load;
+            (load.workload, load.pipeline, load.value_size)
+        };
+        assert_eq!(load(""), ("a".to_owned(), 1, None));
+        assert_eq!(load("--nodes 3,6"), ("put,get".to_owned(), 32, Some(256)));
+        assert_eq!(load("--nodes 3 --workload b --pipeline 1"), ("b".to_owned(), 1, Some(256)));
+        for wrong in ["--nodes 0", "--nodes 3 --shards 8", "--copies 5", "--shards 1 --copies 5"] {
+            assert!(parse(wrong).is_err(), "{wrong}");
+        }
     }
 
     #[test]

@@ -188,6 +188,7 @@ impl Round {
             errors: counted("refused", count(ReplyKind::NoEffect)),
             unknown: counted("in doubt", count(ReplyKind::Unknown)),
             misses: 0,
+            cluster: None,
             scanned_rows: 0,
             series: self.series.clone(),
             events: self.events.clone(),

@@ -1,5 +1,7 @@
-//! The engine inside this process, through its public API.
+//! The engine inside this process, through its public API: with replicas of its own, or as a client
+//! of servers.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -17,9 +19,17 @@ use crate::load::scratch::scratch_directory;
 /// An engine in this process.
 pub struct EmbeddedTarget {
     engine: Engine,
-    replicas: u64,
+    data: Data,
     /// The temporary data directory, removed when the target is dropped.
     _fresh: Option<TempDir>,
+}
+
+/// Where an engine's data is.
+enum Data {
+    /// In replicas within this process.
+    Here { replicas: u64 },
+    /// On servers with these process ids; `replication` describes their copies.
+    Servers { processes: Vec<u32>, replication: String },
 }
 
 impl EmbeddedTarget {
@@ -54,7 +64,23 @@ impl EmbeddedTarget {
             builder = builder.shards(shards);
         }
         let engine = builder.start().await.context("the engine does not open")?;
-        Ok(EmbeddedTarget { engine, replicas, _fresh: None })
+        Ok(EmbeddedTarget { engine, data: Data::Here { replicas }, _fresh: None })
+    }
+
+    /// Connects an engine without data to the servers with the peer addresses `peers` and the ids
+    /// `processes`. `replication` describes their copies.
+    ///
+    /// # Errors
+    ///
+    /// If the servers cannot be reached.
+    pub async fn client_of(
+        peers: &[SocketAddr],
+        processes: Vec<u32>,
+        replication: String,
+    ) -> anyhow::Result<EmbeddedTarget> {
+        let addresses: Vec<String> = peers.iter().map(ToString::to_string).collect();
+        let engine = Engine::connect(addresses).await.context("the engine does not connect")?;
+        Ok(EmbeddedTarget { engine, data: Data::Servers { processes, replication }, _fresh: None })
     }
 
     /// The engine.
@@ -65,12 +91,15 @@ impl EmbeddedTarget {
 
 impl Target for EmbeddedTarget {
     fn describe(&self) -> Description {
-        let replication = match self.replicas {
-            1 => "1 replica in this process".to_owned(),
-            replicas => format!("{replicas} replicas in this process, majority"),
+        let (kind, replication) = match &self.data {
+            Data::Here { replicas: 1 } => ("embedded", "1 replica in this process".to_owned()),
+            Data::Here { replicas } => {
+                ("embedded", format!("{replicas} replicas in this process, majority"))
+            }
+            Data::Servers { replication, .. } => ("client", replication.clone()),
         };
         Description {
-            name: "flotilla embedded".to_owned(),
+            name: format!("flotilla {kind}"),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             replication,
             durability: "journal synced before each acknowledgement".to_owned(),
@@ -79,10 +108,14 @@ impl Target for EmbeddedTarget {
     }
 
     fn processes(&self) -> Vec<u32> {
-        vec![std::process::id()]
+        match &self.data {
+            Data::Here { .. } => vec![std::process::id()],
+            Data::Servers { processes, .. } => processes.clone(),
+        }
     }
 
     fn wakeups(&self) -> Option<u64> {
+        let Data::Here { .. } = self.data else { return None };
         let families = self.engine.collector("measured").collect();
         let wakeups = families.iter().filter(|it| it.name() == "flotilla_shard_wakeups_total");
         let metrics = wakeups.flat_map(|family| family.get_metric());

@@ -14,12 +14,14 @@
 //! What is absent: measuring and interpretation.
 
 mod file;
+mod nodes;
 mod operation;
 mod rounds;
 #[cfg(test)]
 pub mod sample;
 
 pub use file::{RESULT_FILE, ReadError};
+pub use nodes::{Bottleneck, ClusterWork};
 pub use operation::OperationResult;
 pub use rounds::{Measurement, median};
 
@@ -61,6 +63,8 @@ pub enum Kind {
     Sweep,
     /// One workload over numbers of shards or of clients.
     Scale,
+    /// Workloads over numbers of nodes.
+    Nodes,
     /// The same workloads against different stores.
     Peers,
     /// A workload while nodes die.
@@ -126,6 +130,9 @@ pub struct RunResult {
     /// Additional metrics that only this kind of run has, such as gaps or keys read.
     #[serde(default)]
     pub figures: Vec<Figure>,
+    /// The work of the cluster's nodes, in a sweep over numbers of nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<ClusterWork>,
     /// Remarks about the results, in sentences.
     #[serde(default)]
     pub notes: Vec<String>,

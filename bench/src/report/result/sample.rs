@@ -83,6 +83,7 @@ pub fn result() -> RunResult {
         errors: BTreeMap::from([("BUSY".to_owned(), 12)]),
         unknown: BTreeMap::from([("connection lost".to_owned(), 3)]),
         misses: 0,
+        cluster: None,
         scanned_rows: 0,
         series: (0..10).map(second).collect(),
         events: vec![Event { at_s: 5.2, label: "leader killed".to_owned() }],
@@ -269,6 +270,35 @@ pub fn peers() -> Vec<RunResult> {
                 second.operations = (share * per_second * factor) as u64;
             }
             results.push(result);
+        }
+    }
+    results
+}
+
+/// Three rounds of two binaries on six and three nodes. The generator is saturated once.
+pub fn nodes() -> Vec<RunResult> {
+    let mut results = Vec::new();
+    for (round, factor) in [(1, 0.9), (2, 1.2), (3, 1.0)] {
+        for (nodes, is_baseline, median) in
+            [(6, true, 1_200.0), (6, false, 1_800.0), (3, true, 800.0), (3, false, 1_000.0)]
+        {
+            let per_second_total = median * factor;
+            let is_saturated = (round, nodes, is_baseline) == (2, 6, false);
+            let cluster = Some(ClusterWork {
+                access: "redis".to_owned(),
+                is_baseline,
+                cpu_share: Some(0.15),
+                leaders: vec![8; nodes],
+                node_cpu_us_per_op: vec![150_000.0 / per_second_total; nodes],
+                entries_per_op: Some(0.2),
+                syncs_per_op: Some(0.05),
+                frames_per_op: Some(0.7),
+                forwards_per_op: None,
+                node_utilization: Some(1.0),
+                generator_utilization: Some(if is_saturated { 0.95 } else { 0.5 }),
+            });
+            let name = format!("{nodes}{}", if is_baseline { ", baseline" } else { "" });
+            results.push(RunResult { name, round, per_second_total, cluster, ..result() });
         }
     }
     results

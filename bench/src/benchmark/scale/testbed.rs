@@ -1,7 +1,7 @@
 //! One cluster of the sweep over nodes: starts it, limits its CPU time, and measures it at rest.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::ScaleArgs;
 use super::counters::Counters;
@@ -25,6 +25,9 @@ const SETTINGS: [(&str, &str); 3] = [
     ("FLOTILLA_PLACEMENT__SPLIT_BYTES", "0"),
     ("FLOTILLA_PLACEMENT__SPLIT_LOAD", "0"),
 ];
+
+/// A wait for rest that takes this long gets a line of progress.
+const WAIT_REPORTED: Duration = Duration::from_secs(5);
 
 /// What a testbed is started from.
 pub(super) struct Setup<'a> {
@@ -157,8 +160,13 @@ impl<'a> Testbed<'a> {
     }
 
     async fn wait_for_rest(&mut self) -> anyhow::Result<Leaderships> {
-        let voters = self.voters();
-        self.rest.wait(&mut self.cluster, voters).await
+        let (voters, started) = (self.voters(), Instant::now());
+        let leaderships = self.rest.wait(&mut self.cluster, voters).await?;
+        if started.elapsed() >= WAIT_REPORTED {
+            let Turn { round, nodes, .. } = self.setup.turn;
+            eprintln!("round {round}: {nodes} nodes are at rest after {:.0?}", started.elapsed());
+        }
+        Ok(leaderships)
     }
 
     async fn target(&self, access: Access) -> anyhow::Result<Arc<dyn Target>> {

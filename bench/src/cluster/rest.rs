@@ -2,7 +2,8 @@
 //! have stayed the same for a while.
 //!
 //! No node reports the leader transfers that it has yet to make, and it waits for 32 election
-//! timeouts before the first. So only a quiet time longer than that shows that leaders are settled.
+//! timeouts before the first, or longer with backoff. So only a quiet time longer than that wait
+//! shows that leaders are settled.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

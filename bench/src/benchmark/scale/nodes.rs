@@ -50,8 +50,8 @@ pub struct NodesArgs {
     #[arg(long, value_name = "FILE")]
     pub baseline: Option<PathBuf>,
     /// The time for which leaders must stay the same before a measurement. Nodes begin to balance
-    /// their leaders after 32 election timeouts.
-    #[arg(long, default_value = "12s", value_name = "TIME", value_parser = duration)]
+    /// their leaders after 32 election timeouts, or after 64 if one has lost a leadership.
+    #[arg(long, default_value = "21s", value_name = "TIME", value_parser = duration)]
     pub settle: Duration,
 }
 

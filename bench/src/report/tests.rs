@@ -19,8 +19,8 @@ fn documents() -> Vec<Document> {
         document(Kind::Failover, vec![failing]),
         document(Kind::Sweep, sample::sweep()),
         document(Kind::Scale, sample::scale()),
-        document(Kind::Nodes, sample::nodes()),
         document(Kind::Peers, sample::peers()),
+        document(Kind::Nodes, sample::nodes()),
     ]
 }
 
@@ -125,6 +125,7 @@ fn each_kind_has_its_charts() {
     );
     let peers = titles(&documents[7]);
     begins(&peers[..2], &["Throughput, operations/s (longer", "CPU time of all servers, µs"]);
+    begins(&titles(&documents[8]), &["Throughput over nodes", "CPU time of the busiest node"]);
 }
 
 #[test]

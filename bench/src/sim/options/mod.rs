@@ -254,9 +254,11 @@ impl Options {
     }
 
     /// The longest time after the faults until everything must have recovered: elections,
-    /// snapshots, and requests that wait for their deadlines.
+    /// snapshots, and requests that wait for their deadlines. A merge also waits for the rows of a
+    /// backup whose release was lost, which stay pinned for a minute and a check of the slowest clock.
     pub fn liveness_max(&self) -> Duration {
-        self.patience + self.election_timeout * 20 + Duration::from_secs(60)
+        let pinned = Duration::from_secs(61).div_f64(1.0 - f64::from(self.drift_max_ppm) / 1e6);
+        self.patience + self.election_timeout * 20 + pinned
     }
 
     /// Interval of a simulated node's ticks, the same as in a real node.

@@ -12,7 +12,7 @@ use clap::Args;
 use crate::benchmark::run::ServerArgs;
 use crate::cluster::Cluster;
 use crate::measure::cpu::total_cpu_time;
-use crate::measure::sampling::{metric, resident_bytes};
+use crate::measure::sampling::resident_bytes;
 
 const NODES: u64 = 3;
 
@@ -111,7 +111,7 @@ async fn print_row(cluster: &Cluster, name: &str, before: ResourceUsage) -> anyh
 }
 
 async fn used(cluster: &Cluster) -> anyhow::Result<ResourceUsage> {
-    let wakeups = sum_of(cluster, "flotilla_shard_wakeups_total").await?;
+    let wakeups = cluster.metric_sum("flotilla_shard_wakeups_total").await?;
     Ok(ResourceUsage { at: Instant::now(), cpu: total_cpu_time(&cluster.processes())?, wakeups })
 }
 
@@ -119,22 +119,13 @@ async fn used(cluster: &Cluster) -> anyhow::Result<ResourceUsage> {
 async fn await_leaders(cluster: &Cluster) -> anyhow::Result<()> {
     let (deadline, shards) = (Instant::now() + ELECTIONS_MAX, cluster.layout().shards());
     loop {
-        let led = sum_of(cluster, "flotilla_shards{role=\"leader\"}").await?;
+        let led = cluster.metric_sum("flotilla_shards{role=\"leader\"}").await?;
         if led >= f64::from(shards) {
             return Ok(());
         }
         ensure!(Instant::now() < deadline, "only {led} of {shards} shards have a leader");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// The sum of a metric over the running nodes.
-async fn sum_of(cluster: &Cluster, name: &str) -> anyhow::Result<f64> {
-    let mut sum = 0.0;
-    for node in cluster.running() {
-        sum += metric(&cluster.metrics(node).await?, name).unwrap_or(0.0);
-    }
-    Ok(sum)
 }
 
 fn mean_resident_bytes(cluster: &Cluster) -> anyhow::Result<f64> {

@@ -34,12 +34,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use flotilla::server::admin::health::NodeReport;
 use flotilla::server::admin::upgrade::{OrderName, OrderView, UpgradeView};
+use flotilla::server::admin::verify::{VerifyOrderView, VerifyView};
 use flotilla::server::admin::view::{NodeView, ShardView};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::cluster::proxy::Proxies;
-use crate::measure::sampling::Sample;
+use crate::measure::sampling::{Sample, metric};
 
 /// Timeout until all nodes of a cluster are ready. Starting takes less than a second; replaying a
 /// full journal on a busy machine may take many.
@@ -47,6 +48,9 @@ pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeout of a clean stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Pause between two questions about the progress of a comparison.
+const VERIFY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Running server processes.
 pub struct Cluster {
@@ -191,6 +195,37 @@ impl Cluster {
             bail!("node {id} returned {code} for /metrics");
         }
         Ok(String::from_utf8_lossy(&body).into_owned())
+    }
+
+    /// The sum of the series `name` over the running nodes.
+    ///
+    /// # Errors
+    ///
+    /// If a node does not reply.
+    pub async fn metric_sum(&self, name: &str) -> anyhow::Result<f64> {
+        let mut sum = 0.0;
+        for node in self.running() {
+            sum += metric(&self.metrics(node).await?, name).unwrap_or(0.0);
+        }
+        Ok(sum)
+    }
+
+    /// Has node `id` compare all replicas, and waits for the result.
+    ///
+    /// # Errors
+    ///
+    /// If the node does not reply, or refuses.
+    pub async fn verify(&self, id: u64) -> anyhow::Result<VerifyView> {
+        let (address, order) = (self.admin_address(id), VerifyOrderView::Start);
+        let mut reply = admin::post(address, "/verify", serde_json::to_string(&order)?).await?;
+        loop {
+            let view: VerifyView = admin::decode(id, "/verify", reply.0, &reply.1)?;
+            if !view.running {
+                return Ok(view);
+            }
+            tokio::time::sleep(VERIFY_POLL_INTERVAL).await;
+            reply = admin::get(address, "/verify").await?;
+        }
     }
 
     /// The parent of the nodes' directories and logs.

@@ -27,8 +27,8 @@ pub(super) async fn run(args: &ShardsArgs) -> anyhow::Result<bool> {
     let load = items.load::<{ PHASES.len() }>(&servers, watched);
     let (latencies, durations) = tokio::try_join!(load, operate(&cluster, args, phase))?;
     println!("{}", latency::head());
-    for ((name, latencies), duration) in PHASES.iter().zip(latencies).zip(durations) {
-        println!("{}", latency::row(name, &latencies.summary(), duration));
+    for ((name, latencies), duration) in PHASES.iter().zip(latencies).zip(&durations) {
+        println!("{}", latency::row(name, &latencies.summary(), *duration));
     }
     let copied = cluster.metric_sum("flotilla_router_handed_bytes_total").await?;
     println!("the split took {:.2?} and copied {copied} bytes; no request failed", durations[1]);

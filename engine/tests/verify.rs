@@ -215,6 +215,8 @@ async fn healthy_replicas_never_differ_under_writes_expiry_splits_and_restarts()
     assert!(report.equal.is_empty() && report.differences.is_empty(), "{report:?}");
     assert!(report.uncompared.len() == 2 && !report.is_clean(), "{report:?}");
     assert!(report.uncompared.iter().all(|shard| shard.nodes == [NodeId(3)]), "{report:?}");
+    let events = db.lanes().unwrap().diagnosis().events.all();
+    assert!(events.iter().any(|it| it.text.contains("shards left out: 2")), "{events:?}");
     shut_down(nodes).await;
 }
 

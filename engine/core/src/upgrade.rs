@@ -39,6 +39,19 @@ pub struct UpgradeStatus {
     pub(crate) shared_sessions_until_ms: u64,
 }
 
+impl UpgradeStatus {
+    /// What the operator has to do next. Members of an older release come before a hold, because
+    /// no order completes the upgrade while they run.
+    pub(crate) fn next_step(&self) -> Option<String> {
+        let is_older = |(_, reads): &&(NodeId, Option<u8>)| reads.is_some_and(|it| it < self.reads);
+        let older: Vec<NodeId> = self.members.iter().filter(is_older).map(|it| it.0).collect();
+        match older.is_empty() {
+            true => self.waiting_for.clone(),
+            false => Some(format!("first install this release on {}", list(&older))),
+        }
+    }
+}
+
 /// An operator's order about the next format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -126,5 +139,25 @@ mod tests {
             assert!(words.contains(said), "{words}");
         }
         assert_eq!(words(&Waiting::Nothing), None);
+    }
+
+    #[test]
+    fn older_members_come_before_the_order_to_finish() {
+        let mut status = UpgradeStatus {
+            node_id: NodeId(1),
+            reads: 20,
+            marked: 19,
+            risen: 19,
+            is_informed: true,
+            shards: 19,
+            is_held: true,
+            is_new: false,
+            members: vec![(NodeId(2), Some(20)), (NodeId(3), Some(19))],
+            waiting_for: words(&Waiting::Held),
+            shared_sessions_until_ms: 0,
+        };
+        assert_eq!(status.next_step().unwrap(), "first install this release on node 3");
+        status.members[1].1 = Some(20);
+        assert!(status.next_step().unwrap().contains("upgrade finish"));
     }
 }

@@ -13,6 +13,7 @@ mod large_splits;
 mod marked_keys;
 mod sessions_of_users;
 mod states;
+mod verify;
 mod write;
 
 use crate::kit::{

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use flotilla_router::cluster::handover::{HandoverError, SplitAt};
 use flotilla_router::cluster::planner::Step;
 use flotilla_router::cluster::verify::{VerifyError, VerifyProgress, VerifyReport};
+use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::{GroupId, HandoverRole, HandoverState, KeyRange, NodeId, ShardReport};
 use futures_util::StreamExt;
 use std::collections::BTreeSet;
@@ -321,14 +322,30 @@ impl Engine {
         &self,
         mut on_progress: impl FnMut(VerifyProgress) + Send,
     ) -> Result<VerifyReport, Error> {
-        let rate = self.node("verify")?.verify_bytes_per_second;
+        let node = self.node("verify")?;
+        let rate = node.verify_bytes_per_second;
         self.learn_shards()?;
         let verified = self.router().verify(rate, self.deadline(None), &mut on_progress).await;
         let mut report = verified.map_err(|error| match error {
             VerifyError::Route(error) => error.into(),
-            VerifyError::OlderFormat => Error::Cluster(error.to_string()),
+            VerifyError::OlderFormat => {
+                Error::Cluster(match node.upgrade_status().and_then(|it| it.next_step()) {
+                    Some(step) => {
+                        format!("replicas are not compared until the upgrade is complete: {step}")
+                    }
+                    None => error.to_string(),
+                })
+            }
         })?;
         report.unowned = self.status().unowned;
+        if !report.uncompared.is_empty() || !report.unowned.is_empty() {
+            let text = format!(
+                "could not compare all replicas (shards left out: {}, key ranges without a shard: {})",
+                report.uncompared.len(),
+                report.unowned.len()
+            );
+            node.lanes().diagnosis().events.announce(EventKind::Node, None, text);
+        }
         Ok(report)
     }
 

@@ -36,6 +36,7 @@ pub fn run(args: &VerifyArgs) -> Result<(), Failure> {
     bar.finish_and_clear();
     let view = ended?;
     if let Some(error) = &view.error {
+        args.format.print(&view, || ())?;
         return Err(Failure::runtime(error));
     }
     args.format.print(&view, || show(&view))?;
@@ -54,9 +55,12 @@ fn follow(asked: &AdminTarget, bar: &ProgressBar) -> Result<VerifyView, Failure>
     let driver = view.node_id;
     while view.running {
         let VerifyView { shards, shards_done, shard_permille, bytes, .. } = view;
-        bar.set_length(shards.max(1) * 1000);
-        bar.set_position(shards_done * 1000 + shard_permille);
-        bar.set_message(format!("{shards_done} of {shards} shards, {}", HumanBytes(bytes)));
+        // The first reply comes before the node has counted the shards.
+        if shards > 0 {
+            bar.set_length(shards * 1000);
+            bar.set_position(shards_done * 1000 + shard_permille);
+            bar.set_message(format!("{shards_done} of {shards} shards, {}", HumanBytes(bytes)));
+        }
         std::thread::sleep(POLL_INTERVAL);
         view = asked.get("/verify", LACK)?;
         if view.node_id != driver {

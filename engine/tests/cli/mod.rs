@@ -382,6 +382,8 @@ fn placement_is_paused_shows_what_would_follow_and_is_resumed() {
         });
     };
     await_plan("more than placement.split_bytes");
+    await_plan("Shards split above 1000 B.");
+    assert_eq!(node.get("/placement").json()["split_bytes"], 1000);
     assert!(placement("resume").starts_with("Placement is automatic"));
     await_plan("nothing to do");
     assert_eq!(node.process.end_by(Signal::TERM).code, Some(0));

@@ -437,6 +437,7 @@ fn placement(db: &Engine) {
     let _: fn(Builder, u8) -> Builder = Builder::split_idle_percent;
     let _ = |plan: flotilla::PlacementPlan, step: flotilla::PlacementStep| {
         let _: (bool, Vec<NodeId>, Option<String>) = (plan.is_paused, plan.dead, plan.waits_for);
+        let _: u64 = plan.split_bytes;
         let _: (Vec<_>, GroupId, String, String) =
             (plan.steps, step.shard, step.action, step.reason);
     };

@@ -65,6 +65,9 @@ pub struct PlacementPlan {
     pub waits_for: Option<String>,
     /// Splits that are due but blocked. Each step's `reason` says what blocks it.
     pub held: Vec<PlacementStep>,
+    /// The size above which shards split now; 0 if they do not split by size. It grows with the
+    /// data, unless [`Builder::split_bytes`](crate::Builder::split_bytes) is set.
+    pub split_bytes: u64,
 }
 
 /// One step of a [`PlacementPlan`].
@@ -447,6 +450,7 @@ impl PlacementPlan {
             action: "split".to_owned(),
             reason: hold.to_string(),
         });
-        Ok(PlacementPlan { is_paused, steps, dead, waits_for, held: held.collect() })
+        let split_bytes = outlook.policy.split_bytes;
+        Ok(PlacementPlan { is_paused, steps, dead, waits_for, held: held.collect(), split_bytes })
     }
 }

@@ -33,6 +33,9 @@ pub struct PlacementView {
     /// Splits that are due but blocked. Each step's `reason` says what blocks it.
     #[serde(default)]
     pub held: Vec<StepView>,
+    /// The size above which shards split now; 0 if they do not split by size. Earlier releases omit it.
+    #[serde(default)]
+    pub split_bytes: Option<u64>,
 }
 
 /// One step of the plan.
@@ -71,6 +74,7 @@ impl From<PlacementPlan> for PlacementView {
             dead_nodes: plan.dead.iter().map(|node| node.0).collect(),
             waits_for: plan.waits_for,
             held: plan.held.into_iter().map(step).collect(),
+            split_bytes: Some(plan.split_bytes),
         }
     }
 }

@@ -134,9 +134,35 @@ fn unreachable(error: MetaRowError) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Builder, WriteBatch};
+    use flotilla_testkit::{DEADLINE, eventually_async, such_that};
+    use std::time::Duration;
 
     #[test]
     fn the_row_of_the_placement_keeps_its_bytes() {
         assert_eq!([ROW, PAUSED, AUTOMATIC], [&b"placement"[..], b"paused", b"automatic"]);
+    }
+
+    /// One lane should have two shards, so the limit is half of the data.
+    #[tokio::test]
+    async fn the_plan_uses_a_limit_that_grows_with_the_data() {
+        let builder = Builder::temporary().lanes(1).load_period(Duration::from_secs(1));
+        let mut builder = builder.request_timeout(DEADLINE);
+        // The setter would also end the growth.
+        builder.options.placement.split_bytes = 1000;
+        let engine = builder.start().await.unwrap();
+        engine.pause_placement().await.unwrap();
+        let limit = async || engine.placement_plan().await.unwrap().split_bytes;
+        assert_eq!(limit().await, 1000);
+        let mut rows = WriteBatch::new();
+        for key in 0..100_u8 {
+            rows.put([key], vec![key; 1000]);
+        }
+        engine.write(rows).await.unwrap();
+        eventually_async("the limit has grown", async || {
+            such_that(limit().await, |bytes| (25_000..100_000).contains(bytes))
+        })
+        .await;
+        engine.shutdown().await.unwrap();
     }
 }

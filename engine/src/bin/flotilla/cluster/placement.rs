@@ -4,6 +4,7 @@
 use clap::{Args, ValueEnum};
 use flotilla::server::admin::placement::{PlacementOrderView, PlacementView};
 use flotilla::server::process::Failure;
+use indicatif::HumanBytes;
 
 use crate::client::admin::AdminTarget;
 use crate::output::Format;
@@ -54,6 +55,11 @@ fn print(view: &PlacementView) {
              missing copies made."
         ),
         false => say!("Placement is automatic."),
+    }
+    match view.split_bytes {
+        Some(0) => say!("Shards do not split by size."),
+        Some(bytes) => say!("Shards split above {}.", HumanBytes(bytes)),
+        None => {}
     }
     if let Some(reason) = &view.waits_for {
         say!("Only repairs are planned now: {reason}.");

@@ -20,7 +20,7 @@ const SHARD: GroupId = GroupId(1);
 /// Changes the stored rows of the stopped node `id`, with right checksums. That takes a version, so the other nodes skip
 /// one too.
 fn tamper(cluster: &TestCluster, id: u64, change: impl Fn(&Shard) -> RowChange) {
-    for node in (1..=3).filter(|node| cluster.dir(*node).exists()) {
+    for node in (1..=5).filter(|node| cluster.dir(*node).exists()) {
         let options = StoreOptions { must_exist: true, ..StoreOptions::default() };
         let directory = cluster.dir(node).join("store");
         let (store, states) = Store::open(&directory, options, StoreMetrics::new()).unwrap();
@@ -41,6 +41,9 @@ async fn filled(nodes: u64) -> TestCluster {
     let cluster = TestCluster::new(nodes);
     let nodes = cluster.start_all(|it| it).await;
     await_three_copies(if nodes.len() == 3 { &nodes } else { &[] }).await;
+    if nodes.len() == 5 {
+        await_connections(&nodes).await;
+    }
     let mut batch = flotilla::WriteBatch::new();
     for number in 0..100 {
         batch.put(format!("k{number:02}"), "value");
@@ -55,6 +58,16 @@ async fn filled(nodes: u64) -> TestCluster {
     assert_clean(&nodes[0].verify().await.unwrap());
     shut_down(nodes).await;
     cluster
+}
+
+/// Waits until all nodes are connected. A start needs only a majority of them.
+async fn await_connections(nodes: &[Engine]) {
+    for node in nodes {
+        eventually_async("the node is connected to all others", async || {
+            node.nodes().await.is_ok_and(|all| all.nodes.iter().all(|it| it.is_connected))
+        })
+        .await;
+    }
 }
 
 #[track_caller]
@@ -111,6 +124,46 @@ async fn a_changed_added_or_removed_row_or_page_is_found_set_aside_and_repaired(
         assert_eq!(nodes[2].get("k17").await.unwrap().unwrap(), "value");
         shut_down(nodes).await;
     }
+}
+
+/// A wrong replica leads, so it is rebuilt first.
+#[tokio::test]
+async fn one_or_two_of_five_replicas_are_rebuilt() {
+    let cluster = filled(5).await;
+    for wrong in [&[4_u64][..], &[5, 2][..]] {
+        wrong.iter().for_each(|id| tamper(&cluster, *id, |_| put("k17")));
+        let nodes = cluster.start_all(|it| it.balance_leaders(false)).await;
+        await_connections(&nodes).await;
+        lead(&nodes, wrong[0]).await;
+        let report = nodes[0].verify().await.unwrap();
+        assert!(report.differences.iter().all(|it| it.is_repaired()), "{report:?}");
+        let rebuilt = report.differences.iter().flat_map(|it| &it.nodes);
+        assert_eq!(rebuilt.map(|node| node.0).collect::<Vec<u64>>(), wrong, "{report:?}");
+        assert_clean(&nodes[0].verify().await.unwrap());
+        assert_eq!(nodes[1].get("k17").await.unwrap().unwrap(), "value");
+        shut_down(nodes).await;
+    }
+}
+
+#[tokio::test]
+async fn a_replica_keeps_its_rows_while_its_disk_is_nearly_full() {
+    let cluster = filled(3).await;
+    tamper(&cluster, 3, |_| put("k17"));
+    let nodes = cluster.start_all(|it| it).await;
+    await_connections(&nodes).await;
+    nodes[2].lanes().unwrap().set_disk_scarce(true);
+    let report = nodes[0].verify().await.unwrap();
+    let [found] = &report.differences[..] else { panic!("{report:?}") };
+    let Repair::NotRebuilt { reason } = &found.repair else { panic!("{found:?}") };
+    assert!(reason.contains("its disk is nearly full"), "{reason}");
+    assert!(!nodes[2].status().shards[0].needs_snapshot);
+    assert!(!cluster.dir(3).join("set-aside").exists());
+
+    nodes[2].lanes().unwrap().set_disk_scarce(false);
+    let report = nodes[0].verify().await.unwrap();
+    assert!(matches!(&report.differences[..], [it] if it.is_repaired()), "{report:?}");
+    assert_clean(&nodes[0].verify().await.unwrap());
+    shut_down(nodes).await;
 }
 
 /// With three copies, each key has a majority, but no two replicas agree on the whole shard.

@@ -213,4 +213,13 @@ mod tests {
         assert_eq!(judged(&[[1, 2, 0]]), (None, 1));
         assert_eq!(judged(&[[1, 1, 2, 0, 0]]), (None, 2));
     }
+
+    #[test]
+    fn three_of_five_voters_contradict_one_or_two() {
+        assert_eq!(judged(&[[1, 1, 1, 2, 1]]), (Some(vec![3]), 0));
+        assert_eq!(judged(&[[2, 1, 1, 1, 2]]), (Some(vec![0, 4]), 0));
+        assert_eq!(judged(&[[2, 1, 1, 1, 1], [3, 3, 3, 3, 4]]), (Some(vec![0, 4]), 0));
+        assert_eq!(judged(&[[1, 1, 2, 2, 3]]), (None, 0));
+        assert_eq!(judged(&[[2, 2, 1, 1, 1], [3, 3, 3, 3, 4]]), (None, 0));
+    }
 }

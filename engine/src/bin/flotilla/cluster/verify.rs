@@ -91,12 +91,8 @@ fn show(view: &VerifyView) {
     if !view.single.is_empty() {
         say!("Nothing to compare with in {}: there is only one copy.", of_all(&view.single));
     }
-    let differing = view.differences.iter().map(|it| it.shard);
-    let listed: BTreeSet<u64> = (view.equal.iter().chain(&view.single).copied())
-        .chain(differing.chain(view.uncompared.iter().map(|it| it.shard)))
-        .collect();
-    if let keyless @ 1.. = view.shards.saturating_sub(listed.len() as u64) {
-        say!("No keys in {keyless} of {} shards: a split or merge is under way.", view.shards);
+    if let Some(line) = keyless(view) {
+        say!("{line}");
     }
     if !view.equal.is_empty() {
         say!(
@@ -104,5 +100,38 @@ fn show(view: &VerifyView) {
             of_all(&view.equal),
             HumanBytes(view.bytes)
         );
+    }
+}
+
+/// The line about the shards that are in none of the lists of `view`, because they have no keys.
+fn keyless(view: &VerifyView) -> Option<String> {
+    let differing = view.differences.iter().map(|it| it.shard);
+    let listed: BTreeSet<u64> = (view.equal.iter().chain(&view.single).copied())
+        .chain(differing.chain(view.uncompared.iter().map(|it| it.shard)))
+        .collect();
+    let (count, all) = (view.shards.saturating_sub(listed.len() as u64), view.shards);
+    (count > 0)
+        .then(|| format!("No keys in {count} of {all} shards: a split or merge is under way."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Shard 2 is listed three times, and counts once.
+    #[test]
+    fn shards_that_no_list_names_have_no_keys() {
+        let line = |shards: u64| {
+            let view = serde_json::json!({
+                "shards": shards,
+                "equal": [0],
+                "single": [1],
+                "differences": [{ "shard": 2 }, { "shard": 2 }, { "shard": 3 }],
+                "uncompared": [{ "shard": 2 }, { "shard": 4 }],
+            });
+            keyless(&serde_json::from_value(view).unwrap())
+        };
+        assert_eq!(line(5), None);
+        assert_eq!(line(7).unwrap(), "No keys in 2 of 7 shards: a split or merge is under way.");
     }
 }

@@ -114,10 +114,11 @@ async fn the_head_of_a_collection_carries_the_clock_from_after_the_copy_of_its_p
 }
 
 /// Orders a split by size of a half that stores 8 GiB with the pages of the other one, and has
-/// `live` GiB. Returns the number of scans before the refusal.
-async fn scans_before_refusal(is_sweeping: bool, live: u64) -> usize {
+/// `live` GiB. The order is `age` range versions old. Returns the number of scans before the refusal.
+async fn scans_before_refusal(is_sweeping: bool, live: u64, age: u64) -> usize {
     let world = World::new(&[]);
     let descriptor = world.shared.lock().descriptors[0].clone();
+    let version = descriptor.epoch.version - age;
     let (group, members) = (descriptor.group, Members::of_voters(descriptor.replicas.clone()));
     let state = HandoverState {
         report: ShardReport { descriptor, members },
@@ -148,18 +149,25 @@ async fn scans_before_refusal(is_sweeping: bool, live: u64) -> usize {
         })
     }));
     world.router(1).cluster().note_risen(FORMAT_20);
-    let result = world.router(1).split_large(group, late()).await;
-    assert_eq!(result, Err(HandoverError::Shrinking(group)));
+    let result = world.router(1).split_large(group, version, late()).await;
+    let refusal =
+        if age > 0 { HandoverError::Busy(group) } else { HandoverError::Shrinking(group) };
+    assert_eq!(result, Err(refusal));
     let scan = Operation::Handover(HandoverQuery::Halves);
     world.shared.lock().seen.iter().filter(|seen| seen.operation == scan).count()
 }
 
 #[tokio::test]
 async fn a_half_is_neither_scanned_nor_split_again_while_it_sweeps() {
-    assert_eq!(scans_before_refusal(true, 6).await, 0);
+    assert_eq!(scans_before_refusal(true, 6, 0).await, 0);
 }
 
 #[tokio::test]
 async fn a_half_of_mostly_pages_is_not_split_again_while_its_size_lags_behind_the_sweep() {
-    assert!(scans_before_refusal(false, 4).await > 0);
+    assert!(scans_before_refusal(false, 4, 0).await > 0);
+}
+
+#[tokio::test]
+async fn an_order_from_before_the_last_split_is_refused() {
+    assert_eq!(scans_before_refusal(false, 8, 1).await, 0);
 }

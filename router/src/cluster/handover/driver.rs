@@ -112,6 +112,8 @@ async fn resume(core: &Arc<RouterCore>, shard: &Descriptor) -> Result<(), RouteE
         HandoverRole::Ended => group_ids::end_group(core, taker.group).await,
         HandoverRole::Taking(handover) => {
             // Ask the shard, whatever this node knows about the cluster's format: it may be late.
+            // If a node of an earlier release leads by now, the transport does not send it the
+            // query, which then times out. That node drives the handover itself.
             let gift = match handover.is_merge() {
                 true => GiftState::None,
                 false => requests::summary_of(core, &taker, false).await?.gift,

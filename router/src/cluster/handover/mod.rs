@@ -146,14 +146,20 @@ impl Router {
         let giver = self.idle_shard(group, deadline).await?;
         let key = match at {
             SplitAt::Key(key) => key,
-            SplitAt::Middle => {
-                match requests::query(&self.core, &giver, HandoverQuery::Middle, deadline).await? {
-                    HandoverAnswer::Middle(Some(key)) => key,
-                    _ => return Err(HandoverError::TooSmall(group)),
-                }
-            }
+            SplitAt::Middle => self.middle_of(&giver, deadline).await?,
         };
         self.split_at(giver, key, deadline).await
+    }
+
+    async fn middle_of(
+        &self,
+        shard: &Descriptor,
+        deadline: Instant,
+    ) -> Result<Bytes, HandoverError> {
+        match requests::query(&self.core, shard, HandoverQuery::Middle, deadline).await? {
+            HandoverAnswer::Middle(Some(key)) => Ok(key),
+            _ => Err(HandoverError::TooSmall(shard.group)),
+        }
     }
 
     /// Splits a shard in the middle because of its size, unless much of that size is dead. After a split
@@ -161,17 +167,22 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// [`HandoverError`].
+    /// [`HandoverError`]; `Busy` if the shard no longer has the range `version` at which it was measured.
     pub async fn split_large(
         &self,
         group: GroupId,
+        version: u64,
         deadline: Instant,
     ) -> Result<GroupId, HandoverError> {
         let core = &self.core;
-        if !core.cluster.has_format(FORMAT_20) {
-            return self.split(group, SplitAt::Middle, deadline).await;
-        }
         let giver = self.idle_shard(group, deadline).await?;
+        if giver.epoch.version != version {
+            return Err(HandoverError::Busy(group));
+        }
+        if !core.cluster.has_format(FORMAT_20) {
+            let key = self.middle_of(&giver, deadline).await?;
+            return self.split_at(giver, key, deadline).await;
+        }
         let stored = requests::summary_of(core, &giver, false).await?;
         let may_have_inherited =
             stored.may_have_pages && stored.bytes >= core.options.adopt_bytes_min;
@@ -197,7 +208,7 @@ impl Router {
         key: Bytes,
         deadline: Instant,
     ) -> Result<GroupId, HandoverError> {
-        let (group, mut tries) = (giver.group, 0);
+        let (group, range, mut tries) = (giver.group, giver.range.clone(), 0);
         loop {
             if key == giver.range.start || !giver.range.encloses(&key) {
                 return Err(HandoverError::Outside(group));
@@ -211,6 +222,10 @@ impl Router {
                 result => return result,
             }
             giver = self.idle_shard(group, deadline).await?;
+            // Another split or merge was faster, so the reason for this one may be gone.
+            if giver.range != range {
+                return Err(HandoverError::Withdrawn(group));
+            }
         }
     }
 

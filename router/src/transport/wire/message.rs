@@ -451,3 +451,18 @@ mod raft_message {
 pub(crate) fn node_name(node: NodeId) -> String {
     format!("node {node}")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A driver asks for a summary in any format, and its shard's leader may just have changed.
+    #[test]
+    fn queries_of_format_20_are_not_sent_to_an_earlier_release() {
+        for query in [HandoverQuery::Summary { checkpoints: false }, HandoverQuery::Halves] {
+            let mut operation = Operation::Handover(query);
+            assert!(!fit_operation(&mut operation, FORMAT_19));
+            assert!(fit_operation(&mut operation, FORMAT_20));
+        }
+    }
+}

@@ -157,14 +157,14 @@ impl OrderFailure {
 /// Executes an order. Returns true if the shard has split or merged.
 async fn execute(
     placement_state: PlacementState,
-    Order { group, duty, .. }: Order,
+    Order { group, version, duty }: Order,
 ) -> Result<bool, OrderFailure> {
     let (router, deadline) = (&placement_state.changes.router, Instant::now() + HANDOVER_TIMEOUT);
     let handed = match duty {
         OrderKind::Transfer(to) => {
             return transfer(&placement_state, group, to).await.map(|()| false);
         }
-        OrderKind::SplitBySize => router.split_large(group, deadline).await.map(drop),
+        OrderKind::SplitBySize => router.split_large(group, version, deadline).await.map(drop),
         OrderKind::SplitByLoad => {
             let key = dividing_key(&placement_state.lanes, group)
                 .await

@@ -86,6 +86,8 @@ mutations! {
     TrimSharedRows "trim rows that another shard shares",
     /// A replica passes an adoption with its own, empty rows.
     AdoptWithoutGift "pass an adoption without the gift",
+    /// A member that is added after an adoption accepts entries and snapshots from before it.
+    JoinBeforeAdoption "feed a later member from before an adoption",
     /// A gift includes memtables that were frozen after the marked one.
     GiveNewerRows "make a gift with newer rows",
     /// The oldest segment is freed although it contains live records.

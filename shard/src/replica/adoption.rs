@@ -150,6 +150,7 @@ impl Replica {
     pub(super) fn would_meet_adoption(&self, base: Index) -> bool {
         self.gifts.added_after.is_some_and(|index| base < index)
             && self.raft.last().index == Index(0)
+            && !planted(Mutation::JoinBeforeAdoption)
     }
 
     /// Answers [`HandoverQuery::Summary`](crate::HandoverQuery::Summary), and moves the members on.

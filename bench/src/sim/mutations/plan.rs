@@ -11,7 +11,7 @@ use flotilla_shard::FORMAT_NEWEST;
 
 use super::scenes::{
     absent_keys, after_handover, comparison, damage, duplicate_node, failed_checkpoint, gifts,
-    late_birth, late_lock, leadership, levels, members, old_copy,
+    late_birth, late_lock, later_member, leadership, levels, members, old_copy,
     overwritten_entries::while_being_written, quiescence, quorum_loss, reads, sessions,
     snapshot_install,
 };
@@ -101,6 +101,7 @@ pub fn of(mutation: Mutation) -> Plan {
         Mutation::TrimSharedRows => scene(gifts::a_gift_keeps_merged_rows),
         Mutation::GiveNewerRows => scene(gifts::a_gift_has_no_newer_rows),
         Mutation::AdoptWithoutGift => lives(adoptions),
+        Mutation::JoinBeforeAdoption => scene(later_member::gets_the_log_before_an_adoption),
         Mutation::FreeLiveSegment
         | Mutation::ParseRecycledBytes
         | Mutation::CopySupersedesNewer => lives(small_segments),

@@ -9,7 +9,8 @@
 //!   `absent_keys`: a watched key.
 //! * `late_lock`: a transaction whose steps are reordered. `late_birth`: an order to create a
 //!   replica that was already removed.
-//! * `gifts`: a shard writes while a gift shares its tables.
+//! * `gifts`: a shard writes while a gift shares its tables. `later_member`: a replica that is
+//!   added after an adoption.
 //! * `quorum_loss`: the choice of a survivor when most voters are lost.
 //! * `comparison`: the sums of replicas that drop expired rows at different times.
 //! * `duplicate_node`: two nodes over real sockets, and a copy of one of them.
@@ -23,6 +24,7 @@ pub mod failed_checkpoint;
 pub mod gifts;
 pub mod late_birth;
 pub mod late_lock;
+pub mod later_member;
 pub mod leadership;
 pub mod levels;
 pub mod members;

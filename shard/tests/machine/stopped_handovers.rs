@@ -1,9 +1,10 @@
 //! Handovers that stop at the destination's current boundary: no key is lost or has two owners,
 //! whichever steps arrive late.
 
+use crate::common::steps::{ABORTED, DONE, commit, granted, lock, resolve, row};
 use crate::machine::handovers::{Pair, apply, range, shard};
 use crate::machine::support::*;
-use HandoverOutcome::{Done, Refused};
+use HandoverOutcome::{Done, Later, Refused};
 use flotilla_shard::command::Change;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::*;
@@ -107,4 +108,58 @@ fn a_write_is_not_repeated_after_a_declined_gift_has_returned_its_key() {
     pair.finish();
     assert_eq!(pair.giver.write_as(origin(5, 1, 1), add()), WriteOutcome::Number(1));
     assert_eq!(pair.giver.write_as(origin(5, 2, 1), add()), WriteOutcome::Number(2));
+}
+
+/// A pair whose destination is the new shard `taker`, and expects a gift of `giver`.
+fn expecting_gift(giver: Fixture, taker: u64) -> Pair {
+    let (from, keys) = (giver.machine.descriptor().clone(), range("m", ""));
+    let handover = Handover { giver: from, taker: GroupId(taker), range: keys, is_downward: true };
+    let mut taker = shard(taker, KeyRange::empty());
+    assert_eq!(apply(&mut taker, HandoverStep::ExpectGift(handover.clone())), Done);
+    Pair { giver, taker, handover }
+}
+
+#[test]
+fn late_steps_of_a_declined_gift_do_not_disturb_the_next_split() {
+    let mut pair = expecting_gift(shard(1, KeyRange::whole()), 2);
+    pair.giver.set("x", "x", Expiry::Never);
+    let give = HandoverStep::GiveWhole(pair.handover.clone());
+    assert_eq!(apply(&mut pair.giver, give.clone()), Done);
+    pair.handover = pair.stop();
+    pair.finish();
+    let late = [give, HandoverStep::Finish(pair.handover.clone())];
+    for step in &late {
+        assert_eq!(apply(&mut pair.giver, step.clone()), Refused);
+    }
+
+    let mut next = expecting_gift(pair.giver, 3);
+    assert_eq!(apply(&mut next.giver, HandoverStep::GiveWhole(next.handover.clone())), Done);
+    for step in late {
+        assert_eq!(apply(&mut next.giver, step), Refused);
+    }
+    assert_eq!(next.ranges()[0], range("", "m"));
+    assert_eq!(next.giver.text("x").as_deref(), Some("x"), "the row stays for the new shard");
+}
+
+#[test]
+fn a_lock_that_never_ends_keeps_its_key_in_the_source() {
+    let mut pair = expecting_gift(shard(1, KeyRange::whole()), 2);
+    let give = HandoverStep::GiveWhole(pair.handover.clone());
+    granted(pair.giver.write(lock(1, &["a", "x"])));
+    assert_eq!(apply(&mut pair.giver, give.clone()), Later);
+    assert_eq!(apply(&mut pair.giver, HandoverStep::Withdraw(pair.handover.clone())), Refused);
+    assert_eq!(apply(&mut pair.giver, give), Refused);
+    assert_eq!(pair.ranges()[0], range("", ""));
+}
+
+#[test]
+fn an_aborted_transaction_does_not_commit_after_a_declined_gift() {
+    let mut pair = expecting_gift(shard(1, KeyRange::whole()), 2);
+    granted(pair.giver.write(lock(1, &["a", "x"])));
+    assert_eq!(pair.giver.write(resolve(1)), DONE);
+    assert_eq!(apply(&mut pair.giver, HandoverStep::GiveWhole(pair.handover.clone())), Done);
+    pair.handover = pair.stop();
+    pair.finish();
+    assert_eq!(pair.giver.write(commit(1, &[row("x", "stale")], &[])), ABORTED);
+    assert_eq!(pair.giver.text("x"), None);
 }

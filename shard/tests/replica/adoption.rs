@@ -1,5 +1,7 @@
 //! A new shard adopts the gifts on its nodes: all replicas get the same rows, or know that they have none.
 
+mod faults;
+
 use super::key;
 use crate::common::{GROUP, Group};
 use HandoverOutcome::{Done, Later, Refused};

@@ -36,6 +36,7 @@ pub fn run(args: &VerifyArgs) -> Result<(), Failure> {
     bar.finish_and_clear();
     let view = ended?;
     if let Some(error) = &view.error {
+        args.format.print(&view, || ())?;
         return Err(Failure::runtime(error));
     }
     args.format.print(&view, || show(&view))?;
@@ -54,9 +55,12 @@ fn follow(asked: &AdminTarget, bar: &ProgressBar) -> Result<VerifyView, Failure>
     let driver = view.node_id;
     while view.running {
         let VerifyView { shards, shards_done, shard_permille, bytes, .. } = view;
-        bar.set_length(shards.max(1) * 1000);
-        bar.set_position(shards_done * 1000 + shard_permille);
-        bar.set_message(format!("{shards_done} of {shards} shards, {}", HumanBytes(bytes)));
+        // The first reply comes before the node has counted the shards.
+        if shards > 0 {
+            bar.set_length(shards * 1000);
+            bar.set_position(shards_done * 1000 + shard_permille);
+            bar.set_message(format!("{shards_done} of {shards} shards, {}", HumanBytes(bytes)));
+        }
         std::thread::sleep(POLL_INTERVAL);
         view = asked.get("/verify", LACK)?;
         if view.node_id != driver {
@@ -87,12 +91,8 @@ fn show(view: &VerifyView) {
     if !view.single.is_empty() {
         say!("Nothing to compare with in {}: there is only one copy.", of_all(&view.single));
     }
-    let differing = view.differences.iter().map(|it| it.shard);
-    let listed: BTreeSet<u64> = (view.equal.iter().chain(&view.single).copied())
-        .chain(differing.chain(view.uncompared.iter().map(|it| it.shard)))
-        .collect();
-    if let keyless @ 1.. = view.shards.saturating_sub(listed.len() as u64) {
-        say!("No keys in {keyless} of {} shards: a split or merge is under way.", view.shards);
+    if let Some(line) = keyless(view) {
+        say!("{line}");
     }
     if !view.equal.is_empty() {
         say!(
@@ -100,5 +100,38 @@ fn show(view: &VerifyView) {
             of_all(&view.equal),
             HumanBytes(view.bytes)
         );
+    }
+}
+
+/// The line about the shards that are in none of the lists of `view`, because they have no keys.
+fn keyless(view: &VerifyView) -> Option<String> {
+    let differing = view.differences.iter().map(|it| it.shard);
+    let listed: BTreeSet<u64> = (view.equal.iter().chain(&view.single).copied())
+        .chain(differing.chain(view.uncompared.iter().map(|it| it.shard)))
+        .collect();
+    let (count, all) = (view.shards.saturating_sub(listed.len() as u64), view.shards);
+    (count > 0)
+        .then(|| format!("No keys in {count} of {all} shards: a split or merge is under way."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Shard 2 is listed three times, and counts once.
+    #[test]
+    fn shards_that_no_list_names_have_no_keys() {
+        let line = |shards: u64| {
+            let view = serde_json::json!({
+                "shards": shards,
+                "equal": [0],
+                "single": [1],
+                "differences": [{ "shard": 2 }, { "shard": 2 }, { "shard": 3 }],
+                "uncompared": [{ "shard": 2 }, { "shard": 4 }],
+            });
+            keyless(&serde_json::from_value(view).unwrap())
+        };
+        assert_eq!(line(5), None);
+        assert_eq!(line(7).unwrap(), "No keys in 2 of 7 shards: a split or merge is under way.");
     }
 }

@@ -124,7 +124,7 @@ impl Split {
     fn backed_up(&mut self, cut: u64, range: KeyRange) -> Option<Vec<bytes::Bytes>> {
         let mut ask = |step| match self
             .group
-            .answer(self.leader, Operation::Cut { cut, range: range.clone(), step })
+            .answer_in_epoch(self.leader, Operation::Cut { cut, range: range.clone(), step })
         {
             Ok(Answer::Cut(answer)) => answer,
             other => panic!("{other:?}"),

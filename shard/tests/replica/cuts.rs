@@ -169,7 +169,7 @@ fn a_backup_keeps_its_half_of_a_split_whenever_it_has_pinned() {
         steps[..steps_before].iter().for_each(|step| take(&mut group, step));
         let range = group.member(leader).replica.descriptor().range.clone();
         let ask = |group: &mut Group, step| match group
-            .answer(leader, Operation::Cut { cut: MOMENT, range: range.clone(), step })
+            .answer_in_epoch(leader, Operation::Cut { cut: MOMENT, range: range.clone(), step })
         {
             Ok(Answer::Cut(answer)) => answer,
             other => panic!("{other:?}"),

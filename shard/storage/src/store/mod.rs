@@ -41,6 +41,7 @@
 //! * `maintenance`: damage, reopening, and reclaiming space.
 //! * `transfer`: all rows of a shard to and from other nodes.
 //! * `gift`: all rows of a shard to another shard of this store, without copying them.
+//! * `awaited`: the gifts and adoptions that interrupt other work.
 //! * `panics`: catches panics of redb, bypassing the program's panic hook.
 //! * `read_pool`: threads for reads that may wait for the disk.
 
@@ -61,6 +62,7 @@ use self::stack::ShardShared;
 use crate::GroupId;
 use crate::range::KeyRange;
 
+mod awaited;
 mod checkpoint;
 mod core;
 mod cursor;

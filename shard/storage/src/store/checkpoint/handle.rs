@@ -9,7 +9,6 @@ use std::thread::{self, JoinHandle};
 use crossbeam_channel::{Receiver, Sender};
 use prometheus::IntGauge;
 
-use super::awaited::Awaited;
 use super::completion::CheckpointCompletion;
 use super::inline::CheckpointWork;
 use super::message::WorkerMessage;
@@ -17,6 +16,7 @@ use super::progress::CheckpointProgress;
 use super::worker::Worker;
 use crate::GroupId;
 use crate::range::KeyRange;
+use crate::store::awaited::Awaited;
 use crate::store::error::StoreError;
 use crate::store::file::record::gift_number;
 use crate::store::gift::{Adoption, AdoptionTask};

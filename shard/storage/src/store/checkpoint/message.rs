@@ -37,7 +37,7 @@ pub(crate) enum WorkerMessage {
 }
 
 impl WorkerMessage {
-    /// True for a gift or an adoption: see [`Awaited`](super::awaited::Awaited).
+    /// True for a gift or an adoption: see [`Awaited`](crate::store::awaited::Awaited).
     pub(super) fn is_awaited(&self) -> bool {
         match self {
             WorkerMessage::Submit { frozen, .. } => frozen.iter().any(|one| one.gift.is_some()),

@@ -17,7 +17,7 @@
 //! * `changes`, `rewrite`, `level`, `cut`, `merge`: from memtables to one transaction.
 //! * `preload`: new tables of large shards, written before the commit.
 //! * `removal`: removing shards.
-//! * `message`: requests to the checkpoint thread; `awaited`: those that interrupt other work.
+//! * `message`: requests to the checkpoint thread.
 //! * `worker`: the work of the checkpoint thread; `handle` starts it, `inline` runs it without a
 //!   thread.
 //! * `completion`: notifications to lanes; `progress`: progress counters for throttling writes.
@@ -37,7 +37,6 @@ use crate::store::file::row_tables;
 use crate::store::row;
 use crate::store::shard::Frozen;
 
-pub(super) mod awaited;
 mod changes;
 mod compaction;
 pub(super) mod completion;

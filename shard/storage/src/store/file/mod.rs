@@ -47,7 +47,7 @@ use self::replaced::ReplacedFile;
 use crate::GroupId;
 use crate::range::KeyRange;
 use crate::store::StoreOptions;
-use crate::store::checkpoint::awaited::Awaited;
+use crate::store::awaited::Awaited;
 use crate::store::error::{StoreError, guarded};
 use crate::store::maintenance::failures::FileFailures;
 use crate::store::maintenance::file_copy::FileCopy;

@@ -2,6 +2,7 @@
 
 mod across_shards;
 mod admin;
+#[cfg(feature = "server")]
 mod adoption;
 mod backup;
 #[cfg(feature = "server")]

@@ -77,7 +77,7 @@ impl Machine {
         meta.expiring_until_ms = giver.expiring_until_ms;
         meta.restores.latest = meta.restores.latest.max(giver.restores.latest);
         if !planted(Mutation::TakeWithoutSessions) {
-            meta.sessions.absorb(giver.sessions, meta.stamp_ms);
+            meta.sessions.absorb(meta.format, giver.sessions, meta.stamp_ms);
         }
         meta.history.absorb(giver.history, range);
         // Any of the rows may come from a transaction that has not reached all its shards yet.

@@ -190,7 +190,7 @@ impl Machine {
         self.change_range(range, self.descriptor.epoch.version.max(piece.range_version) + 1);
         self.store_piece(handover, piece, reserved, stamp_ms);
         if !planted(Mutation::TakeWithoutSessions) {
-            self.sessions.absorb(sessions, stamp_ms);
+            self.sessions.absorb(self.format, sessions, stamp_ms);
         }
         self.restores.latest = self.restores.latest.max(piece.latest_restore);
         Done

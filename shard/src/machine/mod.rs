@@ -407,7 +407,7 @@ impl Machine {
         let outcome = self.carry_out(write, stamp_ms, command.value_bytes_max, fetched)?;
         // Restore steps are idempotent, and must not add a session to the table.
         if !matches!(write, Write::Restore { .. }) {
-            self.sessions.record(&command.origin, stamp_ms, &outcome);
+            self.sessions.record_in(self.format, &command.origin, stamp_ms, &outcome);
         }
         Ok(outcome)
     }
@@ -547,7 +547,7 @@ impl Machine {
         for (origin, reply) in replies {
             if self.sessions.look_up(origin) == SessionLookup::Never {
                 let outcome = WriteOutcome::Called { reply: reply.clone() };
-                self.sessions.record(origin, stamp_ms, &outcome);
+                self.sessions.record_in(self.format, origin, stamp_ms, &outcome);
             }
         }
     }

@@ -16,14 +16,19 @@
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{CommandFailure, Origin, WriteOutcome};
+use crate::format::{FORMAT_20, FORMAT_OLDEST, Format};
 use flotilla_mutation::{Mutation, planted};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A session is evicted after this long without a command.
 pub const SESSION_IDLE_MS: u64 = 3_600_000;
 
-/// The most sessions that are kept.
+/// The most sessions that are kept below [`FORMAT_20`].
 pub const SESSIONS_MAX: usize = 4096;
+
+/// The most sessions that are kept from [`FORMAT_20`] on. Ten thousand clients have up to two each,
+/// and all of them may write to one shard.
+const SESSIONS_MAX_20: usize = 32_768;
 
 /// The most bytes of replies that are kept: [`ANSWER_BYTES`] for each reply and for each step of an
 /// atomic write, plus the values in them.
@@ -146,19 +151,34 @@ impl SessionTable {
         }
     }
 
-    /// Records the `outcome` of the write of `origin`, which was applied for the first time.
+    /// Records the `outcome` of the write of `origin`, which was applied for the first time. Keeps
+    /// at most [`SESSIONS_MAX`] sessions.
     pub fn record(&mut self, origin: &Origin, stamp_ms: u64, outcome: &WriteOutcome) {
+        self.record_in(FORMAT_OLDEST, origin, stamp_ms, outcome);
+    }
+
+    /// Like [`SessionTable::record`], with the limit of a shard of `format`.
+    pub(super) fn record_in(
+        &mut self,
+        format: Format,
+        origin: &Origin,
+        stamp_ms: u64,
+        outcome: &WriteOutcome,
+    ) {
         if origin.session == 0 {
             return;
         }
         let key = key(origin);
         let is_new = !self.sessions.contains_key(&key);
-        if is_new && self.sessions.len() >= SESSIONS_MAX {
+        let limit = sessions_max(format);
+        if is_new && self.sessions.len() >= limit {
             // Evict several at once, to amortize the search.
-            self.evict_least_recent(key, |table| table.len() > SESSIONS_MAX / 8 * 7);
+            self.evict_least_recent(key, |table| table.len() > limit / 8 * 7);
         }
-        debug_assert!(!is_new || self.sessions.len() < SESSIONS_MAX, "a new session has room");
-        let session = self.sessions.entry(key).or_default();
+        debug_assert!(!is_new || self.sessions.len() < limit, "a new session has room");
+        // Most sessions of a large table hold one reply, and a queue would allocate room for four.
+        let fresh = || Session { answers: VecDeque::with_capacity(1), ..Session::default() };
+        let session = self.sessions.entry(key).or_insert_with(fresh);
         session.used_ms = stamp_ms;
         self.bytes -= session.acknowledge(origin.lowest_unacknowledged);
         self.bytes += session.insert(origin.sequence, outcome.clone());
@@ -170,7 +190,7 @@ impl SessionTable {
     /// Merges in the table of a shard whose keys are moving here. A session that either table lacks
     /// and may have evicted is evicted: with only some of its replies, its other writes would look
     /// new.
-    pub(super) fn absorb(&mut self, mut other: SessionTable, stamp_ms: u64) {
+    pub(super) fn absorb(&mut self, format: Format, mut other: SessionTable, stamp_ms: u64) {
         let is_whole = |key: &SessionKey, beside: &SessionTable| {
             key.1 > beside.watermark_ms || beside.sessions.contains_key(key)
         };
@@ -190,7 +210,8 @@ impl SessionTable {
         }
         self.bytes = self.sessions.values().map(|session| session.bytes).sum();
         // No session has the id 0, so none is spared.
-        let is_full = |table: &Self| table.len() > SESSIONS_MAX || table.bytes > ANSWERS_BYTES_MAX;
+        let is_full =
+            |table: &Self| table.len() > sessions_max(format) || table.bytes > ANSWERS_BYTES_MAX;
         self.evict_least_recent((0, 0), is_full);
     }
 
@@ -208,6 +229,16 @@ impl SessionTable {
     /// Frees space for replies: the current session drops replies if it holds more than its share,
     /// else the least recently used sessions are evicted.
     fn shrink(&mut self, key: SessionKey) {
+        // Among more sessions a share would be too small for one reply, so the idlest ones go first.
+        // Only a table of format 20 or later has that many.
+        if self.len() > SESSIONS_MAX {
+            self.evict_least_recent(key, |table| {
+                table.len() > SESSIONS_MAX / 8 * 7 && table.bytes > ANSWERS_BYTES_MAX / 8 * 7
+            });
+            if self.bytes <= ANSWERS_BYTES_MAX {
+                return;
+            }
+        }
         let share = ANSWERS_BYTES_MAX / self.sessions.len() as u64;
         let session = self.sessions.get_mut(&key).expect("the current session is known");
         if session.bytes > share {
@@ -344,6 +375,10 @@ impl Session {
         }
         Ok(session)
     }
+}
+
+fn sessions_max(format: Format) -> usize {
+    if format >= FORMAT_20 { SESSIONS_MAX_20 } else { SESSIONS_MAX }
 }
 
 fn key(origin: &Origin) -> SessionKey {

@@ -188,7 +188,7 @@ impl Machine {
     /// while it holds some. An id that the session table refuses stays refused for ever.
     fn record_request_id(&mut self, name: &Origin, stamp_ms: u64) {
         if self.sessions.look_up(name) == SessionLookup::Never {
-            self.sessions.record(name, stamp_ms, &DONE);
+            self.sessions.record_in(self.format, name, stamp_ms, &DONE);
         }
     }
 
@@ -219,7 +219,7 @@ impl Machine {
         if !owed.rows.is_empty() && !planted(Mutation::ForgetOwedRows) {
             self.transactions.owe(transaction, stamp_ms, owed.clone());
         }
-        self.sessions.record(origin, stamp_ms, reply);
+        self.sessions.record_in(self.format, origin, stamp_ms, reply);
         WriteOutcome::Transaction(TransactionOutcome::Committed)
     }
 

@@ -152,6 +152,45 @@ fn sessions_are_bounded_by_count() {
     assert_eq!(fixture.text("n"), Some(total.to_string()));
 }
 
+/// A shard of `format` to which each of `sessions` sessions has sent `write` once.
+fn crowded(format: Format, sessions: u64, write: &Write) -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.log(command::Change::RaiseFormat { format });
+    for session in 1..=sessions {
+        fixture.now_ms += 1;
+        fixture.write_as(born(session, START_MS + session, 1), write.clone());
+    }
+    fixture
+}
+
+#[test]
+fn format_20_keeps_the_sessions_of_ten_thousand_clients() {
+    // A client has up to two sessions, and each of a hundred nodes nine.
+    let mut fixture = crowded(FORMAT_20, 2 * 10_000 + 9 * 100, &add("n"));
+    assert_eq!(fixture.write_as(born(1, START_MS + 1, 1), add("n")), WriteOutcome::Number(1));
+}
+
+#[test]
+fn each_format_evicts_an_eighth_of_its_sessions_at_its_own_limit() {
+    for (format, limit) in [(FORMAT_19, 4096), (FORMAT_20, 32_768)] {
+        let fixture = crowded(format, limit + 1, &add("n"));
+        assert_eq!(table(&fixture).len() as u64, limit / 8 * 7 + 1);
+    }
+}
+
+#[test]
+fn many_idle_sessions_do_not_cost_a_new_one_its_reply() {
+    let swap = swap_in(Bytes::from(vec![7; 500]));
+    let mut fixture = crowded(FORMAT_20, 1, &swap);
+    for session in 2..=ANSWERS_BYTES_MAX / 500 {
+        fixture.now_ms += 1;
+        let origin = born(session, START_MS + session, 1);
+        let first = fixture.write_as(origin, swap.clone());
+        assert_eq!(fixture.write_as(origin, swap.clone()), first);
+    }
+    assert!(table(&fixture).answers_bytes() <= ANSWERS_BYTES_MAX);
+}
+
 fn table_len_at_most(fixture: &Fixture, session: u64) -> bool {
     // Cloning the table for every new session would take long.
     session < SESSIONS_MAX as u64 || table(fixture).len() <= SESSIONS_MAX

@@ -98,6 +98,10 @@ impl RouterCore {
         metrics: RouterMetrics,
         environment: Arc<dyn Environment>,
     ) -> Arc<RouterCore> {
+        let sessions = match options.node {
+            crate::client::CLIENT => Sessions::single(&*environment),
+            _ => Sessions::new(&*environment),
+        };
         Arc::new(RouterCore {
             options,
             diagnosis: lanes.diagnosis(),
@@ -112,7 +116,7 @@ impl RouterCore {
             map: ArcSwap::default(),
             learning: Mutex::new(()),
             hints: LeaderHints::new(),
-            sessions: Sessions::new(&*environment),
+            sessions,
             transactions: Transactions::new(&*environment),
             handovers: HandoverTasks::default(),
             map_changed_at: Mutex::new(environment.now()),

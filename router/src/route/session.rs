@@ -6,7 +6,7 @@
 //! deduplication records below the watermark.
 //!
 //! A node has a few sessions, and each thread uses one of them, so that threads do not compete for one
-//! counter.
+//! counter. A client has only one, because thousands of clients must fit into a shard's session table.
 //!
 //! Invariants:
 //!
@@ -24,7 +24,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Number of sessions of one router; a power of two.
+/// Number of sessions of a node's router; a power of two.
 const SESSIONS: usize = 8;
 
 /// The sessions of one router.
@@ -36,15 +36,24 @@ pub struct Sessions {
 impl Sessions {
     /// Creates new sessions with random ids that start now.
     pub fn new(environment: &dyn Environment) -> Sessions {
+        Sessions::with_count(SESSIONS, environment)
+    }
+
+    /// Creates one session that all threads share.
+    pub fn single(environment: &dyn Environment) -> Sessions {
+        Sessions::with_count(1, environment)
+    }
+
+    fn with_count(count: usize, environment: &dyn Environment) -> Sessions {
         let born_ms = environment.wall_ms();
         let fresh = |_| ArcSwap::from_pointee(Session::fresh(born_ms, environment));
-        Sessions { sessions: (0..SESSIONS).map(fresh).collect() }
+        Sessions { sessions: (0..count).map(fresh).collect() }
     }
 
     /// Allocates a request id for a write of the thread with number `slot`. The write counts as
     /// unfinished until the ticket is dropped.
     pub fn begin(&self, slot: usize) -> Ticket {
-        Session::begin(&self.sessions[slot & (SESSIONS - 1)].load())
+        Session::begin(&self.sessions[slot & (self.sessions.len() - 1)].load())
     }
 
     /// Allocates a new request id for a write that a shard refused because it admits only sessions

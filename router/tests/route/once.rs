@@ -2,7 +2,8 @@
 //! report whether it may have taken effect.
 
 use crate::route::world::{BUDGET_BYTES, Fault, World, late, put, soon};
-use flotilla_router::RouteError;
+use flotilla_router::client::CLIENT;
+use flotilla_router::{RouteError, RouterOptions};
 use flotilla_shard::calls::{CallEnd, NO_INTERPRETER, RunCalls};
 use flotilla_shard::machine::Overlay;
 use flotilla_shard::{
@@ -31,6 +32,21 @@ fn origins(world: &World) -> Vec<Origin> {
     let shared = world.shared.lock();
     let here = shared.seen.iter().filter(|seen| seen.node == NodeId(1));
     here.map(|seen| seen.origin).collect()
+}
+
+#[tokio::test]
+async fn all_threads_of_a_client_share_one_session() {
+    let options = |node| RouterOptions::new(if node == NodeId(3) { CLIENT } else { node });
+    let world = World::with_options(&[], options);
+    let client = world.router(3);
+    for _ in 0..8 {
+        let start = || client.start(put("a", "1"), late());
+        let write = std::thread::scope(|scope| scope.spawn(start).join().unwrap());
+        write.await.unwrap();
+    }
+    let origins = origins(&world);
+    assert!(origins.len() >= 8);
+    assert!(origins.iter().all(|it| it.session == origins[0].session), "{origins:?}");
 }
 
 #[tokio::test]

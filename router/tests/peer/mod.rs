@@ -1,6 +1,7 @@
 //! Connections between nodes, over real sockets and within one process.
 
 mod clock;
+mod crowds;
 mod frames;
 mod handshake;
 mod join;

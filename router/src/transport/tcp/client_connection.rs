@@ -3,7 +3,7 @@
 //! Invariant: of all that a client sends, only requests for which [`is_for_clients`] holds reach the router. Any other kind
 //! of message closes the connection.
 
-use super::client_table::{CLIENTS_MAX, ClientEntry};
+use super::client_table::ClientEntry;
 use super::core::{TaskScope, TransportCore};
 use super::process_pause::has_heard_all;
 use crate::transport::client_service::{Layout, is_for_clients};
@@ -72,7 +72,7 @@ fn admit(
     }
     clients.service.admit(stream.is_encrypted())?;
     clients.enter(reads).ok_or_else(|| {
-        let text = format!("{me} has {CLIENTS_MAX} clients already: share one among tasks");
+        let text = format!("{me} has {} clients already: share one among tasks", clients.capacity);
         refusal(RefusalReason::NotAdmitted, text)
     })
 }

@@ -9,14 +9,23 @@ use crate::transport::client_service::ClientService;
 use crate::transport::duplex::{Allowance, FRAME_BYTES_MAX, Queue};
 use flotilla_shard::{Format, NodeId, Part};
 use parking_lot::RwLock;
+use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-/// Maximum number of clients of one node.
-pub(super) const CLIENTS_MAX: usize = 1024;
+/// Maximum number of clients of one node. Every client connects to every node, so this is also the
+/// limit of the cluster.
+const CLIENTS_MAX: u64 = 16_384;
+
+/// A node admits this many clients however few files it may open.
+const CLIENTS_MIN: u64 = 1024;
+
+/// Further clients leave this many file descriptors to Redis connections, peers and storage,
+/// because a node halts if it cannot open a file.
+const FILES_RESERVED: u64 = 16_384;
 
 /// Unread replies may use the node's memory budget divided by this.
 const REPLIES_PART: u64 = 4;
@@ -29,6 +38,8 @@ pub(super) struct Clients {
     pub(super) service: Arc<dyn ClientService>,
     /// One permit per byte of the long frames that may be received at a time.
     pub(super) long_frames: Semaphore,
+    /// Maximum number of clients.
+    pub(super) capacity: usize,
     runtimes: Vec<Handle>,
     replies: Arc<Allowance>,
     id_next: AtomicU64,
@@ -50,6 +61,7 @@ impl Clients {
             replies: Allowance::new(bytes_max, Some(budget.account(Part::Outboxes))),
             service,
             long_frames: Semaphore::new(FRAME_BYTES_MAX),
+            capacity: capacity(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)),
             runtimes,
             id_next: AtomicU64::new(ID_FIRST),
             queues: RwLock::default(),
@@ -59,7 +71,7 @@ impl Clients {
     /// Adds a client whose release reads formats up to `reads`; `None` if there are too many.
     pub(super) fn enter(self: &Arc<Self>, reads: Format) -> Option<ClientEntry> {
         let mut queues = self.queues.write();
-        if queues.len() >= CLIENTS_MAX {
+        if queues.len() >= self.capacity {
             return None;
         }
         let id = NodeId(self.id_next.fetch_add(1, Relaxed));
@@ -74,6 +86,11 @@ impl Clients {
     }
 }
 
+/// The number of clients that a process admits if it may open `files` files.
+fn capacity(files: u64) -> usize {
+    files.saturating_sub(FILES_RESERVED).clamp(CLIENTS_MIN, CLIENTS_MAX) as usize
+}
+
 impl ClientEntry {
     /// The runtime for this client's connection. Clients are spread over all runtimes.
     pub(super) fn runtime(&self) -> Handle {
@@ -86,5 +103,16 @@ impl Drop for ClientEntry {
     fn drop(&mut self) {
         self.clients.queues.write().remove(&self.id);
         self.queue.close();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn further_clients_leave_files_for_the_node() {
+        let files = [1024, 16_384, 26_384, 65_536, u64::MAX];
+        assert_eq!(files.map(capacity), [1024, 1024, 10_000, 16_384, 16_384]);
     }
 }

@@ -8,7 +8,8 @@
 //!
 //! * Until its handshake succeeds, a connection costs a bounded number of bytes and seconds, and
 //!   there are at most [`GREETING_MAX`] such connections. Newer ones displace them, so that
-//!   unauthenticated connections cannot lock a peer out.
+//!   unauthenticated connections cannot lock a peer out. In addition, each listed peer may have
+//!   as many as there are classes, which are not displaced.
 //! * A connection buffers at most one frame and one read.
 //! * An invalid frame closes its connection and is counted. Other connections are not affected.
 //! * Port checks and connections with another protocol do not count as refused peers.
@@ -49,7 +50,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// Maximum number of connections in their handshake.
@@ -158,6 +159,12 @@ pub(crate) async fn accept(shared: Arc<TransportCore>, port: Port, scope: TaskSc
     }
 }
 
+/// The limit against which a handshake counts until it ends.
+enum HandshakeSlot {
+    Lobby { _seat: Seat },
+    Peer { _permit: OwnedSemaphorePermit },
+}
+
 /// The outcome of a handshake.
 enum HandshakeOutcome {
     /// The connection belongs to this peer.
@@ -181,7 +188,10 @@ async fn greet(
         seat.await_first_byte(&stream).await;
         let accepted = shared.options.tls.accept(stream, Callers::Nodes).await;
         let mut stream = accepted.inspect_err(|_| shared.metrics.rejected_handshakes.inc())?;
-        Ok((converse(shared, &mut stream).await?, stream))
+        Ok((
+            converse(shared, &mut stream, &mut HandshakeSlot::Lobby { _seat: seat }).await?,
+            stream,
+        ))
     });
     conversation.await.unwrap_or(Err(HandshakeError::TimedOut))
 }
@@ -189,8 +199,9 @@ async fn greet(
 async fn converse(
     shared: &TransportCore,
     stream: &mut Stream,
+    slot: &mut HandshakeSlot,
 ) -> Result<HandshakeOutcome, HandshakeError> {
-    let answered = answer(shared, stream).await;
+    let answered = answer(shared, stream, slot).await;
     let refusal = match &answered {
         Err(HandshakeError::Refused(refusal)) => Some(refusal.clone()),
         Err(error) => refusal_for(error),
@@ -212,6 +223,7 @@ async fn converse(
 async fn answer(
     shared: &TransportCore,
     stream: &mut Stream,
+    slot: &mut HandshakeSlot,
 ) -> Result<HandshakeOutcome, HandshakeError> {
     const MISPLACED: HandshakeError = HandshakeError::Malformed("a response instead of a request");
     let bytes_max = view_bytes_max(&shared.options.tls, stream);
@@ -227,7 +239,8 @@ async fn answer(
     match greeting.kind {
         Kind::Hello => {
             let hello = Hello::decode(greeting.payload)?;
-            let (peer, activity) = receive_hello(shared, stream, &hello, greeting.reads).await?;
+            let (peer, activity) =
+                receive_hello(shared, stream, &hello, greeting.reads, slot).await?;
             write_welcome(stream, &shared.me, shared.formats().newest).await?;
             Ok(HandshakeOutcome::Peer(peer, hello.class, activity))
         }
@@ -277,6 +290,7 @@ async fn receive_hello(
     stream: &mut Stream,
     hello: &Hello,
     reads: Format,
+    slot: &mut HandshakeSlot,
 ) -> Result<(Arc<Peer>, Arc<ActivityCounter>), HandshakeError> {
     let from = hello.from.node;
     let peers = shared.peers.load_full();
@@ -291,6 +305,11 @@ async fn receive_hello(
         // If the peer was removed meanwhile, its reader ends immediately.
         (Ok(()), peer) => {
             let peer = peer.expect("only peers are admitted");
+            // Admitting a new start takes inquiries, which must pass the lobbies of other nodes.
+            // When many nodes restart together, waiting handshakes would fill all those lobbies.
+            if let Ok(permit) = peer.handshakes.clone().try_acquire_owned() {
+                *slot = HandshakeSlot::Peer { _permit: permit };
+            }
             match shared.admit(peer, hello.from, reads, InquiryChannel::Caller(stream)).await {
                 Ok(activity) => {
                     peer.set_reads(reads);

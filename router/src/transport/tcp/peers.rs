@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 /// A snapshot of the transport's peers.
 #[derive(Default)]
@@ -62,6 +62,8 @@ pub(crate) struct Peer {
     /// True once the peer has responded or its port was found closed, so that this node knows
     /// whether the peer accepts it.
     pub(super) was_heard: AtomicBool,
+    /// One permit for each handshake of this peer that may wait outside the lobby.
+    pub(super) handshakes: Arc<Semaphore>,
     pub(super) live_starts: LiveStarts,
     pub(super) status: Mutex<Status>,
 }

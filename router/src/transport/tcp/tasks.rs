@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
 /// Starts the tasks of peers.
@@ -111,6 +111,7 @@ impl PeerTasks {
             reads: AtomicU8::new(0),
             refuses_as_removed: AtomicBool::new(false),
             was_heard: AtomicBool::new(false),
+            handshakes: Arc::new(Semaphore::new(Class::COUNT)),
             live_starts: LiveStarts::default(),
             status: Mutex::default(),
         })

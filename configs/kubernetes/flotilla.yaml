@@ -99,6 +99,7 @@ spec:
             - name: FLOTILLA_PEER_ANNOUNCE
               value: $(POD).$(PODS):7101
             # A pod with an empty volume bootstraps the cluster with these nodes, or joins it if it exists.
+            # Each founder stores every write. If you list more than five, also set FLOTILLA_COPIES to 3 or 5.
             - name: FLOTILLA_FOUNDERS
               value: flotilla-1.$(PODS):7101,flotilla-2.$(PODS):7101,flotilla-3.$(PODS):7101
             # Resolves to all pods, so that the cluster is found even if all founders have lost their volumes.

@@ -37,12 +37,12 @@ pub use flotilla_engine::{
     BlockingSnapshotScan, BlockingTransaction, BlockingTyped, BlockingTypedScan, BlockingWatch,
     Builder, Bytes, Cas, Change, ClockDrift, ClusterNode, ClusterNodes, ClusterShard, Consistency,
     Engine, EngineCollector, Entry, Epoch, Error, Expect, FORMATS, FollowersBehind, GroupId,
-    Health, KEY_BYTES_MAX, KeyRange, KeyValue, Keys, Keyspace, Lag, Limits, Link, MemberState,
-    NodeId, NodeOrder, NodeState, PlacementPlan, PlacementStep, PutCondition, PutExpiry,
-    PutOptions, REQUEST_TIMEOUT, ReadMode, ReadOptions, Registry, Role, Scan, Session, SessionName,
-    ShardStatus, Snapshot, SnapshotScan, Status, StepResult, Transaction, UpgradeOrder,
-    UpgradeStatus, VALUE_BYTES_MAX, Version, Watch, WatchPosition, WriteBatch, WriteName, backup,
-    splits, typed,
+    Health, KEY_BYTES_MAX, KeyRange, KeyValue, Keys, Keyspace, Lag, LeaderPreference, Limits, Link,
+    MemberState, NodeId, NodeOrder, NodeState, PlacementPlan, PlacementStep, PutCondition,
+    PutExpiry, PutOptions, REQUEST_TIMEOUT, ReadMode, ReadOptions, Registry, Role, Scan, Session,
+    SessionName, ShardStatus, Snapshot, SnapshotScan, Status, StepResult, Transaction,
+    UpgradeOrder, UpgradeStatus, VALUE_BYTES_MAX, Version, Watch, WatchPosition, WriteBatch,
+    WriteName, backup, splits, typed,
 };
 #[doc(inline)]
 pub use flotilla_engine::{

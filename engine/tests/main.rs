@@ -5,6 +5,7 @@ mod admin;
 #[cfg(feature = "server")]
 mod adoption;
 mod backup;
+mod cells;
 #[cfg(feature = "server")]
 mod certificates;
 mod cli;

@@ -1,12 +1,13 @@
 //! Cluster bootstrap: agreement, crashes at every durable step, and the text of every refusal.
 
 use crate::peer::support::{
-    envelope, incarnation, listen, read_envelope, recorder, reserve_port, within,
+    envelope, envelope_of, greet, incarnation, listen, read_envelope, recorder, reserve_port,
+    within,
 };
 use bytes::Bytes;
 use flotilla_router::cluster::bootstrap::{
-    BootstrapError, BootstrapOptions, BootstrapRecord, BootstrapState, BootstrapStore, StoreError,
-    agree,
+    BootstrapError, BootstrapOptions, BootstrapRecord, BootstrapState, BootstrapStore,
+    FounderTraits, StoreError, agree, agree_on_cells,
 };
 use flotilla_router::transport::tls::Tls;
 use flotilla_router::transport::{PeerMetrics, TcpTransport, TransportOptions};
@@ -90,6 +91,8 @@ struct Cluster {
     disks: Disks,
     listeners: BTreeMap<u64, TcpListener>,
     peers: BTreeMap<NodeId, String>,
+    /// The nodes that can found a cluster on cells.
+    traits: BTreeMap<u64, FounderTraits>,
 }
 
 impl Cluster {
@@ -100,7 +103,7 @@ impl Cluster {
             listeners.insert(node, listener);
             peers.insert(NodeId(node), address);
         }
-        Cluster { disks: Disks::default(), listeners, peers }
+        Cluster { disks: Disks::default(), listeners, peers, traits: BTreeMap::new() }
     }
 
     fn options(&self, me: u64) -> BootstrapOptions {
@@ -123,7 +126,8 @@ impl Cluster {
         let me = options.me;
         let listener = self.listeners.get(&me.0).unwrap_or(&self.listeners[&1]);
         let mut store = Store { node: me.0, disks: self.disks.clone(), crash };
-        let bootstrap = agree(listener, options.clone(), &mut store).await?;
+        let traits = self.traits.get(&me.0).cloned();
+        let bootstrap = agree_on_cells(listener, options.clone(), traits, &mut store).await?;
         assert_eq!(self.disks.state(me.0), BootstrapState::Committed(bootstrap.clone()));
         let transport = TcpTransport::start(
             TransportOptions::for_cluster(me, options.incarnation, 1, &bootstrap, &options.peers),
@@ -187,6 +191,46 @@ async fn three_nodes_agree() {
     assert_eq!(descriptors[2].range.start, "p");
     assert_eq!(descriptors[2].range.end, None);
     assert_eq!(descriptors[1].node_of(ReplicaId(3)), Some(NodeId(3)));
+}
+
+/// A cluster in which these `nodes` ask for one copy, and the others behave like an earlier release.
+fn with_one_copy(nodes: &[u64]) -> Cluster {
+    let traits = FounderTraits { copies: Some(1), zone: String::new() };
+    Cluster { traits: nodes.iter().map(|node| (*node, traits.clone())).collect(), ..Cluster::new() }
+}
+
+#[tokio::test]
+async fn shards_are_founded_on_cells_despite_crashes_but_only_if_all_founders_read_them() {
+    use Crash::*;
+    for (nodes, copies) in [(&[1, 2, 3][..], 1), (&[1, 2], 3), (&[2, 3], 3)] {
+        for crash in [BeforePrepared, AfterPrepared, BeforeCommitted, AfterCommitted] {
+            let cluster = with_one_copy(nodes);
+            let starts = [1, 2, 3].map(|node| cluster.start_again(node, Some(crash)));
+            for node in within("the bootstrap", futures_util::future::join_all(starts)).await {
+                assert!(node.bootstrap.descriptors().iter().all(|it| it.replicas.len() == copies));
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_founder_sends_its_traits_only_to_callers_that_read_them() {
+    let cluster = with_one_copy(&[1]);
+    let caller = async {
+        let listener = cluster.listeners[&2].try_clone().unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let listener = tokio::net::TcpListener::from_std(listener).unwrap();
+        let (_, view) = read_envelope(&mut listener.accept().await.unwrap().0).await.unwrap();
+        for (reads, traits) in [(19, &[][..]), (20, &[1, 1, 0, 0, 0, 0])] {
+            let request = envelope_of(crate::peer::support::VERSION, 4, reads, &view);
+            let (_, response) = greet(cluster.listeners[&1].local_addr().unwrap(), &request).await;
+            assert_eq!(response, (4, [&view, traits].concat()));
+        }
+    };
+    tokio::select! {
+        _ = cluster.start(cluster.options(1), None) => panic!("two founders are missing"),
+        () = within("the responses", caller) => {}
+    }
 }
 
 #[tokio::test]
@@ -513,6 +557,7 @@ fn agreement_can_be_awaited_anywhere() {
 fn a_record_is_decoded_only_if_it_is_unchanged() {
     let bootstrap = BootstrapRecord {
         format_version: 1,
+        cells: Vec::new(),
         cluster_name: "harbour".to_owned(),
         cluster_id: u128::MAX - 5,
         nodes: BTreeMap::from([(

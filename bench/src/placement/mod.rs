@@ -1,10 +1,10 @@
 //! `flotilla-bench placement`: runs the planner on a numerical model of a large cluster.
 //!
 //! The product's load meter and planner run once per period of virtual time. The load is constant
-//! except for noise. The run fails if a split or merge is undone, if a replica makes the same move
-//! twice, or if more than 1% of all steps fall into the last quarter of the run. Replicas and
-//! leaderships that return to a node are only counted, because other steps may have freed capacity
-//! there.
+//! except for noise. The run fails if a split or merge is undone, if a shard makes the same move
+//! twice or ends outside all cells, or if more than 1% of all steps fall into the last quarter of
+//! the run. Replicas and leaderships that return to a node are only counted, because other steps
+//! may have freed capacity there.
 //!
 //! What is absent: Raft, rows, and faults (see [`sim`](crate::sim)).
 
@@ -65,6 +65,8 @@ struct Outcome {
     done: BTreeSet<CompletedStep>,
     /// Steps that show an oscillation.
     wasted: Vec<Step>,
+    /// The shards that are outside all cells at the end.
+    strays: usize,
     replicas_returned: usize,
     leaderships_returned: usize,
     /// How evenly the nodes are loaded, before and after the run.
@@ -84,6 +86,19 @@ pub fn run(args: &PlacementArgs) -> anyhow::Result<()> {
     let outcome = simulate(args);
     println!("{outcome}");
     outcome.judge()
+}
+
+impl PlacementArgs {
+    /// A day of a cluster that is small enough for tests.
+    pub(crate) fn small(nodes: u64, zones: u64, seed: u64) -> PlacementArgs {
+        let (duration, period) = (Duration::from_secs(24 * 3600), Duration::from_secs(300));
+        PlacementArgs { nodes, shards: 300, zones, duration, period, noise: 10, seed }
+    }
+
+    /// As [`run`], without output.
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
+        simulate(self).judge()
+    }
 }
 
 fn simulate(args: &PlacementArgs) -> Outcome {
@@ -113,6 +128,7 @@ fn simulate(args: &PlacementArgs) -> Outcome {
         }
     }
     outcome.spread[1] = model.spread();
+    outcome.strays = model.strays();
     outcome.times.sort_unstable();
     outcome
 }
@@ -126,6 +142,7 @@ impl Outcome {
 
     fn judge(&self) -> anyhow::Result<()> {
         ensure!(self.wasted.is_empty(), "steps oscillate, first {:?}", self.wasted[0]);
+        ensure!(self.strays == 0, "{} shards are outside all cells", self.strays);
         let all: Vec<usize> = self.steps.values().flatten().copied().collect();
         let late = self.by_quarter(&all)[3];
         ensure!(late * 100 <= all.len(), "{late} steps fall into the last quarter of the run");
@@ -159,11 +176,8 @@ mod tests {
 
     #[test]
     fn under_constant_load_steps_end_and_do_not_oscillate() {
-        for (seed, zones) in [(1, 0), (2, 3), (3, 5)] {
-            let (duration, period) = (Duration::from_secs(24 * 3600), Duration::from_secs(300));
-            let args =
-                PlacementArgs { nodes: 15, shards: 300, zones, duration, period, noise: 10, seed };
-            let outcome = simulate(&args);
+        for (seed, nodes, zones) in [(1, 15, 0), (2, 15, 3), (3, 15, 5), (4, 14, 0), (5, 16, 3)] {
+            let outcome = simulate(&PlacementArgs::small(nodes, zones, seed));
             outcome.judge().unwrap_or_else(|error| panic!("seed {seed}: {error}\n{outcome}"));
             for kind in ["moves", "transfers", "splits", "merges"] {
                 assert!(outcome.steps.contains_key(kind), "seed {seed}: no {kind}\n{outcome}");

@@ -11,7 +11,7 @@ use flotilla_router::cluster::planner::Meter;
 use flotilla_router::cluster::planner::OrderKind;
 use flotilla_router::cluster::planner::PlanView;
 use flotilla_router::cluster::planner::Policy;
-use flotilla_router::cluster::planner::{Action, PlannerInput, Step};
+use flotilla_router::cluster::planner::{Action, Layout, PlannerInput, Step};
 use flotilla_router::cluster::planner::{LoadStats, NodeStats};
 use flotilla_shard::lanes::ShardCounters;
 use flotilla_shard::{
@@ -29,8 +29,8 @@ const LANES: u32 = 8;
 /// A step that has been completed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CompletedStep {
-    /// A replica moved from the first node to the second.
-    Move(GroupId, NodeId, NodeId),
+    /// A shard moved from the first voters to the second.
+    Move(GroupId, Vec<NodeId>, Vec<NodeId>),
     /// Leadership was transferred from the first node to the second.
     Transfer(GroupId, NodeId, NodeId),
     /// A learner was removed without having become a voter.
@@ -64,6 +64,7 @@ pub(super) struct Model {
     next_group: u64,
     meter: Meter,
     figures: LoadStats,
+    layout: Layout,
 }
 
 impl CompletedStep {
@@ -118,6 +119,7 @@ impl Model {
             leaders: BTreeMap::new(),
             rows: BTreeMap::new(),
             next_group: 1,
+            layout: Layout::default(),
             meter: Meter::new(policy),
             figures: LoadStats { nodes: described, shards: BTreeMap::new() },
         };
@@ -178,7 +180,7 @@ impl Model {
         self.figures.shards.extend(changed.into_iter().map(|figures| (figures.group, figures)));
     }
 
-    pub(super) fn plan(&self) -> Vec<Step> {
+    pub(super) fn plan(&mut self) -> Vec<Step> {
         let (nodes, shards, reachable) = (&self.list, &self.shards, &self.reachable);
         let outlook = PlannerInput {
             view: PlanView { nodes, shards, reachable, catching_up: 0 },
@@ -189,7 +191,18 @@ impl Model {
             policy: &self.policy,
             is_paused: false,
         };
-        outlook.steps()
+        self.layout.cells = outlook.cells(&self.layout.cells);
+        outlook.steps_towards(&self.layout)
+    }
+
+    /// The number of shards with all their voters that are outside all cells.
+    pub(super) fn strays(&self) -> usize {
+        let cells = BTreeSet::from_iter(&self.layout.cells);
+        let strays = |report: &&ShardReport| {
+            let voters: Vec<NodeId> = report.members.voters.iter().map(|it| it.node).collect();
+            voters.len() == COPIES && !cells.is_empty() && !cells.contains(&voters)
+        };
+        self.shards.values().filter(strays).count()
     }
 
     /// Executes a planner step. `None` if the step is not complete yet, or was declined.
@@ -224,11 +237,11 @@ impl Model {
             return members.learners.is_empty().then_some(CompletedStep::GivenUp);
         }
         *members = Members::of_voters(placement.voters.iter().map(replica).collect());
-        let from = voters.into_iter().find(|node| !placement.voters.contains(node))?;
-        if self.leaders[&group] == from {
+        if !placement.voters.contains(&self.leaders[&group]) {
             self.leaders.insert(group, placement.voters[0]);
         }
-        Some(CompletedStep::Move(group, from, new[0].node))
+        (voters.len() == COPIES)
+            .then(|| CompletedStep::Move(group, voters, placement.voters.clone()))
     }
 
     /// Splits the shard in the middle. The new shard begins on the leader's node, and the placement

@@ -65,6 +65,7 @@ pub use entry::{Cas, Entry, Expect, KeyValue, Version};
 pub use error::Error;
 pub use flotilla_router::client::ConnectFailure;
 pub use flotilla_router::cluster::membership::MemberState;
+pub use flotilla_router::cluster::planner::LeaderPreference;
 pub use flotilla_router::cluster::verify::{
     Difference, Repair, Uncompared, VerifyProgress, VerifyReport,
 };

@@ -7,7 +7,7 @@ use flotilla::{Builder, Engine};
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
-const NODES_MAX: usize = 5;
+const NODES_MAX: usize = 9;
 
 /// The directories and addresses of a test cluster. Nodes are numbered from 1. The first nodes
 /// found the cluster; later ones join it through node 1, and get their numbers as ids if they start

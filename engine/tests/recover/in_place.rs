@@ -418,3 +418,20 @@ fn shards_that_keep_their_majority_are_counted_and_not_listed() {
     let json = run_with(&[&words[..], &["-o", "json"]].concat()).stdout;
     assert!(serde_json::from_str::<Value>(&json).unwrap()["shards"].as_array().unwrap().len() >= 4);
 }
+
+/// The survivors have never had a replica of the lost cell's shards.
+#[test]
+fn a_cluster_that_was_founded_on_cells_goes_on_without_a_whole_cell() {
+    let cluster = TestCluster::new(6).short_waits().flags(&["--copies", "3", "--shards", "2"]);
+    let mut nodes = cluster.serve_all();
+    await_done(&nodes[0], "SET a kept");
+    nodes.iter().for_each(|node| node.await_body("/placement", "[4,5,6]"));
+    for lost in nodes.split_off(3) {
+        lost.process.end_by(Signal::KILL);
+    }
+    let recovered = apply(&nodes[0], "4,5,6", &["--begin-empty"]);
+    assert_eq!(recovered.code, Some(3), "keys are lost: {recovered:?}");
+    await_replicas(&nodes, 2 * 3);
+    await_done(&nodes[1], "SET \"\\xf0\" new");
+    nodes[2].await_reply("GET a", "kept");
+}

@@ -11,6 +11,7 @@ mod files;
 mod history;
 mod large_splits;
 mod marked_keys;
+mod preference;
 mod sessions_of_users;
 mod states;
 mod verify;

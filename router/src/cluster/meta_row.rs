@@ -56,7 +56,8 @@ impl<T> MetaRow<T> {
 
     /// Makes the requests internal ones: they never wait for admission, continue while the node stops, and use no session.
     /// A write that is retried may then conflict with its own first attempt, so an update may be applied twice.
-    pub(super) const fn internal(self) -> MetaRow<T> {
+    #[must_use]
+    pub const fn internal(self) -> MetaRow<T> {
         MetaRow { is_internal: true, ..self }
     }
 

@@ -1,5 +1,6 @@
 //! The record of a cluster's bootstrap, and its bytes.
 
+use super::cells::{Cell, founding_cells};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_shard::{
     DecodeError, Descriptor, Epoch, GroupId, KeyRange, NodeId, Reader, ReplicaDescriptor,
@@ -29,6 +30,9 @@ pub struct BootstrapRecord {
     pub nodes: BTreeMap<NodeId, BootstrapNode>,
     /// The first key of each shard but the first: strictly ascending, none empty.
     pub split_keys: Vec<Bytes>,
+    /// The voters of the initial shards, which take these cells in turn. Empty if every node holds
+    /// every shard; releases before format 20 read no other record.
+    pub cells: Vec<Cell>,
 }
 
 /// A node at the time of the bootstrap.
@@ -38,6 +42,27 @@ pub struct BootstrapNode {
     pub incarnation: u64,
     /// The node's address as the coordinator lists it. Addresses may change later.
     pub address: String,
+}
+
+/// The settings of a founder that decide where the initial shards are placed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FounderTraits {
+    /// The number of voters of each shard, if it is configured.
+    pub copies: Option<u8>,
+    /// The founder's zone; empty if it has none.
+    pub zone: String,
+}
+
+flotilla_shard::codec! { struct FounderTraits { copies, zone } }
+
+impl FounderTraits {
+    /// The [`BootstrapRecord::cells`] for these founders. If they name different numbers of copies,
+    /// the highest counts, so that none gets less redundancy than it asks for.
+    pub fn cells(founders: &BTreeMap<NodeId, FounderTraits>, shards: usize) -> Vec<Cell> {
+        let copies = founders.values().filter_map(|founder| founder.copies).max();
+        let zones = founders.iter().map(|(node, founder)| (*node, &founder.zone[..])).collect();
+        founding_cells(&zones, copies.map_or(founders.len(), usize::from), shards)
+    }
 }
 
 impl BootstrapRecord {
@@ -52,24 +77,22 @@ impl BootstrapRecord {
         self.cluster_id >> 96 == AUTOMATIC
     }
 
-    /// The initial shards: groups `1..=N` in key order, each with one replica per node. A replica's id is
-    /// that of its node.
+    /// The initial shards: groups `1..=N` in key order, each with one replica per node of its cell. A
+    /// replica's id is that of its node.
     pub fn descriptors(&self) -> Vec<Descriptor> {
-        let replicas: Vec<_> = self
-            .nodes
-            .keys()
-            .map(|node| ReplicaDescriptor { node: *node, replica: ReplicaId(node.0) })
-            .collect();
+        let all = [self.nodes.keys().copied().collect()];
+        let cells = if self.cells.is_empty() { &all[..] } else { &self.cells };
+        let replica = |node: &NodeId| ReplicaDescriptor { node: *node, replica: ReplicaId(node.0) };
         let starts = std::iter::once(Bytes::new()).chain(self.split_keys.iter().cloned());
         let ends = self.split_keys.iter().cloned().map(Some).chain(std::iter::once(None));
         starts
             .zip(ends)
-            .zip(1..)
-            .map(|((start, end), group)| Descriptor {
+            .zip((1..).zip(cells.iter().cycle()))
+            .map(|((start, end), (group, cell))| Descriptor {
                 group: GroupId(group),
                 range: KeyRange { start, end },
                 epoch: Epoch::FIRST,
-                replicas: replicas.clone(),
+                replicas: cell.iter().map(replica).collect(),
             })
             .collect()
     }
@@ -90,6 +113,9 @@ impl BootstrapRecord {
         }
         out.u32(self.split_keys.len() as u32);
         self.split_keys.iter().for_each(|key| out.bytes(key));
+        if !self.cells.is_empty() {
+            out.put(&self.cells);
+        }
         let checksum = crc32c::crc32c(&buffer);
         buffer.put_u32_le(checksum);
         buffer.freeze()
@@ -119,11 +145,20 @@ impl BootstrapRecord {
             nodes.insert(node, BootstrapNode { incarnation, address: text(&mut input)? });
         }
         let split_keys = split_keys(&mut input)?;
+        let cells: Vec<Cell> = if input.remaining() > 0 { input.take()? } else { Vec::new() };
         input.finish()?;
+        let is_valid = |cell: &Cell| {
+            !cell.is_empty()
+                && cell.is_sorted_by(|a, b| a < b)
+                && cell.iter().all(|node| nodes.contains_key(node))
+        };
+        if !cells.iter().all(is_valid) {
+            return Err(DecodeError("a cell of the bootstrap record is no set of its nodes"));
+        }
         if nodes.is_empty() || nodes.contains_key(&NodeId(0)) {
             return Err(DecodeError("the bootstrap record lists no node, or node 0"));
         }
-        Ok(BootstrapRecord { format_version, cluster_name, cluster_id, nodes, split_keys })
+        Ok(BootstrapRecord { format_version, cluster_name, cluster_id, nodes, split_keys, cells })
     }
 
     /// The node that proposed the record.

@@ -8,14 +8,16 @@
 //! | --- | --- | --- |
 //! | `bootstrap_record` | the cluster's id, first nodes and first shards | every data directory |
 //! | `node_list`, `user_list`, `group_list` | nodes, users, ids of Raft groups | one row each in the meta group |
+//! | `cells` | the sets of nodes that hold shards together | the bootstrap record, then a row in the meta group |
 //! | `load_stats` | sizes and load of shards and nodes | the node that measures them |
 //! | `order` | what the planner asks of a shard's leader | none: the planner repeats them |
 //! | `format_report` | a node's state in an upgrade | that node |
 //! | `cluster_view` | this node's cache of the lists, the statistics and the members of all shards | |
 //!
-//! What is absent: IO, and all decisions.
+//! What is absent: IO, and all decisions except how cells are formed.
 
 pub(crate) mod bootstrap_record;
+pub(crate) mod cells;
 pub(crate) mod cluster_view;
 pub(crate) mod format_report;
 pub(crate) mod group_list;

@@ -34,6 +34,7 @@ fn record() -> BootstrapRecord {
         cluster_id: CLUSTER,
         nodes: BTreeMap::from([(ONE, founder)]),
         split_keys: vec![Bytes::from("m")],
+        cells: Vec::new(),
     }
 }
 

@@ -249,6 +249,10 @@ mutations! {
     SumExpiredRows "compare rows that have expired",
     /// A comparison that continues inside a collection sums its pages although its head has expired.
     SumPagesOfExpiredHead "compare the pages of an expired collection",
+    /// Cells are formed anew whenever the nodes change, so the loss of one node moves most shards.
+    ForgetCells "form all cells anew",
+    /// The planner does not recognize a move to a cell that needs several learners, and removes them.
+    AbandonCellMove "abandon a move to another cell",
 }
 
 impl Mutation {

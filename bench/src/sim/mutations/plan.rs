@@ -10,8 +10,8 @@ use flotilla_mutation::Mutation;
 use flotilla_shard::FORMAT_NEWEST;
 
 use super::scenes::{
-    absent_keys, after_handover, comparison, damage, duplicate_node, failed_checkpoint, gifts,
-    late_birth, late_lock, later_member, leadership, levels, members, old_copy,
+    absent_keys, after_handover, cells, comparison, damage, duplicate_node, failed_checkpoint,
+    gifts, late_birth, late_lock, later_member, leadership, levels, members, old_copy,
     overwritten_entries::while_being_written, quiescence, quorum_loss, reads, sessions,
     snapshot_install,
 };
@@ -121,6 +121,8 @@ pub fn of(mutation: Mutation) -> Plan {
 /// The plans for mutations of transactions, backups, and forced recovery after quorum loss.
 fn of_requests(mutation: Mutation) -> Plan {
     match mutation {
+        Mutation::ForgetCells => scene(cells::a_node_is_replaced),
+        Mutation::AbandonCellMove => scene(cells::scattered_shards_gather),
         Mutation::SumExpiredRows | Mutation::SumPagesOfExpiredHead => {
             scene(comparison::one_replica_has_dropped_expired_rows)
         }

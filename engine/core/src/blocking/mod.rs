@@ -26,6 +26,7 @@ use crate::status::Status;
 use crate::{Builder, ClusterShard, Consistency, Engine, GroupId, Transaction};
 use bytes::Bytes;
 use flotilla_router::backup::restore::Cancelled;
+use flotilla_router::cluster::planner::LeaderPreference;
 use flotilla_router::cluster::verify::{VerifyProgress, VerifyReport};
 use std::future::ready;
 use std::net::SocketAddr;
@@ -360,6 +361,11 @@ impl BlockingEngine {
     /// As [`Engine::resume_placement`].
     pub fn resume_placement(&self) -> Result<(), Error> {
         wait(self.engine.resume_placement())
+    }
+
+    /// As [`Engine::prefer_leaders`].
+    pub fn prefer_leaders(&self, preference: LeaderPreference) -> Result<(), Error> {
+        wait(self.engine.prefer_leaders(preference))
     }
 
     /// As [`Engine::listen`].

@@ -234,7 +234,7 @@ impl Builder {
     /// Sets how many replicas each shard of a new cluster has as soon as there are enough nodes: 1, 3, 5 or
     /// 7. Give all its nodes the same number. It has no effect on an existing cluster, which
     /// [`NodeOrder::Copies`](crate::NodeOrder::Copies) changes. Default: as many as [`Builder::peers`] lists, at
-    /// least three.
+    /// least three. Set it for more than five founders, or each of them stores every write.
     pub fn copies(mut self, copies: u8) -> Builder {
         self.options.copies = Some(copies);
         self

@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::node::{Node, PlacementState};
 use bytes::Bytes;
 use flotilla_router::cluster::handover::{HandoverError, SplitAt};
-use flotilla_router::cluster::planner::Step;
+use flotilla_router::cluster::planner::{Layout, LeaderPreference, Step};
 use flotilla_router::cluster::verify::{VerifyError, VerifyProgress, VerifyReport};
 use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::{GroupId, HandoverRole, HandoverState, KeyRange, NodeId, ShardReport};
@@ -68,6 +68,10 @@ pub struct PlacementPlan {
     /// The size above which shards split now; 0 if they do not split by size. It grows with the
     /// data, unless [`Builder::split_bytes`](crate::Builder::split_bytes) is set.
     pub split_bytes: u64,
+    /// The nodes that should lead: see [`Engine::prefer_leaders`].
+    pub preference: LeaderPreference,
+    /// The sets of nodes that hold shards together. Empty if shards may be on any nodes, as in small clusters.
+    pub cells: Vec<Vec<NodeId>>,
 }
 
 /// One step of a [`PlacementPlan`].
@@ -384,6 +388,18 @@ impl Engine {
     pub async fn resume_placement(&self) -> Result<(), Error> {
         self.node("placement")?.placement_state()?.set_paused(false, self.deadline(None)).await
     }
+
+    /// Gathers the leaders in one zone or on one node, or spreads them again. The choice holds for the whole cluster,
+    /// also across restarts and while placement is paused. Leaders move after the call has returned. No replica
+    /// moves, so a shard without a responding voter on a preferred node is led by another.
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::InvalidArgument`] if the zone or node is unknown, or the node is draining or has left.
+    /// * Those of [`Engine::pause_placement`].
+    pub async fn prefer_leaders(&self, preference: LeaderPreference) -> Result<(), Error> {
+        self.node("placement")?.placement_state()?.prefer(preference, self.deadline(None)).await
+    }
 }
 
 impl ClusterShard {
@@ -428,6 +444,7 @@ impl PlacementPlan {
         let changes = &placement_state.changes;
         changes.await_first_upgrade(deadline).await?;
         let is_paused = placement_state.is_paused(deadline).await?;
+        let stored = placement_state.layout(deadline).await?;
         let (list, situation) = (changes.known(), placement_state.situation());
         let facts = changes.facts(&list);
         let outlook = situation.outlook(&list, &facts.reachable, !placement_state.is_possible());
@@ -443,7 +460,9 @@ impl PlacementPlan {
             Some(node) => Some(format!("node {node} has not reported its shards yet")),
             None => None,
         };
-        let steps = outlook.steps().into_iter().map(step).collect();
+        let layout =
+            stored.map(|it| Layout { cells: outlook.cells(&it.cells), ..it }).unwrap_or_default();
+        let steps = outlook.steps_towards(&layout).into_iter().map(step).collect();
         let dead = outlook.dead.iter().copied().collect();
         let held = outlook.held().into_iter().map(|(shard, hold)| PlacementStep {
             shard,
@@ -451,6 +470,16 @@ impl PlacementPlan {
             reason: hold.to_string(),
         });
         let split_bytes = outlook.policy.split_bytes;
-        Ok(PlacementPlan { is_paused, steps, dead, waits_for, held: held.collect(), split_bytes })
+        let (held, Layout { cells, preference }) = (held.collect(), layout);
+        Ok(PlacementPlan {
+            is_paused,
+            steps,
+            dead,
+            waits_for,
+            held,
+            split_bytes,
+            preference,
+            cells,
+        })
     }
 }

@@ -6,10 +6,11 @@
 //! What is absent: stopping (see [`stop`](super::stop)), and the bootstrap (see
 //! [`bootstrap`](super::bootstrap)).
 
+use super::bootstrap::warn_of_many_copies;
 use super::clock_skew::ClockWatch;
 use super::control_plane::node_list::NodeChanges;
 use super::control_plane::{ControlPlane, ControlPlaneContext, NodeTraits, PeerPort};
-use super::leader_balance::{Balancer, LeaderBalance};
+use super::leader_balance::LeaderBalance;
 use super::other_nodes::OtherNodes;
 use super::peer_port::PortOpener;
 use super::scripts::Scripts;
@@ -138,7 +139,8 @@ pub(super) async fn assemble(
     router.learn(lanes.descriptors());
     let health = report_health(&lanes, &router, &opener.port, disk.speed(), &registry)?;
     announce(&options, &bootstrap, &directory, &lanes);
-    let balance = balance_leaders(&options, &others, &slot, &lanes, &registry)?;
+    let balance =
+        LeaderBalance::start(&options, opener.placement_state(), &registry).map_err(failed)?;
     let nodes = start_nodes(&options, &opener, &lifecycle, connected, fatal_sender)?;
     let parts = UpgradeContext::of(&options, others, &router, slot, &lanes, changes.risen.clone());
     let (path, port) = (directory.path().to_owned(), opener.port.clone());
@@ -343,7 +345,9 @@ fn start_nodes(
     };
     let traits =
         NodeTraits { zone: options.zone.clone(), balances_leaders: options.balance_leaders };
-    ControlPlane::start(parts, lists::nodes(&opener.directory)?, opener.placement_state(), traits)
+    let stored = lists::nodes(&opener.directory)?;
+    warn_of_many_copies(stored.as_ref().unwrap_or(&opener.changes.known()));
+    ControlPlane::start(parts, stored, opener.placement_state(), traits)
 }
 
 fn watch_clock(
@@ -359,19 +363,6 @@ fn watch_clock(
     }
     let transport = Arc::new(slot.clone()) as Arc<dyn Transport>;
     ClockWatch::start(options.clock_skew_max, others.clone(), transport, lanes.clone(), registry)
-        .map_err(failed)
-}
-
-fn balance_leaders(
-    options: &NodeOptions,
-    others: &OtherNodes,
-    slot: &TransportSlot,
-    lanes: &Lanes,
-    registry: &Registry,
-) -> Result<LeaderBalance, Error> {
-    let balancer = Balancer::new(options.node_id, options.election_timeout);
-    let others = options.balance_leaders.then(|| others.clone());
-    LeaderBalance::start(balancer, others, Arc::new(slot.clone()), lanes.clone(), registry)
         .map_err(failed)
 }
 

@@ -10,12 +10,15 @@ use crate::data::directory::Directory;
 use crate::error::Error;
 use flotilla_router::cluster::bootstrap::{
     self, BootstrapError, BootstrapNode, BootstrapOptions, BootstrapRecord, BootstrapState,
-    BootstrapStore, FORMAT_VERSION,
+    BootstrapStore, FORMAT_VERSION, FounderTraits,
 };
 use flotilla_router::cluster::membership::NodeList;
 use flotilla_shard::{Lanes, NodeId};
 use std::collections::BTreeMap;
 use std::net::TcpListener;
+
+/// With more founders than this, a copy on each of them is rarely what the operator wants.
+const FOUNDERS_WITHOUT_COPIES_MAX: usize = 5;
 
 /// Agrees on the record with all listed nodes. Runs on a lane, since the caller's executor may not support
 /// sockets.
@@ -34,7 +37,24 @@ pub(super) async fn agree(
         split_keys: options.split_keys.clone(),
         tls: options.tls.clone(),
     };
-    run_on(lanes, bootstrap::agree(listener, bootstrap_options, directory)).await
+    let traits = Some(traits(options));
+    run_on(lanes, bootstrap::agree_on_cells(listener, bootstrap_options, traits, directory)).await
+}
+
+fn traits(options: &NodeOptions) -> FounderTraits {
+    FounderTraits { copies: options.copies, zone: options.zone.clone() }
+}
+
+/// Tells the operator of many founders what the default number of copies costs, until one is chosen.
+pub(super) fn warn_of_many_copies(list: &NodeList) {
+    let copies = list.copies_wanted();
+    if list.copies.is_none() && copies > FOUNDERS_WITHOUT_COPIES_MAX {
+        tracing::warn!(
+            "`copies` is not set, so each shard has {copies} copies, one for each founder: every write is stored \
+             {copies} times, and these nodes hold and write no more than three would. Found clusters with \
+             `copies` 3 or 5, or run `flotilla node copies 3`"
+        );
+    }
 }
 
 /// Bootstraps a cluster whose directories are all in this process: a single node, or all nodes.
@@ -64,6 +84,10 @@ pub(crate) fn bootstrap_together(
                 })
                 .collect(),
             split_keys: wanted.split_keys.clone().unwrap_or_default(),
+            cells: FounderTraits::cells(
+                &options.iter().map(|it| (it.node_id, traits(it))).collect(),
+                wanted.split_keys.as_ref().map_or(0, Vec::len) + 1,
+            ),
         },
     };
     for (directory, options) in directories.iter().zip(options) {

@@ -1,18 +1,19 @@
-//! Returns leaderships to the nodes that should have them, after restarts and failures.
+//! Spreads leaderships evenly over the nodes that should lead.
 //!
-//! Each shard has a preferred node, which all nodes compute alike
-//! ([`Descriptor::preferred`](flotilla_shard::Descriptor::preferred)), so that leaders are spread
-//! evenly. A node transfers a shard that it leads to the shard's preferred node if that node leads
-//! fewer shards than its share: the number of shards that prefer it.
+//! A node transfers a shard that it leads to a voter that leads at least two shards fewer. If an operator
+//! prefers some nodes, only these take part, and the others hand their shards to them.
+//!
+//! Before format 20 other nodes may run a release that would undo this. So until then all follow its rule:
+//! a shard goes to its [default leader](flotilla_shard::Descriptor::preferred) if that node leads fewer
+//! shards than it is the default of.
 //!
 //! Invariants:
 //!
-//! * Transfers terminate: each one raises the number of shards that are led by their preferred
-//!   node, and none lowers it. While some node leads fewer shards than its share, another node
-//!   leads one that prefers it, and transfers that shard.
+//! * Transfers terminate: each one brings a shard to a preferred node, or lowers the sum of the
+//!   squares of the nodes' leaderships. Afterwards the nodes of a cell differ by one at most.
 //! * A node transfers one shard at a time.
 //! * Busy shards are left to the placement planner, which weighs their load: two authorities would
-//!   pass them back and forth.
+//!   pass them back and forth. They are only handed to preferred nodes, which the planner never undoes.
 //! * A node that has just connected or lost leaderships gets none for a while, with exponential
 //!   backoff if this repeats.
 //! * Shards are tried round-robin. One that the other node cannot lead, such as one with a damaged
@@ -21,12 +22,14 @@
 //! What is absent: whether the other replica can take over at once (see
 //! [`TransferIfReady`](flotilla_shard::effects::Event::TransferIfReady)).
 
-use super::other_nodes::OtherNodes;
+use super::control_plane::placement_state::PlacementState;
+use crate::config::node_options::NodeOptions;
+use flotilla_router::cluster::planner::LeaderPreference;
 use flotilla_router::transport::Transport;
-use flotilla_shard::{GroupId, Lanes, Leadership, NodeId, supervise};
+use flotilla_shard::process::long_wait::LongWait;
+use flotilla_shard::{GroupId, Leadership, META_GROUP, NodeId, supervise};
 use prometheus::{IntCounter, Registry};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
@@ -47,7 +50,7 @@ const PACE: Duration = Duration::from_secs(10);
 const PATIENCE_TIMEOUTS: u32 = 32;
 
 /// Upper limit of the base time for which a node must be steady before it gets leaderships.
-const PATIENCE_MAX: Duration = Duration::from_secs(30);
+const PATIENCE_MAX: LongWait = LongWait::from_secs(30);
 
 /// The largest factor by which repeated losses of leaderships extend that waiting time.
 const PATIENCE_FACTOR_MAX: u32 = 16;
@@ -55,9 +58,12 @@ const PATIENCE_FACTOR_MAX: u32 = 16;
 /// A node's backoff is reset after this time without another loss.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 
+/// How often a node that has nothing to transfer reads the operator's preference.
+const PREFERENCE_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The running task. Stops when dropped.
 pub(super) struct LeaderBalance {
-    task: JoinHandle<()>,
+    task: Option<JoinHandle<()>>,
 }
 
 impl LeaderBalance {
@@ -67,64 +73,135 @@ impl LeaderBalance {
     ///
     /// If `registry` already has a metric of this name.
     pub(super) fn start(
-        mut balancer: Balancer,
-        others: Option<OtherNodes>,
-        transport: Arc<dyn Transport>,
-        lanes: Lanes,
+        options: &NodeOptions,
+        state: PlacementState,
         registry: &Registry,
     ) -> Result<LeaderBalance, prometheus::Error> {
         let transferred = IntCounter::new(
             "flotilla_leaders_balanced_total",
-            "Leaderships that this node transferred back to returned nodes.",
+            "Leaderships that this node transferred to even them out, or to preferred nodes.",
         )?;
         registry.register(Box::new(transferred.clone()))?;
-        let handle = lanes.handles()[0].clone();
-        let halting = lanes.clone();
-        let balance = async move {
-            let begun = Instant::now();
-            loop {
-                let peers = others.as_ref().map_or_else(Vec::new, OtherNodes::get);
-                balancer.set_others(begun.elapsed(), &peers);
-                let Some(others) = others.as_ref().filter(|_| !peers.is_empty()) else {
-                    tokio::time::sleep(INTERVAL).await;
-                    continue;
-                };
-                let is_connected = |node| transport.is_connected(node);
-                let mut shards = lanes.leaderships();
-                exempt_planned(&mut shards, &others.led_by_plan(is_connected));
-                let step = balancer.next(begun.elapsed(), is_connected, &shards);
-                transferred.inc_by(u64::from(step.has_transferred));
-                if let Some((group, to)) = step.transfer {
-                    tracing::debug!(group = group.0, %to, "transferring a shard to its preferred node");
-                    lanes.transfer_if_ready(group, to);
-                }
-                tokio::time::sleep(step.pause).await;
-            }
-        };
-        let task = handle
-            .spawn(supervise(balance, move || halting.halt("the balancing of leaders panicked")));
+        let (handle, halting) = (state.lanes.handles()[0].clone(), state.lanes.clone());
+        let balancer = Balancer::new(options.node_id, options.election_timeout);
+        let task = options.balance_leaders.then(|| {
+            let halt = move || halting.halt("the balancing of leaders panicked");
+            handle.spawn(supervise(balance(balancer, state, transferred), halt))
+        });
         Ok(LeaderBalance { task })
     }
 }
 
-/// Treats the `planned` shards as led by their preferred nodes, so that the balancer leaves them to
-/// the placement planner.
-fn exempt_planned(shards: &mut [Leadership], planned: &BTreeSet<GroupId>) {
-    for shard in shards.iter_mut().filter(|shard| planned.contains(&shard.group)) {
-        shard.leader = Some(shard.preferred);
+async fn balance(mut balancer: Balancer, state: PlacementState, transferred: IntCounter) {
+    let (begun, changes) = (Instant::now(), &state.changes);
+    let (mut preference, mut read_at) = (LeaderPreference::None, begun);
+    loop {
+        let peers = changes.others.get();
+        balancer.set_others(begun.elapsed(), &peers);
+        if peers.is_empty() {
+            tokio::time::sleep(INTERVAL).await;
+            continue;
+        }
+        let mut shards = look(&state, &preference);
+        // A node with an outdated preference would hand back the shards that others give it.
+        let gives = shards.iter().any(|it| it.leader == Some(changes.me) && !it.heirs.is_empty());
+        if state.has_layout() && (gives || read_at.elapsed() >= PREFERENCE_INTERVAL) {
+            read_at = Instant::now();
+            if let Ok(read) = state.preference(read_at + INTERVAL).await
+                && read != preference
+            {
+                preference = read;
+                shards = look(&state, &preference);
+            }
+        }
+        let is_connected = |node| changes.transport.is_connected(node);
+        let step = balancer.next(begun.elapsed(), is_connected, &shards);
+        transferred.inc_by(u64::from(step.has_transferred));
+        if let Some((group, to)) = step.transfer {
+            tracing::debug!(group = group.0, %to, "transferring a shard to balance the leaders");
+            state.lanes.transfer_if_ready(group, to);
+        }
+        tokio::time::sleep(step.pause).await;
     }
+}
+
+/// A shard with a replica on this node.
+#[derive(Debug)]
+struct Shard {
+    group: GroupId,
+    leader: Option<NodeId>,
+    /// The nodes that should rather lead it, the best first.
+    heirs: Vec<NodeId>,
+}
+
+/// The shards on this node, and who should lead them.
+fn look(state: &PlacementState, preference: &LeaderPreference) -> Vec<Shard> {
+    let (changes, shards) = (&state.changes, state.lanes.leaderships());
+    let mut available = BTreeSet::from([changes.me]);
+    available.extend(changes.others.get().iter().filter(|it| changes.transport.is_connected(**it)));
+    let planned = changes.others.led_by_plan(|node| available.contains(&node));
+    if !state.has_layout() {
+        return by_default_leader(&shards, &planned);
+    }
+    // Peers may also lead shards that have no replica here. A report of a leader that does not
+    // respond does no harm, since that node is no candidate.
+    let mut elsewhere = changes.router.cluster().leaders();
+    let voters: BTreeMap<_, _> =
+        state.lanes.descriptors().into_iter().map(|it| (it.group, it.replicas)).collect();
+    elsewhere.retain(|group, _| *group != META_GROUP && !voters.contains_key(group));
+    let led = tally(elsewhere.into_values().chain(shards.iter().filter_map(|it| it.leader)));
+    let stats = changes.survey().nodes();
+    let shard = |shard: &Leadership| {
+        let voters = voters.get(&shard.group).into_iter().flatten().map(|voter| voter.node);
+        let voters = voters.filter(|node| available.contains(node)).collect();
+        by_count(shard, preference.candidates(voters, &stats), &led, planned.contains(&shard.group))
+    };
+    shards.iter().map(shard).collect()
+}
+
+/// Chooses the heirs of `shard` among the `candidates`, by how many shards each has `led`.
+fn by_count(
+    shard: &Leadership,
+    mut candidates: Vec<NodeId>,
+    led: &BTreeMap<NodeId, usize>,
+    is_planned: bool,
+) -> Shard {
+    let led = |node: &NodeId| led.get(node).copied().unwrap_or(0);
+    if let Some(leader) = shard.leader.filter(|leader| candidates.contains(leader)) {
+        candidates.retain(|node| !is_planned && led(node) + 2 <= led(&leader));
+    }
+    candidates.sort_by_key(led);
+    Shard { group: shard.group, leader: shard.leader, heirs: candidates }
+}
+
+/// The rule before format 20. It leaves the `planned` shards out.
+fn by_default_leader(shards: &[Leadership], planned: &BTreeSet<GroupId>) -> Vec<Shard> {
+    let quiet = || shards.iter().filter(|shard| !planned.contains(&shard.group));
+    let led = tally(quiet().filter_map(|shard| shard.leader));
+    let shares = tally(quiet().map(|shard| shard.preferred));
+    let shard = |&Leadership { group, leader, preferred }: &Leadership| {
+        let lacks = leader != Some(preferred) && led.get(&preferred) < shares.get(&preferred);
+        Shard { group, leader, heirs: Vec::from_iter(lacks.then_some(preferred)) }
+    };
+    quiet().map(shard).collect()
+}
+
+fn tally(nodes: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, usize> {
+    let mut counts = BTreeMap::new();
+    nodes.for_each(|node| *counts.entry(node).or_default() += 1);
+    counts
 }
 
 impl Drop for LeaderBalance {
     fn drop(&mut self) {
-        self.task.abort();
+        self.task.iter().for_each(JoinHandle::abort);
     }
 }
 
 /// Decides about leadership transfers from the current leaders. Uses no clock and no IO; times
 /// count from its creation.
 #[derive(Debug)]
-pub(super) struct Balancer {
+struct Balancer {
     me: NodeId,
     election_timeout: Duration,
     peers: BTreeMap<NodeId, Peer>,
@@ -155,8 +232,8 @@ struct PendingTransfer {
 /// The state of another node.
 #[derive(Clone, Copy, Debug)]
 struct Peer {
-    /// Number of shards that prefer this node and that it led at the last check.
-    led: usize,
+    /// Number of shards that the node led at the last check, and was not due to hand over.
+    kept: usize,
     /// The time since which the node has been connected without losing a leadership.
     steady_since: Duration,
     /// How long the node must stay steady before it gets more leaderships.
@@ -182,7 +259,7 @@ impl Peer {
 
 impl Balancer {
     /// Creates a balancer that may transfer shards to no node yet.
-    pub(super) fn new(me: NodeId, election_timeout: Duration) -> Balancer {
+    fn new(me: NodeId, election_timeout: Duration) -> Balancer {
         let peers = BTreeMap::new();
         Balancer { me, election_timeout, peers, ordered: None, last: GroupId(0) }
     }
@@ -192,7 +269,7 @@ impl Balancer {
         self.peers.retain(|node, _| others.contains(node));
         let patience = patience(self.election_timeout);
         for node in others {
-            self.peers.entry(*node).or_insert(Peer { led: 0, steady_since: now, patience });
+            self.peers.entry(*node).or_insert(Peer { kept: 0, steady_since: now, patience });
         }
     }
 
@@ -200,7 +277,7 @@ impl Balancer {
         &mut self,
         now: Duration,
         is_connected: impl Fn(NodeId) -> bool,
-        shards: &[Leadership],
+        shards: &[Shard],
     ) -> Step {
         self.observe(now, is_connected, shards);
         let pause = INTERVAL.max(INTERVAL_PER_SHARD * shards.len() as u32);
@@ -217,14 +294,12 @@ impl Balancer {
             step.has_transferred = leader == Some(ordered.to);
             self.ordered = None;
         }
-        let lacking = self.lacking(now, shards);
-        let waits = |shard: &&Leadership| {
-            shard.leader == Some(self.me) && lacking.contains(&shard.preferred)
-        };
-        let waiting: Vec<&Leadership> = shards.iter().filter(waits).collect();
-        let next = waiting.iter().find(|shard| shard.group > self.last).or(waiting.first());
-        if let Some(shard) = next {
-            let (group, to) = (shard.group, shard.preferred);
+        let is_steady = |node: &&NodeId| self.peers.get(node).is_some_and(|it| it.is_steady(now));
+        let own = shards.iter().filter(|shard| shard.leader == Some(self.me));
+        let waiting: Vec<(GroupId, NodeId)> =
+            own.filter_map(|it| Some((it.group, *it.heirs.iter().find(is_steady)?))).collect();
+        let next = waiting.iter().find(|(group, _)| *group > self.last).or(waiting.first());
+        if let Some(&(group, to)) = next {
             let count = waiting.len() as u32;
             self.last = group;
             step.transfer = Some((group, to));
@@ -236,21 +311,20 @@ impl Balancer {
         step
     }
 
-    fn observe(
-        &mut self,
-        now: Duration,
-        is_connected: impl Fn(NodeId) -> bool,
-        shards: &[Leadership],
-    ) {
+    fn observe(&mut self, now: Duration, is_connected: impl Fn(NodeId) -> bool, shards: &[Shard]) {
         let patience = patience(self.election_timeout);
+        let led = tally(shards.iter().filter_map(|shard| shard.leader));
+        let kept = tally(shards.iter().filter(|it| it.heirs.is_empty()).filter_map(|it| it.leader));
+        // A shard has no leader for a moment during each transfer, which says nothing about any node.
+        let with_leader = shards.iter().filter(|shard| shard.leader.is_some());
+        let lacking: BTreeSet<&NodeId> = with_leader.flat_map(|shard| &shard.heirs).collect();
         for (node, peer) in &mut self.peers {
-            let is_its =
-                |shard: &&Leadership| shard.preferred == *node && shard.leader == Some(*node);
-            let led = shards.iter().filter(is_its).count();
-            if led < peer.led || !is_connected(*node) {
+            let led = led.get(node).copied().unwrap_or(0);
+            // A node that has handed over its surplus has lost nothing.
+            if (led < peer.kept && lacking.contains(node)) || !is_connected(*node) {
                 peer.disturbed(now, patience);
             }
-            peer.led = led;
+            peer.kept = kept.get(node).copied().unwrap_or(0);
         }
     }
 
@@ -260,21 +334,10 @@ impl Balancer {
             peer.disturbed(now, patience);
         }
     }
-
-    /// The steady nodes that lead fewer shards than their share: the number of shards that prefer
-    /// them.
-    fn lacking(&self, now: Duration, shards: &[Leadership]) -> Vec<NodeId> {
-        let lacks = |node: NodeId| {
-            let led = shards.iter().filter(|shard| shard.leader == Some(node)).count();
-            led < shards.iter().filter(|shard| shard.preferred == node).count()
-        };
-        let steady = self.peers.iter().filter(|(_, peer)| peer.is_steady(now));
-        steady.map(|(node, _)| *node).filter(|node| lacks(*node)).collect()
-    }
 }
 
 fn patience(election_timeout: Duration) -> Duration {
-    (election_timeout * PATIENCE_TIMEOUTS).min(PATIENCE_MAX)
+    (election_timeout * PATIENCE_TIMEOUTS).min(PATIENCE_MAX.get())
 }
 
 #[cfg(test)]
@@ -287,6 +350,8 @@ mod tests {
     struct Cluster {
         balancers: Vec<Balancer>,
         shards: Vec<Leadership>,
+        /// The nodes that should lead; `None` selects the rule before format 20.
+        candidates: Option<Vec<NodeId>>,
         now: Duration,
         /// Disconnected nodes.
         away: Vec<NodeId>,
@@ -315,14 +380,23 @@ mod tests {
             let shards = (1..).zip(leaders).map(shard).collect();
             let now = Duration::ZERO;
             let (away, unfit, damaged) = (vec![], vec![], vec![]);
-            Cluster { balancers, shards, now, away, unfit, damaged, transfers: vec![] }
+            let candidates = Some(ids);
+            Cluster { balancers, shards, candidates, now, away, unfit, damaged, transfers: vec![] }
+        }
+
+        fn look(&self) -> Vec<Shard> {
+            let Some(candidates) = &self.candidates else {
+                return by_default_leader(&self.shards, &BTreeSet::new());
+            };
+            let led = tally(self.shards.iter().filter_map(|shard| shard.leader));
+            self.shards.iter().map(|it| by_count(it, candidates.clone(), &led, false)).collect()
         }
 
         /// Simulates `seconds` seconds. Each node's balancer checks once a second on the same
         /// cluster state, and sees other nodes' transfers only at its next check.
         fn run(&mut self, seconds: u64) {
             for _ in 0..seconds {
-                let seen = self.shards.clone();
+                let seen = self.look();
                 for balancer in &mut self.balancers {
                     if self.away.contains(&balancer.me) {
                         continue;
@@ -370,11 +444,12 @@ mod tests {
     /// For every distribution of few shards, leaders end up evenly spread and then stay.
     #[test]
     fn leaders_are_spread_evenly_from_any_beginning_and_then_stay() {
-        for nodes in [2, 3, 4] {
+        for (nodes, is_upgraded) in (2..=4).flat_map(|nodes| [(nodes, false), (nodes, true)]) {
             for start in 0..u64::pow(nodes, 5) {
                 let leaders: Vec<u64> =
                     (0..5).map(|shard| start / nodes.pow(shard) % nodes + 1).collect();
                 let mut cluster = Cluster::new(nodes, &leaders);
+                cluster.candidates.take_if(|_| !is_upgraded);
                 cluster.run(20);
                 let mut led = cluster.led();
                 led.sort_unstable();
@@ -385,6 +460,25 @@ mod tests {
                 assert_eq!(cluster.transfers.len(), before, "{leaders:?}: transfers do not end");
             }
         }
+    }
+
+    #[test]
+    fn leaders_gather_on_the_preferred_nodes_and_spread_again_without_a_backoff() {
+        let mut cluster = Cluster::new(3, &[1, 2, 3].repeat(4));
+        cluster.run(10);
+        for (nodes, led) in [(&[2, 3][..], [0, 6, 6]), (&[1], [12, 0, 0]), (&[1, 2, 3], [4; 3])] {
+            cluster.candidates = Some(nodes.iter().copied().map(NodeId).collect());
+            cluster.run(10);
+            assert_eq!(cluster.led(), led);
+        }
+    }
+
+    #[test]
+    fn a_busy_shard_is_transferred_only_to_reach_a_preferred_node() {
+        let (one, two) = (NodeId(1), NodeId(2));
+        let shard = Leadership { group: GroupId(1), preferred: one, leader: Some(one) };
+        let heirs = |candidates| by_count(&shard, candidates, &[(one, 9)].into(), true).heirs;
+        assert_eq!([heirs(vec![one, two]), heirs(vec![two])], [vec![], vec![two]]);
     }
 
     #[test]
@@ -435,9 +529,9 @@ mod tests {
         let mut cluster = Cluster::new(3, &[1; 9]);
         cluster.unfit = vec![NodeId(2)];
         cluster.run(600);
-        assert_eq!(cluster.led(), [6, 0, 3]);
+        assert_eq!(cluster.led(), [5, 0, 4]);
         let tries = cluster.transfers.iter().filter(|(_, _, to)| *to == NodeId(2)).count();
-        assert!((3..=10).contains(&tries), "{tries}");
+        assert!((6..=20).contains(&tries), "{tries} by two nodes");
         cluster.unfit.clear();
         cluster.run(200);
         assert_eq!(cluster.led(), [3, 3, 3]);
@@ -449,16 +543,16 @@ mod tests {
         let mut cluster = Cluster::new(2, &[1; 12]);
         cluster.damaged = vec![GroupId(1), GroupId(7)];
         cluster.run(300);
-        assert_eq!(cluster.led(), [8, 4]);
+        assert_eq!(cluster.led(), [6, 6]);
     }
 
     #[test]
     fn many_shards_are_transferred_in_a_minute_one_by_one() {
         let mut cluster = Cluster::new(2, &[1; 1000]);
-        let balancer = &mut cluster.balancers[0];
         let mut now = Duration::from_secs(60);
-        while cluster.shards.iter().any(|shard| shard.leader != Some(shard.preferred)) {
-            let step = balancer.next(now, |_| true, &cluster.shards);
+        while cluster.led() != [500, 500] {
+            let seen = cluster.look();
+            let step = cluster.balancers[0].next(now, |_| true, &seen);
             let (group, to) = step.transfer.expect("one is left");
             cluster.shards[group.0 as usize - 1].leader = Some(to);
             now += step.pause;

@@ -10,6 +10,7 @@
 //! | `/overview`, `/slow`, `/events` | what the cluster does, and why it is slow ([`diagnosis`]) |
 //! | `/nodes` | the nodes of the cluster, as JSON ([`nodes`]); POST changes them |
 //! | `/placement` | the planned splits, merges and moves, as JSON ([`placement`]); POST pauses and resumes them |
+//! | `/placement/prefer` | POST says where shards should be led |
 //! | `/restore`, `/restore/rows` | POST restores a backup into the running cluster ([`restore`]) |
 //! | `/recover` | POST plans or runs a forced recovery from quorum loss ([`recover`]) |
 //! | `/backup` | POST reads the rows of all shards as of one moment ([`backup`]) |
@@ -213,6 +214,7 @@ fn routes(node: Arc<dyn AdminNode>) -> Router {
         .merge(diagnosis::routes())
         .route("/nodes", route_get(nodes::show).post(nodes::order))
         .route("/placement", route_get(placement::show).post(placement::order))
+        .route("/placement/prefer", route_post(placement::prefer))
         .route("/backup", route_post(backup))
         .route("/recover", route_post(recover::order))
         .route("/restore", route_post(restore::order))

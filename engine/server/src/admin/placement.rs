@@ -1,5 +1,5 @@
 //! `/placement`: the planned splits, merges and moves of shards, and the orders that pause and
-//! resume automatic placement.
+//! resume automatic placement or prefer leaders.
 //!
 //! Like `/nodes`, the route accepts orders only as JSON, by POST: an HTML form on another site
 //! cannot send that.
@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::admin_node::AdminNode;
 use super::refuse;
-use flotilla_engine::{Error, PlacementPlan, PlacementStep};
+use flotilla_engine::{
+    BlockingEngine, Error, LeaderPreference, NodeId, PlacementPlan, PlacementStep,
+};
 
 const NOT_RUNNING: &str = "the node has not opened its data yet, or is stopping";
 
@@ -36,6 +38,15 @@ pub struct PlacementView {
     /// The size above which shards split now; 0 if they do not split by size. Earlier releases omit it.
     #[serde(default)]
     pub split_bytes: Option<u64>,
+    /// The zone whose nodes should lead, if one is preferred.
+    #[serde(default)]
+    pub preferred_zone: Option<String>,
+    /// The node that should lead, if one is preferred.
+    #[serde(default)]
+    pub preferred_node: Option<u64>,
+    /// The sets of nodes that hold shards together. Empty if shards may be on any nodes.
+    #[serde(default)]
+    pub cells: Vec<Vec<u64>>,
 }
 
 /// One step of the plan.
@@ -61,12 +72,29 @@ pub enum PlacementOrderView {
     Resume,
 }
 
+/// The body of a POST to `/placement/prefer`: `{"zone": "north"}`, `{"node": 2}`, or `{}` for no
+/// preference. See [`Engine::prefer_leaders`](flotilla_engine::Engine::prefer_leaders).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct PreferenceView {
+    /// The zone whose nodes should lead.
+    pub zone: Option<String>,
+    /// The node that should lead.
+    pub node: Option<u64>,
+}
+
 impl From<PlacementPlan> for PlacementView {
     fn from(plan: PlacementPlan) -> PlacementView {
         let step = |step: PlacementStep| StepView {
             shard: step.shard.0,
             action: step.action,
             reason: step.reason,
+        };
+        let (preferred_zone, preferred_node) = match plan.preference {
+            LeaderPreference::Zone(zone) => (Some(zone), None),
+            LeaderPreference::Node(node) => (None, Some(node.0)),
+            _ => (None, None),
         };
         PlacementView {
             paused: plan.is_paused,
@@ -75,38 +103,60 @@ impl From<PlacementPlan> for PlacementView {
             waits_for: plan.waits_for,
             held: plan.held.into_iter().map(step).collect(),
             split_bytes: Some(plan.split_bytes),
+            preferred_zone,
+            preferred_node,
+            cells: plan.cells.iter().map(|cell| cell.iter().map(|node| node.0).collect()).collect(),
         }
     }
 }
 
 pub(super) async fn show(State(node): State<Arc<dyn AdminNode>>) -> Response {
-    respond(&*node, None).await
+    respond(&*node, |_| Ok(())).await
 }
 
 pub(super) async fn order(
     State(node): State<Arc<dyn AdminNode>>,
     Json(order): Json<PlacementOrderView>,
 ) -> Response {
-    respond(&*node, Some(order)).await
+    let order = move |engine: &BlockingEngine| match order {
+        PlacementOrderView::Pause => engine.pause_placement(),
+        PlacementOrderView::Resume => engine.resume_placement(),
+    };
+    respond(&*node, order).await
 }
 
-async fn respond(node: &dyn AdminNode, order: Option<PlacementOrderView>) -> Response {
+pub(super) async fn prefer(
+    State(node): State<Arc<dyn AdminNode>>,
+    Json(view): Json<PreferenceView>,
+) -> Response {
+    let preference = match (view.zone, view.node) {
+        (None, None) => LeaderPreference::None,
+        (Some(zone), None) => LeaderPreference::Zone(zone),
+        (None, Some(node)) => LeaderPreference::Node(NodeId(node)),
+        (Some(_), Some(_)) => {
+            return refuse(StatusCode::BAD_REQUEST, "prefer a zone or a node, not both");
+        }
+    };
+    respond(&*node, |engine| engine.prefer_leaders(preference)).await
+}
+
+async fn respond(
+    node: &dyn AdminNode,
+    order: impl FnOnce(&BlockingEngine) -> Result<(), Error> + Send + 'static,
+) -> Response {
     let Some(engine) = node.engine() else {
         return refuse(StatusCode::SERVICE_UNAVAILABLE, NOT_RUNNING);
     };
     // A plan for many shards takes a while.
     let planned = tokio::task::spawn_blocking(move || {
         let engine = engine.blocking();
-        match order {
-            Some(PlacementOrderView::Pause) => engine.pause_placement()?,
-            Some(PlacementOrderView::Resume) => engine.resume_placement()?,
-            None => {}
-        }
+        order(&engine)?;
         engine.placement_plan()
     });
     match planned.await {
         Ok(Ok(plan)) => Json(PlacementView::from(plan)).into_response(),
         Ok(Err(Error::Cluster(reason))) => refuse(StatusCode::CONFLICT, &reason),
+        Ok(Err(Error::InvalidArgument(reason))) => refuse(StatusCode::BAD_REQUEST, &reason),
         Ok(Err(error)) => refuse(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
         Err(error) => refuse(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
     }

@@ -77,7 +77,7 @@ enum Command {
     Events(diagnosis::events::EventsArgs),
     /// List, drain, replace and remove nodes, and check whether one may be stopped.
     Node(cluster::node::NodeArgs),
-    /// Show which shards split, merge or move next and why; pause and resume automatic placement.
+    /// Show which shards split, merge or move next and why; pause and resume that; prefer leaders.
     Placement(cluster::placement::PlacementArgs),
     /// Print the value of a key, unchanged.
     Get(keys::GetArgs),

@@ -9,12 +9,12 @@ use super::check::{check_options, check_record, describe_shards, list, other_add
 use super::error::BootstrapError;
 use super::{BootstrapOptions, BootstrapStore};
 use crate::metadata::bootstrap_record::{
-    BootstrapNode, BootstrapRecord, BootstrapState, FORMAT_VERSION,
+    BootstrapNode, BootstrapRecord, BootstrapState, FORMAT_VERSION, FounderTraits,
 };
 use crate::transport::node_name;
 use crate::transport::wire::bootstrap_view::View;
 use bytes::Bytes;
-use flotilla_shard::NodeId;
+use flotilla_shard::{FORMAT_20, Format, NodeId};
 use std::collections::BTreeMap;
 
 /// How a view reached this node.
@@ -49,6 +49,7 @@ enum Trust {
 
 pub(super) struct Agreement<'a> {
     options: BootstrapOptions,
+    traits: Option<FounderTraits>,
     store: &'a mut dyn BootstrapStore,
     state: BootstrapState,
     others: BTreeMap<NodeId, OtherNode>,
@@ -65,6 +66,8 @@ struct OtherNode {
     /// Two processes run with this node id.
     impostor: Option<u64>,
     rank: u8,
+    /// The traits in the last response; `None` from a release that cannot read cells.
+    traits: Option<FounderTraits>,
     split_keys: Option<Vec<Bytes>>,
     /// The node was informed that the bootstrap is complete, or could not be reached for that.
     farewell: bool,
@@ -76,6 +79,7 @@ struct OtherNode {
 impl<'a> Agreement<'a> {
     pub(super) fn new(
         options: BootstrapOptions,
+        traits: Option<FounderTraits>,
         store: &'a mut dyn BootstrapStore,
     ) -> Result<Agreement<'a>, BootstrapError> {
         check_options(&options)?;
@@ -86,7 +90,7 @@ impl<'a> Agreement<'a> {
         }
         let others = options.peers.keys().filter(|node| **node != options.me);
         let others = others.map(|node| (*node, OtherNode::default())).collect();
-        let mut agreement = Agreement { options, store, state, others };
+        let mut agreement = Agreement { options, traits, store, state, others };
         agreement.advance()?;
         Ok(agreement)
     }
@@ -120,7 +124,13 @@ impl<'a> Agreement<'a> {
             members: self.options.peers.clone(),
             split_keys: self.options.split_keys.clone(),
             state: self.state.clone(),
+            traits: None,
         }
+    }
+
+    /// This node's view for a caller that `reads` this format.
+    pub(super) fn response(&self, reads: Format) -> View {
+        View { traits: self.traits.clone().filter(|_| reads >= FORMAT_20), ..self.view() }
     }
 
     /// Processes the view of another node.
@@ -294,6 +304,7 @@ impl<'a> Agreement<'a> {
                 let doubt = other.doubt.take().or(other.impostor);
                 other.impostor = doubt.filter(|doubt| *doubt != view.incarnation);
                 other.incarnation = Some(view.incarnation);
+                other.traits.clone_from(&view.traits);
             }
             Source::Called if other.impostor == Some(view.incarnation) => return Trust::Impostor,
             Source::Called => {
@@ -361,13 +372,19 @@ impl<'a> Agreement<'a> {
             };
             (*node, BootstrapNode { incarnation, address: address.clone() })
         });
+        let others = self.others.iter().map(|(node, other)| (*node, &other.traits));
+        let founders = others.chain([(options.me, &self.traits)]);
+        let founders: Option<_> = founders.map(|(node, it)| Some((node, it.clone()?))).collect();
         let said = self.others.values().find_map(|other| other.split_keys.clone());
+        let split_keys = options.split_keys.clone().or(said).unwrap_or_default();
+        let cells = founders.map(|founders| FounderTraits::cells(&founders, split_keys.len() + 1));
         BootstrapRecord {
             format_version: FORMAT_VERSION,
             cluster_name: options.cluster_name.clone(),
             cluster_id: BootstrapRecord::new_cluster_id(),
             nodes: nodes.collect(),
-            split_keys: options.split_keys.clone().or(said).unwrap_or_default(),
+            split_keys,
+            cells: cells.unwrap_or_default(),
         }
     }
 

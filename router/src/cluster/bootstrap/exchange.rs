@@ -3,7 +3,7 @@
 use super::agreement::{Agreement, Source, ViewOutcome};
 use super::error::BootstrapError;
 use super::{BootstrapOptions, BootstrapStore};
-use crate::metadata::bootstrap_record::{BootstrapRecord, FORMAT_VERSION};
+use crate::metadata::bootstrap_record::{BootstrapRecord, FORMAT_VERSION, FounderTraits};
 use crate::transport::lobby::{Displaced, Lobby, Seat};
 use crate::transport::sockets::Port;
 use crate::transport::tls::{Callers, Stream, Tls};
@@ -54,8 +54,23 @@ pub async fn agree(
     options: BootstrapOptions,
     store: &mut dyn BootstrapStore,
 ) -> Result<BootstrapRecord, BootstrapError> {
+    agree_on_cells(listener, options, None, store).await
+}
+
+/// As [`agree`], but founds the shards on cells if all founders give their `traits`, and ask for fewer
+/// copies than there are founders.
+///
+/// # Errors
+///
+/// As [`agree`].
+pub async fn agree_on_cells(
+    listener: &std::net::TcpListener,
+    options: BootstrapOptions,
+    traits: Option<FounderTraits>,
+    store: &mut dyn BootstrapStore,
+) -> Result<BootstrapRecord, BootstrapError> {
     let tls = options.tls.clone();
-    let agreement = Agreement::new(options, store)?;
+    let agreement = Agreement::new(options, traits, store)?;
     if let Some(record) = agreement.committed() {
         return Ok(record.clone());
     }
@@ -235,7 +250,7 @@ impl Exchange<'_> {
             let mut agreement = self.agreement.lock();
             let learned =
                 agreement.learn(&request, Source::Called).map_err(ExchangeError::Store)?;
-            (learned, agreement.view(), agreement.is_due(request.from))
+            (learned, agreement.response(greeting.reads), agreement.is_due(request.from))
         };
         if learned == ViewOutcome::Duplicate {
             let refusal = HandshakeRefusal {

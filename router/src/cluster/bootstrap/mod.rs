@@ -1,7 +1,7 @@
 //! Creation of a cluster: the listed nodes agree on its id, members and shards.
 //!
 //! The node with the lowest listed id, the coordinator, proposes a [`BootstrapRecord`]: a random cluster
-//! id, all nodes with their incarnations, the shard boundaries, and the format version. Every listed node
+//! id, all nodes with their incarnations, the shards and their cells, and the format version. Every listed node
 //! stores it durably (*prepared*) before any node considers it decided (*committed*), and only a committed
 //! node starts groups. So no group runs while a listed node could still join another cluster. Later, a
 //! directory that was wiped or replaced has an incarnation that is not in the record, and is refused: it
@@ -33,11 +33,11 @@ mod exchange;
 mod probe;
 
 pub use crate::metadata::bootstrap_record::{
-    BootstrapNode, BootstrapRecord, BootstrapState, FORMAT_VERSION,
+    BootstrapNode, BootstrapRecord, BootstrapState, FORMAT_VERSION, FounderTraits,
 };
 pub use check::check_options;
 pub use error::BootstrapError;
-pub use exchange::agree;
+pub use exchange::{agree, agree_on_cells};
 pub use probe::{AddressProbe, NodeIncarnation, probe_address};
 
 use crate::transport::tls::Tls;

@@ -70,6 +70,7 @@ pub async fn probe_address(
         members: members.collect(),
         split_keys: Some(record.split_keys.clone()),
         state: BootstrapState::Committed(record.clone()),
+        traits: None,
     };
     let left = ANSWER_TIMEOUT.saturating_sub(begun.elapsed());
     let answer = match timeout(left, exchange_over(stream, &view.encode())).await {

@@ -148,7 +148,8 @@ impl NodeList {
         };
         let nodes = record.nodes.iter();
         let nodes = nodes.map(|(node, known)| (*node, listed(known.incarnation, &known.address)));
-        NodeList { version: 1, nodes: nodes.collect(), copies: None }
+        let copies = record.cells.first().and_then(|cell| u8::try_from(cell.len()).ok());
+        NodeList { version: 1, nodes: nodes.collect(), copies }
     }
 
     /// Adds the node with the data directory `incarnation`, and returns its id. If that directory

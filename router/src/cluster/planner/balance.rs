@@ -11,12 +11,13 @@
 
 use super::replicas::Spread;
 use super::step::{Action, Hold, Reason, Step};
-use super::{PlanView, Planner, Zones, leaders, ranges};
+use super::{Cell, Layout, PlanView, Planner, Zones, form_cells, leaders, ranges, voters};
 use crate::cluster::planner::policy::Policy;
 use crate::metadata::load_stats::{LoadStats, ShardStats};
 use crate::metadata::node_list::{MemberState, NodeList};
 use bytes::Bytes;
 use flotilla_shard::{GroupId, NodeId, Placement, ReplicaDescriptor, ShardReport};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of concurrent shard repairs, unless the cluster has more nodes than this.
@@ -26,16 +27,67 @@ impl<'v> PlannerInput<'v> {
     /// The steps to take now, most urgent first. Send each step to the leader of its shard, and
     /// plan again every few seconds.
     pub fn steps(&self) -> Vec<Step> {
+        self.steps_towards(&Layout::default())
+    }
+
+    /// The cells for the present nodes, with as many of the `previous` ones as possible. Store them for
+    /// the next call. Empty if nearly every set of nodes would be a cell, or a shard has one replica.
+    pub fn cells(&self, previous: &[Cell]) -> Vec<Cell> {
+        let zones = Zones::new(self.figures);
+        let list = self.nodes(&zones);
+        let (stats, copies) = (&self.figures.nodes, list.copies_wanted());
+        let zone = |node| (node, stats.get(&node).map_or("", |it| &it.zone[..]));
+        let nodes: BTreeMap<NodeId, &str> = list.usable().map(zone).collect();
+        if copies == 1 || nodes.len() <= copies + 1 {
+            return Vec::new();
+        }
+        let mut cells = previous.to_vec();
+        cells.retain(|cell| cell.len() == copies);
+        cells.sort_unstable();
+        cells.dedup();
+        // Zones are not stored, so that of an absent node may be unknown. A guess could move shards.
+        let lacks_zone = zones.are_used() && nodes.keys().any(|node| !stats.contains_key(node));
+        // During a pause dead nodes count as usable, but must not return into cells.
+        if lacks_zone || (self.is_paused && !self.dead.is_empty()) || !self.silent().is_empty() {
+            return cells;
+        }
+        let mut uses: BTreeMap<NodeId, usize> = BTreeMap::new();
+        cells.iter().flatten().for_each(|node| *uses.entry(*node).or_default() += 1);
+        // Disjoint cells are kept first. If a ring falls apart, its cell with the most shards stays.
+        cells.sort_by_cached_key(|cell| {
+            let is_on_cell = |it: &&ShardReport| voters(it).all(|voter| cell.contains(&voter));
+            let overlaps = cell.iter().any(|node| uses[node] > 1);
+            overlaps.then(|| Reverse(self.view.shards.values().filter(is_on_cell).count()))
+        });
+        let mut cells = form_cells(&nodes, copies, &cells);
+        cells.sort_unstable();
+        cells
+    }
+
+    /// As [`PlannerInput::steps`], but keeps replicas and leaders where `layout` wants them.
+    pub fn steps_towards(&self, layout: &Layout) -> Vec<Step> {
         let zones = Zones::new(self.figures);
         let nodes = self.nodes(&zones);
         let mut planner = Planner::new(PlanView { nodes: &nodes, ..self.view });
         planner.zones = zones;
         let is_automatic = !self.is_paused && self.silent().is_empty();
+        planner.is_automatic = is_automatic;
+        for cell in &layout.cells {
+            cell.iter().for_each(|node| planner.cells.entry(*node).or_default().push(cell));
+        }
+        let full = self.figures.nodes.iter().filter(|(_, stats)| !stats.takes_replicas);
+        planner.full = full.map(|(node, _)| *node).collect();
         let moving: Vec<&ShardReport> = match is_automatic {
             true => self.view.shards.values().filter(|it| planner.is_moving(it)).collect(),
             false => Vec::new(),
         };
         planner.placed.extend(moving.iter().map(|report| report.descriptor.group));
+        // Moves that fill a joining node count towards its share of the repairs.
+        for learner in moving.iter().flat_map(|report| &report.members.learners) {
+            planner.places.entry(learner.node).and_modify(|place| {
+                place.arriving += usize::from(place.state == MemberState::Joining);
+            });
+        }
         let repairs = planner.repairs(REPAIRS_MAX.max(planner.ready.len()));
         let mut steps: Vec<Step> = repairs.into_iter().map(|it| self.explain(it)).collect();
         if !is_automatic {
@@ -53,7 +105,7 @@ impl<'v> PlannerInput<'v> {
         };
         let new = ranges::plan(self, &planner, &steady);
         add(&mut steady, new);
-        let new = leaders::plan(self, &planner, &steady);
+        let new = leaders::plan(self, &planner, &steady, &layout.preference);
         add(&mut steady, new);
         // Do not move replicas of a shard that is about to split.
         let waiting = ranges::waiting(self, &planner, &steady);

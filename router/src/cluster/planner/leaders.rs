@@ -4,12 +4,12 @@
 //! margin larger than ordinary fluctuations. Each transfer reduces the sum of the squares of the
 //! nodes' loads, so the transfers converge.
 //!
-//! What is absent: shards that are not busy. Nodes return such shards to their preferred leaders
-//! without a plan.
+//! What is absent: shards that are not busy. Nodes even out their numbers, and hand all shards to
+//! the nodes that an operator prefers, without a plan.
 
-use super::Planner;
 use super::balance::{PlannerInput, StableShard};
 use super::step::{Action, Reason, Step};
+use super::{LeaderPreference, Planner, voters};
 use crate::metadata::order::{Order, OrderKind};
 use flotilla_shard::NodeId;
 use std::cmp::Reverse;
@@ -24,6 +24,7 @@ pub(super) fn plan(
     outlook: &PlannerInput<'_>,
     planner: &Planner<'_>,
     steady: &[StableShard<'_>],
+    preference: &LeaderPreference,
 ) -> Vec<Step> {
     let mut loads: BTreeMap<NodeId, u64> = planner.ready.iter().map(|node| (*node, 0)).collect();
     let busy = outlook.figures.shards.values().filter(|figures| figures.is_busy);
@@ -44,7 +45,8 @@ pub(super) fn plan(
     let mut steps = Vec::new();
     for (from, shards) in led {
         let choices = shards.into_iter().flat_map(|shard| {
-            let voters = shard.report.members.voters.iter().map(|voter| voter.node);
+            let voters = voters(shard.report).collect();
+            let voters = preference.candidates(voters, &outlook.figures.nodes).into_iter();
             let able = voters.filter(|node| outlook.figures.nodes[node].takes_leaderships);
             able.map(move |to| (shard, to))
         });

@@ -11,6 +11,7 @@
 //! | --- | --- |
 //! | `balance` | the complete plan: repairs, then the steps of `ranges`, `leaders` and `replicas` |
 //! | `step`, `policy` | one step with its reason; the thresholds |
+//! | `layout` | stored inputs: the cells, and the preferred leaders |
 //! | `meter`, `absence` | inputs: the load of each shard; the nodes that have been away for too long |
 //! | `progress` | how far the replicas are from where they belong, for operators |
 //!
@@ -18,13 +19,14 @@
 //!
 //! * A plan never reduces the number of a shard's responding voters, unless fewer replicas are configured.
 //! * Replicas move only to nodes that respond, one at a time for each shard. Only new replicas are added together, so that
-//!   the number of voters is not even in between.
+//!   the number of voters is not even in between. A move to another cell replaces all its voters in one change.
 //! * No repair is planned when no node is joining, draining or lost, and every shard has all its replicas.
 //!
 //! What is absent: the Raft membership changes that carry a placement out. The shard's leader makes them.
 
 mod absence;
 mod balance;
+mod layout;
 mod leaders;
 mod meter;
 mod policy;
@@ -33,12 +35,14 @@ mod ranges;
 mod replicas;
 mod step;
 
+pub use crate::metadata::cells::{Cell, form_cells};
 pub use crate::metadata::load_stats::{
     DeclinedOrders, LoadStats, NodeStats, ShardStats, StatsTable,
 };
 pub use crate::metadata::order::{Order, OrderKind};
 pub use absence::Absences;
 pub use balance::PlannerInput;
+pub use layout::{Layout, LeaderPreference};
 pub use meter::Meter;
 pub use policy::Policy;
 pub use progress::{NodeProgress, Progress, RemainingMoves, WaitReason};
@@ -46,6 +50,7 @@ pub use step::{Action, Hold, Reason, Step};
 
 use super::membership::covers_all_keys;
 use crate::metadata::node_list::{META_GROUP, MemberState, NodeList};
+use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::{GroupId, NodeId, Placement, ReplicaDescriptor, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -174,6 +179,12 @@ struct Planner<'v> {
     /// The shards that already have a placement in this plan.
     placed: BTreeSet<GroupId>,
     zones: Zones,
+    /// The cells of each node. Empty if shards may be on any nodes.
+    cells: BTreeMap<NodeId, Vec<&'v Cell>>,
+    /// The nodes whose disks have no room for more replicas.
+    full: BTreeSet<NodeId>,
+    /// True if the plan includes balancing, which alone completes a move to another cell.
+    is_automatic: bool,
 }
 
 impl<'v> Planner<'v> {
@@ -210,6 +221,9 @@ impl<'v> Planner<'v> {
             arriving_max: usize::MAX,
             placed: BTreeSet::new(),
             zones: Zones::default(),
+            cells: BTreeMap::new(),
+            full: BTreeSet::new(),
+            is_automatic: false,
         };
         if planner.places.values().any(|place| place.state == MemberState::Joining)
             && covers_all_keys(view.shards)
@@ -264,6 +278,28 @@ impl<'v> Planner<'v> {
 
     fn replicas(&self, node: NodeId) -> usize {
         self.places.get(&node).map_or(0, |place| place.replicas)
+    }
+
+    fn cells_of(&self, node: NodeId) -> impl Iterator<Item = &'v Cell> {
+        self.cells.get(&node).into_iter().flatten().copied()
+    }
+
+    /// True if all nodes of `cell` respond, and those that are new to the shard have room for it.
+    fn accepts(&self, cell: &[NodeId], report: &ShardReport) -> bool {
+        cell.iter().all(|node| self.is_ready(*node))
+            && !added(report, cell).any(|node| self.full.contains(&node))
+    }
+
+    /// The cells to which the shard may be moving: they consist of all its learners and some voters.
+    fn cells_ahead(&self, report: &ShardReport) -> impl Iterator<Item = &'v Cell> {
+        let learners = &report.members.learners;
+        let first = learners.first().filter(|_| !planted(Mutation::AbandonCellMove));
+        first.into_iter().flat_map(|first| self.cells_of(first.node)).filter(move |cell| {
+            learners.iter().all(|learner| cell.contains(&learner.node))
+                && added(report, cell).count() == learners.len()
+                && self.accepts(cell, report)
+                && report.descriptor.group != META_GROUP
+        })
     }
 
     /// True if no further replica may be moved to `node` now.
@@ -380,16 +416,23 @@ impl<'v> Planner<'v> {
     }
 
     /// True if a balancing move is in progress: the shard has all its voters plus a learner on a
-    /// member node, and all of them respond.
+    /// member node or the learners for a cell, and all of them respond.
     fn is_moving(&self, report: &ShardReport) -> bool {
         let members = &report.members;
-        let [learner] = members.learners[..] else { return false };
+        let is_on_member =
+            |it: ReplicaDescriptor| self.places[&it.node].state == MemberState::Member;
         let wanted = self.wanted(report.descriptor.group);
-        members.voters.len() == wanted.voters
+        !members.learners.is_empty()
+            && members.voters.len() == wanted.voters
             && wanted.voters == wanted.copies
             && !members.is_joint()
-            && members.voters.iter().chain([&learner]).all(|member| self.is_ready(member.node))
-            && self.places[&learner.node].state == MemberState::Member
+            && members
+                .voters
+                .iter()
+                .chain(&members.learners)
+                .all(|member| self.is_ready(member.node))
+            && (matches!(members.learners[..], [learner] if is_on_member(learner))
+                || self.cells_ahead(report).next().is_some())
     }
 
     /// The voter that has to be replaced first, if any.
@@ -439,14 +482,7 @@ impl<'v> Planner<'v> {
                     voters.push(self.target(report, &voters)?);
                 }
             }
-            Change::Shrink => {
-                let group = report.descriptor.group;
-                voters.sort_by_key(|node| {
-                    let is_reachable = self.is_reachable(*node);
-                    (!is_reachable, !self.is_usable(*node), self.fullness(group, *node))
-                });
-                voters.truncate(self.wanted(group).voters);
-            }
+            Change::Shrink => voters = self.remaining(report),
             Change::Share => {
                 if let Some((from, to)) = self.unfinished_share(report)? {
                     if self.is_busy(to) {
@@ -464,6 +500,35 @@ impl<'v> Planner<'v> {
             && members.learners.iter().all(stay)
             && adds_learners;
         (!is_unchanged).then(|| self.placement(report, voters, learners))
+    }
+
+    /// The voters that stay when a shard has too many. They are chosen by zone and cell, so that no
+    /// replica has to be copied back afterwards.
+    fn remaining(&self, report: &ShardReport) -> Vec<NodeId> {
+        let (group, mut kept) = (report.descriptor.group, Vec::new());
+        for _ in 0..self.wanted(group).voters {
+            let best = voters(report).filter(|node| !kept.contains(node)).min_by_key(|node| {
+                let shared = self.zones.shared(*node, kept.iter().copied());
+                let strays = !self.shares_cell(report, *node, &kept);
+                (
+                    !self.is_reachable(*node),
+                    !self.is_usable(*node),
+                    shared,
+                    strays,
+                    self.fullness(group, *node),
+                )
+            });
+            kept.extend(best);
+        }
+        kept
+    }
+
+    /// True if `node` and those of the `others` that stay are in a cell that accepts the shard.
+    fn shares_cell(&self, report: &ShardReport, node: NodeId, others: &[NodeId]) -> bool {
+        let has_others =
+            |cell: &Cell| others.iter().all(|it| cell.contains(it) || !self.is_usable(*it));
+        report.descriptor.group != META_GROUP
+            && self.cells_of(node).any(|cell| has_others(cell) && self.accepts(cell, report))
     }
 
     fn placement(
@@ -499,7 +564,7 @@ impl<'v> Planner<'v> {
     }
 
     /// Chooses the node for another replica. Prefers a node that has a learner, then the zone with
-    /// the fewest of the shard's replicas, then the node with the fewest replicas.
+    /// the fewest of the shard's replicas, then their cell, then the node with the fewest replicas.
     fn target(&self, report: &ShardReport, taken: &[NodeId]) -> Option<NodeId> {
         let is_free = |node: &NodeId| self.is_ready(*node) && !taken.contains(node);
         let learners = report.members.learners.iter().map(|learner| learner.node);
@@ -510,6 +575,9 @@ impl<'v> Planner<'v> {
         let staying = || taken.iter().copied().filter(|node| self.is_usable(*node));
         let fewest = nodes.iter().map(|node| self.zones.shared(*node, staying())).min();
         nodes.retain(|node| Some(self.zones.shared(*node, staying())) == fewest);
+        if nodes.iter().any(|node| self.shares_cell(report, *node, taken)) {
+            nodes.retain(|node| self.shares_cell(report, *node, taken));
+        }
         let idle = nodes.into_iter().filter(|node| !self.is_busy(*node));
         idle.min_by_key(|node| self.fullness(report.descriptor.group, *node))
     }
@@ -546,6 +614,27 @@ impl<'v> Planner<'v> {
         Some(is_needed.then_some((from, to)))
     }
 
+    /// The cell of the joining node `to` to which a shard of `from` moves. No other joining node may
+    /// lose its replica by that, or two of them would take the shard from each other for ever.
+    fn cell_of_joining(&self, report: &ShardReport, from: NodeId, to: NodeId) -> Option<Cell> {
+        let is_spared = |node| {
+            node != from
+                && self.places.get(&node).is_some_and(|it| it.state == MemberState::Joining)
+        };
+        let cells = self.cells_of(to).filter(|cell| {
+            report.descriptor.group != META_GROUP
+                && self.is_automatic
+                && voters(report).all(|voter| self.is_ready(voter))
+                && self.accepts(cell, report)
+                && !dropped(report, cell).any(is_spared)
+        });
+        let cost = |cell: &&Cell| {
+            let replicas: usize = added(report, cell).map(|node| self.replicas(node)).sum();
+            (cell.contains(&from), added(report, cell).count(), replicas)
+        };
+        cells.min_by_key(cost).cloned()
+    }
+
     /// Starts up to `limit` moves from the fullest nodes to joining ones that lack replicas.
     fn fill_joining(&mut self, limit: usize) -> Vec<Placement> {
         let mut placements = Vec::new();
@@ -560,9 +649,9 @@ impl<'v> Planner<'v> {
             }
             let Some((from, group)) = sources.take(self.view.shards, to) else { break };
             let report = &self.view.shards[&group];
-            let mut voters: Vec<NodeId> = report.members.voters.iter().map(|v| v.node).collect();
-            voters.retain(|voter| *voter != from);
-            voters.push(to);
+            let voters = self
+                .cell_of_joining(report, from, to)
+                .unwrap_or_else(|| replaced(report, from, to));
             placements.push(self.placement(report, voters, Vec::new()));
             sources.put_back(from, self.replicas(from), share);
         }
@@ -631,6 +720,25 @@ impl Sources {
             self.by_replicas.insert((replicas, node));
         }
     }
+}
+
+fn voters(report: &ShardReport) -> impl Iterator<Item = NodeId> {
+    report.members.voters.iter().map(|voter| voter.node)
+}
+
+/// The shard's voters with `to` in the place of `from`.
+fn replaced(report: &ShardReport, from: NodeId, to: NodeId) -> Vec<NodeId> {
+    voters(report).filter(|node| *node != from).chain([to]).collect()
+}
+
+/// The nodes that get a voter if the shard moves to `nodes`.
+fn added(report: &ShardReport, nodes: &[NodeId]) -> impl Iterator<Item = NodeId> {
+    nodes.iter().copied().filter(|node| !voters(report).any(|voter| voter == *node))
+}
+
+/// The nodes that lose their voter if the shard moves to `nodes`.
+fn dropped(report: &ShardReport, nodes: &[NodeId]) -> impl Iterator<Item = NodeId> {
+    voters(report).filter(|node| !nodes.contains(node))
 }
 
 /// The greatest odd number up to `count`; 0 for 0.

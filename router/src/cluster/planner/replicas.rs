@@ -15,12 +15,15 @@
 //! their limits, replicas above their limit, replicas missing below the lower limit. Therefore the
 //! moves converge.
 //!
+//! With cells, rule 1 instead moves each shard that is outside all cells to one, and rules 2 and 3
+//! move shards only to cells. The limits then hold for every node that gains or loses a replica.
+//!
 //! A move in progress shows as a learner that its shard does not need. Each plan decides anew which
 //! voter it replaces.
 
 use super::balance::{PlannerInput, StableShard};
 use super::step::{Action, Reason, Step};
-use super::{META_GROUP, Planner, mix};
+use super::{Cell, META_GROUP, Planner, added, dropped, mix, replaced, voters};
 use flotilla_shard::{GroupId, NodeId, Placement, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,6 +110,20 @@ impl<'p, 'v> Spread<'p, 'v> {
     pub(super) fn finish(&mut self, report: &ShardReport) -> Step {
         let (group, to) = (report.descriptor.group, report.members.learners[0].node);
         let weights = self.weights(group);
+        let fullness = |node: NodeId| {
+            let relieved = (0..3).any(|at| self.relieves(node, weights, at));
+            (relieved, self.hosts[&node].total[COUNT])
+        };
+        let relief = |cell: &&Cell| {
+            let sources = || dropped(report, cell).map(fullness);
+            (sources().any(|(relieved, _)| relieved), sources().map(|(_, count)| count).min())
+        };
+        if let Some(cell) = self.planner.cells_ahead(report).max_by_key(relief) {
+            return self.step(report, cell.clone(), Reason::Unfinished);
+        }
+        if self.has_cells() && group != META_GROUP {
+            return placed(report, voters(report).collect(), Reason::Surplus);
+        }
         let source = |from: NodeId| {
             let gain = self.zone_gain(report, from, to)?;
             let (old, new) = (&self.hosts[&from].total, &self.hosts[&to].total);
@@ -123,7 +140,7 @@ impl<'p, 'v> Spread<'p, 'v> {
             Some(((gain, relieved.is_some(), old[COUNT]), from, reason))
         };
         match voters(report).filter_map(source).max_by_key(|(rank, ..)| *rank) {
-            Some((_, from, reason)) => self.step(report, from, to, reason),
+            Some((_, from, reason)) => self.step(report, replaced(report, from, to), reason),
             None => placed(report, voters(report).collect(), Reason::Surplus),
         }
     }
@@ -133,7 +150,10 @@ impl<'p, 'v> Spread<'p, 'v> {
         let movable = steady.iter().map(|shard| shard.report);
         let movable: Vec<&ShardReport> =
             movable.filter(|it| self.planner.is_complete(it)).collect();
-        let mut steps = self.spread_over_zones(&movable);
+        let mut steps = match self.has_cells() {
+            true => [self.spread_over_zones(&[]), self.gather(&movable)].concat(),
+            false => self.spread_over_zones(&movable),
+        };
         let has_poor = self.hosts.values().any(|host| host.total[COUNT] < self.count_min);
         let gives = |host: &Host| {
             (0..3).any(|at| self.is_above(&host.total, at))
@@ -157,10 +177,54 @@ impl<'p, 'v> Spread<'p, 'v> {
             while self.hosts[&from].leaving < MOVES_MAX
                 && let Some((report, to, reason)) = self.next_move(from, &replicas)
             {
-                steps.push(self.step(report, from, to, reason));
+                steps.push(self.step(report, to, reason));
             }
         }
         steps
+    }
+
+    fn has_cells(&self) -> bool {
+        !self.planner.cells.is_empty()
+    }
+
+    /// Moves each shard that is outside all cells to one of those that have most of its voters.
+    fn gather(&mut self, movable: &[&'v ShardReport]) -> Vec<Step> {
+        let (planner, mut steps) = (self.planner, Vec::new());
+        for report in movable {
+            let cells = || voters(report).flat_map(|node| planner.cells_of(node));
+            if cells().any(|cell| added(report, cell).next().is_none()) {
+                continue;
+            }
+            let cost = |cell: &&Cell| {
+                let counts = added(report, cell).map(|node| self.hosts[&node].total[COUNT]);
+                (added(report, cell).count(), !self.can_begin(report, cell), counts.max())
+            };
+            let best = cells().filter(|cell| planner.accepts(cell, report)).min_by_key(cost);
+            if let Some(cell) = best.filter(|cell| self.can_begin(report, cell)) {
+                steps.push(self.step(report, cell.clone(), Reason::Cell));
+            }
+        }
+        steps
+    }
+
+    /// True if all nodes that a move of the shard to `nodes` concerns can take part in it now.
+    fn can_begin(&self, report: &ShardReport, nodes: &[NodeId]) -> bool {
+        self.planner.accepts(nodes, report)
+            && added(report, nodes).all(|node| self.hosts[&node].arriving < MOVES_MAX)
+            && dropped(report, nodes).all(|node| self.hosts[&node].leaving < MOVES_MAX)
+    }
+
+    /// The voters that the shard may have after a move from `from` to `to`, the cheapest first.
+    fn destinations(&self, report: &ShardReport, from: NodeId, to: NodeId) -> Vec<Vec<NodeId>> {
+        if !self.has_cells() {
+            return Vec::from_iter(
+                self.zone_gain(report, from, to).map(|_| replaced(report, from, to)),
+            );
+        }
+        let cells = self.planner.cells_of(to).filter(|cell| !cell.contains(&from));
+        let mut cells: Vec<Cell> = cells.filter(|it| self.can_begin(report, it)).cloned().collect();
+        cells.sort_by_key(|cell| added(report, cell).count());
+        cells
     }
 
     fn spread_over_zones(&mut self, movable: &[&'v ShardReport]) -> Vec<Step> {
@@ -185,7 +249,7 @@ impl<'p, 'v> Spread<'p, 'v> {
             let free = open.iter().copied().filter(|to| !voters(report).any(|voter| voter == *to));
             let best = free.rev().max_by_key(|to| self.zone_gain(report, from, *to));
             if let Some(to) = best.filter(|to| self.zone_gain(report, from, *to) > Some(0)) {
-                steps.push(self.step(report, from, to, Reason::Zone(from)));
+                steps.push(self.step(report, replaced(report, from, to), Reason::Zone(from)));
                 open = self.open(COUNT);
                 zones = planner.zones.one_of_each(&open);
             }
@@ -193,35 +257,48 @@ impl<'p, 'v> Spread<'p, 'v> {
         steps
     }
 
-    /// The next of these `replicas` that should leave `from`, its new node, and the reason.
+    /// The next of these `replicas` that should leave `from`, its new voters, and the reason.
     fn next_move<'r>(
         &self,
         from: NodeId,
         replicas: &[(&'r ShardReport, Weights)],
-    ) -> Option<(&'r ShardReport, NodeId, Reason)> {
-        let first = |targets: Vec<NodeId>, at: usize, helps: &dyn Fn(Weights) -> bool| {
-            let helping: Vec<_> = replicas.iter().filter(|(_, weights)| helps(*weights)).collect();
-            let mut lines = self.lines;
-            lines[COUNT] += if at == COUNT { 0 } else { MOVES_MAX as u64 };
-            targets.into_iter().take(TARGETS_MAX).find_map(|to| {
-                let fits = |(report, weights): &&&(&ShardReport, Weights)| {
-                    let total = plus(self.hosts[&to].total, *weights);
-                    (0..3).all(|at| weights[at] == 0 || total[at] <= lines[at])
-                        && !voters(report).any(|voter| voter == to)
-                        && !self.moved.contains(&report.descriptor.group)
-                        && self.zone_gain(report, from, to).is_some()
-                };
-                helping.iter().find(fits).map(|(report, _)| (*report, to))
-            })
-        };
+    ) -> Option<(&'r ShardReport, Vec<NodeId>, Reason)> {
+        // No node that has only `floor` replicas loses one.
+        let first =
+            |targets: Vec<NodeId>, at: usize, floor: u64, helps: &dyn Fn(Weights) -> bool| {
+                let helping: Vec<_> =
+                    replicas.iter().filter(|(_, weights)| helps(*weights)).collect();
+                let mut lines = self.lines;
+                lines[COUNT] += if at == COUNT { 0 } else { MOVES_MAX as u64 };
+                targets.into_iter().take(TARGETS_MAX).find_map(|to| {
+                    helping.iter().find_map(|(report, weights)| {
+                        let fits = |node: NodeId| {
+                            let total = plus(self.hosts[&node].total, *weights);
+                            (0..3).all(|at| weights[at] == 0 || total[at] <= lines[at])
+                        };
+                        if !fits(to)
+                            || voters(report).any(|voter| voter == to)
+                            || self.moved.contains(&report.descriptor.group)
+                        {
+                            return None;
+                        }
+                        let spares = |node: NodeId| self.hosts[&node].total[COUNT] > floor;
+                        let mut all = self.destinations(report, from, to).into_iter();
+                        let nodes = all.find(|it| {
+                            added(report, it).all(fits) && dropped(report, it).all(spares)
+                        })?;
+                        Some((*report, to, nodes))
+                    })
+                })
+            };
         let total = self.hosts[&from].total;
         for at in (0..3).filter(|at| self.is_above(&total, *at)) {
             // If only the number of replicas is too high, move replicas that are no heavier than
             // the average.
             let is_light = |it: Weights| (0..3).all(|at| it[at] * total[COUNT] <= total[at]);
             let helps = |it| self.relieves(from, it, at) && (at != COUNT || is_light(it));
-            if let Some((report, to)) = first(self.open(at), at, &helps) {
-                return Some((report, to, too_much(from, at)));
+            if let Some((report, _, nodes)) = first(self.open(at), at, 0, &helps) {
+                return Some((report, nodes, too_much(from, at)));
             }
         }
         if total[COUNT] <= self.count_mean {
@@ -229,7 +306,8 @@ impl<'p, 'v> Spread<'p, 'v> {
         }
         let mut poor = self.open(COUNT);
         poor.retain(|node| self.hosts[node].total[COUNT] < self.count_min);
-        first(poor, COUNT, &|_| true).map(|(report, to)| (report, to, Reason::Few(to)))
+        let (report, to, nodes) = first(poor, COUNT, self.count_min, &|_| true)?;
+        Some((report, nodes, Reason::Few(to)))
     }
 
     /// The nodes that accept another replica now, in ascending order of the quantity at index `at`.
@@ -275,23 +353,23 @@ impl<'p, 'v> Spread<'p, 'v> {
     }
 
     /// Returns the step for a move, and updates the nodes' totals as if it were complete.
-    fn step(&mut self, report: &ShardReport, from: NodeId, to: NodeId, reason: Reason) -> Step {
+    fn step(&mut self, report: &ShardReport, nodes: Vec<NodeId>, reason: Reason) -> Step {
         let weights = self.weights(report.descriptor.group);
-        self.hosts.entry(from).and_modify(|host| {
-            host.total = std::array::from_fn(|at| host.total[at] - weights[at]);
-            host.leaving += 1;
-        });
-        self.hosts.entry(to).and_modify(|host| {
-            host.total = plus(host.total, weights);
-            host.arriving += 1;
-        });
+        for from in dropped(report, &nodes) {
+            self.hosts.entry(from).and_modify(|host| {
+                host.total = std::array::from_fn(|at| host.total[at] - weights[at]);
+                host.leaving += 1;
+            });
+        }
+        for to in added(report, &nodes) {
+            self.hosts.entry(to).and_modify(|host| {
+                host.total = plus(host.total, weights);
+                host.arriving += 1;
+            });
+        }
         self.moved.insert(report.descriptor.group);
-        placed(report, voters(report).filter(|node| *node != from).chain([to]).collect(), reason)
+        placed(report, nodes, reason)
     }
-}
-
-fn voters(report: &ShardReport) -> impl Iterator<Item = NodeId> {
-    report.members.voters.iter().map(|voter| voter.node)
 }
 
 fn plus(one: Weights, other: Weights) -> Weights {

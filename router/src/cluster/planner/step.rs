@@ -61,6 +61,8 @@ pub enum Reason {
     Hot(u64),
     /// The shard and its neighbour are small, with this many bytes together.
     Small(u64),
+    /// The shard is not on the nodes of a cell.
+    Cell,
 }
 
 impl Step {
@@ -118,6 +120,7 @@ impl fmt::Display for Reason {
         match self {
             Reason::Unfinished => write!(f, "the change has begun"),
             Reason::New => write!(f, "a split waits for the copies of the new shard"),
+            Reason::Cell => write!(f, "its replicas are not on the nodes of one cell"),
             Reason::Missing => write!(f, "it lacks copies"),
             Reason::Surplus => write!(f, "it has more replicas than it needs"),
             Reason::Lost(node) => write!(f, "node {node} was given up"),

@@ -1,7 +1,9 @@
 //! The golden bytes that begin a connection: handshakes, refusals, joins, the bootstrap, and the greeting of clients.
 
 use super::{NUMBER, check, node_list};
-use crate::metadata::bootstrap_record::{BootstrapNode, BootstrapRecord, BootstrapState};
+use crate::metadata::bootstrap_record::{
+    BootstrapNode, BootstrapRecord, BootstrapState, FounderTraits,
+};
 use crate::transport::wire::bootstrap_view::View;
 use crate::transport::wire::handshake::{
     Formats, Greeting, Hello, envelope, read_greeting, read_welcome, refuse, write_welcome,
@@ -158,11 +160,13 @@ fn record() -> BootstrapRecord {
         cluster_id: CLUSTER,
         nodes: [(NodeId(1), node(100, "a:1")), (NodeId(2), node(200, "b:2"))].into(),
         split_keys: vec!["b".into(), "c".into()],
+        cells: Vec::new(),
     }
 }
 
 fn pin_bootstrap(file: &mut Golden) {
-    let records = Samples::of([("record", record())]);
+    let on_cells = BootstrapRecord { cells: vec![vec![NodeId(2)], vec![NodeId(1)]], ..record() };
+    let records = Samples::of([("record", record()), ("record_with_cells", on_cells)]);
     file.codec("bootstrap", records, BootstrapRecord::encode, BootstrapRecord::decode);
     // The first four bytes of a cluster's id say that its placement begins as automatic.
     let id = BootstrapRecord::new_cluster_id().to_be_bytes();
@@ -172,16 +176,20 @@ fn pin_bootstrap(file: &mut Golden) {
         ("prepared", BootstrapState::Prepared(record())),
         ("committed", BootstrapState::Committed(record())),
     ]);
-    let views =
-        every_variant!(states, BootstrapState, [Blank, Prepared, Committed]).map(|state| View {
-            cluster_name: "airport".to_owned(),
-            from: NodeId(3),
-            incarnation: NUMBER,
-            members: [(NodeId(3), "c:3".to_owned()), (NodeId(4), "d:4".to_owned())].into(),
-            split_keys: state.record().map(|_| vec!["g".into(), "p".into()]),
-            state,
-        });
+    let view = |state: BootstrapState| View {
+        cluster_name: "airport".to_owned(),
+        from: NodeId(3),
+        incarnation: NUMBER,
+        members: [(NodeId(3), "c:3".to_owned()), (NodeId(4), "d:4".to_owned())].into(),
+        split_keys: state.record().map(|_| vec!["g".into(), "p".into()]),
+        state,
+        traits: None,
+    };
+    let views = every_variant!(states, BootstrapState, [Blank, Prepared, Committed]).map(view);
     file.codec("bootstrap.view", views, View::encode, View::decode);
+    let traits = Some(FounderTraits { copies: Some(3), zone: "north".to_owned() });
+    let responses = Samples::of([("with_traits", View { traits, ..view(BootstrapState::Blank) })]);
+    file.codec("bootstrap.response", responses, View::encode, View::decode);
 }
 
 fn pin_joins_and_clients(file: &mut Golden) {

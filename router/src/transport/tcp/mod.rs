@@ -279,5 +279,6 @@ fn member_view(options: &TransportOptions, record: &BootstrapRecord) -> View {
         members: members.map(|(node, listed)| (*node, address(node, &listed.address))).collect(),
         split_keys: Some(record.split_keys.clone()),
         state: BootstrapState::Committed(record.clone()),
+        traits: None,
     }
 }

@@ -2,7 +2,7 @@
 //! views.
 
 use crate::metadata::bootstrap_record::{
-    BootstrapRecord, BootstrapState, FORMAT_VERSION, split_keys, text,
+    BootstrapRecord, BootstrapState, FORMAT_VERSION, FounderTraits, split_keys, text,
 };
 use crate::transport::tls::{Stream, Tls};
 use bytes::{Bytes, BytesMut};
@@ -30,6 +30,8 @@ pub(crate) struct View {
     pub members: BTreeMap<NodeId, String>,
     pub split_keys: Option<Vec<Bytes>>,
     pub state: BootstrapState,
+    /// Present only in responses to callers that read format 20, since others refuse the bytes.
+    pub traits: Option<FounderTraits>,
 }
 
 /// Why a view cannot be decoded.
@@ -67,6 +69,9 @@ impl View {
         if let Some(record) = self.state.record() {
             out.bytes(&record.encode());
         }
+        if let Some(traits) = &self.traits {
+            out.put(traits);
+        }
         buffer.freeze()
     }
 
@@ -89,8 +94,9 @@ impl View {
             2 => BootstrapState::Committed(BootstrapRecord::decode(input.bytes()?)?),
             _ => return Err(ViewError::Malformed("an unknown state of the bootstrap")),
         };
+        let traits = if input.remaining() > 0 { Some(input.take()?) } else { None };
         input.finish()?;
-        Ok(View { cluster_name, from, incarnation, members, split_keys, state })
+        Ok(View { cluster_name, from, incarnation, members, split_keys, state, traits })
     }
 }
 

@@ -12,11 +12,13 @@
 //! * `gifts`: a shard writes while a gift shares its tables. `later_member`: a replica that is
 //!   added after an adoption.
 //! * `quorum_loss`: the choice of a survivor when most voters are lost.
+//! * `cells`: the planner, with more nodes than simulated runs have.
 //! * `comparison`: the sums of replicas that drop expired rows at different times.
 //! * `duplicate_node`: two nodes over real sockets, and a copy of one of them.
 
 pub mod absent_keys;
 pub mod after_handover;
+pub mod cells;
 pub mod comparison;
 pub mod damage;
 pub mod duplicate_node;

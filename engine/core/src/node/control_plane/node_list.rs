@@ -152,7 +152,10 @@ impl NodeChanges {
     pub(crate) fn known(&self) -> NodeList {
         match self.router.cluster().nodes() {
             Some(list) => NodeList::clone(&list),
-            None => NodeList { copies: self.copies, ..NodeList::of_bootstrap(&self.record) },
+            None => {
+                let list = NodeList::of_bootstrap(&self.record);
+                NodeList { copies: list.copies.or(self.copies), ..list }
+            }
         }
     }
 

@@ -1,15 +1,17 @@
 //! Gathers the inputs of the placement planner, and pauses and resumes automatic placement.
 //!
 //! The switch is a row of the meta group. Without that row the bootstrap record decides: a cluster of an earlier
-//! release is paused, a new one is not.
+//! release is paused, a new one is not. From format 20 on, two more rows hold the cells and the preferred leaders.
 
 use super::node_list::NodeChanges;
 use crate::error::Error;
 use bytes::Bytes;
 use flotilla_router::cluster::membership::NodeList;
 use flotilla_router::cluster::meta_row::{MetaRow, MetaRowError};
-use flotilla_router::cluster::planner::{LoadStats, PlanView, PlannerInput, Policy};
-use flotilla_shard::{FORMAT_19, GroupId, Lanes, NodeId, ShardReport};
+use flotilla_router::cluster::planner::{
+    Cell, Layout, LeaderPreference, LoadStats, PlanView, PlannerInput, Policy,
+};
+use flotilla_shard::{FORMAT_19, FORMAT_20, GroupId, Lanes, NodeId, Reader, ShardReport, codec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow::Continue;
 use std::sync::atomic::Ordering::Relaxed;
@@ -26,6 +28,13 @@ const SWITCH: MetaRow<bool> = MetaRow::new(
     |paused| Bytes::from_static(if *paused { PAUSED } else { AUTOMATIC }),
     |input| Ok(input.take_rest() != AUTOMATIC),
 );
+
+const CELLS_ROW: &[u8] = b"cells";
+const CELLS: MetaRow<Vec<Cell>> = MetaRow::new(CELLS_ROW, codec::to_bytes, Reader::take).internal();
+
+const PREFERENCE_ROW: &[u8] = b"leaders";
+const PREFERENCE: MetaRow<LeaderPreference> =
+    MetaRow::new(PREFERENCE_ROW, codec::to_bytes, Reader::take);
 
 /// The node's access to placement. Clones share everything.
 #[derive(Clone)]
@@ -81,6 +90,83 @@ impl PlacementState {
         }
         let row = SWITCH.read(&self.changes.router, deadline).await.map_err(unreachable)?;
         Ok(row.map_or(!self.changes.record.begins_automatic(), |row| row.value))
+    }
+
+    /// True once no node of a release without cells and preferences can take part, which would undo both.
+    pub(crate) fn has_layout(&self) -> bool {
+        self.changes.risen.load(Relaxed) >= FORMAT_20
+    }
+
+    /// The stored cells, or else those of the bootstrap, and the preferred leaders. `None` until the
+    /// cluster is upgraded.
+    pub(crate) async fn layout(&self, deadline: Instant) -> Result<Option<Layout>, Error> {
+        if !self.has_layout() {
+            return Ok(None);
+        }
+        let row = CELLS.read(&self.changes.router, deadline).await.map_err(unreachable)?;
+        let cells = row.map_or_else(|| self.changes.record.cells.clone(), |row| row.value);
+        Ok(Some(Layout { cells, preference: self.preference(deadline).await? }))
+    }
+
+    /// Stores the cells, so that the next planner goes on with the same ones.
+    pub(super) async fn store_cells(&self, cells: &[Cell], deadline: Instant) -> Result<(), Error> {
+        let change = |_| Continue::<(), _>(cells.to_vec());
+        CELLS.update(&self.changes.router, deadline, change).await.map(drop).map_err(unreachable)
+    }
+
+    /// The nodes that should lead.
+    pub(crate) async fn preference(&self, deadline: Instant) -> Result<LeaderPreference, Error> {
+        let row = PREFERENCE.internal().read(&self.changes.router, deadline).await;
+        Ok(row.map_err(unreachable)?.map(|row| row.value).unwrap_or_default())
+    }
+
+    /// See [`Engine::prefer_leaders`](crate::Engine::prefer_leaders).
+    pub(crate) async fn prefer(
+        &self,
+        preference: LeaderPreference,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        self.changes.await_first_upgrade(deadline).await?;
+        if !self.has_layout() {
+            return Err(Error::Cluster(
+                flotilla_shard::until_upgraded!("no leaders can be preferred").to_owned(),
+            ));
+        }
+        if let LeaderPreference::Zone(_) = preference {
+            // A node that has just started has not heard of all zones yet.
+            let knows_zones = |changes: &NodeChanges| {
+                let (stats, away) = (changes.survey().nodes(), changes.away());
+                changes.known().usable().all(|it| stats.contains_key(&it) || away.contains(&it))
+            };
+            self.changes.await_start(deadline, knows_zones).await?;
+        }
+        self.check_preference(&preference)?;
+        let change = |_| Continue::<(), _>(preference.clone());
+        let _written =
+            PREFERENCE.update(&self.changes.router, deadline, change).await.map_err(unreachable)?;
+        tracing::info!(?preference, "an operator decides where shards are led");
+        Ok(())
+    }
+
+    /// Refuses a preference that names no node on which replicas may stay.
+    fn check_preference(&self, preference: &LeaderPreference) -> Result<(), Error> {
+        let (list, zones) = (self.changes.known(), self.changes.survey().zones());
+        let zones: BTreeSet<&String> = list.usable().filter_map(|node| zones.get(&node)).collect();
+        Err(Error::InvalidArgument(match preference {
+            LeaderPreference::Zone(zone) if zones.is_empty() => {
+                format!("there is no zone {zone:?}: no node has reported a placement.zone")
+            }
+            LeaderPreference::Zone(zone) if !zones.contains(zone) => {
+                let known: Vec<String> = zones.iter().map(|zone| format!("{zone:?}")).collect();
+                format!("there is no zone {zone:?}; the zones are {}", known.join(", "))
+            }
+            LeaderPreference::Node(node) if !list.usable().any(|usable| usable == *node) => {
+                let known: Vec<String> = list.usable().map(|node| node.to_string()).collect();
+                let state = list.nodes.get(node).map_or("unknown", |listed| listed.state.as_str());
+                format!("node {node} is {state}; the nodes that can lead are {}", known.join(", "))
+            }
+            _ => return Ok(()),
+        }))
     }
 
     /// Pauses or resumes automatic placement in the whole cluster.
@@ -141,6 +227,21 @@ mod tests {
     #[test]
     fn the_row_of_the_placement_keeps_its_bytes() {
         assert_eq!([ROW, PAUSED, AUTOMATIC], [&b"placement"[..], b"paused", b"automatic"]);
+    }
+
+    #[test]
+    fn each_row_of_the_layout_keeps_its_bytes() {
+        assert_eq!([CELLS_ROW, PREFERENCE_ROW], [&b"cells"[..], b"leaders"]);
+        let cells = codec::to_bytes(&vec![vec![NodeId(7)]]);
+        assert_eq!(cells[..], [1, 0, 0, 0, 1, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0]);
+        for (preference, bytes) in [
+            (LeaderPreference::None, &[0][..]),
+            (LeaderPreference::Zone("a".to_owned()), &[1, 1, 0, 0, 0, b'a']),
+            (LeaderPreference::Node(NodeId(7)), &[2, 7, 0, 0, 0, 0, 0, 0, 0]),
+        ] {
+            assert_eq!(codec::to_bytes(&preference), bytes);
+            assert_eq!(codec::from_bytes(Bytes::copy_from_slice(bytes)), Ok(preference));
+        }
     }
 
     /// One lane should have two shards, so the limit is half of the data.

@@ -16,7 +16,7 @@ use flotilla_router::cluster::membership::NodeList;
 use flotilla_router::cluster::planner::Order;
 use flotilla_router::cluster::planner::OrderKind;
 use flotilla_router::cluster::planner::Reason;
-use flotilla_router::cluster::planner::{Action, Step};
+use flotilla_router::cluster::planner::{Action, Layout, Step};
 use flotilla_router::transport::{PeerMessage, Transport};
 use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::effects::Event;
@@ -118,7 +118,18 @@ impl Planner {
                 None => Ok(None),
             }
         }))?;
-        let steps = situation.outlook(&list, &inputs.reachable, is_paused).steps();
+        let outlook = situation.outlook(&list, &inputs.reachable, is_paused);
+        let mut layout = Layout::default();
+        if let Some(stored) = wait(placement_state.layout(deadline))? {
+            layout = Layout { cells: outlook.cells(&stored.cells), preference: stored.preference };
+            // Repairs must go on while a full disk refuses the row. The next plan tries again.
+            if layout.cells != stored.cells
+                && let Err(error) = wait(placement_state.store_cells(&layout.cells, deadline))
+            {
+                tracing::debug!(%error, "the cells cannot be stored now");
+            }
+        }
+        let steps = outlook.steps_towards(&layout);
         let (at, rest) = (Instant::now(), REST_PER_SHARD * situation.shards.len() as u32);
         self.idle = steps.is_empty().then_some(EmptyPlan { inputs, changes: counted, at, rest });
         self.planned = announce(placement_state, &situation, &steps, &self.planned);

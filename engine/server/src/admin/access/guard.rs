@@ -173,9 +173,8 @@ fn right(method: &Method, path: &str) -> &'static str {
     match path {
         _ if method != Method::POST => READ,
         "/backup" => "flotilla.backup",
-        "/nodes" | "/placement" | "/recover" | "/shards" | "/upgrade" | "/verify" => {
-            "flotilla.operate"
-        }
+        "/nodes" | "/placement" | "/placement/prefer" | "/recover" | "/shards" | "/upgrade"
+        | "/verify" => "flotilla.operate",
         _ => "flotilla.admin",
     }
 }

@@ -1,8 +1,8 @@
-//! `flotilla placement`: shows the planner's next splits, merges and moves, and pauses and resumes
-//! automatic placement.
+//! `flotilla placement`: shows the planner's next splits, merges and moves, pauses and resumes
+//! automatic placement, and says where shards should be led.
 
 use clap::{Args, ValueEnum};
-use flotilla::server::admin::placement::{PlacementOrderView, PlacementView};
+use flotilla::server::admin::placement::{PlacementOrderView, PlacementView, PreferenceView};
 use flotilla::server::process::Failure;
 use indicatif::HumanBytes;
 
@@ -20,6 +20,18 @@ pub struct PlacementArgs {
     #[arg(value_enum, default_value_t = Action::Plan)]
     action: Action,
 
+    /// With `prefer`: the nodes of this zone lead.
+    #[arg(long, group = "preference")]
+    zone: Option<String>,
+
+    /// With `prefer`: this node leads the shards of which it has a replica.
+    #[arg(long, value_name = "ID", group = "preference")]
+    node: Option<u64>,
+
+    /// With `prefer`: leaders are spread over all nodes again.
+    #[arg(long, group = "preference")]
+    none: bool,
+
     #[command(flatten)]
     asked: AdminTarget,
 
@@ -35,16 +47,29 @@ enum Action {
     Pause,
     /// Resume automatic splits, merges and moves.
     Resume,
+    /// Gather the leaders in a --zone or on a --node, or spread them again with --none.
+    Prefer,
 }
 
 /// Runs `flotilla placement`.
 pub fn run(args: &PlacementArgs) -> Result<(), Failure> {
-    let order = match args.action {
-        Action::Plan => None,
-        Action::Pause => Some(PlacementOrderView::Pause),
-        Action::Resume => Some(PlacementOrderView::Resume),
+    if (args.action == Action::Prefer) != (args.zone.is_some() || args.node.is_some() || args.none)
+    {
+        return Err(Failure::usage(
+            "`flotilla placement prefer` needs one of --zone, --node and --none, and no other action takes them",
+        ));
+    }
+    let call = |order| args.asked.call("/placement", order, "has no automatic placement");
+    let view: PlacementView = match args.action {
+        Action::Plan => call(None)?,
+        Action::Pause => call(Some(PlacementOrderView::Pause))?,
+        Action::Resume => call(Some(PlacementOrderView::Resume))?,
+        Action::Prefer => {
+            let mut preference = PreferenceView::default();
+            (preference.zone, preference.node) = (args.zone.clone(), args.node);
+            args.asked.call("/placement/prefer", Some(preference), "cannot prefer leaders")?
+        }
     };
-    let view: PlacementView = args.asked.call("/placement", order, "has no automatic placement")?;
     args.format.print(&view, || print(&view))
 }
 
@@ -60,6 +85,16 @@ fn print(view: &PlacementView) {
         Some(0) => say!("Shards do not split by size."),
         Some(bytes) => say!("Shards split above {}.", HumanBytes(bytes)),
         None => {}
+    }
+    if let Some(zone) = &view.preferred_zone {
+        say!("Leaders are preferred in zone {zone}.");
+    }
+    if let Some(node) = view.preferred_node {
+        say!("Leaders are preferred on node {node}.");
+    }
+    if !view.cells.is_empty() {
+        let cells: Vec<String> = view.cells.iter().map(|cell| format!("{cell:?}")).collect();
+        say!("Shards are kept on these cells of nodes: {}.", cells.join(", "));
     }
     if let Some(reason) = &view.waits_for {
         say!("Only repairs are planned now: {reason}.");

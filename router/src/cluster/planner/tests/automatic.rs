@@ -1,8 +1,10 @@
 //! Tests of automatic placement by size, load, zones and dead nodes.
 
+mod cells;
+
 use super::cluster::Cluster;
 use crate::cluster::planner::policy::Policy;
-use crate::cluster::planner::{Action, Hold, PlannerInput, Step};
+use crate::cluster::planner::{Action, Hold, Layout, PlannerInput, Step};
 use crate::metadata::load_stats::{DeclinedOrders, LoadStats, NodeStats, ShardStats};
 use crate::metadata::node_list::MemberState;
 use crate::metadata::order::OrderKind;
@@ -20,6 +22,8 @@ struct Measured {
     dead: BTreeSet<NodeId>,
     borders: Vec<Bytes>,
     is_paused: bool,
+    /// `None` in a cluster that is not upgraded to format 20.
+    layout: Option<Layout>,
 }
 
 impl Measured {
@@ -40,7 +44,7 @@ impl Measured {
         figures.nodes = (1..=nodes).map(|id| (NodeId(id), node.clone())).collect();
         cluster.finish(16);
         let (dead, borders) = (BTreeSet::new(), Vec::new());
-        Measured { cluster, figures, leaders, dead, borders, is_paused: false }
+        Measured { cluster, figures, leaders, dead, borders, is_paused: false, layout: None }
     }
 
     fn shard(&mut self, group: u64) -> &mut ShardStats {
@@ -72,10 +76,22 @@ impl Measured {
         self.look(|outlook| outlook.steps()).into_iter().map(text).collect()
     }
 
+    /// Revises the cells and plans, as the leader of the meta group does.
+    fn steps(&mut self) -> Vec<Step> {
+        let Some(stored) = self.layout.take() else { return self.look(|it| it.steps()) };
+        let layout = Layout { cells: self.look(|it| it.cells(&stored.cells)), ..stored };
+        let steps = self.look(|it| it.steps_towards(&layout));
+        self.layout = Some(layout);
+        for node in self.look(|it| it.settled()) {
+            self.cluster.state(node.0, MemberState::Member);
+        }
+        steps
+    }
+
     /// Executes moves and transfers until there are none.
     fn finish(&mut self) {
         for _ in 0..1000 {
-            let steps = self.look(|outlook| outlook.steps());
+            let steps = self.steps();
             if steps.is_empty() {
                 return;
             }
@@ -89,7 +105,7 @@ impl Measured {
                 }
             }
         }
-        panic!("steps do not end: {:?}", self.plan());
+        panic!("steps do not end: {:?}", self.steps());
     }
 
     /// The number of replicas on each node, without those of the meta group.

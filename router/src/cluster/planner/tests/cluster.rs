@@ -153,9 +153,11 @@ impl Cluster {
             return false;
         }
         let targets = placement.voters.iter().chain(&placement.learners);
-        if let Some(node) = targets.copied().find(|node| members.on(*node).is_none()) {
+        for node in targets.copied().filter(|node| report.members.on(*node).is_none()) {
             members.learners.push(ReplicaDescriptor { node, replica: members.next_replica });
             members.next_replica = ReplicaId(members.next_replica.0 + 1);
+        }
+        if members != report.members {
             return self.change(group, members);
         }
         let promoted = members.learners.iter().filter(|l| placement.voters.contains(&l.node));

@@ -423,6 +423,7 @@ fn placement(db: &Engine) {
     future::<Result<flotilla::PlacementPlan, Error>>(db.placement_plan());
     future::<Result<(), Error>>(db.pause_placement());
     future::<Result<(), Error>>(db.resume_placement());
+    future::<Result<(), Error>>(db.prefer_leaders(flotilla::LeaderPreference::None));
     future::<Result<flotilla::VerifyReport, Error>>(db.verify());
     let on_progress = |_: flotilla::VerifyProgress| {};
     future::<Result<flotilla::VerifyReport, Error>>(db.verify_with(on_progress));

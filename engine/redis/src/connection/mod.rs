@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | `pipeline` | the requests in flight, and which of them may run concurrently |
 //! | `buffers` | unsent replies, and requests that were read ahead |
+//! | `cork` | replies that wait for the rest of their batch |
 //! | `shedding` | dropping the requests of a client that reads no replies |
 //! | `socket` | the interface to the stream |
 //!
@@ -26,6 +27,7 @@
 //! Accepting connections is the job of `server`, and the meaning of commands that of `commands`.
 
 mod buffers;
+mod cork;
 mod pipeline;
 mod shedding;
 mod socket;
@@ -54,6 +56,7 @@ use crate::pubsub::UNREAD_BYTES_MAX;
 use crate::tracking::inbox::Invalidations;
 use buffers::{Output, ReadAhead};
 use bytes::{Bytes, BytesMut};
+use cork::Cork;
 use flotilla_router::transport::lobby::Seat;
 use flotilla_shard::Operation;
 use pipeline::Pipeline;
@@ -160,6 +163,7 @@ pub struct Connection<B: Backend, S> {
     /// merged with the waiting requests before it starts.
     has_waiting_successor: bool,
     output: Output,
+    cork: Cork,
     /// True if the stream may still buffer reply bytes itself and needs a flush.
     is_unflushed: bool,
     /// Buffer for replies that must wait for earlier ones.
@@ -239,6 +243,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             batch: Vec::new(),
             has_waiting_successor: false,
             output: Output::default(),
+            cork: Cork::default(),
             is_unflushed: false,
             scratch: BytesMut::new(),
             reply_bytes: FIRST_REPLY_BYTES,
@@ -483,6 +488,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             if let Some((summary, began)) = &finished.timed {
                 let took = now.get_or_insert_with(Instant::now).saturating_duration_since(*began);
                 self.context.server.slow_commands.note(summary, took, &self.state.client);
+                self.cork.note_reply(*began, took);
             }
             let has_failed = finished.error.is_some();
             let (found, missing) = finished.looked_up;
@@ -538,8 +544,28 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         self.output.unsent().len()
     }
 
+    /// True while finished replies wait for the rest of their batch. They never do while the connection accepts no
+    /// requests, because it then takes unsent replies for a sign that the client does not read.
+    fn poll_corked(&mut self, context: &mut Context<'_>) -> bool {
+        let next = self.pipeline.next_operation_began().filter(|_| {
+            self.unsent() < WRITE_BYTES
+                && self.stop == Shutdown::Not
+                && self.shedding.is_none()
+                && self.accepts_requests()
+        });
+        self.cork.poll_holds(context, next)
+    }
+
+    /// False while the next request would have to wait for earlier ones, or for memory.
+    fn accepts_requests(&self) -> bool {
+        self.stalled.is_none() && self.barrier == Barrier::Nothing && self.has_capacity()
+    }
+
     /// Writes replies; true if the socket accepted some bytes.
     fn poll_write(&mut self, context: &mut Context<'_>) -> std::io::Result<bool> {
+        if self.poll_corked(context) {
+            return Ok(false);
+        }
         let mut wrote = false;
         while self.unsent() > 0 {
             let stream = Pin::new(&mut self.stream);
@@ -576,7 +602,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         if self.shedding.is_some() {
             return self.poll_shed(context);
         }
-        if self.stalled.is_some() || self.barrier != Barrier::Nothing || !self.has_capacity() {
+        if !self.accepts_requests() {
             return self.poll_read_ahead(context);
         }
         if self.read_ahead.bytes() > 0 {

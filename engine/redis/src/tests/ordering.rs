@@ -18,6 +18,23 @@ fn different_keys_run_side_by_side_and_answer_in_order() {
 }
 
 #[test]
+fn a_reply_waits_for_its_batch_but_not_for_ever() {
+    block_on(async {
+        let mut client = Client::new(Fake::holding());
+        client.send("SET a 1\r\nSET b 2\r\n").await;
+        let took = Duration::from_millis(10);
+        // The longest wait is a multiple of the time that the first request takes.
+        tokio::time::sleep(took).await;
+        let released = Instant::now();
+        client.fake.release(0);
+        client.expect("+OK\r\n").await;
+        assert!(released.elapsed() >= 2 * took, "the reply was written at once");
+        client.fake.release(0);
+        client.expect("+OK\r\n").await;
+    });
+}
+
+#[test]
 fn a_key_being_written_is_waited_for() {
     block_on(async {
         let mut client = Client::new(Fake::holding());

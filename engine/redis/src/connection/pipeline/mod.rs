@@ -120,6 +120,13 @@ impl<B: Backend> Pipeline<B> {
         self.reads
     }
 
+    /// When the request with the next reply began, if it is a single operation in flight. Other requests, such as scripts
+    /// and scans, may take any time.
+    pub fn next_operation_began(&self) -> Option<Instant> {
+        let next = self.requests.front().filter(|next| matches!(next.work, Work::Single(..)))?;
+        next.timed.as_ref().map(|(_, began)| *began)
+    }
+
     /// Releases all memory if no request is in flight.
     pub fn trim(&mut self) {
         if self.requests.is_empty() {

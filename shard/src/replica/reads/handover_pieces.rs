@@ -1,9 +1,12 @@
 //! Reading rows for a handover, on a thread that may wait for the disk.
 
+use crate::codec::{Reader, Writer};
 use crate::collection::Head;
 use crate::command::{HandedPiece, Handover};
+use crate::machine::sessions::SessionTable;
+use crate::replica::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES};
 use crate::request::ChangedPages;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, PageId};
 use flotilla_storage::store::{Page, PageOptions, Row, StoreError, View};
@@ -50,7 +53,23 @@ pub(super) fn read_piece(
         Some(more) => piece.range.without(more).expect("the rest lies at one end"),
         None => piece.range.clone(),
     };
-    Ok(HandedPiece { range, rows, ..piece.clone() })
+    let sessions = sessions_that_fit(&piece.sessions, bytes);
+    Ok(HandedPiece { range, rows, sessions, ..piece.clone() })
+}
+
+/// The encoded session table and history for a piece with `row_bytes`. Beside one of the longest values a log entry has no
+/// room for a large table, and the key could never arrive. Its sessions then expire, which leaves their retries in doubt.
+fn sessions_that_fit(encoded: &Bytes, row_bytes: usize) -> Bytes {
+    let room = ENTRY_BYTES_MAX.saturating_sub(row_bytes as u64 + ENTRY_OVERHEAD_BYTES);
+    if encoded.len() as u64 <= room + ENTRY_OVERHEAD_BYTES / 2 {
+        return encoded.clone();
+    }
+    let mut input = Reader::new(encoded.clone());
+    let table = SessionTable::decode(&mut input).expect("this replica has encoded the table");
+    let mut buffer = BytesMut::new();
+    SessionTable::refusing(table.latest_ms()).encode(&mut Writer::new(&mut buffer));
+    buffer.extend_from_slice(input.unread());
+    buffer.freeze()
 }
 
 /// All pages of a row, which has pages only if it is a collection; `None` if the pages exceed
@@ -164,4 +183,26 @@ pub(super) fn find_middle(
     }
     let middle = samples.into_iter().min_by_key(|(before, _)| before.abs_diff(total / 2));
     Ok((middle.map(|(_, key)| key), total))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Origin, WriteOutcome};
+    use crate::machine::sessions::SessionLookup;
+
+    #[test]
+    fn sessions_expire_only_if_their_table_does_not_fit_beside_the_rows() {
+        let origin = Origin { session: 1, session_born_ms: 7, sequence: 1, ..Origin::default() };
+        let (mut table, mut buffer) = (SessionTable::default(), BytesMut::new());
+        table.record(&origin, 7, &WriteOutcome::Called { reply: vec![0; 2 << 20].into() });
+        table.encode(&mut Writer::new(&mut buffer));
+        buffer.extend_from_slice(b"history");
+        let encoded = buffer.freeze();
+        assert!(sessions_that_fit(&encoded, 16 << 20) == encoded);
+        let mut input = Reader::new(sessions_that_fit(&encoded, 32 << 20));
+        let table = SessionTable::decode(&mut input).unwrap();
+        assert!(matches!(table.look_up(&origin), SessionLookup::Refused(_)));
+        assert_eq!(input.unread(), b"history");
+    }
 }

@@ -103,6 +103,7 @@ impl Router {
 fn issuers(core: &RouterCore, bits: u64) -> BTreeSet<NodeId> {
     let map = core.map.load();
     let replicas = map.pieces().iter().flat_map(|piece| &piece.descriptor.replicas);
-    let nodes = replicas.map(|replica| replica.node);
+    // A node without any replica serves clients too.
+    let nodes = replicas.map(|replica| replica.node).chain(core.other_nodes());
     nodes.filter(|node| *node != core.options.node && issuer_bits(*node) == bits).collect()
 }

@@ -57,11 +57,12 @@ flotilla_shard::codec! { struct FounderTraits { copies, zone } }
 
 impl FounderTraits {
     /// The [`BootstrapRecord::cells`] for these founders. If they name different numbers of copies,
-    /// the highest counts, so that none gets less redundancy than it asks for.
+    /// the highest counts, so that none gets less redundancy than it asks for, also by default.
     pub fn cells(founders: &BTreeMap<NodeId, FounderTraits>, shards: usize) -> Vec<Cell> {
-        let copies = founders.values().filter_map(|founder| founder.copies).max();
+        let copies =
+            founders.values().map(|it| it.copies.map_or(founders.len(), usize::from)).max();
         let zones = founders.iter().map(|(node, founder)| (*node, &founder.zone[..])).collect();
-        founding_cells(&zones, copies.map_or(founders.len(), usize::from), shards)
+        founding_cells(&zones, copies.unwrap_or(0), shards)
     }
 }
 

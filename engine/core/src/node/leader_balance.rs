@@ -103,13 +103,16 @@ async fn balance(mut balancer: Balancer, state: PlacementState, transferred: Int
             continue;
         }
         let mut shards = look(&state, &preference);
-        // A node with an outdated preference would hand back the shards that others give it.
+        // A node with an outdated preference would hand back the shards that others give it. So
+        // nothing is transferred while the meta group has no quorum.
         let gives = shards.iter().any(|it| it.leader == Some(changes.me) && !it.heirs.is_empty());
         if state.has_layout() && (gives || read_at.elapsed() >= PREFERENCE_INTERVAL) {
             read_at = Instant::now();
-            if let Ok(read) = state.preference(read_at + INTERVAL).await
-                && read != preference
-            {
+            let Ok(read) = state.preference(read_at + INTERVAL).await else {
+                tokio::time::sleep(INTERVAL).await;
+                continue;
+            };
+            if read != preference {
                 preference = read;
                 shards = look(&state, &preference);
             }

@@ -92,6 +92,7 @@ pub use lifecycle::{
 pub use members::{Members, Placement, ReplicaNews, ReplicaNote, ShardReport};
 pub use metrics::ShardMetrics;
 pub use outbox::{GroupMessage, OutboundMessage, Outbox, Piggyback};
+pub use process::requeue::requeue;
 pub use process::supervise::supervise;
 pub use replica::effects;
 pub use replica::reads::responses::{charge_response, detach_value, is_counted};

@@ -84,6 +84,8 @@ pub struct ShardMetrics {
     pub writes_stalled: IntGauge,
     /// Time during which writes of any shard have waited for the store.
     pub writes_stalled_seconds: Counter,
+    /// Time that lanes have slept between rounds, because their CPU time was rationed.
+    pub(crate) paused_seconds: Counter,
     memory_bytes: IntGaugeVec,
     /// The gauges of `memory_bytes`, in the order of [`Part::ALL`].
     memory_parts: Vec<IntGauge>,
@@ -150,16 +152,11 @@ impl ShardMetrics {
             memory_parts,
             admission_refusals,
             admission_rules,
-            admission_limit_bytes: IntGauge::new(
+            admission_limit_bytes: gauge(
                 "flotilla_door_limit_bytes",
                 "Bytes of requests that may be in flight, by the node's recent throughput.",
-            )
-            .expect("name and help are valid"),
-            admission_waiting: IntGauge::new(
-                "flotilla_door_waiting",
-                "Requests that wait for their turn.",
-            )
-            .expect("name and help are valid"),
+            ),
+            admission_waiting: gauge("flotilla_door_waiting", "Requests that wait for their turn."),
             write_queued: histogram(
                 "flotilla_shard_write_queued_seconds",
                 "Time from a write's arrival on the leader's node to its proposal.",
@@ -211,11 +208,14 @@ impl ShardMetrics {
                 "flotilla_shard_writes_stalled",
                 "Shards whose writes wait until the store has merged earlier ones.",
             ),
-            writes_stalled_seconds: Counter::new(
+            writes_stalled_seconds: seconds(
                 "flotilla_shard_writes_stalled_seconds_total",
                 "Time during which writes of any shard waited for the store.",
-            )
-            .expect("name and help are valid"),
+            ),
+            paused_seconds: seconds(
+                "flotilla_shard_paused_seconds_total",
+                "Time that busy lanes slept to form larger batches, because they were short of CPU.",
+            ),
         }
     }
 
@@ -239,6 +239,7 @@ impl ShardMetrics {
         registry.register(Box::new(self.log_bytes.clone()))?;
         registry.register(Box::new(self.writes_stalled.clone()))?;
         registry.register(Box::new(self.writes_stalled_seconds.clone()))?;
+        registry.register(Box::new(self.paused_seconds.clone()))?;
         registry.register(Box::new(self.memory_bytes.clone()))?;
         registry.register(Box::new(self.admission_limit_bytes.clone()))?;
         registry.register(Box::new(self.admission_waiting.clone()))?;
@@ -269,6 +270,10 @@ fn histogram(name: &str, help: &str) -> Histogram {
 
 fn counter(name: &str, help: &str) -> IntCounter {
     IntCounter::new(name, help).expect("name and help are valid")
+}
+
+fn seconds(name: &str, help: &str) -> Counter {
+    Counter::new(name, help).expect("name and help are valid")
 }
 
 fn memory_bytes() -> IntGaugeVec {

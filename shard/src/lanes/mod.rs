@@ -11,6 +11,7 @@
 //! | `control` | operations on all replicas of the node; its reasons not to lead |
 //! | `completion` | reports of the journal and of checkpoints |
 //! | `load` | the memory and the logs that the replicas hold |
+//! | `pacing` | pauses of a lane whose CPU time is rationed |
 //! | `stalls` | times in which writes wait for the store |
 //!
 //! Invariants:
@@ -24,6 +25,7 @@ mod completion;
 mod control;
 pub(crate) mod lane;
 mod load;
+mod pacing;
 mod shared;
 mod stalls;
 
@@ -541,9 +543,12 @@ fn run_system(
     let mut arbiters = Vec::new();
     let mut runtimes = Vec::new();
     for (number, inbox) in inboxes.into_iter().enumerate() {
-        let arbiter = actix::Arbiter::with_tokio_rt(|| {
+        let pacer = Arc::new(Mutex::new(pacing::Pacer::new(shared.options.heartbeat_interval)));
+        let parking = pacer.clone();
+        let arbiter = actix::Arbiter::with_tokio_rt(move || {
             tokio::runtime::Builder::new_current_thread()
                 .enable_all()
+                .on_thread_park(move || parking.lock().end_round())
                 .build()
                 .expect("a runtime for a lane: the process is out of file descriptors or threads")
         });
@@ -551,7 +556,7 @@ fn run_system(
         let shared = shared.clone();
         arbiter.spawn_fn(move || {
             let tick_interval = shared.options.tick_interval;
-            Lane::new(number, inbox, shared).spawn(tick_interval);
+            Lane::new(number, inbox, shared, pacer).spawn(tick_interval);
             let _ = sender.send(Handle::current());
         });
         match receiver.recv() {

@@ -332,8 +332,8 @@ impl<'a> Writer<'a> {
                 let waited = timeout(keep_alive, self.peer.outbox.wait(self.class)).await;
                 if waited.is_ok() {
                     // Lets other tasks of this thread queue their messages first, so that they are sent
-                    // together. On an idle thread this costs one poll of the sockets.
-                    tokio::task::yield_now().await;
+                    // together.
+                    flotilla_shard::requeue().await;
                     continue;
                 }
                 keepalive_at = Some(Instant::now());

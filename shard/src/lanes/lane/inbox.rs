@@ -56,8 +56,13 @@ pub(crate) enum LaneEvent {
 }
 
 impl LaneEvent {
-    pub(super) fn has_requests(&self) -> bool {
-        matches!(self, LaneEvent::Requests(_) | LaneEvent::Replica(_, Event::Request(_)))
+    /// The number of requests in this message.
+    pub(super) fn requests(&self) -> usize {
+        match self {
+            LaneEvent::Requests(requests) => requests.len(),
+            LaneEvent::Replica(_, Event::Request(_)) => 1,
+            _ => 0,
+        }
     }
 }
 

@@ -48,9 +48,11 @@ use crate::descriptor::NodeId;
 use crate::heartbeats::{LaneHeartbeat, Liveness};
 use crate::lanes::lane::actor::{Close, EventBatch, ReplicaActor};
 use crate::lanes::load::LaneLoad;
+use crate::lanes::pacing::Pacer;
 use crate::lanes::shared::LanesShared;
 use crate::outbox::OutboundMessage;
 use crate::process::clock;
+use crate::process::requeue::requeue;
 use crate::process::supervise::supervise;
 use crate::replica::effects::{self, Effects, Event, Now};
 use crate::replica::reads::responses::LargeResponse;
@@ -61,6 +63,7 @@ use crate::status::SharedStatus;
 use actix::Actor;
 use flotilla_raft::{self as raft, Ticket, Time};
 use flotilla_storage::GroupId;
+use parking_lot::Mutex;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
@@ -95,6 +98,8 @@ pub(crate) struct Lane {
     wake_timer: Notify,
     /// Requests have arrived since the last tick.
     has_requests: Cell<bool>,
+    /// Shared with the hook that the runtime calls on this thread before it parks.
+    pacer: Arc<Mutex<Pacer>>,
     /// The total load of the lane's replicas, as of their last turns.
     load: RefCell<LaneLoad>,
     /// The last round of freezes that this lane has carried out.
@@ -117,7 +122,12 @@ pub(crate) struct Lane {
 }
 
 impl Lane {
-    pub(crate) fn new(number: usize, inbox: Arc<Inbox>, shared: Arc<LanesShared>) -> Rc<Lane> {
+    pub(super) fn new(
+        number: usize,
+        inbox: Arc<Inbox>,
+        shared: Arc<LanesShared>,
+        pacer: Arc<Mutex<Pacer>>,
+    ) -> Rc<Lane> {
         let options = &shared.options;
         let liveness = Rc::new(Liveness::new(options.liveness(number), rand::random()));
         Rc::new(Lane {
@@ -135,6 +145,7 @@ impl Lane {
             idle_until: Cell::new(Time(0)),
             wake_timer: Notify::new(),
             has_requests: Cell::new(false),
+            pacer,
             load: RefCell::default(),
             frozen_round: Cell::new(0),
             deferred_reads: RefCell::default(),
@@ -200,8 +211,9 @@ impl Lane {
             self.inbox.take(&mut arrived);
             let count = arrived.len();
             for event in arrived.drain(..) {
-                if event.has_requests() {
+                if event.requests() > 0 {
                     self.note_requests();
+                    self.pacer.lock().note_batch(event.requests());
                 }
                 self.sort(event, count, &mut batches);
             }
@@ -352,6 +364,7 @@ impl Lane {
     }
 
     fn open(self: &Rc<Self>, wiring: Wiring, replicas: Vec<ReplicaStart>) {
+        self.pacer.lock().attach_metric(wiring.metrics.paused_seconds.clone());
         *self.wiring.borrow_mut() = Some(wiring);
         self.dirty.notify_one();
         self.host(replicas);
@@ -430,8 +443,10 @@ impl Lane {
     async fn flush_when_dirty(self: Rc<Self>) {
         loop {
             self.dirty.notified().await;
-            // All tasks that are ready run first, and their effects join this flush.
-            tokio::task::yield_now().await;
+            // The tasks that are ready run first, then the replicas that they have woken, so that all
+            // effects join this flush.
+            requeue().await;
+            requeue().await;
             self.flush();
         }
     }

@@ -149,6 +149,8 @@ fn dead_nodes_lead_nothing_and_each_is_one_finding() {
 #[test]
 fn what_is_left_to_move_agrees_with_the_replicas_that_are_listed() {
     let (_cluster, mut nodes) = TestCluster::serve_three();
+    // Nodes can change only after the first format upgrade, which needs every founder.
+    await_output(&nodes[0], "placement prefer --none", "Shards split");
     kill(nodes.pop());
     await_output(&nodes[0], "node replace 3 --no-wait", "node 3 is given up");
     let list = ask(&nodes[0], "node list");

@@ -94,7 +94,9 @@ impl RollingUpgrade<'_> {
             self.report(&format!("node {id} runs the newer release")).await;
         }
         self.order(first, OrderName::Back).await?;
-        self.until(first, "had its mark removed", |view| view.marked == 1 && view.held).await?;
+        // The shards still have the format of the older release.
+        let is_back = |view: &UpgradeView| view.marked == view.shards && view.held;
+        self.until(first, "had its mark removed", is_back).await?;
         self.replace(first, &self.older.clone()).await?;
         self.report(&format!("node {first} went back to the older release")).await;
         // The node must not run while its directory is copied.
@@ -124,7 +126,8 @@ impl RollingUpgrade<'_> {
     async fn refusals(&mut self, id: u64, copy: &Path) -> anyhow::Result<()> {
         self.end(id).await?;
         self.runner.cluster.set_release(id, &self.older)?;
-        let line = self.logged_by(id, &["format version"]).await?;
+        // Releases word this error differently.
+        let line = self.logged_by(id, &["cannot", "format"]).await?;
         println!("  error of the older release for a directory in the new format:\n    {line}");
         self.runner.cluster.kill(id);
 

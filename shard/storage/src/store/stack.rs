@@ -30,6 +30,11 @@ pub(crate) struct Stack {
 }
 
 impl Stack {
+    /// All memtables, newest first.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Memtable>> {
+        std::iter::once(&self.active).chain(&self.frozen).chain(&self.merged)
+    }
+
     /// The memtables from the newest to the oldest that is visible, and whether redb is visible
     /// below them.
     pub(crate) fn visible(&self) -> (impl Iterator<Item = &Arc<Memtable>>, bool) {

@@ -20,7 +20,7 @@ use super::error::StoreError;
 use super::file::read_snapshot::ReadSnapshot;
 use super::file::shard_rows::ShardRows;
 use super::keys_cursor::KeysCursor;
-use super::memtable::PinnedMemtable;
+use super::memtable::{Memtable, PinnedMemtable};
 use super::pinned_rows::PinnedRows;
 use super::row::{Lookup, Row};
 use super::stack::{ShardShared, Stack};
@@ -74,6 +74,7 @@ pub struct View {
     /// they begin.
     fixed: Option<PinnedMemtable>,
     evictions: u64,
+    is_lasting: bool,
 }
 
 impl View {
@@ -98,7 +99,15 @@ impl View {
                 .is_none_or(|state| state.version <= stack.active.version());
             if fits {
                 let (shard, evictions) = (shard.clone(), shard.evictions.load(Ordering::SeqCst));
-                return View { shard, stack, snapshot, now_ms: 0, fixed: None, evictions };
+                return View {
+                    shard,
+                    stack,
+                    snapshot,
+                    now_ms: 0,
+                    fixed: None,
+                    evictions,
+                    is_lasting: false,
+                };
             }
         }
     }
@@ -114,6 +123,35 @@ impl View {
     /// [`View::is_outdated`].
     pub fn fixed(self) -> View {
         View { fixed: Some(self.stack.active.pin()), ..self }
+    }
+
+    /// As [`View::fixed`], for a view that is kept for long. Must be called by the shard's writer. Unlike [`PinnedRows`] it
+    /// does not pause a compaction, but keeps the replaced file open. Reads from the file fail once it was reopened.
+    pub fn lasting(self) -> View {
+        // Keep neither the read cache alive, nor a memtable that will only have later rows.
+        let Stack { active, frozen, .. } = &*self.stack;
+        let active = match active.is_empty() {
+            true => Arc::new(Memtable::new(
+                active.version(),
+                self.shard.store.metrics().memtables.clone(),
+            )),
+            false => active.clone(),
+        };
+        let stack = Arc::new(Stack { active, frozen: frozen.clone(), merged: None });
+        View { stack, is_lasting: true, ..self }.fixed()
+    }
+
+    /// True for a view from [`View::lasting`].
+    pub fn is_lasting(&self) -> bool {
+        self.is_lasting
+    }
+
+    /// The last version in the newest memtable that the view keeps in memory although the shard has dropped it. `None` if
+    /// there is no such memtable.
+    pub fn retained_version(&self) -> Option<u64> {
+        let present = self.shard.stack();
+        let is_used = |own: &Arc<Memtable>| present.all().any(|it| Arc::ptr_eq(it, own));
+        self.stack.all().find(|own| !own.is_empty() && !is_used(own)).map(|own| own.version())
     }
 
     /// True for a [fixed](View::fixed) view of a shard that has changed since.
@@ -167,7 +205,7 @@ impl View {
         let mut result = read(self);
         let mut opening = self.snapshot.opening();
         let mut until = None;
-        while matches!(result, Err(StoreError::Reopened)) {
+        while matches!(result, Err(StoreError::Reopened)) && !self.is_lasting {
             let until = *until.get_or_insert_with(|| Instant::now() + REOPENING_MAX);
             let redb = self.shard.store.redb();
             if !redb.health().wait_for_reopening(until, || redb.snapshot().opening() > opening) {

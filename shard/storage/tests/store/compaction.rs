@@ -497,6 +497,19 @@ fn readers_that_began_in_the_old_file_finish_there() {
 }
 
 #[test]
+fn a_lasting_view_does_not_postpone_it_and_keeps_its_rows() {
+    let mut scene = Scene::new();
+    let (lasting, rows) = (scene.shards[1].shard.view().lasting(), scene.shards[1].rows.clone());
+    scene.shards[1].apply(Command::Changes(vec![delete("0001")]));
+    assert_eq!(scene.run(), (1, 1));
+    scene.shards[1].apply(Command::Clear);
+    scene.store.checkpoint(&[scene.shards[1].freeze()]).unwrap();
+    scene.run();
+    check(&lasting, &rows);
+    assert_eq!(lasting.retained_version(), None, "it keeps no rows that were written later");
+}
+
+#[test]
 fn a_damaged_file_is_not_replaced() {
     let mut scene = Scene::new();
     let pinned = scene.shards[0].shard.view().pin_rows();

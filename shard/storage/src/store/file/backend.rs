@@ -204,6 +204,7 @@ pub(crate) struct MeteredBackend {
     opened: Arc<Opened>,
     file_io: Arc<FileIo>,
     held: RwLock<Held>,
+    held_bytes_max: usize,
     /// Why a write or sync failed. Kept because the operating system reports the failure only once,
     /// and may drop the data that it could not write.
     failed: OnceLock<io::ErrorKind>,
@@ -275,7 +276,13 @@ impl MeteredBackend {
             tracing::warn!(%error, "closing the store file failed");
         }
         let (held, failed) = Default::default();
-        MeteredBackend { opened, file_io, held, failed }
+        MeteredBackend { opened, file_io, held, held_bytes_max: HELD_BYTES_MAX, failed }
+    }
+
+    /// Buffers no more than the store caches, since a small cache means that memory is short.
+    pub(crate) fn for_cache(mut self, cache_bytes: usize) -> MeteredBackend {
+        self.held_bytes_max = cache_bytes.clamp(2 * UNSYNCED_BYTES_MAX, HELD_BYTES_MAX);
+        self
     }
 
     /// Fails if the file is closed, writes are refused, or an earlier write or sync failed. After a
@@ -404,7 +411,7 @@ impl StorageBackend for MeteredBackend {
             held.bytes += data.len();
             held.pieces.insert(offset, data.into());
         }
-        let is_full = held.bytes > HELD_BYTES_MAX;
+        let is_full = held.bytes > self.held_bytes_max;
         drop(held);
         if !is_apart {
             // This write partly overlaps buffered data, because redb has split or joined pages
@@ -417,7 +424,7 @@ impl StorageBackend for MeteredBackend {
             // Flush only one piece, to keep the delay short: reading threads also write when redb's
             // cache is full.
             let writing = self.opened.writing.lock();
-            return self.note(self.write_held(HELD_BYTES_MAX - UNSYNCED_BYTES_MAX, &writing));
+            return self.note(self.write_held(self.held_bytes_max - UNSYNCED_BYTES_MAX, &writing));
         }
         Ok(())
     }

@@ -86,7 +86,8 @@ fn create(
 ) -> Result<Database, StoreError> {
     shield_hook();
     let opening = |error| StoreError::database("open the file", redb::Error::Io(error));
-    let backend = Box::new(MeteredBackend::new(open_backend().map_err(opening)?, file_io.clone()));
+    let backend = MeteredBackend::new(open_backend().map_err(opening)?, file_io.clone());
+    let backend = Box::new(backend.for_cache(cache_bytes));
     if lacks_page_checksums(&*backend).map_err(opening)? {
         let found = "1, or a redb file of another program".to_owned();
         return Err(StoreError::Format { found, supported: FORMAT_VERSION });

@@ -23,7 +23,7 @@
 //! * `tombstones`: deleted ranges.
 //! * `merged`: memtables that stay readable after their checkpoint.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -51,6 +51,12 @@ const CELL_OVERHEAD_BYTES: u64 = 96;
 
 /// Batch size of prefetching: this many keys are looked up before their values are read.
 const ANTICIPATED_KEYS: usize = 64;
+
+/// Up to this many pinned versions are cheap to search at each write.
+const FEW_PINS: usize = 8;
+
+/// The number of pins of each pinned version.
+type PinCounts = BTreeMap<u64, usize>;
 
 /// The state of a key at one version.
 #[derive(Clone, Debug)]
@@ -117,42 +123,55 @@ impl Cell {
 #[derive(Debug)]
 struct KeyHistory {
     newest: Cell,
-    /// Overwritten cells that a pin needs, newest first. Nearly always empty.
+    /// Overwritten cells that a pin needs or has needed, oldest first. Nearly always empty.
     older: Vec<Cell>,
 }
 
 impl KeyHistory {
     /// The cell that was newest at `version`.
     fn at(&self, version: u64) -> Option<&Cell> {
-        std::iter::once(&self.newest).chain(&self.older).find(|cell| cell.version <= version)
-    }
-
-    /// Takes the buffer of the value that is about to be overwritten, for reuse. Returns an empty
-    /// buffer if there are pins or the key is deleted.
-    fn take_value(&mut self, pins: &[u64]) -> Bytes {
-        match &mut self.newest.content {
-            Some(content) if pins.is_empty() => std::mem::take(&mut content.value),
-            _ => Bytes::new(),
+        if self.newest.version <= version {
+            return Some(&self.newest);
         }
+        self.older[..self.older.partition_point(|cell| cell.version <= version)].last()
     }
 
-    /// Replaces the newest cell, keeping only the older cells that `pins` need.
-    fn overwrite(&mut self, cell: Cell, pins: &[u64]) {
+    /// Replaces the newest cell, which is kept if one of `pins` needs it. Returns the memory of the cells that were dropped.
+    fn overwrite(&mut self, mut cell: Cell, pins: &PinCounts) -> u64 {
+        let is_needed = pins.last_key_value().is_some_and(|(pin, _)| *pin >= self.newest.version);
+        let mut freed = if is_needed { 0 } else { self.newest.memory_bytes() };
+        // A long history is pruned only before it has to grow, so that a write costs the same under any number of pins.
+        let count = self.older.len();
+        if count > 0 && (count.min(pins.len()) <= FEW_PINS || count == self.older.capacity()) {
+            freed += self.prune(pins);
+        }
+        if let Some(content) = &mut cell.content {
+            let old = self.newest.content.as_mut().filter(|_| !is_needed);
+            let buffer = old.map(|old| std::mem::take(&mut old.value)).unwrap_or_default();
+            content.value = detached_into(buffer, &content.value);
+        }
         let previous = std::mem::replace(&mut self.newest, cell);
-        if pins.is_empty() && self.older.is_empty() {
-            return;
+        if is_needed {
+            self.older.push(previous);
         }
-        self.older.insert(0, previous);
-        let mut next_version = self.newest.version;
-        self.older.retain(|cell| {
-            let seen = pins.iter().any(|pin| (cell.version..next_version).contains(pin));
-            next_version = cell.version;
-            seen
-        });
+        freed
     }
 
-    fn memory_bytes(&self) -> u64 {
-        self.newest.memory_bytes() + self.older.iter().map(Cell::memory_bytes).sum::<u64>()
+    /// Drops the older cells that none of `pins` needs, and returns their memory.
+    fn prune(&mut self, pins: &PinCounts) -> u64 {
+        let (mut kept, mut freed) = (0, 0);
+        for at in 0..self.older.len() {
+            let next = self.older.get(at + 1).unwrap_or(&self.newest).version;
+            if pins.range(self.older[at].version..next).next().is_some() {
+                self.older.swap(kept, at);
+                kept += 1;
+            } else {
+                freed += self.older[at].memory_bytes();
+            }
+        }
+        self.older.truncate(kept);
+        self.older.reserve(kept);
+        freed
     }
 }
 
@@ -171,7 +190,7 @@ pub(crate) struct MemtableData {
 
 impl MemtableData {
     /// Makes `cell` the newest of `key`. Its value is copied if it is part of a larger buffer.
-    fn write(&mut self, key: &Bytes, mut cell: Cell, pins: &[u64]) {
+    fn write(&mut self, key: &Bytes, mut cell: Cell, pins: &PinCounts) {
         let is_put = cell.content.is_some();
         match self.rows.entry(key) {
             Entry::Vacant(vacant) => {
@@ -186,13 +205,8 @@ impl MemtableData {
                     Some(_) => self.puts -= 1,
                     None => self.deletes -= 1,
                 }
-                self.bytes -= history.memory_bytes();
-                if let Some(content) = &mut cell.content {
-                    let old = history.take_value(pins);
-                    content.value = detached_into(old, &content.value);
-                }
-                history.overwrite(cell, pins);
-                self.bytes += history.memory_bytes();
+                self.bytes += cell.memory_bytes();
+                self.bytes -= history.overwrite(cell, pins);
             }
         }
         match is_put {
@@ -222,7 +236,24 @@ impl MemtableData {
 #[derive(Debug, Default)]
 struct Pins {
     count: AtomicUsize,
-    versions: Mutex<Vec<u64>>,
+    versions: Mutex<PinCounts>,
+}
+
+impl Pins {
+    fn add(&self, version: u64) {
+        *self.versions.lock().entry(version).or_default() += 1;
+        self.count.fetch_add(1, Ordering::Release);
+    }
+
+    fn remove(&self, version: u64) {
+        let mut versions = self.versions.lock();
+        let count = versions.get_mut(&version).expect("a pin is registered until it is dropped");
+        *count -= 1;
+        if *count == 0 {
+            versions.remove(&version);
+        }
+        self.count.fetch_sub(1, Ordering::Release);
+    }
 }
 
 /// One memtable of one shard.
@@ -288,12 +319,11 @@ impl Memtable {
         let overruled = overruled_by_range_deletes(changes);
 
         let mut data = self.data.write();
-        // Copying the pins is cheap, as they are rare and few. Pins are created under the read
-        // lock, so no new pin can appear while the write lock is held.
-        let pins = match self.pins.count.load(Ordering::Acquire) {
-            0 => Vec::new(),
-            _ => self.pins.versions.lock().clone(),
-        };
+        // Versions are pinned under the read lock, so no new one can appear while the write lock is held.
+        let locked =
+            (self.pins.count.load(Ordering::Acquire) > 0).then(|| self.pins.versions.lock());
+        let no_pins = PinCounts::new();
+        let pins = locked.as_deref().unwrap_or(&no_pins);
         let bytes_before = data.bytes;
         for (position, change) in changes.iter().enumerate() {
             if overruled.contains(&position) {
@@ -303,18 +333,23 @@ impl Memtable {
                 RowChange::Put { key, value, flags, expires_at_ms } => {
                     let (flags, expires_at_ms, value) = (*flags, *expires_at_ms, value.clone());
                     let content = Content::new(Row { version, flags, expires_at_ms, value });
-                    data.write(key, Cell { version, content: Some(content) }, &pins);
+                    data.write(key, Cell { version, content: Some(content) }, pins);
                 }
                 RowChange::Restore { key, row } => {
                     let content = Content::new(row.clone());
-                    data.write(key, Cell { version, content: Some(content) }, &pins);
+                    data.write(key, Cell { version, content: Some(content) }, pins);
                 }
                 RowChange::Delete { key } => {
-                    data.write(key, Cell { version, content: None }, &pins);
+                    data.write(key, Cell { version, content: None }, pins);
                 }
                 RowChange::DeleteRange(range) => {
                     if !range.is_empty() {
                         data.bytes += tombstones::memory_bytes(range);
+                        // Each pinned version may keep a copy of its own, which matters if there are many.
+                        if pins.len() > FEW_PINS && Arc::strong_count(&data.tombstones) > 1 {
+                            let copy_bytes = data.tombstones.copy_bytes();
+                            data.bytes += copy_bytes;
+                        }
                         Arc::make_mut(&mut data.tombstones).insert(range, version);
                     }
                 }
@@ -322,6 +357,7 @@ impl Memtable {
         }
         self.version.store(version, Ordering::Release);
         let bytes_after = data.bytes;
+        drop(locked);
         drop(data);
 
         self.bytes.store(bytes_after, Ordering::Relaxed);
@@ -368,8 +404,7 @@ impl Memtable {
     pub(crate) fn pin(self: &Arc<Memtable>) -> PinnedMemtable {
         let data = self.data.read();
         let version = self.version();
-        self.pins.versions.lock().push(version);
-        self.pins.count.fetch_add(1, Ordering::Release);
+        self.pins.add(version);
         PinnedMemtable { memtable: self.clone(), version, tombstones: data.tombstones.clone() }
     }
 
@@ -476,9 +511,7 @@ impl Clone for PinnedMemtable {
     /// Creates another pin at the same version. The original pin keeps the cells alive until the
     /// new one is registered.
     fn clone(&self) -> PinnedMemtable {
-        let pins = &self.memtable.pins;
-        pins.versions.lock().push(self.version);
-        pins.count.fetch_add(1, Ordering::Release);
+        self.memtable.pins.add(self.version);
         let (memtable, tombstones) = (self.memtable.clone(), self.tombstones.clone());
         PinnedMemtable { memtable, version: self.version, tombstones }
     }
@@ -535,11 +568,7 @@ impl PinnedMemtable {
 
 impl Drop for PinnedMemtable {
     fn drop(&mut self) {
-        let pins = &self.memtable.pins;
-        let mut versions = pins.versions.lock();
-        let position = versions.iter().position(|version| *version == self.version);
-        versions.swap_remove(position.expect("a pin is registered until it is dropped"));
-        pins.count.fetch_sub(1, Ordering::Release);
+        self.memtable.pins.remove(self.version);
     }
 }
 

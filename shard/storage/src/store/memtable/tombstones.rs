@@ -76,6 +76,11 @@ impl Tombstones {
         self.fragment(key).map(|(start, piece)| KeyRange::new(start.clone(), piece.end.clone()))
     }
 
+    /// Approximate memory of a clone, which shares the keys.
+    pub(crate) fn copy_bytes(&self) -> u64 {
+        self.pieces.len() as u64 * PIECE_OVERHEAD_BYTES
+    }
+
     /// True if nothing was deleted.
     pub(crate) fn is_empty(&self) -> bool {
         self.pieces.is_empty()

@@ -267,8 +267,8 @@ impl Router {
             core.lanes.tell(vec![(child.group, Event::RaiseFormat(core.cluster.risen()))]);
             let until = deadline.min(core.environment.now() + FOUNDING_INTERVAL);
             match requests::step(core, &child, expect(handover.clone()), until).await {
-                Ok(HandoverOutcome::Done) => break,
-                Ok(_) => return Err(HandoverError::Withdrawn(group)),
+                // A retry is refused if the split has already ended, so only the new shard's range tells the outcome.
+                Ok(_) => break,
                 Err(_) => self.await_next_poll(group, deadline).await?,
             }
         }

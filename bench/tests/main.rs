@@ -3,6 +3,7 @@
 mod judge;
 mod linearizable;
 mod scale;
+mod serializable;
 mod simulation;
 mod spec_trace;
 mod tidy;

@@ -3,6 +3,7 @@
 //! * [`history`]: the operations of all clients with their results and times, and the file that holds them.
 //! * [`linearizable`]: the checker: is a history linearizable, key by key?
 //! * [`ledger`]: transfers between accounts, and reads of them: are they strictly serializable?
+//! * [`serializable`]: the same question for transactions that scan, insert and delete rows.
 //! * [`register`]: a simpler model for a key with one writer, checked without a search.
 //! * [`check`]: the command that checks a stored history.
 //!
@@ -13,3 +14,4 @@ pub mod history;
 pub mod ledger;
 pub mod linearizable;
 pub mod register;
+pub mod serializable;

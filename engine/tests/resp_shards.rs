@@ -112,3 +112,40 @@ fn scripts_counts_and_flushes_take_all_keys_while_they_move() {
     });
     cluster.stop();
 }
+
+/// The number of requests of this kind that the router of the first node has finished.
+fn routed(cluster: &ServedCluster, operation: &str) -> f64 {
+    let families = cluster.nodes[0].registry().gather();
+    let requests = families.iter().filter(|it| it.name() == "flotilla_router_requests_total");
+    let counters = requests.flat_map(|family| family.get_metric());
+    let wanted = counters.filter(|it| it.get_label().iter().any(|it| it.value() == operation));
+    wanted.map(|counter| counter.get_counter().get_value()).sum()
+}
+
+#[test]
+fn pipelines_travel_in_parcels_through_splits_and_merges() {
+    let (cluster, mut clients) = filled();
+    let before = routed(&cluster, "batch");
+    let numbers = || (0..KEYS).map(|number| number * 67 % KEYS);
+    for round in 0..4 {
+        let sets = numbers().map(|it| format!("SET k{it:03} {round}{it:03}\r\n"));
+        let gets = numbers().map(|it| format!("GET k{it:03}\r\n"));
+        let values = numbers().map(|it| format!("$4\r\n{round}{it:03}\r\n"));
+        clients[0].write(sets.collect::<String>());
+        if round % 2 == 0 {
+            split(&cluster, "k100");
+        } else {
+            merge_all(&cluster);
+        }
+        clients[0].expect("+OK\r\n".repeat(KEYS), "the writes");
+        clients[0].write(gets.collect::<String>());
+        clients[0].expect(values.collect::<String>(), "the reads");
+    }
+    assert!(routed(&cluster, "batch") >= before + 4.0, "there were too few parcels");
+    // Writes with options keep them, among those that share a parcel.
+    let plain: Vec<String> = (0..16).map(|it| format!("SET a{it} 1\r\n")).collect();
+    clients[0].write(plain.concat() + "SET k000 1 NX\r\nSET k001 1 GET\r\nSET d 1 EX 9999\r\n");
+    clients[0].expect("+OK\r\n".repeat(16) + "$-1\r\n$4\r\n3001\r\n+OK\r\n", "writes with options");
+    clients[0].check("PERSIST d", ":1\r\n");
+    cluster.stop();
+}

@@ -28,7 +28,7 @@
 
 mod buffers;
 mod cork;
-mod pipeline;
+pub(crate) mod pipeline;
 mod shedding;
 mod socket;
 
@@ -1012,7 +1012,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         } else {
             let capacity = self.batch.len();
             let batch = std::mem::replace(&mut self.batch, Vec::with_capacity(capacity));
-            self.pipeline.started(backend.start_all(batch, deadline));
+            self.pipeline.start_queued(backend, batch, deadline);
         }
     }
 }

@@ -9,6 +9,8 @@
 //! [`call_batch`]). A conflicting request on several keys, or on any key, waits outside the
 //! pipeline until the earlier replies are complete, and holds back all that follow.
 //!
+//! Plain puts that start together share one operation for each shard (see [`parcel`]).
+//!
 //! Keys are compared by hash; a collision only causes an unnecessary wait.
 //!
 //! Invariants:
@@ -21,6 +23,7 @@
 
 mod call_batch;
 pub mod keys;
+pub mod parcel;
 pub mod request;
 mod write_batch;
 
@@ -123,7 +126,10 @@ impl<B: Backend> Pipeline<B> {
     /// When the request with the next reply began, if it is a single operation in flight. Other requests, such as scripts
     /// and scans, may take any time.
     pub fn next_operation_began(&self) -> Option<Instant> {
-        let next = self.requests.front().filter(|next| matches!(next.work, Work::Single(..)))?;
+        let next = self
+            .requests
+            .front()
+            .filter(|next| matches!(next.work, Work::Single(..) | Work::InParcel { .. }))?;
         next.timed.as_ref().map(|(_, began)| *began)
     }
 
@@ -224,6 +230,28 @@ impl<B: Backend> Pipeline<B> {
             }
         }
         assert!(pendings.next().is_none(), "every future belongs to an operation");
+    }
+
+    /// Starts the `operations` of the queued requests, in parcels where that pays.
+    pub fn start_queued(&mut self, backend: &B, operations: Vec<Operation>, deadline: Instant) {
+        let puts = operations.iter().filter_map(parcel::key_of).count();
+        let Some(router) = backend.router().filter(|_| puts >= parcel::REQUESTS_MIN) else {
+            return self.started(backend.start_all(operations, deadline));
+        };
+        let map = router.map();
+        let shard_of = |it: &Operation| Some(map.lookup(parcel::key_of(it)?)?.descriptor.group);
+        let shards: Vec<_> = operations.iter().map(shard_of).collect();
+        let started = parcel::start(backend, operations, &shards, deadline);
+        let mut places = started.places.into_iter();
+        for request in &mut self.requests {
+            if let Work::Queued(writer) = request.work
+                && let Some((index, at)) = places.next().flatten()
+            {
+                request.work =
+                    Work::InParcel { writer, parcel: started.parcels[index].clone(), at };
+            }
+        }
+        self.started(started.alone);
     }
 
     /// True if the first request has its result. A read is repeated if its rows may be older than

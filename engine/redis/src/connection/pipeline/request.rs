@@ -2,6 +2,7 @@
 
 use super::call_batch::{BatchMember, CallBatchResult, MemberResult};
 use super::keys::KeyAccess;
+use super::parcel::{Parcel, Share};
 use super::write_batch::WriteBatchResult;
 use crate::call::decode_answer;
 use crate::clients::slowlog::CommandSummary;
@@ -84,6 +85,15 @@ pub enum Work<P> {
         /// The request's position in the batch.
         at: usize,
     },
+    /// One of several puts for a shard, in flight as one operation.
+    InParcel {
+        /// The form of the reply.
+        writer: ReplyWriter,
+        /// The shared operation.
+        parcel: Parcel<P>,
+        /// The request's position in the parcel.
+        at: usize,
+    },
     /// An operation on one key, in flight.
     Single(ReplyWriter, P),
     /// The result of `Single`.
@@ -126,6 +136,7 @@ impl<P> Work<P> {
             Work::Queued(writer)
             | Work::Waiting { writer, .. }
             | Work::InWriteBatch { writer, .. }
+            | Work::InParcel { writer, .. }
             | Work::Single(writer, _)
             | Work::Answered(writer, _) => writer.is_unbounded(),
             Work::Compound(_) | Work::CompoundAnswered(_) => true,
@@ -260,6 +271,17 @@ impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> RequestInFlight<P> 
                     let (writer, operation) = (*writer, operation.clone());
                     self.work = Work::Waiting { writer, operation, is_alone: true };
                     false
+                }
+                Poll::Pending => false,
+            },
+            Work::InParcel { writer, parcel, at } => match parcel.poll(*at, context) {
+                Poll::Ready(Share::Result(result)) => {
+                    self.work = Work::Answered(*writer, result);
+                    true
+                }
+                Poll::Ready(Share::Alone(pending)) => {
+                    self.work = Work::Single(*writer, *pending);
+                    self.poll(context)
                 }
                 Poll::Pending => false,
             },

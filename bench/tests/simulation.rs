@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flotilla_bench::sim::{Options, Report, Trace, live};
+use flotilla_bench::sim::{Options, Report, Trace, live, regressions};
 
 fn lived(seed: u64, seconds: u64) -> Report {
     live(Options::of(seed, Some(Duration::from_secs(seconds))), Trace::new(None))
@@ -47,6 +47,44 @@ fn splits_that_adopt_tables_break_no_rule() {
         report.counts.get("gifts adopted").copied().unwrap_or(0)
     };
     assert!((2..=4).map(life).sum::<u64>() > 0);
+}
+
+/// Read points, optimistic transactions and procedures meet splits, merges and changes of leader, and
+/// do so alike each time.
+#[test]
+fn embedding_programs_break_no_rule() {
+    let mut options = Options::plain(1, Some(Duration::from_secs(5)));
+    (options.nodes, options.replicas, options.groups, options.clients) = (3, 3, 4, 1);
+    (options.faults, options.changes) = Default::default();
+    (options.changes.starts_newest, options.has_worst_day, options.transactions) =
+        (true, false, 500);
+    let ms = Duration::from_millis;
+    (options.latency.1, options.sync_max, options.lost) = (ms(2), ms(2), 0);
+    (options.faults.transfer, options.fault_interval_max) = (1000, ms(500));
+    (options.handover_interval_max, options.embedding.interval_max) = (ms(500), ms(200));
+    options.embedding.without_procedure = 0b011;
+    let [first, second] = [(); 2].map(|()| live(options.clone(), Trace::new(None)));
+    assert_eq!(first.violation, None);
+    assert_eq!(first.to_string(), second.to_string());
+    for what in [
+        "read points of rows",
+        "read points of accounts",
+        "optimistic commits that wrote",
+        "optimistic commits that only read",
+        "optimistic commits that were dropped",
+        "optimistic commits without effect",
+        "procedures that wrote",
+        "procedures that returned an error",
+        "calls passed back",
+        "transactions of programs judged",
+    ] {
+        assert!(first.counts.contains_key(what), "no {what} in {first}");
+    }
+}
+
+#[test]
+fn a_split_on_slow_disks_is_reported_as_done() {
+    assert_eq!(regressions::a_split_ends_before_its_first_reply(), Ok(()));
 }
 
 /// Torn journal tails are too rare in a few general runs, so this test provokes them.

@@ -33,16 +33,18 @@
 
 #[doc(inline)]
 pub use flotilla_engine::{
-    Applied, BlockingEngine, BlockingKeyspace, BlockingScan, BlockingSession, BlockingSnapshot,
-    BlockingSnapshotScan, BlockingTransaction, BlockingTyped, BlockingTypedScan, BlockingWatch,
-    Builder, Bytes, Cas, Change, ClockDrift, ClusterNode, ClusterNodes, ClusterShard, Consistency,
-    Engine, EngineCollector, Entry, Epoch, Error, Expect, FORMATS, FollowersBehind, GroupId,
-    Health, KEY_BYTES_MAX, KeyRange, KeyValue, Keys, Keyspace, Lag, LeaderPreference, Limits, Link,
-    MemberState, NodeId, NodeOrder, NodeState, PlacementPlan, PlacementStep, PutCondition,
-    PutExpiry, PutOptions, REQUEST_TIMEOUT, ReadMode, ReadOptions, Registry, Role, Scan, Session,
-    SessionName, ShardStatus, Snapshot, SnapshotScan, Status, StepResult, Transaction,
-    UpgradeOrder, UpgradeStatus, VALUE_BYTES_MAX, Version, Watch, WatchPosition, WriteBatch,
-    WriteName, backup, splits, typed,
+    Abort, Applied, BlockingEngine, BlockingKeyspace, BlockingLock, BlockingOpenTransaction,
+    BlockingReplicated, BlockingScan, BlockingSession, BlockingSnapshot, BlockingSnapshotScan,
+    BlockingTransaction, BlockingTyped, BlockingTypedScan, BlockingTypedView, BlockingView,
+    BlockingWatch, Builder, Bytes, Cas, Change, ClockDrift, ClusterNode, ClusterNodes,
+    ClusterShard, Consistency, Engine, EngineCollector, Entry, Epoch, Error, Expect, FORMATS,
+    FollowersBehind, GroupId, Health, KEY_BYTES_MAX, KeyRange, KeyValue, Keys, Keyspace, Lag,
+    LeaderPreference, Limits, Link, Lock, MemberState, NodeId, NodeOrder, NodeState,
+    OpenTransaction, PlacementPlan, PlacementStep, Procedure, PutCondition, PutExpiry, PutOptions,
+    REQUEST_TIMEOUT, ReadMode, ReadOptions, Registry, Replicated, Role, Rows, Scan, Session,
+    SessionName, ShardStatus, Snapshot, SnapshotScan, StateMachine, Status, StepResult,
+    Transaction, UpgradeOrder, UpgradeStatus, VALUE_BYTES_MAX, Version, View, Watch, WatchPosition,
+    WriteBatch, WriteName, backup, splits, typed,
 };
 #[doc(inline)]
 pub use flotilla_engine::{
@@ -111,3 +113,10 @@ struct ClientGuide;
 #[cfg(all(doctest, feature = "server"))]
 #[doc = include_str!("../../docs/rust/redis-server.md")]
 struct RedisServerGuide;
+
+/// The examples of the pages about a program's own logic, compiled and run as tests.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/rust/procedures.md")]
+#[doc = include_str!("../../docs/rust/locks.md")]
+#[doc = include_str!("../../docs/rust/state-machines.md")]
+struct OwnLogicGuides;

@@ -174,6 +174,50 @@ async fn leaders_gather_in_the_preferred_zone_also_after_it_has_failed_under_loa
     shut_down(nodes).await;
 }
 
+#[tokio::test]
+async fn a_draining_node_is_given_no_leaderships() {
+    if !runs_with_short_waits("cells::a_draining_node_is_given_no_leaderships") {
+        return;
+    }
+    let cluster = TestCluster::new(3);
+    let builder = |id: u64| calm(cluster.builder(id)).zone(id.to_string());
+    let nodes = start_together((1..=3).map(|id| builder(id).copies(3).shards(6))).await;
+    // The drain cannot end: the only node that could take the replicas stays empty, and stops.
+    nodes[0].pause_placement().await.unwrap();
+    nodes[0].prefer_leaders(LeaderPreference::Node(NodeId(1))).await.unwrap();
+    start_engine(builder(4)).await.shutdown().await.unwrap();
+    await_led(&nodes, 6, |led| led == [6, 0, 0]).await;
+    nodes[0].order_node(NodeOrder::Drain(NodeId(3))).await.unwrap();
+    nodes[0].prefer_leaders(LeaderPreference::None).await.unwrap();
+    await_led(&nodes, 6, |led| led == [3, 3, 0]).await;
+    shut_down(nodes).await;
+}
+
+#[cfg(feature = "server")]
+#[test]
+fn the_plan_says_why_a_preference_is_unmet() {
+    use crate::kit::{await_success, eventually};
+    let cluster = TestCluster::new(4).flags(&["--copies", "3", "--shards", "1"]);
+    let cluster = cluster.variable("FLOTILLA_RAFT__BALANCE_LEADERS", "false");
+    let mut nodes = cluster.serve_all();
+    let admin = nodes[0].admin.clone();
+    let prefer = |node: &str| {
+        await_success(&["placement", "prefer", "--node", node, "--admin-addr", &admin]).stdout
+    };
+    let says = |shown: &str, why: &str| shown.contains(why) && !shown.contains("nothing to do");
+    eventually("only the leader meets the preference", || {
+        such_that(["1", "2", "3", "4"].map(prefer), |shown| {
+            shown.iter().filter(|it| says(it, "raft.balance_leaders")).count() == 2
+                && shown.iter().any(|it| it.contains("nothing to do"))
+                && says(&shown[3], "no preferred node has a voter")
+        })
+    });
+    drop(nodes.remove(2));
+    eventually("the preferred node is missed", || {
+        such_that(prefer("3"), |shown| says(shown, "away or draining"))
+    });
+}
+
 #[cfg(feature = "server")]
 #[test]
 fn founders_without_a_shard_serve_and_the_command_sets_and_shows_the_preference() {

@@ -268,6 +268,7 @@ async fn a_transaction_that_is_dropped_or_forgotten_leaves_no_lock() {
                 has_locks.notify_one();
                 std::future::pending::<()>().await;
             }
+            db.put("a", "a conflict").await?;
             Ok(())
         }));
         tokio::select! {

@@ -72,6 +72,33 @@ async fn a_watch_goes_on_after_a_restart_with_what_was_written_meanwhile() {
     db.shutdown().await.unwrap();
 }
 
+/// A checkpoint stores 1 MiB of a shard's history, although a running shard keeps more.
+#[tokio::test]
+async fn a_restart_keeps_the_last_mebibyte_of_changes_and_an_older_position_is_told_so() {
+    let directory = tempfile::tempdir().unwrap();
+    let db = start_engine(builder_in(directory.path())).await;
+    let mut watch = db.watch(..).await.unwrap();
+    for key in 0..20_u8 {
+        db.put([key], vec![key; 100_000]).await.unwrap();
+    }
+    let mut positions = Vec::new();
+    for _ in 0..20 {
+        positions.push(stored(&watch));
+        watch.next().await.unwrap().unwrap();
+    }
+    db.shutdown().await.unwrap();
+    let db = start_engine(builder_in(directory.path())).await;
+    let mut near = db.watch_from(&positions[11]).await.unwrap();
+    for key in 11..20_u8 {
+        assert!(matches!(near.next().await, Some(Ok(Change::Put(row))) if row.key[..] == [key]));
+    }
+    let mut far = db.watch_from(&positions[9]).await.unwrap();
+    let error = far.next().await.unwrap().map(drop).unwrap_err();
+    assert_eq!(error, Error::FellBehind);
+    assert!(error.to_string().contains("1 MiB across a restart"), "{error}");
+    db.shutdown().await.unwrap();
+}
+
 #[tokio::test]
 async fn a_slow_watcher_is_told_to_read_again_and_one_of_quiet_keys_is_not() {
     let db = start_engine(temporary_builder()).await;

@@ -17,6 +17,7 @@ use crate::route::forwarding::ForwardTable;
 use crate::route::in_flight::InFlight;
 use crate::route::leaders::LeaderHints;
 use crate::route::map::RangeMap;
+use crate::route::read_point::ReadPoints;
 use crate::route::session::Sessions;
 use crate::route::transaction::Transactions;
 use crate::router::RouterOptions;
@@ -61,6 +62,7 @@ pub(crate) struct RouterCore {
     pub(crate) hints: LeaderHints,
     pub(crate) sessions: Sessions,
     pub(crate) transactions: Transactions,
+    pub(crate) read_points: ReadPoints,
     pub(crate) handovers: HandoverTasks,
     pub(crate) map_changed_at: Mutex<Instant>,
     /// The earliest time at which a request for moving keys may trigger the next refresh of the
@@ -118,6 +120,7 @@ impl RouterCore {
             hints: LeaderHints::new(),
             sessions,
             transactions: Transactions::new(&*environment),
+            read_points: ReadPoints::default(),
             handovers: HandoverTasks::default(),
             map_changed_at: Mutex::new(environment.now()),
             refresh_at: Mutex::new(environment.now()),

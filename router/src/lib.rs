@@ -15,6 +15,7 @@
 //! The files beside the folders are common to all layers. `router`, `core`, `inbound` and `sweep` assemble the layers
 //! into one node: its handle, its shared state, the dispatch of incoming messages, and its periodic task. [`Environment`]
 //! and [`LocalShards`] are what a simulation replaces. [`log_limit`] and [`printable`] keep logs readable.
+//! `read_point_fallback` serves the read points of the data path from backup points during an upgrade.
 //!
 //! Invariants:
 //!
@@ -38,6 +39,7 @@ pub mod log_limit;
 mod metadata;
 mod metrics;
 pub mod printable;
+mod read_point_fallback;
 pub mod route;
 mod router;
 mod sweep;

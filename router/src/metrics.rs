@@ -160,6 +160,8 @@ pub struct RouterMetrics {
     pub(crate) sessions_renewed: IntCounter,
     pub(crate) forwards_pending: IntGauge,
     pub(crate) map_changes: IntCounter,
+    pub(crate) read_pins: IntGauge,
+    pub(crate) read_point_retries: IntCounter,
 }
 
 impl RouterMetrics {
@@ -238,31 +240,41 @@ impl RouterMetrics {
                 "flotilla_router_forwards_pending",
                 "Attempts sent to other nodes and not yet answered.",
             )?,
+            read_pins: IntGauge::new(
+                "flotilla_router_read_pins",
+                "Shards pinned for snapshots, once for each.",
+            )?,
+            read_point_retries: IntCounter::new(
+                "flotilla_router_read_point_retries_total",
+                "Attempts at a snapshot that had to be repeated.",
+            )?,
             map_changes: IntCounter::new(
                 "flotilla_router_map_changes_total",
                 "Times the map from keys to shards was replaced by a newer one.",
             )?,
         };
-        let all: [Box<dyn Collector>; 14] = [
-            Box::new(handovers),
-            Box::new(metrics.handed_bytes.clone()),
-            Box::new(transactions),
-            Box::new(requests),
-            Box::new(durations),
-            Box::new(retries),
-            Box::new(metrics.forwarded.clone()),
-            Box::new(metrics.served_forwards.clone()),
-            Box::new(metrics.in_doubt.clone()),
-            Box::new(metrics.doubts.clone()),
-            Box::new(metrics.doubts_resolved.clone()),
-            Box::new(metrics.sessions_renewed.clone()),
-            Box::new(metrics.forwards_pending.clone()),
-            Box::new(metrics.map_changes.clone()),
-        ];
-        for collector in all {
-            registry.register(collector)?;
+        for counters in [handovers, transactions, requests, retries] {
+            registry.register(Box::new(counters))?;
         }
+        registry.register(Box::new(durations))?;
+        metrics.unlabelled().into_iter().try_for_each(|it| registry.register(it))?;
         Ok(metrics)
+    }
+
+    fn unlabelled(&self) -> [Box<dyn Collector>; 11] {
+        [
+            Box::new(self.read_pins.clone()),
+            Box::new(self.read_point_retries.clone()),
+            Box::new(self.handed_bytes.clone()),
+            Box::new(self.forwarded.clone()),
+            Box::new(self.served_forwards.clone()),
+            Box::new(self.in_doubt.clone()),
+            Box::new(self.doubts.clone()),
+            Box::new(self.doubts_resolved.clone()),
+            Box::new(self.sessions_renewed.clone()),
+            Box::new(self.forwards_pending.clone()),
+            Box::new(self.map_changes.clone()),
+        ]
     }
 
     pub(crate) fn ended(&self, kind: OperationKind, outcome: Outcome, took: Option<Duration>) {

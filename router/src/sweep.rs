@@ -1,10 +1,11 @@
-//! The router's periodic task. It times out forwarded requests and RPCs, and resumes transactions and handovers.
+//! The router's periodic task. It times out forwarded requests and RPCs, renews read points, and resumes transactions and handovers.
 //!
 //! Callers would hang without this task, so its panic halts the node. On an idle node most of its
 //! cost is waking the thread, so it runs less often until new work rings the [`Alarm`].
 
 use crate::cluster::handover::driver;
 use crate::core::RouterCore;
+use crate::route::read_point;
 use crate::route::transaction::resolution;
 use flotilla_shard::supervise;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -63,6 +64,7 @@ pub(crate) fn sweep(core: &Arc<RouterCore>) {
     core.forwards.fail_requests_to_deposed_leaders(now, |group| core.known_leader(group));
     resolution::sweep_transactions(core, now);
     driver::sweep_handovers(core, now);
+    read_point::sweep(core, now);
 }
 
 /// Wakes the sweep task from its idle interval.

@@ -557,7 +557,6 @@ fn agreement_can_be_awaited_anywhere() {
 fn a_record_is_decoded_only_if_it_is_unchanged() {
     let bootstrap = BootstrapRecord {
         format_version: 1,
-        cells: Vec::new(),
         cluster_name: "harbour".to_owned(),
         cluster_id: u128::MAX - 5,
         nodes: BTreeMap::from([(

@@ -5,6 +5,11 @@
 //!
 //! What is absent: when a batch is run, and what becomes of it (`replica::calls`).
 
+pub mod procedure;
+mod threads;
+
+pub use threads::Threads;
+
 #[doc(hidden)]
 pub use crate::compat::in_calls::*;
 
@@ -26,8 +31,8 @@ const BATCH_MAX: Duration = Duration::from_millis(20);
 /// The most bytes of an entry for several calls: what they write, their replies and guards.
 const BYTES_MAX: usize = 4 << 20;
 
-/// The error with which a leader without an interpreter refuses calls. Routers of other nodes match
-/// on this exact text.
+/// The error with which a leader refuses a call that it can neither run nor pass back, as in earlier
+/// releases. Routers of other nodes match on this exact text.
 pub const NO_INTERPRETER: &str = "the leader of the shard runs no scripts";
 
 /// The interpreter of calls.
@@ -43,6 +48,11 @@ pub trait RunCalls: Send + Sync {
     /// True if the call contains a client's script, which could crash the process that runs it.
     fn has_script(&self, _call: &Call) -> bool {
         false
+    }
+
+    /// False if this node, which leads `group`, lacks the code for the call. The call is then passed back.
+    fn can_run(&self, _group: GroupId, _call: &Call) -> bool {
+        true
     }
 
     /// Runs a call until `deadline`. With `None`, only the general time limit for calls applies.
@@ -68,6 +78,13 @@ pub enum CallEnd {
     Restoring,
     /// The deadline passed.
     TooLong,
+}
+
+impl CallEnd {
+    /// The end of a call that its leader cannot run. The caller's router runs it under locks instead.
+    pub fn passed_back() -> CallEnd {
+        CallEnd::Unread(NO_INTERPRETER.to_owned())
+    }
 }
 
 /// Calls to be run.
@@ -142,13 +159,16 @@ impl CallBatch {
         let (mut reply_bytes, mut rewritten) = (0, Vec::new());
         for call in &calls {
             let deadline = (!is_long).then(|| runner.now() + SHORT);
-            let end = runner.run(call, &mut overlay, deadline);
+            let end = match runner.can_run(self.group, call) {
+                true => runner.run(call, &mut overlay, deadline),
+                false => CallEnd::passed_back(),
+            };
             if let CallEnd::Done(reply) | CallEnd::Read(reply) = &end {
                 reply_bytes += reply.len();
             }
             let is_watched = |key: &Bytes| self.watched.iter().any(|range| range.contains(key));
             let is_full = !ends.is_empty() && overlay.bytes() + reply_bytes > BYTES_MAX;
-            if is_full || overlay.rewritten().any(is_watched) {
+            if is_full || overlay.awaits_commit() || overlay.rewritten().any(is_watched) {
                 // Discard this call's writes; it runs again with the next batch.
                 overlay.forget();
                 break;

@@ -21,6 +21,11 @@ pub struct NodeId(pub u64);
 
 codec! { struct NodeId(u64) }
 
+impl NodeId {
+    /// The ids from this one on stand for the connections of clients without data.
+    pub const FIRST_CLIENT: NodeId = NodeId(1 << 63);
+}
+
 /// The group that holds the list of the cluster's nodes. It has a key space of its own, and is no
 /// shard of the users' keys.
 pub const META_GROUP: GroupId = GroupId(0);

@@ -71,7 +71,7 @@ pub use command::{
 pub use descriptor::{Descriptor, Epoch, META_GROUP, NodeId, ReplicaDescriptor};
 pub use flotilla_raft as raft;
 pub use flotilla_raft::{Message, ReplicaId};
-pub use flotilla_storage::store::{PinnedChunk, Row};
+pub use flotilla_storage::store::{PinnedChunk, Row, row_of, rows_of};
 pub use flotilla_storage::{GroupId, KeyRange, pages};
 pub use format::{
     ALIAS_TOO_EARLY, FORMAT_10, FORMAT_19, FORMAT_20, FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST,
@@ -102,9 +102,10 @@ pub use replica::{
     ReplicaStart,
 };
 pub use request::{
-    Answer, ChangedPages, Consistency, CutAnswer, CutStep, HandoverAnswer, HandoverQuery,
-    HandoverState, HandoverSummary, Marks, Operation, PinnedShard, Refusal, Reply, Request,
-    SharedReply, Standing, Turn, Wait, WaitStep,
+    Answer, ChangedPages, Consistency, CutAnswer, CutStep, ForeignLocks, HandoverAnswer,
+    HandoverQuery, HandoverState, HandoverSummary, Marks, Operation, OwedRow, PinnedShard,
+    ReadPointStep, Refusal, Reply, Request, ShardMoment, SharedReply, Standing, Turn, Wait,
+    WaitStep,
 };
 pub use snapshot::{
     SnapshotEvent, SnapshotHandle, SnapshotMessage, SnapshotMetrics, SnapshotOptions, SnapshotSink,

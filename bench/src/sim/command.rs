@@ -13,6 +13,7 @@ use clap::Args;
 
 use super::mutations::{self, Search};
 use super::options::Options;
+use super::options::embedding::Embedding;
 use super::trace::Trace;
 use super::world::phases::live;
 use super::world::report::{Report, Sum};
@@ -42,6 +43,9 @@ pub struct SimArgs {
     /// Use all features at once in every run.
     #[arg(long, conflicts_with_all = ["mutations", "handovers"])]
     pub combined: bool,
+    /// Start embedding programs in every run, at most this many milliseconds apart; with 0, in none.
+    #[arg(long, value_name = "MS", conflicts_with = "mutations")]
+    pub programs: Option<u16>,
     /// Plant one bug after another in the product, and simulate seeds until a rule catches it.
     /// Needs a build with the feature `mutations`.
     #[arg(long, conflicts_with_all = ["seed", "seeds", "hours"])]
@@ -66,6 +70,16 @@ pub struct SimArgs {
 
 impl SimArgs {
     fn options(&self, seed: u64) -> Options {
+        let mut options = self.cluster_options(seed);
+        match self.programs {
+            Some(0) => options.embedding = Embedding::default(),
+            Some(ms) => options.embedding.interval_max = Duration::from_millis(ms.into()),
+            None => {}
+        }
+        options
+    }
+
+    fn cluster_options(&self, seed: u64) -> Options {
         let life = self.life.map(Duration::from_secs);
         let mut options = Options::plain(seed, life);
         if self.combined {

@@ -17,7 +17,8 @@
 //! | `mutations` | planted bugs, which test that the judges notice them |
 //!
 //! All of these share `state` (the event queue and counters), `clock`, `random` (the only source of randomness) and
-//! `trace` (a hash that makes two runs comparable). `command` is the command line.
+//! `trace` (a hash that makes two runs comparable). `command` is the command line, and [`regressions`] has scripted
+//! runs for single bugs.
 
 mod clients;
 mod clock;
@@ -28,6 +29,7 @@ mod node;
 mod observers;
 mod options;
 mod random;
+pub mod regressions;
 mod state;
 mod trace;
 mod world;

@@ -91,6 +91,8 @@ pub enum SimEvent {
     Timer(usize, u64, oneshot::Sender<()>),
     /// A client's next step.
     Client(usize),
+    /// Programs that embed a node start.
+    Programs,
     /// Faults are drawn.
     Chance,
     /// A fault ends.

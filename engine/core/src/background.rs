@@ -2,16 +2,30 @@
 //!
 //! Starting and stopping a node waits for sockets, timers and threads. This happens on a separate thread
 //! with a small runtime, so that the caller's executor, whichever it is, only waits for the result.
+//!
+//! The background work of locks and state machines has no threads of its own. It waits in a [`Task`] on one of
+//! the engine's runtimes, and runs whatever may block [`on_pool`].
 
 use crate::error::Error;
 use flotilla_shard::Lanes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
+
+/// The most threads of the pool, which all engines of the process share.
+const POOL_THREADS_MAX: usize = 16;
+
+/// A thread of the pool ends after this long without work.
+const POOL_IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// Runs the future that `make` returns on a new thread named `name`. The thread starts with this call, and
 /// continues if the returned future is dropped.
@@ -94,6 +108,103 @@ pub(crate) async fn run_on<F: Future>(lanes: &Lanes, future: F) -> F::Output {
         future.as_mut().poll(context)
     })
     .await
+}
+
+/// A future that runs until this value is dropped, or its runtime ends.
+///
+/// Tokio drops an aborted future at some later time. This one is gone when the drop returns, so it may hold
+/// handles of the engine without delaying the engine's end.
+pub(crate) struct Task {
+    future: SharedFuture,
+    abort: AbortHandle,
+}
+
+/// One of the two owners of a future. The first that is dropped drops the future.
+struct SharedFuture(Arc<Mutex<Option<BoxFuture<'static, ()>>>>);
+
+impl Task {
+    /// Runs `future`, which must not block, on any of `runtimes`.
+    pub(crate) fn spawn(
+        runtimes: &[Handle],
+        future: impl Future<Output = ()> + Send + 'static,
+    ) -> Task {
+        let future: BoxFuture<'static, ()> = Box::pin(future);
+        let own = SharedFuture(Arc::new(Mutex::new(Some(future))));
+        let polled = SharedFuture(own.0.clone());
+        let runtime = &runtimes[rand::random_range(0..runtimes.len())];
+        let task = runtime.spawn(std::future::poll_fn(move |context| polled.poll(context)));
+        Task { future: own, abort: task.abort_handle() }
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        // In this order, the runtime's thread cannot be the one that drops the future.
+        self.future.cancel();
+        self.abort.abort();
+    }
+}
+
+impl SharedFuture {
+    fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
+        self.0.lock().as_mut().map_or(Poll::Ready(()), |future| future.as_mut().poll(context))
+    }
+
+    fn cancel(&self) {
+        // The future's destructor runs without the lock.
+        let future = self.0.lock().take();
+        drop(future);
+    }
+}
+
+impl Drop for SharedFuture {
+    fn drop(&mut self) {
+        self.cancel();
+    }
+}
+
+/// Waits for `future`, under any executor. `None` if `time` passes first, or `runtimes` end.
+pub(crate) async fn within<F: Future>(
+    runtimes: &[Handle],
+    time: Duration,
+    future: F,
+) -> Option<F::Output> {
+    let timer = async {
+        let (running, ended) = oneshot::channel::<()>();
+        let _task = Task::spawn(runtimes, async move {
+            tokio::time::sleep(time).await;
+            drop(running);
+        });
+        let _ = ended.await;
+    };
+    tokio::select! {
+        biased;
+        output = future => Some(output),
+        () = timer => None,
+    }
+}
+
+/// Runs `work`, which may block, on a thread of the pool. It continues if the future is dropped.
+///
+/// # Errors
+///
+/// Those of `work`; [`Error::Storage`] if no thread can be started, or `work` panics.
+pub(crate) async fn on_pool<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    // Only the blocking threads of this runtime are used. While idle, it has no threads or files.
+    static POOL: LazyLock<Runtime> = LazyLock::new(|| {
+        tokio::runtime::Builder::new_current_thread()
+            .thread_name("flotilla-apply")
+            .max_blocking_threads(POOL_THREADS_MAX)
+            .thread_keep_alive(POOL_IDLE_MAX)
+            .build()
+            .expect("a runtime without drivers needs no resources")
+    });
+    // Tokio panics if the system refuses a thread.
+    let started = catch_unwind(AssertUnwindSafe(|| POOL.spawn_blocking(work)))
+        .map_err(|_| Error::Storage("cannot start a thread".to_owned()))?;
+    started.await.map_err(|error| Error::Storage(error.to_string()))?
 }
 
 #[cfg(test)]

@@ -209,7 +209,7 @@ impl WriteBatch {
 
 /// Builds the write for plain puts and deletes. Without conditions and expiries it is a
 /// `Write::Batch`, which all data formats support.
-pub(crate) fn write_of_rows(requirements: Vec<Requirement>, rows: Vec<NewRow>) -> Write {
+fn write_of_rows(requirements: Vec<Requirement>, rows: Vec<NewRow>) -> Write {
     if !requirements.is_empty() || rows.iter().any(|row| row.expiry != Expiry::Never) {
         return Write::Conditional { requirements, rows };
     }

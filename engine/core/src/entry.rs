@@ -24,6 +24,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub(crate) u64);
 
+impl Version {
+    /// The version that a transaction sees for its own writes. No condition on it holds.
+    pub const PENDING: Version = Version(flotilla_shard::Guard::NEVER);
+}
+
 impl From<u64> for Version {
     fn from(number: u64) -> Version {
         Version(number)

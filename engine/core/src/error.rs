@@ -93,13 +93,41 @@ pub enum Error {
     /// A node no longer keeps the snapshot's rows: it has stopped, or had no capacity for them.
     /// Take a new snapshot.
     SnapshotOver,
-    /// Other writers held the keys of a transaction until its timeout. Without effect.
+    /// Other writers changed what a transaction had read, or held its keys until its timeout.
+    /// Without effect.
     Conflict {
         /// Number of attempts.
         attempts: u32,
     },
+    /// The closure of a transaction ran for longer than its locks lasted, and the timeout left no
+    /// time for another attempt. Without effect.
+    LocksExpired {
+        /// Number of attempts.
+        attempts: u32,
+    },
+    /// A [procedure](crate::Procedure) has panicked, exceeded a limit, or could not be run.
+    Procedure {
+        /// The name of the procedure.
+        name: String,
+        /// What happened, and what to do.
+        why: String,
+    },
+    /// The command is committed, but its output is unknown: this copy of the
+    /// [state machine](crate::StateMachine) has restored a later state, stopped, or fallen behind.
+    Skipped {
+        /// The index of the command.
+        index: u64,
+    },
+    /// This copy of a [state machine](crate::StateMachine) has stopped, or cannot start.
+    StateMachine {
+        /// The name of the state machine.
+        name: String,
+        /// What happened, and what to do.
+        why: String,
+    },
     /// The shard no longer has the session, or the result of this write. The call had no effect,
-    /// but an earlier call with the same request id may have had one.
+    /// but an earlier call with the same request id may have had one. Also: a procedure has run, but
+    /// its result cannot be decoded.
     Forgotten {
         /// Describes what the shard no longer has: the session, or the write's result.
         why: String,
@@ -173,7 +201,7 @@ impl Error {
     /// later writes of other clients. False: the call had no effect and will have none.
     pub fn maybe_committed(&self) -> bool {
         match self {
-            Error::Partial { .. } | Error::Forgotten { .. } => true,
+            Error::Partial { .. } | Error::Forgotten { .. } | Error::Skipped { .. } => true,
             other => other.as_route_error().is_some_and(|error| error.maybe_committed()),
         }
     }
@@ -181,7 +209,7 @@ impl Error {
     /// True if the call had no effect and may succeed later, so that it can safely be retried.
     pub fn is_retryable(&self) -> bool {
         match self {
-            Error::Conflict { .. } => true,
+            Error::Conflict { .. } | Error::LocksExpired { .. } => true,
             Error::Connect { cause, .. } => *cause == ConnectFailure::Unreachable,
             other => other.as_route_error().is_some_and(|error| error.is_retryable()),
         }
@@ -220,6 +248,10 @@ impl Error {
             | Error::OutsideSnapshot
             | Error::SnapshotOver
             | Error::Conflict { .. }
+            | Error::LocksExpired { .. }
+            | Error::Procedure { .. }
+            | Error::Skipped { .. }
+            | Error::StateMachine { .. }
             | Error::Forgotten { .. }
             | Error::BadSequence { .. }
             | Error::DataLost { .. }
@@ -373,17 +405,29 @@ impl Error {
             }
             Error::InvalidArgument(text) => f.write_str(text),
             Error::FellBehind => f.write_str(
-                "the watch has fallen behind the changes that are kept: begin a new one, and read \
-                 the keys again",
+                "the watch has fallen behind the changes that a shard keeps (up to 16 MiB, but 1 MiB \
+                 across a restart, move, split or merge): begin a new one, and read the keys again",
             ),
             Error::OutsideSnapshot => f.write_str("the key is not in the range of the snapshot"),
             Error::SnapshotOver => f.write_str("a node has let the snapshot go: take a new one"),
-            Error::Conflict { attempts } => {
-                write!(
-                    f,
-                    "other writes changed the value during each of {attempts} attempts to replace it"
-                )
-            }
+            Error::Conflict { attempts } => write!(
+                f,
+                "other writes changed or held the keys that were read (attempts: {attempts}), and \
+                 nothing was written: try again"
+            ),
+            Error::LocksExpired { attempts } => write!(
+                f,
+                "the transaction's locks expired while its closure ran (attempts: {attempts}), and \
+                 nothing was written: keep the closure below a second, or use `begin`, which holds \
+                 no locks"
+            ),
+            Error::Procedure { name, why } => write!(f, "the procedure `{name}` failed: {why}"),
+            Error::Skipped { index } => write!(
+                f,
+                "the command is committed at index {index}, but this copy has no output for it: \
+                 read the state, and do not repeat the command"
+            ),
+            Error::StateMachine { name, why } => write!(f, "the state machine `{name}`: {why}"),
             shared => shared.as_route_error().map_or(Ok(()), |error| fmt::Display::fmt(&error, f)),
         }
     }

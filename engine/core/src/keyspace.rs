@@ -1,16 +1,17 @@
 //! Keyspaces: the keys with one prefix, as a map of their own.
 
-use crate::engine::Engine;
+use crate::engine::{Engine, Transaction};
 use crate::entry::{Entry, KeyValue, Version};
 use crate::error::Error;
 use crate::keys::{Keys, with_prefix};
 use crate::options::{PutOptions, ReadOptions};
 use crate::scan::Scan;
+use crate::view::View;
 use crate::watch::{Watch, WatchPosition};
 use bytes::Bytes;
 use flotilla_shard::KeyRange;
 
-/// A view of the keys that begin with a name and a slash. Its methods take and return keys without
+/// The keys that begin with a name and a slash. Its methods take and return keys without
 /// this prefix.
 ///
 /// Nothing is stored about a keyspace: it exists as long as it has keys. For batches and
@@ -38,13 +39,22 @@ pub struct Keyspace {
     prefix: Bytes,
 }
 
-fn prefix_of(name: &[u8]) -> Vec<u8> {
+pub(crate) fn prefix_of(name: &[u8]) -> Vec<u8> {
     let escaped = name.iter().flat_map(|byte| match byte {
         b'/' => b"%2F",
         b'%' => b"%25",
         other => std::slice::from_ref(other),
     });
     escaped.chain(b"/").copied().collect()
+}
+
+/// The full keys of `range`, whose bounds lack `prefix`.
+pub(crate) fn range_below(prefix: &[u8], range: KeyRange) -> KeyRange {
+    if prefix.is_empty() {
+        return range;
+    }
+    let full = |key: Bytes| Bytes::from([prefix, &key].concat());
+    KeyRange::new(full(range.start), range.end.map(full).or_else(|| with_prefix(prefix).end))
 }
 
 #[allow(clippy::missing_errors_doc, reason = "they are those of the engine's methods")]
@@ -66,9 +76,27 @@ impl Keyspace {
     /// The range of full keys, with the keyspace's prefix, for use with the engine, batches and
     /// transactions.
     pub fn range<K>(&self, range: impl Keys<K>) -> KeyRange {
-        let KeyRange { start, end } = range.into_range();
-        let end = end.map(|end| self.key(end)).or_else(|| with_prefix(&self.prefix).end);
-        KeyRange::new(self.key(start), end)
+        range_below(&self.prefix, range.into_range())
+    }
+
+    /// The latest rows of this keyspace.
+    pub fn view(&self) -> View {
+        self.at(&self.engine)
+    }
+
+    /// The rows of this keyspace in `source`: a reference to a snapshot, a transaction, or a [`View`] of one.
+    pub fn at(&self, source: impl Into<View>) -> View {
+        source.into().below(self.prefix.clone())
+    }
+
+    /// As [`Transaction::put`].
+    pub fn put_in(&self, tx: &Transaction, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        tx.put(self.key(key), value);
+    }
+
+    /// As [`Transaction::delete`].
+    pub fn delete_in(&self, tx: &Transaction, key: impl AsRef<[u8]>) {
+        tx.delete(self.key(key));
     }
 
     /// As [`Engine::get`].

@@ -6,6 +6,7 @@
 //! | folder | subject |
 //! | --- | --- |
 //! | [`backup`], `blocking`, [`typed`], [`host`] | layers over the engine: offline restore, blocking and typed calls, access for servers |
+//! | `replicated`, `procedure` | the state machines and procedures of programs |
 //! | `engine` | [`Engine`] and its calls |
 //! | `node` | starts, connects and stops the parts of a node; its control plane |
 //! | `data` | the data directory and its disk |
@@ -34,9 +35,12 @@ pub mod host;
 mod identity;
 mod keys;
 mod keyspace;
+mod lock;
 pub mod metrics;
 mod node;
 mod options;
+mod procedure;
+mod replicated;
 mod restore_steps;
 mod scan;
 mod session;
@@ -46,12 +50,14 @@ mod start;
 mod status;
 pub mod typed;
 mod upgrade;
+mod view;
 mod watch;
 
 pub use batch::{Applied, StepResult, WriteBatch};
 pub use blocking::{
-    BlockingEngine, BlockingKeyspace, BlockingScan, BlockingSession, BlockingSnapshot,
-    BlockingSnapshotScan, BlockingTransaction, BlockingTyped, BlockingTypedScan, BlockingWatch,
+    BlockingEngine, BlockingKeyspace, BlockingLock, BlockingOpenTransaction, BlockingReplicated,
+    BlockingScan, BlockingSession, BlockingSnapshot, BlockingSnapshotScan, BlockingTransaction,
+    BlockingTyped, BlockingTypedScan, BlockingTypedView, BlockingView, BlockingWatch,
 };
 pub use bytes::Bytes;
 pub use cluster_nodes::{ClusterNode, ClusterNodes, NodeOrder};
@@ -59,7 +65,8 @@ pub use config::builder::Builder;
 pub use config::read_mode::{ClockDrift, ReadMode};
 pub use connect::ClientBuilder;
 pub use engine::{
-    ClusterShard, Engine, EngineCollector, PlacementPlan, PlacementStep, Transaction,
+    ClusterShard, Engine, EngineCollector, OpenTransaction, PlacementPlan, PlacementStep,
+    Transaction,
 };
 pub use entry::{Cas, Entry, Expect, KeyValue, Version};
 pub use error::Error;
@@ -73,14 +80,18 @@ pub use flotilla_shard::{Consistency, Epoch, GroupId, KeyRange, NodeId, Role, Sh
 pub use health::{FollowersBehind, Health, Lag, Link};
 pub use keys::Keys;
 pub use keyspace::Keyspace;
+pub use lock::Lock;
 pub use options::{
     KEY_BYTES_MAX, Limits, PutCondition, PutExpiry, PutOptions, REQUEST_TIMEOUT, ReadOptions,
     VALUE_BYTES_MAX,
 };
+pub use procedure::{Abort, Procedure, Rows};
 pub use prometheus::Registry;
+pub use replicated::{Replicated, StateMachine};
 pub use scan::Scan;
 pub use session::{Session, SessionName, WriteName};
 pub use snapshot::{Snapshot, SnapshotScan};
 pub use status::{NodeState, Status};
 pub use upgrade::{FORMATS, UpgradeOrder, UpgradeStatus};
+pub use view::View;
 pub use watch::{Change, Watch, WatchPosition};

@@ -1,17 +1,18 @@
 //! Reads ranges of keys row by row.
 //!
-//! A scan keeps the range that it has not read yet and reads it page by page. Between pages it holds no
-//! resources of the engine, so that it may be paused for any time.
-//!
-//! What is absent: a snapshot over several pages or shards.
+//! A scan keeps the range that it has not read yet and reads it page by page. Between pages it holds
+//! nothing but its source, so that it may be paused for any time.
 
+use crate::engine::Transaction;
 use crate::entry::{Entry, KeyValue, check_string};
 use crate::error::Error;
 use crate::options::deadline_after;
+use crate::snapshot::Snapshot;
 use bytes::Bytes;
-use flotilla_router::{Page, PageOptions, RouteError, Router};
+use flotilla_router::{Page, PageOptions, Router};
 use flotilla_shard::{Consistency, KeyRange, Kind};
 use futures_core::Stream;
+use futures_util::TryFutureExt;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
@@ -28,7 +29,7 @@ const SKIPPING_ROWS_MIN: u64 = 64;
 const PAGE_BYTES_MAX: u64 = 1 << 20;
 
 /// A stream of rows, created by [`Engine::scan`](crate::Engine::scan) and
-/// [`Engine::scan_prefix`](crate::Engine::scan_prefix).
+/// [`View::scan`](crate::View::scan).
 ///
 /// Nothing is read before it is polled. It implements [`futures_core::Stream`]; programs without the
 /// `futures` crates can call [`Scan::next`]. The stream ends after an error, except for
@@ -36,6 +37,7 @@ const PAGE_BYTES_MAX: u64 = 1 << 20;
 #[must_use = "a scan reads nothing until it is polled"]
 pub struct Scan {
     router: Router,
+    source: PageSource,
     /// The range that was not read yet.
     rest: Option<KeyRange>,
     reverse: bool,
@@ -62,12 +64,26 @@ enum End {
     Back,
 }
 
-type PageFuture = Pin<Box<dyn Future<Output = Result<Page, RouteError>> + Send>>;
+/// Where a scan reads its pages.
+pub(crate) enum PageSource {
+    Latest,
+    Snapshot(Snapshot),
+    Transaction(Transaction),
+}
+
+pub(crate) type PageFuture = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
 
 impl Scan {
-    pub(crate) fn new(router: Router, range: KeyRange, timeout: Duration, may_block: bool) -> Scan {
+    pub(crate) fn new(
+        router: Router,
+        source: PageSource,
+        range: KeyRange,
+        timeout: Duration,
+        may_block: bool,
+    ) -> Scan {
         Scan {
             router,
+            source,
             rest: (!range.is_empty()).then_some(range),
             reverse: false,
             keys_only: false,
@@ -141,7 +157,8 @@ impl Scan {
         self
     }
 
-    /// Sets the consistency of each page. Default: linearizable.
+    /// Sets the consistency of each page. Default: linearizable. Scans of snapshots and
+    /// transactions ignore it.
     pub fn consistency(mut self, consistency: Consistency) -> Scan {
         self.consistency = consistency;
         self
@@ -218,7 +235,7 @@ impl Scan {
             let end = if lacking.is_some() { End::Front } else { end };
             if let Err(error) = ready!(self.poll_page(end, lacking, context)) {
                 (self.rows_left, self.pages) = (Some(0), Default::default());
-                return Poll::Ready(Some(Err(error.into())));
+                return Poll::Ready(Some(Err(error)));
             }
         }
     }
@@ -230,7 +247,7 @@ impl Scan {
         end: End,
         rows_max: Option<u64>,
         context: &mut Context<'_>,
-    ) -> Poll<Result<(), RouteError>> {
+    ) -> Poll<Result<(), Error>> {
         if self.fetching.is_none()
             && let Some(range) = self.take_rest()
         {
@@ -241,21 +258,24 @@ impl Scan {
                 reverse: self.reverse != (end == End::Back),
                 keys_only: self.keys_only,
             };
-            if let Some(page) = self
-                .may_block
-                .then(|| self.router.page_directly(&range, options, self.consistency))
-                .flatten()
+            if self.may_block
+                && matches!(self.source, PageSource::Latest)
+                && let Some(page) = self.router.page_directly(&range, options, self.consistency)
             {
                 self.add(end, page);
                 return Poll::Ready(Ok(()));
             }
-            let page = self.router.page_with(
-                range,
-                options,
-                self.consistency,
-                deadline_after(self.timeout),
-            );
-            self.fetching = Some((end, Box::pin(page)));
+            let deadline = deadline_after(self.timeout);
+            let page: PageFuture = match &self.source {
+                PageSource::Latest => Box::pin(
+                    self.router
+                        .page_with(range, options, self.consistency, deadline)
+                        .map_err(Error::from),
+                ),
+                PageSource::Snapshot(snapshot) => snapshot.page(range, options, deadline),
+                PageSource::Transaction(tx) => tx.page(range, options, deadline, self.may_block),
+            };
+            self.fetching = Some((end, page));
         }
         let Some((end, fetching)) = &mut self.fetching else { return Poll::Ready(Ok(())) };
         let (end, page) = (*end, ready!(fetching.as_mut().poll(context)));

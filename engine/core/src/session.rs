@@ -49,7 +49,7 @@ use std::time::{Duration, SystemTime};
 /// ```
 #[derive(Clone, Debug)]
 pub struct Session {
-    engine: Engine,
+    pub(crate) engine: Engine,
     name: SessionName,
 }
 
@@ -160,7 +160,7 @@ impl Session {
         outcome_of(self.send(name, write, timeout).await?)
     }
 
-    async fn send(
+    pub(crate) async fn send(
         &self,
         name: WriteName,
         write: Write,

@@ -48,10 +48,21 @@ impl Builder {
             value_bytes_max: self.options.value_bytes_max,
         };
         let request_timeout = self.request_timeout;
+        self = self.procedure::<crate::replicated::Append>();
+        let procedures = std::mem::take(&mut self.procedures);
+        for code in &procedures {
+            let unfit = |why| Error::Options(format!("the procedure `{}`: {why}", code.name));
+            code.check(&procedures).map_err(unfit)?;
+        }
         // Runs on its own thread: it may block while a previous engine releases the port.
         let start = move || async move { start_nodes(self.nodes()?).await };
         let members = on_own_thread("flotilla-start", start).await??;
-        Ok(Engine::new(members, limits, request_timeout))
+        let engine = Engine::new(members, limits, request_timeout);
+        procedures
+            .into_iter()
+            .try_for_each(|code| engine.register(code))
+            .map_err(Error::Options)?;
+        Ok(engine)
     }
 
     /// Fills in the options that depend on other options or on the machine.
@@ -70,7 +81,7 @@ impl Builder {
         let replicas = usize::try_from(self.replicas.unwrap_or(1)).unwrap_or(usize::MAX);
         self.options.lanes = self.lanes.unwrap_or_else(|| default_lanes(replicas));
         self.set_sizes(Sizes::here(replicas));
-        Ok(())
+        self.options.bound_memory(replicas)
     }
 
     /// Sets the memory sizes of a node's parts: the configured values, or else those of `sizes`.

@@ -5,8 +5,7 @@
 
 use crate::acl::User;
 use crate::call::{
-    Abort, CallAnswer, CallPart, CallRequest, Dispatch, Execution, PipelineEntry, Threads,
-    execute_pipeline,
+    Abort, CallAnswer, CallPart, CallRequest, Dispatch, Execution, PipelineEntry, execute_pipeline,
 };
 use crate::codec::{Arguments, Protocol, Replies};
 use crate::commands::dispatch::dispatch;
@@ -15,7 +14,7 @@ use crate::lua::{self, RunningScripts, ScriptRunner};
 use crate::options::RespOptions;
 use crate::pubsub::Subscriptions;
 use bytes::{Bytes, BytesMut};
-use flotilla_shard::calls::{CallEnd, RunCalls};
+use flotilla_shard::calls::{CallEnd, RunCalls, Threads};
 use flotilla_shard::machine::{Overlay, OverlayError};
 use flotilla_shard::{Call, Guard};
 use std::panic::{AssertUnwindSafe, catch_unwind};

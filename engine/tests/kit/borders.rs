@@ -39,8 +39,14 @@ pub fn borders_or(usual: &[&'static str]) -> Vec<Bytes> {
 /// Runs the tests that match `filters` in another process, with the switch set to `borders`.
 #[cfg(feature = "server")]
 pub fn rerun_with_borders(borders: &str, filters: &[&str]) {
+    rerun_with(SWITCH, borders, filters);
+}
+
+/// Runs the tests that match `filters` in another process, with an environment variable.
+#[cfg(feature = "server")]
+pub fn rerun_with(switch: &str, value: &str, filters: &[&str]) {
     let mut command = std::process::Command::new("/proc/self/exe");
-    let output = command.args(filters).env(SWITCH, borders).output().unwrap();
+    let output = command.args(filters).env(switch, value).output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{said}");
     for filter in filters {

@@ -5,6 +5,7 @@ use super::{
 };
 use flotilla::server::resp::{RespServer, StartError};
 use flotilla::{Bytes, Engine};
+use flotilla_engine::host::Host;
 use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 use tempfile::TempDir;
@@ -14,8 +15,18 @@ fn listener() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").expect("a free port")
 }
 
+/// The switch with which served engines lead as if they were built without the feature `server`.
+pub const PASS_BACK: &str = "TEST_PASS_BACK";
+
+fn apply_switch(engine: &Engine) {
+    if let Some(scripts) = std::env::var_os(PASS_BACK).and(engine.scripts()) {
+        scripts.pass_back_redis_calls();
+    }
+}
+
 /// Serves an engine to Redis clients on a free port.
 pub fn serve_redis(engine: &Engine, connections_max: usize) -> RespServer {
+    apply_switch(engine);
     RespServer::start(engine.clone(), listener(), connections_max).expect("the server starts")
 }
 
@@ -96,6 +107,7 @@ impl ServedCluster {
     ) -> ServedCluster {
         let (runtime, cluster) = (Runtime::new().unwrap(), TestCluster::new(3));
         let nodes = runtime.block_on(cluster.start_all(|it| it.split_at(split_at.iter().copied())));
+        nodes.iter().for_each(apply_switch);
         let servers = nodes.iter().map(|node| serve(node.clone(), listener()).unwrap()).collect();
         ServedCluster { runtime, nodes, servers, _cluster: cluster }
     }

@@ -22,7 +22,7 @@ use std::time::Instant;
 
 /// A script sets a key's expiry at most this many requests before it checks the expiry with
 /// `<left`.
-const LEFT_REQUESTS_MAX: usize = 8;
+const LEFT_REQUESTS_MAX: usize = 16;
 
 /// All scripts, by name.
 pub const SCRIPTS: [(&str, &str); 24] = [

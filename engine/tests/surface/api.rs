@@ -520,28 +520,31 @@ fn errors(error: Error) {
     }
 }
 
-/// Checks that `api.rs` and `embedding.rs` use every public future. Their helpers accept only
+/// Checks that the programs of this folder use every public future. Their helpers accept only
 /// `Send` futures, so a future that they omit might not be `Send`.
 #[test]
 fn every_future_is_polled_by_any_thread() {
-    let used: Vec<&str> = concat!(include_str!("api.rs"), include_str!("embedding.rs"))
-        .lines()
-        .filter(|line| line.contains("future::<"))
-        .collect();
+    let used: Vec<&str> =
+        concat!(include_str!("api.rs"), include_str!("embedding.rs"), include_str!("own_logic.rs"))
+            .lines()
+            .filter(|line| line.contains("future::<"))
+            .collect();
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("core/src");
     let files = [
         "connect.rs",
         "keyspace.rs",
+        "lock.rs",
         "scan.rs",
         "session.rs",
         "start.rs",
-        "typed/mod.rs",
+        "view.rs",
         "watch.rs",
     ]
     .map(|name| source.join(name));
-    let folder = std::fs::read_dir(source.join("engine")).unwrap();
+    let folders = ["engine", "engine/transaction", "procedure", "replicated", "typed"];
+    let entries = folders.iter().flat_map(|name| std::fs::read_dir(source.join(name)).unwrap());
     let mut offered = std::collections::BTreeMap::new();
-    for file in folder.map(|entry| entry.unwrap().path()).chain(files) {
+    for file in entries.map(|entry| entry.unwrap().path()).filter(|it| it.is_file()).chain(files) {
         let text = std::fs::read_to_string(file).unwrap();
         for function in text.split("pub async fn ").skip(1) {
             let name = function.split(['(', '<']).next().unwrap().to_owned();

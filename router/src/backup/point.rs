@@ -132,7 +132,7 @@ impl Router {
         self.take_with_retries(is_there, true, deadline).await
     }
 
-    async fn take_with_retries(
+    pub(crate) async fn take_with_retries(
         &self,
         is_wanted: impl Fn(&Descriptor) -> bool,
         others_are_lost: bool,
@@ -467,7 +467,7 @@ impl BackupPoint {
     fn keep(&self) {
         let (core, id) = (self.core.clone(), self.id);
         let shards = Arc::downgrade(&self.shards);
-        self.core.lanes.handle().spawn(async move {
+        self.core.spawn(async move {
             while core.environment.after(KEEP_INTERVAL).await.is_ok()
                 && let Some(shards) = shards.upgrade()
             {
@@ -554,7 +554,7 @@ impl Drop for BackupPoint {
     fn drop(&mut self) {
         if !self.shards.is_empty() {
             let (core, id, shards) = (self.core.clone(), self.id, self.shards.clone());
-            self.core.lanes.handle().spawn(async move {
+            self.core.spawn(async move {
                 PinnedReplicas { core: &core, id }.ask_all(&shards, CutStep::Release).await;
             });
         }

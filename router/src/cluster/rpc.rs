@@ -14,7 +14,7 @@
 
 use crate::core::RouterCore;
 use crate::router::Router;
-use crate::transport::{ADMIN_TAG, PeerMessage, RECOVERY_TAGS, VERIFY_TAG};
+use crate::transport::{ADMIN_TAG, CALLS_TAG, PeerMessage, RECOVERY_TAGS, VERIFY_TAG};
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use flotilla_shard::{FORMAT_10, FORMAT_19, FORMAT_20, Format, NodeId};
@@ -41,6 +41,8 @@ pub enum Topic {
     Recovery,
     /// The requests of a [comparison of replicas](super::verify).
     Verify,
+    /// Which calls a node can run, and which it has passed back. The request is empty.
+    Calls,
 }
 
 /// How the calls of one topic are made.
@@ -71,8 +73,8 @@ enum Framing {
 }
 
 impl Topic {
-    const ALL: [Topic; 5] =
-        [Topic::Redis, Topic::Cursor, Topic::Admin, Topic::Recovery, Topic::Verify];
+    const ALL: [Topic; 6] =
+        [Topic::Redis, Topic::Cursor, Topic::Admin, Topic::Recovery, Topic::Verify, Topic::Calls];
 
     fn rules(self) -> TopicRules {
         match self {
@@ -100,6 +102,13 @@ impl Topic {
             },
             Topic::Verify => TopicRules {
                 framing: Framing::Prefix(VERIFY_TAG),
+                format_min: Some(FORMAT_20),
+                needs_connection: true,
+                timeout: None,
+                retry_pause: None,
+            },
+            Topic::Calls => TopicRules {
+                framing: Framing::Prefix(CALLS_TAG),
                 format_min: Some(FORMAT_20),
                 needs_connection: true,
                 timeout: None,
@@ -326,6 +335,20 @@ impl Router {
             call(&self.core, topic, node, request.clone(), deadline).map(move |it| (node, it))
         };
         join_all(self.core.other_nodes().into_iter().map(call_node).collect::<Vec<_>>())
+    }
+
+    /// As [`Router::broadcast_rpc`], including this node.
+    pub async fn gather_rpc(
+        &self,
+        topic: Topic,
+        request: Bytes,
+        deadline: Instant,
+    ) -> Vec<(NodeId, Result<Bytes, RpcError>)> {
+        let me = self.core.options.node;
+        let own = call(&self.core, topic, me, request.clone(), deadline).await;
+        let mut results = self.broadcast_rpc(topic, request, deadline).await;
+        results.push((me, own));
+        results
     }
 }
 

@@ -4,7 +4,7 @@ use super::cells::{Cell, founding_cells};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_shard::{
     DecodeError, Descriptor, Epoch, GroupId, KeyRange, NodeId, Reader, ReplicaDescriptor,
-    ReplicaId, Writer,
+    ReplicaId, Writer, codec,
 };
 use std::collections::BTreeMap;
 
@@ -28,11 +28,10 @@ pub struct BootstrapRecord {
     pub cluster_id: u128,
     /// All nodes at the time of the bootstrap.
     pub nodes: BTreeMap<NodeId, BootstrapNode>,
-    /// The first key of each shard but the first: strictly ascending, none empty.
+    /// The first key of each shard but the first: strictly ascending, none empty. Read them with
+    /// [`BootstrapRecord::borders`]: in a cluster that was founded on cells, an empty key and the
+    /// encoded cells follow. Programs build this struct by literal, so it cannot gain a field.
     pub split_keys: Vec<Bytes>,
-    /// The voters of the initial shards, which take these cells in turn. Empty if every node holds
-    /// every shard; releases before format 20 read no other record.
-    pub cells: Vec<Cell>,
 }
 
 /// A node at the time of the bootstrap.
@@ -53,7 +52,7 @@ pub struct FounderTraits {
     pub zone: String,
 }
 
-flotilla_shard::codec! { struct FounderTraits { copies, zone } }
+codec! { struct FounderTraits { copies, zone } }
 
 impl FounderTraits {
     /// The [`BootstrapRecord::cells`] for these founders. If they name different numbers of copies,
@@ -78,14 +77,41 @@ impl BootstrapRecord {
         self.cluster_id >> 96 == AUTOMATIC
     }
 
+    /// This record with `cells` in place of its own.
+    #[must_use]
+    pub fn with_cells(mut self, cells: Vec<Cell>) -> BootstrapRecord {
+        self.split_keys.truncate(self.borders().len());
+        if !cells.is_empty() {
+            self.split_keys.extend([Bytes::new(), codec::to_bytes(&cells)]);
+        }
+        self
+    }
+
+    /// The first key of each initial shard but the first.
+    pub fn borders(&self) -> &[Bytes] {
+        match &self.split_keys[..] {
+            [borders @ .., separator, _cells] if separator.is_empty() => borders,
+            borders => borders,
+        }
+    }
+
+    /// The voters of the initial shards, which take these cells in turn. Empty if every node holds
+    /// every shard; releases before format 20 read no other record.
+    pub fn cells(&self) -> Vec<Cell> {
+        let encoded = self.split_keys.get(self.borders().len() + 1);
+        encoded.and_then(|bytes| codec::from_bytes(bytes.clone()).ok()).unwrap_or_default()
+    }
+
     /// The initial shards: groups `1..=N` in key order, each with one replica per node of its cell. A
     /// replica's id is that of its node.
     pub fn descriptors(&self) -> Vec<Descriptor> {
-        let all = [self.nodes.keys().copied().collect()];
-        let cells = if self.cells.is_empty() { &all[..] } else { &self.cells };
+        let mut cells = self.cells();
+        if cells.is_empty() {
+            cells.push(self.nodes.keys().copied().collect());
+        }
         let replica = |node: &NodeId| ReplicaDescriptor { node: *node, replica: ReplicaId(node.0) };
-        let starts = std::iter::once(Bytes::new()).chain(self.split_keys.iter().cloned());
-        let ends = self.split_keys.iter().cloned().map(Some).chain(std::iter::once(None));
+        let starts = std::iter::once(Bytes::new()).chain(self.borders().iter().cloned());
+        let ends = self.borders().iter().cloned().map(Some).chain(std::iter::once(None));
         starts
             .zip(ends)
             .zip((1..).zip(cells.iter().cycle()))
@@ -112,10 +138,11 @@ impl BootstrapRecord {
             out.u64(listed.incarnation);
             out.bytes(listed.address.as_bytes());
         }
-        out.u32(self.split_keys.len() as u32);
-        self.split_keys.iter().for_each(|key| out.bytes(key));
-        if !self.cells.is_empty() {
-            out.put(&self.cells);
+        out.u32(self.borders().len() as u32);
+        self.borders().iter().for_each(|key| out.bytes(key));
+        let cells = self.cells();
+        if !cells.is_empty() {
+            out.put(&cells);
         }
         let checksum = crc32c::crc32c(&buffer);
         buffer.put_u32_le(checksum);
@@ -159,7 +186,9 @@ impl BootstrapRecord {
         if nodes.is_empty() || nodes.contains_key(&NodeId(0)) {
             return Err(DecodeError("the bootstrap record lists no node, or node 0"));
         }
-        Ok(BootstrapRecord { format_version, cluster_name, cluster_id, nodes, split_keys, cells })
+        let record =
+            BootstrapRecord { format_version, cluster_name, cluster_id, nodes, split_keys };
+        Ok(record.with_cells(cells))
     }
 
     /// The node that proposed the record.

@@ -15,6 +15,7 @@
 //! Several shards:
 //!
 //! * `scan` reads ranges and sets of keys, [`watch`] follows their changes, and [`transaction`] writes them atomically.
+//! * [`read_point`] reads ranges as of one moment.
 //! * `page_copy` copies a large collection to another shard while it is served.
 //! * `ownership` tells which shard has which keys, and which keys are between two shards.
 
@@ -27,6 +28,7 @@ pub(crate) mod map;
 mod ownership;
 pub(crate) mod page_copy;
 pub(crate) mod pending;
+pub mod read_point;
 pub(crate) mod scan;
 pub(crate) mod session;
 mod target;

@@ -31,10 +31,10 @@
 //!
 //! If the keys of a write lie in several shards, its attempt is a [transaction](crate::route::transaction).
 //!
-//! A script runs a client's code in the leader's process, and may be what crashed that process. So
+//! A script or procedure runs foreign code in the leader's process, and may be what crashed that process. So
 //! after two leaders were lost while they had a script, it is not sent to a third. A leader that
 //! transfers leadership or stops gracefully still replies, and does not count. Nor does a node that
-//! was only tried as a guess. Other requests, including other calls, run no client code, and are
+//! was only tried as a guess. Other requests run only code that is built into the node, and are
 //! retried until the deadline.
 //!
 //! A read is never in doubt: a lost read is simply retried.
@@ -70,7 +70,8 @@ use crate::route::session::Ticket;
 use crate::route::target::{self, RetryState, Target};
 use crate::route::timing::{FinishedRequest, first_key};
 use crate::route::transaction::writes::{self, WriteId};
-use flotilla_shard::calls::NO_INTERPRETER;
+use flotilla_mutation::{Mutation, planted};
+use flotilla_shard::calls::{NO_INTERPRETER, procedure};
 use flotilla_shard::request::OperationKind;
 use flotilla_shard::{
     Admission, Answer, CommandFailure, Consistency, Descriptor, ENTRY_BYTES_MAX, FORMAT_19,
@@ -281,7 +282,9 @@ impl Pending {
         }
         let has_ranges =
             matches!(&self.operation, Operation::Write(it) if it.step_ranges().next().is_some());
-        if self.needs_locks || has_ranges {
+        // A leader of an earlier release could not even pass a procedure back.
+        let is_too_new = is_procedure(&self.operation) && !self.core.cluster.has_format(FORMAT_20);
+        if self.needs_locks || has_ranges || is_too_new {
             self.coordinate();
             return None;
         }
@@ -370,6 +373,10 @@ impl Pending {
         match result.unwrap_or(Err(RouteError::Timeout { maybe_committed: true })) {
             // Node and shard matter for refusals only.
             Ok(answer) => return self.judge(self.core.options.node, META_GROUP, Ok(answer)),
+            // The procedure may have all its threads on this node.
+            Err(RouteError::Busy { .. }) if is_procedure(&self.operation) => {
+                self.pause(Cause::Busy)
+            }
             Err(error) => self.fail(error),
         }
         None
@@ -606,6 +613,10 @@ impl std::fmt::Debug for Pending {
     }
 }
 
+fn is_procedure(operation: &Operation) -> bool {
+    matches!(operation, Operation::Write(Write::Call(call)) if procedure::parse(call).is_some())
+}
+
 /// True for a write with the [alias](flotilla_shard::pages::alias) of a key.
 fn writes_alias(operation: &Operation) -> bool {
     let Operation::Write(write) = operation else { return false };
@@ -625,6 +636,7 @@ fn format_to_await(operation: &Operation) -> Option<flotilla_shard::Format> {
             Some(write.format()).filter(|format| *format == FORMAT_19)
         }
         Operation::Wait(_) => Some(FORMAT_19),
+        _ if is_procedure(operation) => Some(FORMAT_19),
         _ => None,
     }
 }
@@ -652,9 +664,13 @@ impl Pending {
                 Refusal::Restoring
             }
             Ok(Answer::Written(WriteOutcome::Failed(CommandFailure::Locked))) => {
-                // A call retries as a transaction. Other writes wait for the lock at their next
-                // attempt.
+                // A call has met a lock or was passed back, and retries as a transaction. Other writes
+                // wait for the lock at their next attempt.
                 self.needs_locks = matches!(self.operation, Operation::Write(Write::Call(_)));
+                if self.needs_locks && planted(Mutation::RenamePassedCall) {
+                    let ticket = self.core.sessions.begin(self.core.environment.thread_slot());
+                    (self.terms.origin, self.ticket) = (ticket.origin(), Some(ticket));
+                }
                 self.follow(Cause::Locked);
                 return None;
             }
@@ -773,7 +789,7 @@ impl Pending {
             if first != node || self.terms.sent >= lost_at + RESTART_MIN {
                 tracing::warn!(
                     %group, %first, second = %node,
-                    "two leaders were lost while they had a script, which is not sent again"
+                    "two leaders were lost while they had a script or procedure, which is not sent again"
                 );
                 return self.fail(RouteError::Timeout { maybe_committed: true });
             }

@@ -7,6 +7,7 @@ use super::wire::handshake::HandshakeRefusal;
 use super::wire::message::{ForwardedRequest, PeerMessage};
 use crate::metadata::group_list;
 use crate::metadata::node_list::NodeList;
+use flotilla_shard::calls::procedure;
 use flotilla_shard::{
     Budget, Format, GroupId, HandoverQuery, META_GROUP, Operation, ShardReport, Write,
 };
@@ -82,13 +83,14 @@ pub(super) fn is_for_clients(request: &ForwardedRequest) -> bool {
         Operation::Get { key } if request.group == META_GROUP => *key == group_list::ROW,
         _ if request.group == META_GROUP => false,
         Operation::Handover(query) => matches!(query, HandoverQuery::State),
+        // A procedure only reads and writes keys. Other calls carry scripts, and state their own rights.
+        Operation::Write(Write::Call(call)) => procedure::parse(call).is_some(),
         Operation::Write(write) => !matches!(
             write,
             Write::Handover(_)
                 | Write::Restore { .. }
                 | Write::Reap { .. }
                 | Write::Sweep { .. }
-                | Write::Call(_)
                 | Write::Called(_)
         ),
         _ => true,

@@ -34,7 +34,6 @@ fn record() -> BootstrapRecord {
         cluster_id: CLUSTER,
         nodes: BTreeMap::from([(ONE, founder)]),
         split_keys: vec![Bytes::from("m")],
-        cells: Vec::new(),
     }
 }
 

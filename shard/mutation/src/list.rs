@@ -253,6 +253,28 @@ mutations! {
     ForgetCells "form all cells anew",
     /// The planner does not recognize a move to a cell that needs several learners, and removes them.
     AbandonCellMove "abandon a move to another cell",
+    /// An optimistic commit does not validate the keys that were only read, which permits write skew.
+    IgnoreReadKeys "commit without validating keys that were only read",
+    /// An optimistic commit does not validate the spans that were scanned, which permits phantoms.
+    IgnoreReadSpans "commit without validating scanned spans",
+    /// An optimistic transaction that writes nothing is not validated.
+    TrustTornReads "commit a read-only transaction without validation",
+    /// A replica confirms the mark of a read point without proof that it still leads.
+    ConfirmWithoutLeading "confirm a read point without proof of leadership",
+    /// A leader confirms the mark of a read point although it has applied entries since.
+    ConfirmLapsedMark "confirm a mark that has lapsed",
+    /// The mark of a read point never lapses, so a dead router stops the shard.
+    KeepMarkForever "never let a mark lapse",
+    /// A read point lacks the rows that committed transactions still owe to its shards.
+    IgnoreOwedRows "take a read point without the rows that anchors owe",
+    /// A caller shares an attempt at a read point that began before its call.
+    JoinRunningAttempt "share a read point that was begun earlier",
+    /// A router runs a call that was passed back under a new request id.
+    RenamePassedCall "run a passed-back call under another request id",
+    /// A call that ends in its own error is answered at once, without validating what it has read.
+    TrustFailedCall "answer a call's error without validating its reads",
+    /// A call that ends in its own error leaves no record in the log, so a duplicate runs again.
+    ForgetFailedCall "keep no record of a call that has failed",
 }
 
 impl Mutation {

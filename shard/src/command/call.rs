@@ -15,7 +15,7 @@ use crate::collection::Kind;
 use bytes::Bytes;
 use flotilla_storage::pages;
 
-/// A call: a script or a command on a collection, with its arguments.
+/// A call: a procedure, a script or a command on a collection, with its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     /// The keys that the call declares, or one key that it was found to need. These keys determine

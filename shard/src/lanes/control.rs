@@ -120,6 +120,12 @@ impl Lanes {
         self.set_reluctant(is_full, DISK_FULL);
     }
 
+    /// Lowers the memory that all replicas together use for the histories of watches. To be called
+    /// before [`Lanes::open`].
+    pub fn limit_watch_history(&self, bytes: u64) {
+        self.inner.shared.history_bytes_max.store(bytes, Relaxed);
+    }
+
     /// Sets whether the disk will soon be full. While it is, no rows are kept for backups, because
     /// these delay the reuse of space.
     pub fn set_disk_scarce(&self, is_scarce: bool) {

@@ -125,6 +125,8 @@ pub(crate) struct LanesShared {
     log_keep_bytes: AtomicU64,
     log_cache_bytes_max: AtomicU64,
     is_cache_over: AtomicBool,
+    /// See [`Lanes::limit_watch_history`](super::Lanes::limit_watch_history).
+    pub(super) history_bytes_max: AtomicU64,
     /// True if this node runs on an old copy of its data, so that its replicas must not participate
     /// in their groups.
     is_old_copy: AtomicBool,
@@ -180,6 +182,7 @@ impl LanesShared {
             log_share_bytes: AtomicU64::new(options.log_retain_bytes),
             log_keep_bytes: AtomicU64::new(u64::MAX),
             log_cache_bytes_max: AtomicU64::new(LOG_CACHE_BYTES_MAX),
+            history_bytes_max: AtomicU64::new(u64::MAX),
             is_cache_over: AtomicBool::new(false),
             is_old_copy: AtomicBool::new(false),
             middle_ms: [const { AtomicI64::new(NOT_COMPARED) }; 2],
@@ -340,6 +343,12 @@ impl LanesShared {
 
     pub(crate) fn expects_requests(&self, now: Time) -> bool {
         now.0 < self.requests_until.load(Relaxed)
+    }
+
+    /// One lane's part of the node's limit for the histories of watches.
+    pub(crate) fn lane_history_bytes(&self) -> usize {
+        usize::try_from(self.history_bytes_max.load(Relaxed)).unwrap_or(usize::MAX)
+            / self.options.lanes
     }
 
     pub(crate) fn freeze_round(&self) -> u64 {

@@ -226,6 +226,8 @@ pub struct Overlay {
     /// A row was read that has expired by the shard's clock, but not yet according to the log.
     meets_unlogged: Cell<bool>,
     reads_ranges: Cell<bool>,
+    /// The current call needs the version of a row that an earlier call has written.
+    awaits_commit: bool,
     error: RefCell<Option<String>>,
     /// The error, if a row has failed its checksum.
     damage: RefCell<Option<String>>,
@@ -336,6 +338,7 @@ impl Overlay {
             read_bytes: Cell::new(0),
             meets_unlogged: Cell::new(false),
             reads_ranges: Cell::new(false),
+            awaits_commit: false,
             error: RefCell::default(),
             damage: RefCell::default(),
         }
@@ -344,6 +347,11 @@ impl Overlay {
     /// The shard's clock, in milliseconds since the Unix epoch.
     pub fn now_ms(&self) -> u64 {
         self.clock.now_ms
+    }
+
+    /// As [`Overlay::now_ms`], on the scale of the expiry times that clients give and get.
+    pub fn client_now_ms(&self) -> u64 {
+        self.clock.now_ms.saturating_add_signed(self.clock.shift_ms.saturating_neg())
     }
 
     /// The shard's clock, in microseconds since the Unix epoch.
@@ -554,6 +562,24 @@ impl Overlay {
     /// is then discarded, whatever it is.
     pub fn lacks_rows(&self) -> bool {
         matches!(&self.rows, BaseRows::Locked(_, unlocked) if !unlocked.borrow().keys.is_empty())
+    }
+
+    /// As [`Overlay::lacks_rows`], also for the keys of a range.
+    pub fn lacks_locks(&self) -> bool {
+        matches!(&self.rows, BaseRows::Locked(_, it) if *it.borrow() != UnlockedReads::default())
+    }
+
+    /// Notes that the current call depends on the version of `key`, and returns whether it has one: only a commit assigns
+    /// it. If an earlier call has written the key, the current one runs again with the next batch.
+    pub fn needs_version(&mut self, key: &Bytes) -> bool {
+        let (is_own, is_kept) = (self.own.contains_key(key), self.kept.contains_key(key));
+        self.awaits_commit |= is_kept && !is_own;
+        !is_own && !is_kept
+    }
+
+    /// True if the current call must wait for the commit of the earlier ones.
+    pub(crate) fn awaits_commit(&self) -> bool {
+        self.awaits_commit
     }
 
     /// True if the overlay's writes may need more disk space than they free.

@@ -111,7 +111,7 @@ impl Transactions {
 
     /// The rows that other shards still have to receive from a transaction, with the times to live
     /// that remain at `stamp_ms`.
-    pub(super) fn owed(&self, id: TransactionId, stamp_ms: u64) -> Option<Decision> {
+    pub(crate) fn owed(&self, id: TransactionId, stamp_ms: u64) -> Option<Decision> {
         let owed = self.owed.get(&id)?;
         let mut decision = owed.decision.clone();
         for row in &mut decision.rows {

@@ -40,7 +40,8 @@ const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// releasing them.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// Maximum number of backup points that are pinned at the same time.
+/// Maximum number of backup points that are pinned at the same time for nodes, and again for clients without data. Clients
+/// of earlier releases take one for each snapshot, and must not keep backups out.
 const PINS_MAX: usize = 16;
 
 /// How often a replica checks whether there is still space for its pinned rows.
@@ -79,6 +80,7 @@ struct PinnedPoint {
     record: Bytes,
     pinned: PinnedShard,
     asked_at: Time,
+    is_for_client: bool,
 }
 
 impl BackupPoints {
@@ -167,7 +169,7 @@ impl Replica {
             CutStep::Pin if now.conditions.is_disk_scarce => {
                 refuse(read.reply, read.permit, Refusal::DiskFull, effects);
             }
-            CutStep::Pin if self.is_held_for_another(now, point) => {
+            CutStep::Pin if self.is_held_for_another(now, point, read.reply.is_to_client()) => {
                 let refusal = Refusal::Busy { retry_after: self.options.retry_after };
                 refuse(read.reply, read.permit, refusal, effects);
             }
@@ -185,11 +187,15 @@ impl Replica {
             | CutStep::Chunk { .. }
             | CutStep::Keep
             | CutStep::Release => self.serve_backup_step(now, read, effects),
+            CutStep::ReadPoint(_) | CutStep::LockedPageBack { .. } => {
+                unreachable!("it is no step of a backup")
+            }
         }
     }
 
-    fn is_held_for_another(&self, now: &Now, point: u64) -> bool {
-        let is_full = self.backup_points.pins.len() >= PINS_MAX
+    fn is_held_for_another(&self, now: &Now, point: u64, is_for_client: bool) -> bool {
+        let pins = self.backup_points.pins.values();
+        let is_full = pins.filter(|pin| pin.is_for_client == is_for_client).count() >= PINS_MAX
             && !self.backup_points.pins.contains_key(&point);
         let hold = self.backup_points.hold.as_ref().filter(|_| self.holds_writes_for_backup(now));
         is_full || hold.is_some_and(|hold| hold.point != point)
@@ -228,7 +234,7 @@ impl Replica {
         let found = match (step, pin) {
             (CutStep::Pin, Some(pin)) if is_held => CutAnswer::Pinned(pin.pinned.clone()),
             (CutStep::Pin, None) if is_held && is_applied && is_whole => {
-                CutAnswer::Pinned(self.pin(now, point))
+                CutAnswer::Pinned(self.pin(now, point, read.reply.is_to_client()))
             }
             // A late `Pin` must not pin again: the backup may already be reading the rows.
             (CutStep::Pin, _) => CutAnswer::Over,
@@ -258,7 +264,7 @@ impl Replica {
         answer(read.reply, Ok(Answer::Cut(found)), effects);
     }
 
-    fn pin(&mut self, now: &Now, point: u64) -> PinnedShard {
+    fn pin(&mut self, now: &Now, point: u64, is_for_client: bool) -> PinnedShard {
         assert!(!self.backup_points.pins.contains_key(&point), "pinned rows never change");
         debug_assert!(
             self.holds_writes_for_backup(now),
@@ -276,7 +282,8 @@ impl Replica {
         // owed.
         let (transactions, handovers) = (Transactions::default(), Handovers::default());
         let record = ShardMeta { transactions, handovers, ..self.machine.meta() }.encode();
-        let pin = PinnedPoint { rows, record, pinned: pinned.clone(), asked_at: now.time };
+        let pin =
+            PinnedPoint { rows, record, pinned: pinned.clone(), asked_at: now.time, is_for_client };
         self.backup_points.pins.insert(point, pin);
         pinned
     }

@@ -1,4 +1,4 @@
-//! Calls: scripts and commands on collections, which the leader executes before it proposes their effects.
+//! Calls: procedures, scripts and commands on collections, which the leader executes before it proposes their effects.
 //!
 //! ```text
 //! waiting ──> running ──> proposed ──> answered
@@ -29,7 +29,7 @@
 use super::Replica;
 use crate::calls::{CallBatch, CallBatchResult, CallEnd, NO_INTERPRETER};
 use crate::command::{Call, CalledRow, CommandFailure, Origin, Write, WriteOutcome};
-use crate::format::FORMAT_10;
+use crate::format::{FORMAT_10, FORMAT_19};
 use crate::machine::OverlayClock;
 use crate::machine::sessions::{SessionLookup, SessionTable};
 use crate::replica::effects::{Effects, Now, answer, refuse};
@@ -414,13 +414,10 @@ impl Replica {
         // If the batch is missing, its requests were refused when the leadership ended, or after
         // `RUN_MAX`.
         let Some(mut batch) = self.calls.running.remove(&serial) else { return };
-        let Some(mut ran) = ran else {
-            let refusal = Refusal::Storage(NO_INTERPRETER.to_owned());
-            for request in batch.requests {
-                refuse(request.reply, request.permit, refusal.clone(), effects);
-            }
-            return;
-        };
+        let mut ran = ran.unwrap_or_else(|| CallBatchResult {
+            ends: vec![CallEnd::passed_back(); batch.requests.len()],
+            ..CallBatchResult::default()
+        });
         if batch.must_rerun
             || batch.term != self.raft.term()
             || batch.range_and_restore != self.range_and_restore()
@@ -479,6 +476,13 @@ impl Replica {
                 }
                 CallEnd::TooLong => {
                     self.calls.long.push_back(request);
+                    continue;
+                }
+                // Routers of all releases with transactions then run the call as one, under the same request id.
+                CallEnd::Unread(why)
+                    if why == NO_INTERPRETER && self.machine.format() >= FORMAT_19 =>
+                {
+                    answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
                     continue;
                 }
                 CallEnd::Unread(error) => {

@@ -139,6 +139,12 @@ impl Replica {
         if self.has_damage && self.has_other_voters() {
             self.apply_queue.forget_lost();
         }
+        let (applied, commit) = (self.apply_queue.applied().index, self.raft.commit());
+        if self.read_points.apply_hold.holds(now.time, applied, commit) {
+            self.poll_watchers(now, effects);
+            self.waiters.poll(now, &mut self.machine, effects);
+            return proposed;
+        }
         loop {
             self.check_grant_before_entry();
             self.inspect_next_write();
@@ -309,6 +315,7 @@ impl Replica {
         self.absent_keys = AbsentKeys::default();
         self.proposals.orphan();
         self.backup_points.end_drain();
+        self.read_points.end_holds();
         self.handover.given_at = Index(0);
         self.gifts.forget_leadership();
         let refusal = self.not_leader(change.leader);

@@ -78,6 +78,11 @@ impl Replica {
         *self.handover_role() != HandoverRole::Idle || self.checkpointed < self.handover.deleted_at
     }
 
+    /// True if `operation` reads keys of a handover that this shard has begun to give.
+    pub(super) fn gives_keys_of(&self, operation: &Operation) -> bool {
+        matches!(self.handover_role(), HandoverRole::Giving(it) if operation.reads_in(&it.range))
+    }
+
     /// True if `step` is to be answered with `Later`, instead of being proposed.
     pub(super) fn defers_handover(
         &mut self,
@@ -95,7 +100,10 @@ impl Replica {
             }
             _ => return false,
         };
-        self.backup_points.is_draining(now) || self.leads() && self.has_legacy_keys_in(&keys)
+        self.backup_points.is_draining(now)
+            || matches!(self.handover_role(), HandoverRole::Giving(_))
+                && self.read_points.handover_hold.defers_piece(now.time)
+            || self.leads() && self.has_legacy_keys_in(&keys)
     }
 
     /// Prepares a handover step for the log, where it will have the timestamp `stamp_ms`.
@@ -133,6 +141,7 @@ impl Replica {
             return;
         }
         self.expiry.rest = None;
+        self.read_points.handover_hold.note_progress();
         self.handover.remind_at = None;
         if *self.handover_role() == HandoverRole::Idle {
             self.handover.deleted_at = index;
@@ -239,7 +248,7 @@ impl Replica {
             has_room: !(conditions.is_disk_full
                 || conditions.is_disk_scarce
                 || conditions.is_memory_full),
-            is_pinned: self.backup_points.has_pins(),
+            is_pinned: self.backup_points.has_pins() || self.read_pins() > 0,
             is_restoring: self.machine.restoring().is_some(),
         }
     }

@@ -118,8 +118,8 @@ impl ColdRead {
         }
         match result {
             // Report the damage, so that another replica can serve the read. Not for rows pinned by
-            // a backup, which may no longer be the current ones.
-            Err(Refusal::Corrupt(error)) if pinned.is_none() => {
+            // a backup or a read point, which may no longer be the current ones.
+            Err(Refusal::Corrupt(error)) if pinned.is_none() && !view.is_lasting() => {
                 Some(Event::ReadDamaged { generation: view.generation(), reply, error })
             }
             result => {

@@ -13,6 +13,7 @@
 //! | `locks` | waiting for the locks of transactions over several shards |
 //! | `watchers`, `waiters` | long polls for changes; clients blocked on a key |
 //! | `backup` | consistent backup points over all shards |
+//! | `read_points` | rows that are pinned for snapshots and read-only transactions |
 //! | `comparison` | sums of rows, by which replicas are compared |
 //! | `handovers` | keys that move to or from a neighbour in a split or merge |
 //! | `adoption` | a split that passes tables instead of rows |
@@ -58,6 +59,7 @@ mod log_size;
 mod membership;
 mod quiescence;
 mod read_clock;
+mod read_points;
 pub mod reads;
 mod start;
 mod sweep;
@@ -106,6 +108,7 @@ use locks::LeaderLocks;
 use log_size::LogSize;
 use membership::Membership;
 use quiescence::Quiescence;
+use read_points::ReadPoints;
 use reads::{Freshness, UnconfirmedRead};
 use sweep::PageSweep;
 use waiters::Waiters;
@@ -162,6 +165,7 @@ pub struct Replica {
     lag: Lag,
     membership: Membership,
     backup_points: BackupPoints,
+    read_points: ReadPoints,
     comparisons: Comparisons,
     calls: Calls,
     locks: LeaderLocks,
@@ -231,6 +235,7 @@ impl Replica {
             lag: Lag::default(),
             membership,
             backup_points: BackupPoints::default(),
+            read_points: ReadPoints::default(),
             comparisons,
             calls: Calls::default(),
             locks: LeaderLocks::default(),
@@ -285,6 +290,7 @@ impl Replica {
         let own = own
             .min(self.handover_tick())
             .min(self.watchers.next_tick())
+            .min(self.read_points.next_tick())
             .min(self.waiters.next_tick());
         self.backup_points.next_tick().map_or(own, |backup| own.min(backup))
     }
@@ -358,6 +364,7 @@ impl Replica {
         let had_waiting = self.has_waiting();
         self.apply_queue.tick();
         self.check_backup_points(now);
+        self.check_read_points(now);
         self.check_locks(now, effects);
         self.expire(now, effects);
         self.poll_watchers(now, effects);
@@ -606,6 +613,8 @@ impl Replica {
     /// do not.
     fn answer_all(&mut self, refusal: &Refusal, effects: &mut Effects) {
         self.revoke_grant();
+        self.read_points.end_holds();
+        self.read_points.pins.clear();
         self.watchers.refuse_all(refusal, effects);
         self.waiters.refuse_all(refusal, &mut self.machine, effects);
         for waiting in self.proposals.drain() {

@@ -42,6 +42,8 @@ pub(super) struct Watchers {
     /// The last entry of this replica that begins or renews a watch.
     pub(super) proposed: Position,
     share: HistoryShare,
+    /// The lane's limit for histories, if the node has one. [`LANE_BYTES_MAX`] applies too.
+    lane_bytes_max: Option<usize>,
 }
 
 /// The number of a lane's replicas that keep changes for watchers, and the memory that the changes
@@ -111,9 +113,14 @@ impl Watchers {
 }
 
 impl Replica {
-    /// Makes the replica share the memory for changes with all replicas that have the same
+    /// Makes the replica share `bytes_max` for changes with all replicas that have the same
     /// `history_usage`.
-    pub(crate) fn attach_history_usage(&mut self, history_usage: &Rc<HistoryUsage>) {
+    pub(crate) fn attach_history_usage(
+        &mut self,
+        history_usage: &Rc<HistoryUsage>,
+        bytes_max: usize,
+    ) {
+        self.watchers.lane_bytes_max = Some(bytes_max);
         self.watchers.share = HistoryShare::of(history_usage.clone());
     }
 
@@ -181,7 +188,8 @@ impl Replica {
                 self.serve_watcher(now, watcher, effects);
             }
         }
-        self.machine.trim_history(self.watchers.share.part_of(LANE_BYTES_MAX).min(KEPT_BYTES_MAX));
+        let lane_bytes = self.watchers.lane_bytes_max.unwrap_or(usize::MAX).min(LANE_BYTES_MAX);
+        self.machine.trim_history(self.watchers.share.part_of(lane_bytes).min(KEPT_BYTES_MAX));
         self.watchers.share.set(Some(self.machine.history().bytes()));
     }
 }

@@ -20,13 +20,15 @@
 //! What is absent: sending the steps to all shards (the router), and holding writes back
 //! (`replica::backup`).
 
+use super::read_point::{OwedRow, ReadPointStep, ShardMoment};
 use crate::codec;
 use crate::descriptor::NodeId;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use flotilla_storage::store::PinnedChunk;
 
-/// One step of a backup in one shard.
+/// One step of a backup in one shard, or another read of rows that are kept from changing. Programs match on all variants of
+/// [`Operation`](super::Operation), so such reads cannot be added there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CutStep {
     /// Refuse new locks, and answer when the existing ones are released. From format 15 on.
@@ -56,6 +58,17 @@ pub enum CutStep {
     Keep,
     /// Unpin the rows: they are no longer needed.
     Release,
+    /// A step of a read point. From format 20 on.
+    ReadPoint(Box<ReadPointStep>),
+    /// As [`Operation::LockedPage`](super::Operation::LockedPage), backwards. From format 20 on.
+    LockedPageBack {
+        /// The most rows to return.
+        rows_max: u32,
+        /// Stop after the row with which keys and values reach this many bytes.
+        bytes_max: u64,
+        /// Leave the values empty.
+        keys_only: bool,
+    },
 }
 
 codec! {
@@ -63,10 +76,12 @@ codec! {
         [1] => Pin,
         [2] => Confirm,
         [3] => Record,
-        [4] => Chunk { after, since, bytes_max },
+        [4] => Chunk { after, since, bytes_max } size(0),
         [5] => Keep,
         [6] => Release,
-        [7] => Drain { lost },
+        [7] => Drain { lost } size(0),
+        [8] => ReadPoint(step),
+        [9] => LockedPageBack { rows_max, bytes_max, keys_only },
     }
 }
 
@@ -83,6 +98,10 @@ pub enum CutAnswer {
     Chunk(PinnedChunk),
     /// Writes resumed too early, or the rows are no longer pinned: the backup point is invalid.
     Over,
+    /// To [`ReadPointStep::Open`], [`ReadPointStep::Prepare`] and [`ReadPointStep::Mark`].
+    Moment(Box<ShardMoment>),
+    /// To [`ReadPointStep::Confirm`]: the rows that committed transactions owe to the given locks.
+    Owed(Vec<OwedRow>),
 }
 
 codec! {
@@ -92,6 +111,8 @@ codec! {
         [3] => Record(record),
         [4] => Chunk(chunk),
         [5] => Over,
+        [6] => Moment(moment),
+        [7] => Owed(rows),
     }
 }
 

@@ -16,12 +16,14 @@ mod answer;
 mod backup;
 mod handover;
 mod operation;
+mod read_point;
 mod wait;
 
 pub use answer::{Answer, Marks, Refusal, decode_result, encode_result};
 pub use backup::{CutAnswer, CutStep, PinnedShard};
 pub use handover::{ChangedPages, HandoverAnswer, HandoverQuery, HandoverState, HandoverSummary};
 pub use operation::{Operation, OperationKind, Target};
+pub use read_point::{ForeignLocks, OwedRow, ReadPointStep, ShardMoment};
 pub use wait::{Standing, Turn, Wait, WaitStep};
 
 use crate::admission::Permit;
@@ -78,6 +80,11 @@ impl SharedReply {
 }
 
 impl Reply {
+    /// True if the request came from a client without data.
+    pub(crate) fn is_to_client(&self) -> bool {
+        matches!(self, Reply::Peer { node, .. } if *node >= NodeId::FIRST_CLIENT)
+    }
+
     /// True if the caller is known to wait no longer.
     pub(crate) fn is_abandoned(&self) -> bool {
         match self {

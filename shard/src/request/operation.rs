@@ -6,6 +6,7 @@
 use super::answer::Answer;
 use super::backup::CutStep;
 use super::handover::HandoverQuery;
+use super::read_point::ReadPointStep;
 use super::wait::Wait;
 use crate::codec;
 use crate::codec::Codec;
@@ -82,7 +83,7 @@ pub enum Operation {
         /// Clipped to the shard.
         range: KeyRange,
     },
-    /// A step of a backup: see [`CutStep`].
+    /// A step of a backup or of a read point: see [`CutStep`].
     Cut {
         /// The id of the backup point, chosen at random.
         cut: u64,
@@ -124,7 +125,7 @@ codec! {
         [4] => Page { range, rows_max, bytes_max, reverse, keys_only },
         [5] => Count { range },
         [6] => Watch { keys },
-        [7] => Cut { cut, range, step } size(range.payload_len()),
+        [7] => Cut { cut, range, step },
         [8] => HasKeys { range },
         [9] => Restoring { range },
         [10] => GetWithin { keys, bytes_max, keys_only },
@@ -214,6 +215,29 @@ impl OperationKind {
 }
 
 impl Operation {
+    /// The read of a page of `range` by the transaction that has locked it. `reverse` needs format 20.
+    pub fn locked_page(
+        range: KeyRange,
+        rows_max: u32,
+        bytes_max: u64,
+        reverse: bool,
+        keys_only: bool,
+    ) -> Operation {
+        if !reverse {
+            return Operation::LockedPage { range, rows_max, bytes_max, keys_only };
+        }
+        let step = CutStep::LockedPageBack { rows_max, bytes_max, keys_only };
+        Operation::Cut { cut: 0, range, step }
+    }
+
+    /// The step, if the operation belongs to a read point.
+    pub(crate) fn as_read_point(&self) -> Option<&ReadPointStep> {
+        match self {
+            Operation::Cut { step: CutStep::ReadPoint(step), .. } => Some(step),
+            _ => None,
+        }
+    }
+
     /// True for operations that may change the shard.
     pub fn is_write(&self) -> bool {
         matches!(self, Operation::Write(_))
@@ -239,6 +263,10 @@ impl Operation {
             | (Operation::Changes { .. }, Answer::Changes(_))
             | (Operation::HasKeys { .. }, Answer::HasKeys(_))
             | (Operation::Restoring { .. }, Answer::Restoring { .. }) => true,
+            (Operation::Cut { step: CutStep::ReadPoint(step), .. }, _) => step.is_answered_by(answer),
+            (Operation::Cut { step: CutStep::LockedPageBack { .. }, .. }, _) => {
+                matches!(answer, Answer::Page { .. })
+            }
             (Operation::Cut { step, .. }, Answer::Cut(answer)) => step.is_answered_by(answer),
             (Operation::Wait(wait), Answer::Standing(standing)) => wait.is_answered_by(standing),
             (Operation::Handover(query), Answer::Handover(answer)) => query.is_answered_by(answer),
@@ -257,7 +285,12 @@ impl Operation {
             | Operation::Watch { .. } => Kind::GetMany,
             Operation::Page { .. } | Operation::LockedPage { .. } => Kind::Page,
             Operation::Count { .. } => Kind::Count,
-            Operation::Cut { .. } => Kind::Cut,
+            Operation::Cut { step: CutStep::LockedPageBack { .. }, .. } => Kind::Page,
+            Operation::Cut { .. } => match self.as_read_point() {
+                Some(ReadPointStep::Get { .. }) => Kind::GetMany,
+                Some(ReadPointStep::Page { .. }) => Kind::Page,
+                _ => Kind::Cut,
+            },
             Operation::Changes { .. } => Kind::Changes,
             Operation::Wait(_) => Kind::Wait,
             Operation::Write(Write::Watch { .. }) => Kind::Watch,
@@ -333,7 +366,7 @@ impl Operation {
         match self {
             Operation::Handover(_) | Operation::Write(Write::Handover(_)) => true,
             Operation::Write(write) => write.ends_transaction(),
-            other => matches!(other, Operation::Cut { .. }),
+            other => other.kind() == OperationKind::Cut,
         }
     }
 

@@ -4,12 +4,14 @@ use super::commands::writes;
 use super::outcomes::outcomes;
 use super::parts::*;
 use super::{check, whole, written};
+use flotilla_shard::raft::Index;
 use flotilla_shard::request::{decode_result, encode_result};
 use flotilla_shard::{
-    Answer, ChangedPages, Changes, CutAnswer, CutStep, Descriptor, Entry, GiftState, GroupId,
-    HandoverAnswer, HandoverQuery, HandoverRole, HandoverState, HandoverSummary, Happened,
-    KeyChange, KeyRange, Marks, NodeId, Operation, PinnedChunk, PinnedShard, Refusal, Restores,
-    Restoring, Seen, ShardReport, Standing, Turn, Wait, WaitStep,
+    Answer, ChangedPages, Changes, CutAnswer, CutStep, Descriptor, Entry, ForeignLocks, GiftState,
+    GroupId, HandoverAnswer, HandoverQuery, HandoverRole, HandoverState, HandoverSummary, Happened,
+    KeyChange, KeyRange, Marks, NodeId, Operation, PinnedChunk, PinnedShard, ReadPointStep,
+    Refusal, Restores, Restoring, Seen, ShardMoment, ShardReport, Standing, TransactionId, Turn,
+    Wait, WaitStep,
 };
 use flotilla_testkit::every_variant;
 use flotilla_testkit::golden::Samples;
@@ -26,8 +28,39 @@ fn backup_steps() -> Samples<CutStep> {
         ("chunk.next", chunk(Some(key()))),
         ("keep", CutStep::Keep),
         ("release", CutStep::Release),
+        (
+            "locked_page_back",
+            CutStep::LockedPageBack { rows_max: 3, bytes_max: 4, keys_only: true },
+        ),
+    ])
+    .nest("read_point", read_point_steps(), |step| CutStep::ReadPoint(Box::new(step)));
+    every_variant!(
+        samples,
+        CutStep,
+        [Drain, Pin, Confirm, Record, Chunk, Keep, Release, ReadPoint, LockedPageBack]
+    )
+}
+
+fn foreign_locks() -> Vec<ForeignLocks> {
+    let id = TransactionId { session: 1, sequence: 2 };
+    vec![ForeignLocks { id, anchor: key(), keys: keys(), ranges: vec![range()] }]
+}
+
+fn read_point_steps() -> Samples<ReadPointStep> {
+    let (applied, rows_max, bytes_max) = (Index(3), 4, 5);
+    let page =
+        ReadPointStep::Page { applied, rows_max, bytes_max, reverse: true, keys_only: false };
+    let samples = Samples::of([
+        ("open", ReadPointStep::Open),
+        ("prepare", ReadPointStep::Prepare),
+        ("mark", ReadPointStep::Mark { born_ms: NOW_MS }),
+        ("confirm", ReadPointStep::Confirm { applied, locks: foreign_locks() }),
+        ("get", ReadPointStep::Get { applied, keys: keys(), keys_only: true }),
+        ("page", page),
+        ("keep", ReadPointStep::Keep(vec![(applied, 6)])),
+        ("release", ReadPointStep::Release { applied: Some(applied) }),
     ]);
-    every_variant!(samples, CutStep, [Drain, Pin, Confirm, Record, Chunk, Keep, Release])
+    every_variant!(samples, ReadPointStep, [Open, Prepare, Mark, Confirm, Get, Page, Keep, Release])
 }
 
 fn handover_queries() -> Samples<HandoverQuery> {
@@ -122,6 +155,13 @@ fn entries() -> Samples<Option<Entry>> {
 fn backup_answers() -> Samples<CutAnswer> {
     let chunk = |last| PinnedChunk { last, older: 1, digest: VERSION, rows: "rows".into() };
     let pinned = PinnedShard { node: NodeId(2), version: 3, keys_estimate: 4 };
+    let moment = ShardMoment {
+        node: NodeId(2),
+        group: GroupId(3),
+        range: range(),
+        applied: Index(4),
+        locks: foreign_locks(),
+    };
     let samples = Samples::of([
         ("pinned", CutAnswer::Pinned(pinned)),
         ("done", CutAnswer::Done),
@@ -129,8 +169,10 @@ fn backup_answers() -> Samples<CutAnswer> {
         ("chunk", CutAnswer::Chunk(chunk(Some(key())))),
         ("chunk.last", CutAnswer::Chunk(chunk(None))),
         ("over", CutAnswer::Over),
+        ("moment", CutAnswer::Moment(Box::new(moment))),
+        ("owed", CutAnswer::Owed(vec![(key(), Some(entry())), (key(), None)])),
     ]);
-    every_variant!(samples, CutAnswer, [Pinned, Done, Record, Chunk, Over])
+    every_variant!(samples, CutAnswer, [Pinned, Done, Record, Chunk, Over, Moment, Owed])
 }
 
 fn handover_answers() -> Samples<HandoverAnswer> {
@@ -182,7 +224,7 @@ fn gift_states() -> Samples<GiftState> {
         ("none", GiftState::None),
         ("expected", GiftState::Expected),
         ("declined", GiftState::Declined),
-        ("adopted", GiftState::Adopted(flotilla_shard::raft::Index(41))),
+        ("adopted", GiftState::Adopted(Index(41))),
     ]);
     every_variant!(samples, GiftState, [None, Expected, Declined, Adopted])
 }

@@ -7,6 +7,7 @@
 //! What is absent: routing (the product's router), and judging.
 
 pub mod bank;
+pub mod embedded;
 pub mod lists;
 
 use std::collections::BTreeMap;

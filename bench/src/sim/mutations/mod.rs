@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use flotilla_mutation::Mutation;
 
 use crate::sim::options::Options;
+use crate::sim::options::embedding::Embedding;
 use crate::sim::trace::Trace;
 use crate::sim::world::phases::live;
 use outcome::{Detection, Outcome, Table};
@@ -99,6 +100,8 @@ fn look_for(mutation: Mutation, search: &Search) -> Outcome {
         for seed in 1..=search.seeds_max {
             let lived = || {
                 let mut options = Options::plain(seed, Some(search.life));
+                // Only the shapes that need embedding programs pay for them.
+                options.embedding = Embedding::default();
                 shape(&mut options);
                 live(options, Trace::new(None)).violation
             };

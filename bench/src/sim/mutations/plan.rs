@@ -11,9 +11,9 @@ use flotilla_shard::FORMAT_NEWEST;
 
 use super::scenes::{
     absent_keys, after_handover, cells, comparison, damage, duplicate_node, failed_checkpoint,
-    gifts, late_birth, late_lock, later_member, leadership, levels, members, old_copy,
-    overwritten_entries::while_being_written, quiescence, quorum_loss, reads, sessions,
-    snapshot_install,
+    gifts, late_birth, late_lock, later_member, leadership, levels, members, old_copy, optimistic,
+    overwritten_entries::while_being_written, procedures, quiescence, quorum_loss, read_points,
+    reads, sessions, snapshot_install,
 };
 use crate::sim::judges::Violation;
 use crate::sim::options::combined::{Ballast, CombinedOptions};
@@ -127,7 +127,10 @@ fn of_requests(mutation: Mutation) -> Plan {
             scene(comparison::one_replica_has_dropped_expired_rows)
         }
         Mutation::LockAfterEnd => scene(late_lock::a_lock_comes_after_the_abort),
-        Mutation::UnlockBeforeAnchor | Mutation::ForgetOwedRows => lives(lost_routers),
+        Mutation::UnlockBeforeAnchor => lives_or(lost_routers, optimistic::a_commit_is_dropped),
+        Mutation::ForgetOwedRows => {
+            lives_or(lost_routers, optimistic::the_reply_to_a_commit_is_lost)
+        }
         Mutation::ReadPastLock | Mutation::CallPastLock | Mutation::IgnoreMarks => {
             lives(transactions)
         }
@@ -176,6 +179,24 @@ fn of_requests(mutation: Mutation) -> Plan {
         | Mutation::KeepGrant
         | Mutation::TakeWithoutChanges
         | Mutation::BearWithPresentRange => lives(handovers),
+        other => of_embedding(other),
+    }
+}
+
+/// The plans for mutations of optimistic transactions, read points and procedures.
+fn of_embedding(mutation: Mutation) -> Plan {
+    match mutation {
+        Mutation::IgnoreReadKeys => lives_or(programs, optimistic::a_key_that_was_read_changes),
+        Mutation::IgnoreReadSpans => lives_or(programs, optimistic::two_insert_into_an_empty_span),
+        Mutation::TrustTornReads => scene(optimistic::reads_are_torn),
+        Mutation::ConfirmLapsedMark => scene(read_points::writes_fall_between_two_marks),
+        Mutation::ConfirmWithoutLeading => scene(read_points::a_leader_is_deposed),
+        Mutation::KeepMarkForever => scene(read_points::two_routers_mark_in_opposite_orders),
+        Mutation::IgnoreOwedRows => lives_or(programs, read_points::a_commit_is_not_released_yet),
+        Mutation::JoinRunningAttempt => scene(read_points::a_caller_comes_during_an_attempt),
+        Mutation::RenamePassedCall => scene(procedures::a_call_is_repeated_at_another_leader),
+        Mutation::TrustFailedCall => scene(procedures::an_error_rests_on_a_lost_batch),
+        Mutation::ForgetFailedCall => scene(procedures::a_failed_call_comes_again),
         other => unreachable!("{other:?} has no plan"),
     }
 }
@@ -275,6 +296,15 @@ fn transactions(options: &mut Options) {
     (options.groups, options.transactions) = (4, 900);
     options.think_max = Duration::from_millis(10);
     options.changes.starts_newest = true;
+}
+
+/// Embedding programs all the time, beside a few transfers.
+fn programs(options: &mut Options) {
+    transactions(options);
+    (options.clients, options.think_max) = (1, Duration::from_millis(100));
+    options.embedding.interval_max = Duration::from_millis(100);
+    (options.latency.1, options.sync_max) = (Duration::from_millis(2), Duration::from_millis(2));
+    options.embedding.without_procedure = 0b011;
 }
 
 /// Conflicting transactions, while routers and leaders crash or pause, and messages are late.

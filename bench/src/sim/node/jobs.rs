@@ -8,17 +8,17 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use flotilla_router::{Environment, LocalShards};
-use flotilla_shard::calls::{CallBatch, CallEnd, RunCalls};
+use flotilla_shard::calls::{CallBatch, CallEnd, RunCalls, procedure};
 use flotilla_shard::comparison::SliceScan;
 use flotilla_shard::effects::{Effects, Event, ExpiredScan, LogRead, PageScan, RowRead};
 use flotilla_shard::machine::{Overlay, OverlayError};
 use flotilla_shard::outbox::Outbox;
-use flotilla_shard::{Call, ColdRead, Step, StepOutcome, Write, WriteOutcome};
+use flotilla_shard::{Call, ColdRead, GroupId, Step, StepOutcome, Write, WriteOutcome};
 use flotilla_storage::journal::JournalReader;
 
 use super::mailbox::Mailbox;
 use crate::sim::clients::bank::number;
-use crate::sim::clients::lists;
+use crate::sim::clients::{embedded, lists};
 use crate::sim::judges::{Group, Replica};
 use crate::sim::options::Options;
 use crate::sim::random::Random;
@@ -74,15 +74,20 @@ impl Job {
             .chain(calls)
     }
 
-    /// Performs the job, and delivers its result.
-    pub fn end(self, reader: &JournalReader, mailbox: &Mailbox, sim: &mut SimState) {
+    /// Performs the job on the node `at`, and delivers its result.
+    pub fn end(self, at: usize, reader: &JournalReader, mailbox: &Mailbox, sim: &mut SimState) {
         let (group, event) = match self {
             Job::Log(read) => (read.group, read.perform(reader)),
             Job::Rows(read) => (read.group, read.perform()),
             Job::Expired(scan) => (scan.group, scan.perform(SCANNED_ROWS_MAX)),
             Job::Pages(scan) => (scan.group, scan.perform()),
             Job::Slice(scan) => (scan.group, sum_slice(scan, sim)),
-            Job::Calls(batch) => (batch.group, batch.perform(&AddProgram)),
+            Job::Calls(batch) => {
+                let runner = CallRunner::of_leader(at, &sim.options);
+                let passed = batch.calls.iter().filter(|call| !runner.can_run(batch.group, call));
+                sim.add("calls passed back", passed.count() as u64);
+                (batch.group, batch.perform(&runner))
+            }
             Job::Cold(read) => {
                 let (group, outcome, mut replies) = (read.group, read.run(), Effects::default());
                 let event = read.end(outcome, &mut replies);
@@ -110,10 +115,28 @@ fn sum_slice(scan: SliceScan, sim: &mut SimState) -> Event {
 }
 
 /// Runs the calls of the simulated clients. A call's body is a list of `key=summand`, and its reply
-/// is the list of sums; a summand of 0 only reads. Other calls are those of [`lists`].
-struct AddProgram;
+/// is the list of sums; a summand of 0 only reads. Other calls are those of [`lists`] and [`embedded`].
+#[derive(Default)]
+struct CallRunner {
+    lacks_procedure: bool,
+    lacks_server: bool,
+}
 
-impl RunCalls for AddProgram {
+impl CallRunner {
+    fn of_leader(at: usize, options: &Options) -> CallRunner {
+        let is_among = |nodes: u16| u64::from(nodes) >> at & 1 == 1;
+        CallRunner {
+            lacks_procedure: is_among(options.embedding.without_procedure),
+            lacks_server: is_among(options.embedding.without_server),
+        }
+    }
+}
+
+impl RunCalls for CallRunner {
+    fn can_run(&self, _: GroupId, call: &Call) -> bool {
+        !(self.lacks_server || self.lacks_procedure && procedure::parse(call).is_some())
+    }
+
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
         work();
     }
@@ -123,6 +146,9 @@ impl RunCalls for AddProgram {
     }
 
     fn run(&self, call: &Call, overlay: &mut Overlay, _: Option<Instant>) -> CallEnd {
+        if let Some((_, input)) = procedure::parse(call) {
+            return embedded::procedure::run(input, overlay);
+        }
         let reply = match lists::is_call(call) {
             true => lists::run(call, overlay).map(|count| count.to_string()),
             false => add(call, overlay),
@@ -184,11 +210,11 @@ impl RunCalls for Interpreter {
     }
 
     fn now(&self) -> Instant {
-        AddProgram.now()
+        *BEGIN
     }
 
     fn run(&self, call: &Call, overlay: &mut Overlay, until: Option<Instant>) -> CallEnd {
-        AddProgram.run(call, overlay, until)
+        CallRunner::default().run(call, overlay, until)
     }
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use flotilla_shard::{FORMAT_19, FORMAT_NEWEST, FORMAT_OLDEST, Format};
 
 use super::Options;
+use super::embedding::Embedding;
 use crate::sim::random::Random;
 
 /// The share of combined runs, in thousandths.
@@ -96,6 +97,8 @@ impl Options {
         self.fault_interval_max = ms(random.pick(&[2000, 4000, 8000]));
         self.faults.pause = random.between(50, 300);
         self.faults.bit_rot = 0;
+        // Calls that routers run are slow here, so those that fill the disks must stay at the leaders.
+        self.embedding.without_server = 0;
         self.checkpoint_age = self.checkpoint_age.min(ms(3000));
         // The data of the regular clients must fit on the small disks.
         self.value_bytes_max = self.value_bytes_max.min(400);
@@ -128,6 +131,7 @@ impl Options {
         // Use one client, because the locks of other clients would hold up the merge. A call needs
         // time to run twice.
         (self.clients, self.transactions, self.groups) = (1, 800, 5);
+        self.embedding = Embedding::default();
         (self.patience, self.think_max) = (ms(5000), ms(20));
         (self.fault_interval_max, self.lost) = (ms(8000), self.lost.min(5));
         self.latency.1 = self.latency.1.min(ms(10));

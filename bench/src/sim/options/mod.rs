@@ -3,11 +3,13 @@
 //! What is absent: the schedule of events (`faults`).
 
 pub mod combined;
+pub mod embedding;
 
 use std::fmt;
 use std::time::Duration;
 
 use self::combined::CombinedOptions;
+use self::embedding::Embedding;
 use super::random::Random;
 
 /// The probability of each kind of fault, in thousandths, each time that faults are drawn.
@@ -159,6 +161,8 @@ pub struct Options {
     pub adopt_bytes_min: u64,
     /// If true, most nodes are permanently lost at the end of the run.
     pub has_worst_day: bool,
+    /// The programs that embed a node.
+    pub embedding: Embedding,
     /// The options of a combined run, in which all features are in use at once; `None` for other
     /// runs.
     pub combined: Option<CombinedOptions>,
@@ -226,6 +230,7 @@ impl Options {
             piece_bytes: handing.pick(&[1, 200, 100_000]),
             adopt_bytes_min: if seed.is_multiple_of(2) { 0 } else { u64::MAX },
             has_worst_day: Random::new(seed.rotate_left(16)).permille(500),
+            embedding: Embedding::of(seed),
             combined: None,
         }
         .limit_permanent_damage(&mut random)
@@ -390,6 +395,9 @@ impl fmt::Display for Options {
                 f,
                 "shards split or merge up to {interval:?} apart, in pieces of {piece_bytes} B"
             )?;
+        }
+        if self.embedding.has_programs() {
+            writeln!(f, "{}", self.embedding)?;
         }
         if self.has_worst_day {
             writeln!(f, "at the end most nodes are lost for good, if their formats allow it")?;

@@ -4,16 +4,19 @@
 //! The consequences of each event are scheduled: messages, timers, the next steps of journals and
 //! checkpoints. A node whose disk failed, or that has to stop, is down until it is started again.
 //!
-//! What is absent: phases and the end (`phases`), the clients' requests (`requests`).
+//! What is absent: phases and the end (`phases`), the clients' requests (`requests`), the programs
+//! that embed a node (`programs`), and scripted runs (`stage`).
 
 mod faults;
 mod network;
 mod operator;
 pub mod phases;
 mod planner;
+mod programs;
 pub mod report;
 mod requests;
 mod restarts;
+pub mod stage;
 mod upgrades;
 
 use std::collections::BTreeMap;
@@ -34,6 +37,7 @@ use self::operator::{
     PermanentKeys, QuorumLoss, RECOVERIES, RESTORES, Restores, WATCHER, Watcher,
 };
 use self::planner::{PLAN_INTERVAL, Planner};
+use self::programs::{PROGRAMS, Programs, SLOTS};
 use super::clients::{Client, HistoryClock, Keys, WakeQueue};
 use super::clock::{Nanos, nanos};
 use super::judges::{Group, Replica};
@@ -66,6 +70,7 @@ pub struct World {
     pub(super) nodes: Vec<Node>,
     pub(super) network: Network,
     pub(super) clients: Vec<Client>,
+    pub(super) programs: Programs,
     pub(super) keys: Keys,
     pub(super) woken: WakeQueue,
     pub(super) history: Vec<(usize, Line)>,
@@ -122,6 +127,7 @@ impl World {
             network: Network::new(count),
             clients,
             woken,
+            programs: Programs::default(),
             history: Vec::new(),
             ledger: Vec::new(),
             history_clock: HistoryClock::default(),
@@ -178,6 +184,9 @@ impl World {
             sim.after(Duration::from_secs(1), SimEvent::CombinedClients);
             sim.after(combined.upgrade_at, SimEvent::Rollout);
         }
+        if sim.options.embedding.has_programs() {
+            sim.after(Duration::from_secs(2), SimEvent::Programs);
+        }
         self.schedule_absences();
     }
 
@@ -199,6 +208,9 @@ impl World {
                     FILLER => self.poll_disk_filler(),
                     LASTING => self.poll_permanent_key_write(),
                     AUDITOR => self.poll_audit(),
+                    program if (PROGRAMS..PROGRAMS + SLOTS).contains(&program) => {
+                        self.poll_program(program - PROGRAMS);
+                    }
                     tasks if (TASKS..TASKS + self.nodes.len()).contains(&tasks) => {
                         self.run_tasks(tasks - TASKS, true);
                         self.settle(tasks - TASKS);
@@ -275,7 +287,7 @@ impl World {
             }
             SimEvent::Job(at, life, job) => {
                 self.with_incarnation(at, Some(life), |life, sim, _| {
-                    job.end(&life.reader, &life.mailbox, sim);
+                    job.end(at, &life.reader, &life.mailbox, sim);
                     true
                 });
             }
@@ -297,6 +309,7 @@ impl World {
             }
             SimEvent::Lifecycle(at, life) => self.step_replica_lifecycle(at, life),
             SimEvent::Client(client) => self.go_on(client),
+            SimEvent::Programs => self.start_programs(),
             SimEvent::Chance => self.chance_if_any(),
             SimEvent::Change => self.change(),
             SimEvent::Watch => self.watch_counters(),

@@ -14,6 +14,7 @@ use flotilla_shard::{GroupId, Role, ShardStatus};
 
 use super::World;
 use super::operator::Audit;
+use super::programs::SLOTS;
 use super::report::Report;
 use crate::judge::ledger;
 use crate::judge::linearizable::{self, Limits, diagram, reason};
@@ -56,11 +57,7 @@ impl World {
     fn run(&mut self) -> Result<(), Violation> {
         while self.phase != Phase::Done {
             let event = self.sim.take_next().expect("nodes tick");
-            self.happen(event);
-            self.sim.judges.verdict()?;
-            if let Some(broken) = self.broken.take() {
-                return Err(Violation::new(Rule::Liveness, format!("a thread ended: {broken}")));
-            }
+            self.happen_and_judge(event)?;
         }
         for node in &self.nodes {
             if let Some(life) = &node.life {
@@ -71,6 +68,18 @@ impl World {
             }
         }
         self.judge_history()
+    }
+
+    /// Handles an event, and fails if a rule is violated afterwards.
+    pub(super) fn happen_and_judge(&mut self, event: SimEvent) -> Result<(), Violation> {
+        self.happen(event);
+        self.sim.judges.verdict()?;
+        match self.broken.take() {
+            Some(broken) => {
+                Err(Violation::new(Rule::Liveness, format!("a thread ended: {broken}")))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Writes the state of all replicas into the trace.
@@ -168,6 +177,9 @@ impl World {
         if let Some(client) = self.clients.iter().find(|client| client.call.is_some()) {
             return Some(format!("client {} has no answer", client.number));
         }
+        if let Some(slot) = (0..SLOTS).find(|slot| self.runs_program(*slot)) {
+            return Some(format!("program {slot} has not ended"));
+        }
         if let Some(unwritten) = self.unwritten() {
             return Some(unwritten);
         }
@@ -251,6 +263,7 @@ impl World {
         }
         let judged = ledger::judge(&self.ledger, ACCOUNTS);
         judged.map_err(|text| Violation::new(Rule::Serializability, text))?;
+        self.judge_programs()?;
         let limits = Limits { memory_bytes: 256 << 20, ..Limits::default() };
         let options = linearizable::Options { limits, ..linearizable::Options::default() };
         let broken = |text: String| Violation::new(Rule::Linearizability, text);

@@ -28,6 +28,7 @@ impl World {
         });
         self.sim.note_journal(&life.journal.stats());
         self.cut_off_clients(at);
+        self.cut_off_programs(at);
         drop(life);
         for other in (0..self.nodes.len()).filter(|other| *other != at) {
             self.network.review(&mut self.sim, at, other);

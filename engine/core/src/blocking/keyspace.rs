@@ -1,6 +1,9 @@
 //! Keyspaces with blocking calls, with and without types.
 
-use super::{BlockingEngine, BlockingScan, BlockingWatch};
+use super::{
+    BlockingEngine, BlockingScan, BlockingTransaction, BlockingTypedView, BlockingView,
+    BlockingWatch,
+};
 use crate::background::wait;
 use crate::entry::{Entry, KeyValue, Version};
 use crate::error::Error;
@@ -38,16 +41,6 @@ impl BlockingEngine {
     }
 }
 
-/// Generates blocking methods that wait for the async methods of the same name on a field.
-macro_rules! waiting {
-    ($field:ident: $owner:literal; $(fn $name:ident$(<$kind:ident>)?($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
-        #[doc = concat!("As [`", $owner, "::", stringify!($name), "`].")]
-        pub fn $name$(<$kind>)?(&self, $($argument: $type),*) -> Result<$result, Error> {
-            wait(self.$field.$name($($argument),*))
-        }
-    )*};
-}
-
 impl BlockingKeyspace {
     waiting! {
         keyspace: "Keyspace";
@@ -75,6 +68,26 @@ impl BlockingKeyspace {
     /// As [`Keyspace::typed`].
     pub fn typed<K: Key, V: Value>(&self) -> BlockingTyped<K, V> {
         BlockingTyped { typed: self.keyspace.typed() }
+    }
+
+    /// As [`Keyspace::view`].
+    pub fn view(&self) -> BlockingView {
+        BlockingView { view: self.keyspace.view() }
+    }
+
+    /// As [`Keyspace::at`].
+    pub fn at(&self, source: impl Into<BlockingView>) -> BlockingView {
+        BlockingView { view: self.keyspace.at(source.into().view) }
+    }
+
+    /// As [`Keyspace::put_in`].
+    pub fn put_in(&self, tx: &BlockingTransaction, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        self.keyspace.put_in(&tx.transaction, key, value);
+    }
+
+    /// As [`Keyspace::delete_in`].
+    pub fn delete_in(&self, tx: &BlockingTransaction, key: impl AsRef<[u8]>) {
+        self.keyspace.delete_in(&tx.transaction, key);
     }
 
     /// As [`Keyspace::key`].
@@ -133,6 +146,31 @@ impl<K: Key, V: Value> BlockingTyped<K, V> {
         self.typed.key(key)
     }
 
+    /// As [`Typed::view`].
+    pub fn view(&self) -> BlockingTypedView<K, V> {
+        self.keyspace().view().typed()
+    }
+
+    /// As [`Typed::at`].
+    pub fn at(&self, source: impl Into<BlockingView>) -> BlockingTypedView<K, V> {
+        self.keyspace().at(source).typed()
+    }
+
+    /// As [`Typed::put_in`].
+    pub fn put_in(&self, tx: &BlockingTransaction, key: &K, value: &V) {
+        self.typed.put_in(&tx.transaction, key, value);
+    }
+
+    /// As [`Typed::delete_in`].
+    pub fn delete_in(&self, tx: &BlockingTransaction, key: &K) {
+        self.typed.delete_in(&tx.transaction, key);
+    }
+
+    /// As [`Typed::decode_key`].
+    pub fn decode_key(&self, full_key: impl AsRef<[u8]>) -> Result<K, Error> {
+        self.typed.decode_key(full_key)
+    }
+
     /// As [`Typed::decode`].
     pub fn decode(&self, row: &KeyValue) -> Result<(K, V), Error> {
         self.typed.decode(row)
@@ -153,7 +191,7 @@ impl<K: Key, V: Value> BlockingTyped<K, V> {
 #[must_use = "a scan reads nothing until it is iterated"]
 #[derive(Debug)]
 pub struct BlockingTypedScan<K, V> {
-    scan: TypedScan<K, V>,
+    pub(super) scan: TypedScan<K, V>,
 }
 
 impl<K: Key, V: Value> BlockingTypedScan<K, V> {

@@ -3,15 +3,36 @@
 //! A call parks its thread while the engine's threads work. In an async runtime this would block other
 //! tasks of the thread: use [`Engine`] there.
 
+/// Generates blocking methods that wait for the async methods of the same name on a field.
+macro_rules! waiting {
+    ($field:ident: $owner:literal; $(fn $name:ident$(<$kind:ident>)?($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
+        #[doc = concat!("As [`", $owner, "::", stringify!($name), "`].")]
+        pub fn $name$(<$kind>)?(&self, $($argument: $type),*) -> Result<$result, Error> {
+            wait(self.$field.$name($($argument),*))
+        }
+    )*};
+}
+
 mod keyspace;
+mod lock;
+mod procedure;
+mod replicated;
+mod snapshot;
+mod transaction;
+mod view;
 mod watches;
 
 pub use keyspace::{BlockingKeyspace, BlockingTyped, BlockingTypedScan};
+pub use lock::BlockingLock;
+pub use replicated::BlockingReplicated;
+pub use snapshot::{BlockingSnapshot, BlockingSnapshotScan};
+pub use transaction::{BlockingOpenTransaction, BlockingTransaction};
+pub use view::{BlockingTypedView, BlockingView};
 pub use watches::BlockingWatch;
 
 use crate::background::wait;
 use crate::backup_file::{BackupError, BackupFile, BackupInfo, BackupOptions, Source};
-use crate::batch::{Applied, StepResult, WriteBatch};
+use crate::batch::{Applied, WriteBatch};
 use crate::cluster_nodes::{ClusterNodes, NodeOrder};
 use crate::engine::PlacementPlan;
 use crate::entry::{Cas, Entry, Expect, KeyValue, Version};
@@ -21,14 +42,12 @@ use crate::options::{PutOptions, ReadOptions};
 use crate::scan::Scan;
 use crate::session::Session;
 use crate::session::{SessionName, WriteName};
-use crate::snapshot::{Snapshot, SnapshotScan};
 use crate::status::Status;
-use crate::{Builder, ClusterShard, Consistency, Engine, GroupId, Transaction};
+use crate::{Builder, ClusterShard, Consistency, Engine, GroupId};
 use bytes::Bytes;
 use flotilla_router::backup::restore::Cancelled;
 use flotilla_router::cluster::planner::LeaderPreference;
 use flotilla_router::cluster::verify::{VerifyProgress, VerifyReport};
-use std::future::ready;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -246,15 +265,6 @@ impl BlockingEngine {
         wait(self.engine.read_modify_write(key, change))
     }
 
-    /// As [`Engine::transaction`].
-    pub fn transaction<T>(
-        &self,
-        mut run: impl FnMut(BlockingTransaction) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        let run = |transaction| ready(run(BlockingTransaction { transaction }));
-        wait(self.engine.transaction(run))
-    }
-
     /// As [`Engine::session`].
     pub fn session(&self, name: SessionName) -> BlockingSession {
         BlockingSession { session: self.engine.session(name) }
@@ -292,7 +302,7 @@ impl BlockingEngine {
 
     /// As [`Engine::snapshot`].
     pub fn snapshot<K>(&self, range: impl Keys<K>) -> Result<BlockingSnapshot, Error> {
-        Ok(BlockingSnapshot { snapshot: wait(self.engine.snapshot(range))? })
+        Ok(BlockingSnapshot { snapshot: wait(self.reader.snapshot(range))? })
     }
 
     /// As [`Engine::status`].
@@ -403,122 +413,6 @@ impl BlockingEngine {
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<BlockingEngine, Error> {
         Engine::client(addresses).connect_blocking()
-    }
-}
-
-/// A [`Snapshot`] with blocking calls.
-#[derive(Clone, Debug)]
-pub struct BlockingSnapshot {
-    snapshot: Snapshot,
-}
-
-impl BlockingSnapshot {
-    /// As [`Snapshot::get`].
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
-        wait(self.snapshot.get(key))
-    }
-
-    /// As [`Snapshot::get_many`].
-    pub fn get_many<K: AsRef<[u8]>>(
-        &self,
-        keys: impl IntoIterator<Item = K>,
-    ) -> Result<Vec<Option<Bytes>>, Error> {
-        wait(self.snapshot.get_many(keys))
-    }
-
-    /// As [`Snapshot::scan`], as an iterator.
-    pub fn scan<K>(&self, range: impl Keys<K>) -> BlockingSnapshotScan {
-        BlockingSnapshotScan { scan: self.snapshot.scan(range) }
-    }
-
-    /// As [`Snapshot::scan_prefix`], as an iterator.
-    pub fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> BlockingSnapshotScan {
-        BlockingSnapshotScan { scan: self.snapshot.scan_prefix(prefix) }
-    }
-}
-
-/// A [`SnapshotScan`] as an iterator.
-#[derive(Debug)]
-pub struct BlockingSnapshotScan {
-    scan: SnapshotScan,
-}
-
-impl BlockingSnapshotScan {
-    /// As [`SnapshotScan::skip_collections`].
-    pub fn skip_collections(self) -> BlockingSnapshotScan {
-        BlockingSnapshotScan { scan: self.scan.skip_collections() }
-    }
-}
-
-impl Iterator for BlockingSnapshotScan {
-    type Item = Result<KeyValue, Error>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        wait(self.scan.next())
-    }
-}
-
-/// A [`Transaction`] with blocking calls.
-#[derive(Clone, Debug)]
-pub struct BlockingTransaction {
-    transaction: Transaction,
-}
-
-impl BlockingTransaction {
-    /// As [`Transaction::get`].
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
-        wait(self.transaction.get(key))
-    }
-
-    /// As [`Transaction::get_many`].
-    pub fn get_many<K: AsRef<[u8]>>(
-        &self,
-        keys: impl IntoIterator<Item = K>,
-    ) -> Result<Vec<Option<Bytes>>, Error> {
-        wait(self.transaction.get_many(keys))
-    }
-
-    /// As [`Transaction::scan`].
-    pub fn scan<K>(
-        &self,
-        range: impl Keys<K>,
-        rows_max: u32,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        wait(self.transaction.scan(range, rows_max))
-    }
-
-    /// As [`Transaction::scan_prefix`].
-    pub fn scan_prefix(
-        &self,
-        prefix: impl AsRef<[u8]>,
-        rows_max: u32,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        wait(self.transaction.scan_prefix(prefix, rows_max))
-    }
-
-    /// As [`Transaction::put`].
-    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        self.transaction.put(key, value);
-    }
-
-    /// As [`Transaction::delete`].
-    pub fn delete(&self, key: impl AsRef<[u8]>) {
-        self.transaction.delete(key);
-    }
-
-    /// As [`Transaction::add`].
-    pub fn add(&self, key: impl AsRef<[u8]>, number: i64) -> Result<i64, Error> {
-        wait(self.transaction.add(key, number))
-    }
-
-    /// As [`Transaction::apply`].
-    pub fn apply(&self, batch: WriteBatch) -> Result<Vec<StepResult>, Error> {
-        wait(self.transaction.apply(batch))
-    }
-
-    /// As [`Transaction::write`].
-    pub fn write(&self, batch: WriteBatch) {
-        self.transaction.write(batch);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The [`Builder`] of an engine. The options of a single node are in `node_options`, the start is in `crate::start`.
 
 use super::node_options::NodeOptions;
+use super::procedure_code::ProcedureCode;
 use crate::options::REQUEST_TIMEOUT;
 use bytes::Bytes;
 use flotilla_shard::NodeId;
@@ -69,6 +70,7 @@ pub struct Builder {
     pub(crate) cache_bytes: Option<usize>,
     /// The directory is created at the start, and removed when the engine ends.
     pub(crate) is_temporary: bool,
+    pub(crate) procedures: Vec<ProcedureCode>,
 }
 
 impl fmt::Debug for Builder {
@@ -100,6 +102,7 @@ impl Builder {
             merged_memtable_bytes: None,
             cache_bytes: None,
             is_temporary: false,
+            procedures: Vec::new(),
         }
     }
 

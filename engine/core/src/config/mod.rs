@@ -8,6 +8,8 @@
 //! | `check` | refuses options that contradict each other |
 //! | `read_mode` | leases or ReadIndex, and the clock drift that leases tolerate |
 //! | `memory_sizes`, `memory_limit` | default sizes, derived from the memory that the process may use |
+//! | `memory_bound` | the one setting that lowers all these sizes |
+//! | `procedure_code` | a registered procedure, without its types |
 //! | `credentials` | reads certificates and passwords from files |
 //! | `temporary` | small defaults and a self-deleting directory, for tests |
 //!
@@ -16,8 +18,10 @@
 pub(crate) mod builder;
 pub(crate) mod check;
 pub(crate) mod credentials;
+mod memory_bound;
 mod memory_limit;
 pub(crate) mod memory_sizes;
 pub(crate) mod node_options;
+pub(crate) mod procedure_code;
 pub(crate) mod read_mode;
 pub(crate) mod temporary;

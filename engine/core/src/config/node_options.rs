@@ -77,6 +77,8 @@ pub struct NodeOptions {
     pub copies: Option<u8>,
     /// Number of threads that run shards.
     pub lanes: usize,
+    /// This node's share of [`Builder::memory_bytes`]; in a builder that has not started, all of it.
+    pub memory_bytes: Option<u64>,
     /// Memory for requests in flight, in bytes.
     pub budget_bytes: u64,
     /// Size of the memtables that starts a checkpoint.
@@ -170,6 +172,7 @@ impl NodeOptions {
             split_keys: None,
             copies: None,
             lanes: default_lanes(1),
+            memory_bytes: None,
             budget_bytes: sizes.budget_bytes,
             memtable_bytes: sizes.memtable_bytes,
             merged_memtable_bytes: sizes.merged_memtable_bytes,

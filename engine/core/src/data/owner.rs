@@ -74,7 +74,6 @@ mod tests {
             cluster_id: 1,
             nodes: [(NodeId(2), node.clone())].into(),
             split_keys: Vec::new(),
-            cells: Vec::new(),
         };
         directory.save_committed(&record).unwrap();
         assert_eq!(owner(), known(true, false));

@@ -6,6 +6,7 @@
 use crate::background::on_own_thread;
 use crate::error::Error;
 use crate::health::Health;
+use crate::node::calls::Interpreter;
 use crate::options::{KEY_BYTES_MAX, Limits, VALUE_BYTES_MAX};
 use crate::status::{NodeState, Status};
 use flotilla_router::RouterMetrics;
@@ -13,6 +14,7 @@ use flotilla_router::client::{CLIENT, Client, ClientOptions, ConnectError};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus::Registry;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -25,6 +27,8 @@ pub(crate) struct RunningClient {
     pub(crate) client: Client,
     pub(crate) registry: Registry,
     pub(crate) runtime: Handle,
+    /// Runs the calls that leaders pass back.
+    pub(crate) interpreter: Arc<Interpreter>,
     /// `None` once shutdown has begun.
     thread: Mutex<Option<ClientThread>>,
 }
@@ -51,16 +55,13 @@ impl RunningClient {
         let (client, runtime) = connected
             .map_err(|ConnectError { cause, problem }| Error::Connect { cause, problem })?;
         let thread = Mutex::new(Some(ClientThread { stop, ended: Box::pin(ended) }));
-        Ok(RunningClient { client, registry, runtime, thread })
+        let interpreter = Interpreter::of_client(&client.router, limits_of(&client));
+        Ok(RunningClient { client, registry, runtime, interpreter, thread })
     }
 
     /// The limits of the cluster.
     pub(crate) fn limits(&self) -> Limits {
-        let setting = |name, usual| self.client.settings.get(name).copied().unwrap_or(usual);
-        Limits {
-            key_bytes_max: setting("limits.key_bytes_max", KEY_BYTES_MAX),
-            value_bytes_max: setting("limits.value_bytes_max", VALUE_BYTES_MAX),
-        }
+        limits_of(&self.client)
     }
 
     /// The status of a node with the id 0 and without replicas.
@@ -90,6 +91,14 @@ impl RunningClient {
         let Some(ClientThread { stop, ended }) = self.thread.lock().take() else { return Ok(()) };
         drop(stop);
         ended.await
+    }
+}
+
+fn limits_of(client: &Client) -> Limits {
+    let setting = |name, usual| client.settings.get(name).copied().unwrap_or(usual);
+    Limits {
+        key_bytes_max: setting("limits.key_bytes_max", KEY_BYTES_MAX),
+        value_bytes_max: setting("limits.value_bytes_max", VALUE_BYTES_MAX),
     }
 }
 

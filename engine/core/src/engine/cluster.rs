@@ -8,10 +8,12 @@ use crate::error::Error;
 use crate::node::{Node, PlacementState};
 use bytes::Bytes;
 use flotilla_router::cluster::handover::{HandoverError, SplitAt};
-use flotilla_router::cluster::planner::{Layout, LeaderPreference, Step};
+use flotilla_router::cluster::planner::{Layout, LeaderPreference, PlannerInput, Step};
 use flotilla_router::cluster::verify::{VerifyError, VerifyProgress, VerifyReport};
 use flotilla_shard::diagnosis::EventKind;
-use flotilla_shard::{GroupId, HandoverRole, HandoverState, KeyRange, NodeId, ShardReport};
+use flotilla_shard::{
+    GroupId, HandoverRole, HandoverState, KeyRange, META_GROUP, NodeId, ShardReport,
+};
 use futures_util::StreamExt;
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
@@ -70,6 +72,8 @@ pub struct PlacementPlan {
     pub split_bytes: u64,
     /// The nodes that should lead: see [`Engine::prefer_leaders`].
     pub preference: LeaderPreference,
+    /// The shards whose leaders are not on a preferred node. Each step's `reason` says why.
+    pub led_elsewhere: Vec<PlacementStep>,
     /// The sets of nodes that hold shards together. Empty if shards may be on any nodes, as in small clusters.
     pub cells: Vec<Vec<NodeId>>,
 }
@@ -478,8 +482,37 @@ impl PlacementPlan {
             waits_for,
             held,
             split_bytes,
+            led_elsewhere: led_elsewhere(&outlook, &preference),
             preference,
             cells,
         })
     }
+}
+
+/// The shards that do not meet the `preference`. The planner has no steps for them, because each
+/// leader hands its shards over by itself.
+fn led_elsewhere(outlook: &PlannerInput<'_>, preference: &LeaderPreference) -> Vec<PlacementStep> {
+    if *preference == LeaderPreference::None {
+        return Vec::new();
+    }
+    let view = outlook.view;
+    let ready: BTreeSet<NodeId> =
+        view.nodes.usable().filter(|it| view.reachable.contains(it)).collect();
+    let is_preferred = |node: &NodeId| preference.names(*node, &outlook.figures.nodes);
+    let step = |(shard, report): (&GroupId, &ShardReport)| {
+        let leader =
+            outlook.leaders.get(shard).filter(|it| *shard != META_GROUP && !is_preferred(it))?;
+        let preferred: Vec<NodeId> =
+            report.members.voters.iter().map(|it| it.node).filter(is_preferred).collect();
+        let reason = if preferred.is_empty() {
+            "no preferred node has a voter, and replicas do not move for a preference"
+        } else if preferred.iter().any(|node| ready.contains(node)) {
+            "leaders hand over once a preferred node is steady and up to date, unless raft.balance_leaders is off"
+        } else {
+            "the preferred nodes with a voter are away or draining"
+        };
+        let action = format!("move the leadership from node {leader} to a preferred node");
+        Some(PlacementStep { shard: *shard, action, reason: reason.to_owned() })
+    };
+    view.shards.iter().filter_map(step).collect()
 }

@@ -37,6 +37,7 @@ mod writes;
 use self::client_thread::RunningClient;
 use crate::batch::{Step, WriteBatch};
 use crate::config::builder::Builder;
+use crate::config::procedure_code::ProcedureCode;
 use crate::connect::ClientBuilder;
 pub(crate) use crate::entry::outcome_of;
 use crate::error::Error;
@@ -55,12 +56,12 @@ use flotilla_shard::{
 pub(crate) use local_nodes::LocalNode;
 use local_nodes::LocalNodes;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-const RESERVED: &str = "keys with \\xff\\xffredis\\xff at their beginning are reserved for collections, as are those that \
+pub(crate) const RESERVED: &str = "keys with \\xff\\xffredis\\xff at their beginning are reserved for collections, as are those that \
     end like an alias: choose another one. Those of earlier releases begin with \\xff\\xffredit\\x00 now";
-pub use transaction::Transaction;
+pub use transaction::{OpenTransaction, Transaction};
 pub(crate) use writes::{put_of, version_of_put};
 
 /// A durable, ordered, replicated map from keys to values.
@@ -108,6 +109,22 @@ pub struct Engine {
     request_timeout: Duration,
     /// Reads may wait for the disk on the caller's thread.
     may_block: bool,
+}
+
+/// A handle that does not keep the engine running.
+#[derive(Clone, Debug)]
+pub(crate) struct WeakEngine {
+    shared: Weak<EngineShared>,
+    request_timeout: Duration,
+    may_block: bool,
+}
+
+impl WeakEngine {
+    /// `None` once the last handle was dropped.
+    pub(crate) fn upgrade(&self) -> Option<Engine> {
+        let WeakEngine { request_timeout, may_block, .. } = *self;
+        Some(Engine { shared: self.shared.upgrade()?, request_timeout, may_block })
+    }
 }
 
 /// State that the handles share.
@@ -275,6 +292,11 @@ impl Engine {
         Session::new(self.clone(), name)
     }
 
+    pub(crate) fn downgrade(&self) -> WeakEngine {
+        let Engine { request_timeout, may_block, .. } = *self;
+        WeakEngine { shared: Arc::downgrade(&self.shared), request_timeout, may_block }
+    }
+
     /// The first node in this process; `None` for a client without data.
     pub(crate) fn first_node(&self) -> Option<&Node> {
         self.shared.nodes.members().first().map(|member| &member.node)
@@ -311,6 +333,13 @@ impl Engine {
     /// [`Host`](crate::host::Host::ends_with_process).
     pub(crate) fn ends_with_process(&self) {
         self.shared.nodes.members().iter().for_each(|member| member.node.ends_with_process());
+    }
+
+    /// Makes a procedure known to the nodes of this engine, or to its client. Fails if its name is invalid or taken.
+    pub(crate) fn register(&self, code: ProcedureCode) -> Result<(), String> {
+        let nodes = self.shared.nodes.members().iter().map(|member| &member.node.scripts().0);
+        let client = self.shared.nodes.client().map(|client| &client.interpreter);
+        nodes.chain(client).try_for_each(|interpreter| interpreter.procedures.register(code))
     }
 
     pub(crate) fn router(&self) -> &Router {

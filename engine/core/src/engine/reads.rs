@@ -5,11 +5,12 @@ use crate::entry::{Entry, KeyValue, check_string};
 use crate::error::{Error, unexpected};
 use crate::keys::{Keys, with_prefix};
 use crate::options::{ReadOptions, WAIT_MAX, deadline_after};
-use crate::scan::Scan;
+use crate::scan::{PageSource, Scan};
 use crate::snapshot::Snapshot;
+use crate::view::View;
 use crate::watch::{Watch, WatchPosition};
 use bytes::Bytes;
-use flotilla_shard::{Answer, Consistency, KeyRange, Operation};
+use flotilla_shard::{Answer, Consistency, FORMAT_20, KeyRange, Operation};
 use std::cell::Cell;
 use std::task::Poll;
 use std::time::Instant;
@@ -18,6 +19,11 @@ use std::time::Instant;
 const READS_PER_TURN: u32 = 4096;
 
 impl Engine {
+    /// The latest rows, for code that also reads snapshots and transactions.
+    pub fn view(&self) -> View {
+        View::from(self)
+    }
+
     /// Reads the value of `key`; `None` if the key is absent.
     ///
     /// # Errors
@@ -59,14 +65,26 @@ impl Engine {
         self.read(self.copy_key(key.as_ref())?, None, options).await
     }
 
-    /// Reads `key` directly on this thread if possible. Otherwise sends a request, which ends at
-    /// `deadline` or, without one, after the timeout of `options`.
+    /// As `read_stored`, for a key that must not be a collection.
     pub(super) async fn read(
         &self,
         key: Bytes,
         deadline: Option<Instant>,
         options: &ReadOptions,
     ) -> Result<Option<Entry>, Error> {
+        let (key, entry) = self.read_stored(key, deadline, options).await?;
+        check_string(&key, entry.as_ref())?;
+        Ok(entry.map(|entry| Entry::to_keep(entry, self.router().budget())))
+    }
+
+    /// Reads `key` directly on this thread if possible. Otherwise sends a request, which ends at
+    /// `deadline` or, without one, after the timeout of `options`. Returns the key with its entry.
+    pub(super) async fn read_stored(
+        &self,
+        key: Bytes,
+        deadline: Option<Instant>,
+        options: &ReadOptions,
+    ) -> Result<(Bytes, Option<flotilla_shard::Entry>), Error> {
         let (router, read) = (self.router(), Operation::Get { key });
         let may_block = self.may_block && options.timeout.is_none();
         yield_periodically().await;
@@ -81,10 +99,9 @@ impl Engine {
                 Box::pin(router.start_read(read.clone(), options.consistency, deadline)).await?
             }
         };
-        let Operation::Get { key } = &read else { unreachable!("it was made above") };
+        let Operation::Get { key } = read else { unreachable!("it was made above") };
         let Answer::Value(entry) = answer else { unexpected(&answer) };
-        check_string(key, entry.as_ref())?;
-        Ok(entry.map(|entry| Entry::to_keep(entry, router.budget())))
+        Ok((key, entry))
     }
 
     /// True if `key` has a value. The value itself is not transferred.
@@ -185,7 +202,13 @@ impl Engine {
     /// # }).unwrap();
     /// ```
     pub fn scan<K>(&self, range: impl Keys<K>) -> Scan {
-        Scan::new(self.router().clone(), range.into_range(), self.request_timeout, self.may_block)
+        Scan::new(
+            self.router().clone(),
+            PageSource::Latest,
+            range.into_range(),
+            self.request_timeout,
+            self.may_block,
+        )
     }
 
     /// Reads the rows whose keys begin with `prefix`, in key order, as a stream; see [`Engine::scan`].
@@ -239,10 +262,8 @@ impl Engine {
     }
 
     /// Takes a snapshot of the rows of `range`, over any number of shards, as of one moment between
-    /// this call and its return. Writes are held back once for some milliseconds, but not while the
-    /// snapshot is read.
-    ///
-    /// Whether a key has expired at that moment is judged by this machine's clock.
+    /// this call and its return. It takes no locks. In one shard it costs about as much as a read. Over
+    /// several, the replies to concurrent requests are delayed by about one round trip.
     ///
     /// # Errors
     ///
@@ -271,9 +292,11 @@ impl Engine {
     /// ```
     pub async fn snapshot<K>(&self, range: impl Keys<K>) -> Result<Snapshot, Error> {
         let (range, deadline) = (range.into_range(), deadline_after(self.request_timeout()));
-        self.learn_shards()?;
-        let cut = self.router().take_cut_in(&range, deadline).await?;
-        Ok(Snapshot::new(cut, range, self.limits().key_bytes_max as usize))
+        if !self.router().cluster().has_format(FORMAT_20) {
+            self.learn_shards()?;
+        }
+        let point = self.router().read_point(vec![range.clone()], deadline).await?;
+        Ok(Snapshot::new(self, point, range))
     }
 
     /// Watches the keys of `range`. The stream has all their changes after this call has returned,
@@ -281,7 +304,8 @@ impl Engine {
     /// the watch first, then read the keys.
     ///
     /// A slow reader delays no write. Each shard buffers up to 16 MiB of the latest changes, until
-    /// an hour after the last watch of these keys. A watch that needs older changes ends with
+    /// an hour after the last watch of these keys, but only the last 1 MiB across a restart, even a
+    /// clean one, or a move, split or merge. A watch that needs older changes ends with
     /// [`Error::FellBehind`].
     ///
     /// # Errors

@@ -30,7 +30,7 @@ impl ServedNode for Engine {
 
 impl ServerInfo for Engine {
     fn subscriptions(&self) -> Arc<Subscriptions> {
-        self.scripts().map(|scripts| scripts.0.subscriptions().clone()).unwrap_or_default()
+        self.scripts().map(|scripts| scripts.0.redis.subscriptions().clone()).unwrap_or_default()
     }
 
     fn disk_reserve_bytes(&self) -> Option<u64> {
@@ -112,7 +112,7 @@ impl ServerInfo for Engine {
     }
 
     fn end_scripts(&self) -> bool {
-        self.scripts().is_some_and(|scripts| scripts.0.kill())
+        self.scripts().is_some_and(|scripts| scripts.0.redis.kill())
     }
 
     fn facts(&self) -> ServerFacts {

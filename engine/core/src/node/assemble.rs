@@ -7,6 +7,7 @@
 //! [`bootstrap`](super::bootstrap)).
 
 use super::bootstrap::warn_of_many_copies;
+use super::calls::{Interpreter, PassedBack};
 use super::clock_skew::ClockWatch;
 use super::control_plane::node_list::NodeChanges;
 use super::control_plane::{ControlPlane, ControlPlaneContext, NodeTraits, PeerPort};
@@ -30,6 +31,7 @@ use crate::data::lists;
 use crate::error::Error;
 use crate::health::HealthSource;
 use crate::identity::stale_directory::StaleDirectoryCheck;
+use crate::options::Limits;
 use flotilla_router::cluster::bootstrap::BootstrapRecord;
 use flotilla_router::cluster::planner::Policy;
 use flotilla_router::transport::{LocalNetwork, Transport};
@@ -74,6 +76,7 @@ pub(super) fn start_lanes(options: &NodeOptions) -> Result<Lanes, Error> {
         log_retain_bytes: options.log_retain_bytes,
     })
     .inspect(|lanes| {
+        lanes.limit_watch_history(options.watch_history_bytes());
         lanes.diagnosis().slow.set_after(Some(options.slow_after));
         lanes.diagnosis().slow.set_logs_keys(options.log_keys);
     })
@@ -96,7 +99,6 @@ pub(super) async fn assemble(
         }
     };
     let (fatal_sender, fatal) = fatal_errors(&lanes);
-
     let OpenStorage { journal, store, replicas, inventory } = opened;
     let room = StoreRoom::new();
     let (to_journal, to_store) = completions(&lanes, &room);
@@ -121,13 +123,13 @@ pub(super) async fn assemble(
     let lifecycle = start_lifecycle(&options, &directory, inventory, &store, &outbox, &lanes)?;
     let to_watch = DiskUsers { journal: handle.health(), syncs, store, room };
     let disk = watch_disk(&options, &directory, &lanes, to_watch, &registry)?;
-    let scripts = Scripts::new(&options, &router);
+    let calls = start_interpreter(&options, &router, &lanes, &registry)?;
     let wiring = Wiring {
         journal: handle,
         reader,
         checkpoints: checkpointer.handle(),
         pool: pool.clone(),
-        calls: scripts.calls(),
+        calls: Some(calls.clone()),
         outbox,
         snapshots: snapshot_handle,
         budget,
@@ -140,7 +142,8 @@ pub(super) async fn assemble(
     let health = report_health(&lanes, &router, &opener.port, disk.speed(), &registry)?;
     announce(&options, &bootstrap, &directory, &lanes);
     let balance =
-        LeaderBalance::start(&options, opener.placement_state(), &registry).map_err(failed)?;
+        LeaderBalance::start(&options, opener.placement_state(), calls.clone(), &registry)
+            .map_err(failed)?;
     let nodes = start_nodes(&options, &opener, &lifecycle, connected, fatal_sender)?;
     let parts = UpgradeContext::of(&options, others, &router, slot, &lanes, changes.risen.clone());
     let (path, port) = (directory.path().to_owned(), opener.port.clone());
@@ -150,7 +153,7 @@ pub(super) async fn assemble(
         router: router.clone(),
         lanes: lanes.clone(),
         fatal,
-        scripts,
+        scripts: Scripts(calls),
         cluster_id: bootstrap.cluster_id as u64,
         cluster_name: bootstrap.cluster_name,
         directory: path,
@@ -188,6 +191,17 @@ fn fatal_errors(lanes: &Lanes) -> (watch::Sender<Option<String>>, watch::Receive
     let halted = sender.clone();
     lanes.on_halt(move |reason| drop(halted.send_replace(Some(reason.to_owned()))));
     (sender, receiver)
+}
+
+fn start_interpreter(
+    options: &NodeOptions,
+    router: &Router,
+    lanes: &Lanes,
+    registry: &Registry,
+) -> Result<Arc<Interpreter>, Error> {
+    let NodeOptions { key_bytes_max, value_bytes_max, .. } = *options;
+    let passed_back = PassedBack::new(lanes.diagnosis().clone(), registry).map_err(failed)?;
+    Ok(Interpreter::start(router, Limits { key_bytes_max, value_bytes_max }, Some(passed_back)))
 }
 
 fn new_router(
@@ -414,7 +428,7 @@ fn announce(
     tracing::info!(
         node = options.node_id.0,
         cluster = %bootstrap.cluster_name,
-        shards = bootstrap.split_keys.len() + 1,
+        shards = bootstrap.borders().len() + 1,
         directory = %directory.path().display(),
         "the node is up"
     );

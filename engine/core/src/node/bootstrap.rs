@@ -84,11 +84,11 @@ pub(crate) fn bootstrap_together(
                 })
                 .collect(),
             split_keys: wanted.split_keys.clone().unwrap_or_default(),
-            cells: FounderTraits::cells(
-                &options.iter().map(|it| (it.node_id, traits(it))).collect(),
-                wanted.split_keys.as_ref().map_or(0, Vec::len) + 1,
-            ),
-        },
+        }
+        .with_cells(FounderTraits::cells(
+            &options.iter().map(|it| (it.node_id, traits(it))).collect(),
+            wanted.split_keys.as_ref().map_or(0, Vec::len) + 1,
+        )),
     };
     for (directory, options) in directories.iter().zip(options) {
         check_record(&record, directory, options, None)?;
@@ -171,12 +171,12 @@ fn check_record(
         ));
     }
     if let Some(split_keys) = &options.split_keys
-        && *split_keys != record.split_keys
+        && *split_keys != record.borders()
     {
         return problem(format!(
             "its cluster was created with {} shards at other keys, which cannot be changed: \
              leave the setting out, or use an empty directory",
-            record.split_keys.len() + 1
+            record.borders().len() + 1
         ));
     }
     if let BootstrapState::Committed(own) | BootstrapState::Prepared(own) = directory.bootstrap()

@@ -216,7 +216,6 @@ mod tests {
             cluster_id: 1,
             nodes: [(NodeId(1), founder)].into(),
             split_keys: Vec::new(),
-            cells: Vec::new(),
         };
         Directory::join(dir.path(), NodeId(4), incarnation, record).expect("a healthy disk");
         let owner = Directory::identity(dir.path()).expect("it can be read");

@@ -1,7 +1,8 @@
 //! Spreads leaderships evenly over the nodes that should lead.
 //!
 //! A node transfers a shard that it leads to a voter that leads at least two shards fewer. If an operator
-//! prefers some nodes, only these take part, and the others hand their shards to them.
+//! prefers some nodes, only these take part, and the others hand their shards to them. Among them, nodes
+//! that [can run a shard's calls](super::calls) are preferred for that shard in the same way.
 //!
 //! Before format 20 other nodes may run a release that would undo this. So until then all follow its rule:
 //! a shard goes to its [default leader](flotilla_shard::Descriptor::preferred) if that node leads fewer
@@ -22,6 +23,7 @@
 //! What is absent: whether the other replica can take over at once (see
 //! [`TransferIfReady`](flotilla_shard::effects::Event::TransferIfReady)).
 
+use super::calls::{Interpreter, Reports};
 use super::control_plane::placement_state::PlacementState;
 use crate::config::node_options::NodeOptions;
 use flotilla_router::cluster::planner::LeaderPreference;
@@ -30,6 +32,7 @@ use flotilla_shard::process::long_wait::LongWait;
 use flotilla_shard::{GroupId, Leadership, META_GROUP, NodeId, supervise};
 use prometheus::{IntCounter, Registry};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
@@ -75,6 +78,7 @@ impl LeaderBalance {
     pub(super) fn start(
         options: &NodeOptions,
         state: PlacementState,
+        calls: Arc<Interpreter>,
         registry: &Registry,
     ) -> Result<LeaderBalance, prometheus::Error> {
         let transferred = IntCounter::new(
@@ -86,15 +90,21 @@ impl LeaderBalance {
         let balancer = Balancer::new(options.node_id, options.election_timeout);
         let task = options.balance_leaders.then(|| {
             let halt = move || halting.halt("the balancing of leaders panicked");
-            handle.spawn(supervise(balance(balancer, state, transferred), halt))
+            handle.spawn(supervise(balance(balancer, state, calls, transferred), halt))
         });
         Ok(LeaderBalance { task })
     }
 }
 
-async fn balance(mut balancer: Balancer, state: PlacementState, transferred: IntCounter) {
+async fn balance(
+    mut balancer: Balancer,
+    state: PlacementState,
+    calls: Arc<Interpreter>,
+    transferred: IntCounter,
+) {
     let (begun, changes) = (Instant::now(), &state.changes);
     let (mut preference, mut read_at) = (LeaderPreference::None, begun);
+    let (mut reports, mut asked_at) = (Reports::default(), begun);
     loop {
         let peers = changes.others.get();
         balancer.set_others(begun.elapsed(), &peers);
@@ -102,11 +112,23 @@ async fn balance(mut balancer: Balancer, state: PlacementState, transferred: Int
             tokio::time::sleep(INTERVAL).await;
             continue;
         }
-        let mut shards = look(&state, &preference);
+        let mut shards = look(&state, &preference, &reports);
+        let gives = |shards: &[Shard]| {
+            shards.iter().any(|it| it.leader == Some(changes.me) && !it.heirs.is_empty())
+        };
+        let has_needs = reports.has_needs() || !calls.missed().is_empty();
+        let is_due = match gives(&shards) {
+            true => asked_at.elapsed() >= INTERVAL,
+            false => has_needs && asked_at.elapsed() >= PREFERENCE_INTERVAL,
+        };
+        if state.has_layout() && is_due {
+            reports.ask(&changes.router).await;
+            asked_at = Instant::now();
+            shards = look(&state, &preference, &reports);
+        }
         // A node with an outdated preference would hand back the shards that others give it. So
         // nothing is transferred while the meta group has no quorum.
-        let gives = shards.iter().any(|it| it.leader == Some(changes.me) && !it.heirs.is_empty());
-        if state.has_layout() && (gives || read_at.elapsed() >= PREFERENCE_INTERVAL) {
+        if state.has_layout() && (gives(&shards) || read_at.elapsed() >= PREFERENCE_INTERVAL) {
             read_at = Instant::now();
             let Ok(read) = state.preference(read_at + INTERVAL).await else {
                 tokio::time::sleep(INTERVAL).await;
@@ -114,7 +136,7 @@ async fn balance(mut balancer: Balancer, state: PlacementState, transferred: Int
             };
             if read != preference {
                 preference = read;
-                shards = look(&state, &preference);
+                shards = look(&state, &preference, &reports);
             }
         }
         let is_connected = |node| changes.transport.is_connected(node);
@@ -138,7 +160,7 @@ struct Shard {
 }
 
 /// The shards on this node, and who should lead them.
-fn look(state: &PlacementState, preference: &LeaderPreference) -> Vec<Shard> {
+fn look(state: &PlacementState, preference: &LeaderPreference, reports: &Reports) -> Vec<Shard> {
     let (changes, shards) = (&state.changes, state.lanes.leaderships());
     let mut available = BTreeSet::from([changes.me]);
     available.extend(changes.others.get().iter().filter(|it| changes.transport.is_connected(**it)));
@@ -146,6 +168,8 @@ fn look(state: &PlacementState, preference: &LeaderPreference) -> Vec<Shard> {
     if !state.has_layout() {
         return by_default_leader(&shards, &planned);
     }
+    // A draining node is about to lose its replicas.
+    available = changes.known().usable().filter(|node| available.contains(node)).collect();
     // Peers may also lead shards that have no replica here. A report of a leader that does not
     // respond does no harm, since that node is no candidate.
     let mut elsewhere = changes.router.cluster().leaders();
@@ -157,7 +181,8 @@ fn look(state: &PlacementState, preference: &LeaderPreference) -> Vec<Shard> {
     let shard = |shard: &Leadership| {
         let voters = voters.get(&shard.group).into_iter().flatten().map(|voter| voter.node);
         let voters = voters.filter(|node| available.contains(node)).collect();
-        by_count(shard, preference.candidates(voters, &stats), &led, planned.contains(&shard.group))
+        let candidates = reports.narrow(shard.group, preference.candidates(voters, &stats));
+        by_count(shard, candidates, &led, planned.contains(&shard.group))
     };
     shards.iter().map(shard).collect()
 }

@@ -10,7 +10,7 @@
 //! * [`control_plane`] keeps the membership and places the shards.
 //! * [`shared_settings`] compares the size limits with those of other nodes, [`clock_skew`] the clocks.
 //! * [`leader_balance`] spreads leaders, [`upgrade`] changes the data format.
-//! * [`scripts`] runs the calls of Redis clients for the shards that are led here.
+//! * [`calls`] runs procedures and the calls of Redis clients, and [`scripts`] is its handle for servers.
 //!
 //! Invariants:
 //!
@@ -22,6 +22,7 @@
 
 mod assemble;
 pub(crate) mod bootstrap;
+pub(crate) mod calls;
 mod client_admission;
 mod clock_skew;
 mod control_plane;

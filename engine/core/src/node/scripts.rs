@@ -1,41 +1,16 @@
-//! The interpreter for the scripts of Redis clients. Without the feature `redis` it is a stub that runs nothing.
+//! What a node's servers use of its [interpreter](super::calls).
 
-use crate::config::node_options::NodeOptions;
-use flotilla_router::Router;
-use flotilla_shard::calls::RunCalls;
+use super::calls::Interpreter;
 use std::sync::Arc;
 
-/// Runs scripts for the shards that a node leads, and the multi-shard scripts of the node's own
-/// clients.
-#[cfg(feature = "redis")]
-pub struct Scripts(pub(crate) Arc<flotilla_redis::CallRunner>);
+/// Runs calls for the shards that a node leads, and those that are passed back to the node.
+pub struct Scripts(pub(crate) Arc<Interpreter>);
 
 #[cfg(feature = "redis")]
 impl Scripts {
-    pub(crate) fn new(options: &NodeOptions, router: &Router) -> Scripts {
-        let options =
-            flotilla_redis::RespOptions::within(options.key_bytes_max, options.value_bytes_max, 0);
-        let scripts = Arc::new(flotilla_redis::CallRunner::new(options));
-        router.run_calls_with(scripts.clone());
-        Scripts(scripts)
-    }
-
-    pub(crate) fn calls(&self) -> Option<Arc<dyn RunCalls>> {
-        Some(self.0.clone())
-    }
-}
-
-/// Runs no scripts: other nodes have to lead the shards that scripts use.
-#[cfg(not(feature = "redis"))]
-pub struct Scripts;
-
-#[cfg(not(feature = "redis"))]
-impl Scripts {
-    pub(crate) fn new(_: &NodeOptions, _: &Router) -> Scripts {
-        Scripts
-    }
-
-    pub(crate) fn calls(&self) -> Option<Arc<dyn RunCalls>> {
-        None
+    /// Makes the node lead like one without the feature `redis`. For tests, whose nodes all come from one build.
+    #[doc(hidden)]
+    pub fn pass_back_redis_calls(&self) {
+        self.0.runs_redis.store(false, std::sync::atomic::Ordering::Relaxed);
     }
 }

@@ -202,7 +202,8 @@ impl Driver {
 
     fn obey(&mut self, order: UpgradeOrder) -> Result<(), Error> {
         self.restore()?;
-        let has_cells = self.directory.bootstrap().record().is_some_and(|it| !it.cells.is_empty());
+        let has_cells =
+            self.directory.bootstrap().record().is_some_and(|it| !it.cells().is_empty());
         if has_cells && matches!(order, UpgradeOrder::Back) {
             let reason =
                 "it is too late: the cluster was founded on cells, which no earlier release reads";

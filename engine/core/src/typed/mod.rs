@@ -3,20 +3,19 @@
 //! Import [`Key`] and [`Value`] to implement them for types of your own.
 
 mod encoding;
+mod view;
 
 pub use encoding::{Key, Value};
+pub use view::{TypedScan, TypedView};
 
+use crate::engine::Transaction;
 use crate::entry::{KeyValue, Version};
 use crate::error::Error;
-use crate::keys::with_prefix;
-use crate::keyspace::Keyspace;
-use crate::scan::Scan;
+use crate::keyspace::{Keyspace, prefix_of};
+use crate::view::View;
 use bytes::Bytes;
-use futures_core::Stream;
 use std::marker::PhantomData;
 use std::ops::RangeBounds;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
 /// A [`Keyspace`] with keys of type `K`, in their own order, and values of type `V`.
 ///
@@ -38,20 +37,24 @@ pub struct Typed<K, V> {
     types: PhantomData<fn() -> (K, V)>,
 }
 
-/// A [`Scan`] of a [`Typed`] keyspace. A row that cannot be decoded yields an error, and the scan
-/// continues.
-#[must_use = "a scan reads nothing until it is polled"]
-#[derive(Debug)]
-pub struct TypedScan<K, V> {
-    scan: Scan,
-    typed: Typed<K, V>,
-}
-
 impl Keyspace {
-    /// A typed view of this keyspace.
+    /// This keyspace with types.
     pub fn typed<K: Key, V: Value>(&self) -> Typed<K, V> {
         Typed { keyspace: self.clone(), types: PhantomData }
     }
+}
+
+/// The full key of `key` in the keyspace with this name, as [`Typed::key`] returns it. It needs no
+/// engine, so [procedures](crate::Procedure) can use it.
+pub fn key(keyspace: impl AsRef<[u8]>, key: &impl Key) -> Bytes {
+    let mut bytes = prefix_of(keyspace.as_ref());
+    key.encode(&mut bytes);
+    bytes.into()
+}
+
+fn key_of<K: Key>(mut bytes: &[u8]) -> Result<K, String> {
+    let key = K::decode(&mut bytes).filter(|_| bytes.is_empty());
+    key.ok_or_else(|| format!("its key is no {}", std::any::type_name::<K>()))
 }
 
 fn bytes_of(key: &impl Key) -> Vec<u8> {
@@ -73,14 +76,24 @@ impl<K: Key, V: Value> Typed<K, V> {
         self.keyspace.key(bytes_of(key))
     }
 
-    /// Decodes the key and value of a row that the untyped keyspace has returned.
+    /// The inverse of [`Typed::key`].
+    pub fn decode_key(&self, full_key: impl AsRef<[u8]>) -> Result<K, Error> {
+        let own = full_key.as_ref().strip_prefix(&self.keyspace.key("")[..]);
+        let key = own.ok_or_else(|| "its key is of another keyspace".to_owned()).and_then(key_of);
+        key.map_err(|why| Error::WrongType { key: Bytes::copy_from_slice(full_key.as_ref()), why })
+    }
+
+    /// Decodes a row that the untyped keyspace has returned, or else one with a [full key](Typed::key).
+    ///
+    /// If `K` has text or bytes, a full key may also be a valid key without the prefix, and is then
+    /// taken as that. Use [`Typed::decode_key`] for such keys.
     pub fn decode(&self, row: &KeyValue) -> Result<(K, V), Error> {
-        let (mut bytes, whole) = (&row.key[..], || self.keyspace.key(&row.key));
-        let Some(key) = K::decode(&mut bytes).filter(|_| bytes.is_empty()) else {
-            let why = format!("its key is no {}", std::any::type_name::<K>());
-            return Err(Error::WrongType { key: whole(), why });
-        };
-        Ok((key, V::decode(&row.value).map_err(|why| Error::WrongType { key: whole(), why })?))
+        match row.key.strip_prefix(&self.keyspace.key("")[..]) {
+            Some(own) if key_of::<K>(&row.key).is_err() => {
+                self.view().decode(&KeyValue { key: row.key.slice_ref(own), ..row.clone() })
+            }
+            _ => self.view().decode(row),
+        }
     }
 
     fn value(&self, key: &K, bytes: Option<&[u8]>) -> Result<Option<V>, Error> {
@@ -117,63 +130,32 @@ impl<K: Key, V: Value> Typed<K, V> {
 
     /// As [`Engine::scan`](crate::Engine::scan).
     pub fn scan(&self, range: impl RangeBounds<K>) -> TypedScan<K, V> {
-        let range = (range.start_bound().map(bytes_of), range.end_bound().map(bytes_of));
-        TypedScan { scan: self.keyspace.scan(range), typed: self.clone() }
+        self.view().scan(range)
     }
 
     /// Scans the rows whose tuple keys begin with the elements `first`.
     pub fn scan_prefix(&self, first: &impl Key) -> TypedScan<K, V> {
-        TypedScan { scan: self.keyspace.scan(with_prefix(bytes_of(first))), typed: self.clone() }
-    }
-}
-
-impl<K: Key, V: Value> TypedScan<K, V> {
-    /// As [`Scan::limit`].
-    pub fn limit(self, rows: u64) -> TypedScan<K, V> {
-        TypedScan { scan: self.scan.limit(rows), ..self }
+        self.view().scan_prefix(first)
     }
 
-    /// As [`Scan::skip_collections`].
-    pub fn skip_collections(self) -> TypedScan<K, V> {
-        TypedScan { scan: self.scan.skip_collections(), ..self }
+    /// As [`Keyspace::view`].
+    pub fn view(&self) -> TypedView<K, V> {
+        self.keyspace.view().typed()
     }
 
-    /// As [`Scan::reverse`].
-    pub fn reverse(self) -> TypedScan<K, V> {
-        TypedScan { scan: self.scan.reverse(), ..self }
+    /// As [`Keyspace::at`].
+    pub fn at(&self, source: impl Into<View>) -> TypedView<K, V> {
+        self.keyspace.at(source).typed()
     }
 
-    /// As [`Scan::after`].
-    pub fn after(self, key: &K) -> TypedScan<K, V> {
-        TypedScan { scan: self.scan.after(bytes_of(key)), ..self }
+    /// As [`Transaction::put`].
+    pub fn put_in(&self, tx: &Transaction, key: &K, value: &V) {
+        tx.put(self.key(key), value.encode());
     }
 
-    /// As [`Scan::next`].
-    pub async fn next(&mut self) -> Option<Result<(K, V), Error>> {
-        std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
-    }
-
-    /// As [`Scan::next_back`].
-    pub async fn next_back(&mut self) -> Option<Result<(K, V), Error>> {
-        self.scan.next_back().await.map(|row| self.typed.decode(&row?))
-    }
-
-    /// As [`Scan::into_vec`].
-    ///
-    /// # Errors
-    ///
-    /// The scan's first error, or [`Error::WrongType`].
-    pub async fn into_vec(self) -> Result<Vec<(K, V)>, Error> {
-        self.scan.into_vec().await?.iter().map(|row| self.typed.decode(row)).collect()
-    }
-}
-
-impl<K: Key, V: Value> Stream for TypedScan<K, V> {
-    type Item = Result<(K, V), Error>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let row = std::task::ready!(Pin::new(&mut self.scan).poll_next(context));
-        Poll::Ready(row.map(|row| self.typed.decode(&row?)))
+    /// As [`Transaction::delete`].
+    pub fn delete_in(&self, tx: &Transaction, key: &K) {
+        tx.delete(self.key(key));
     }
 }
 

@@ -22,7 +22,6 @@
 //! | `events` | keyspace events |
 //! | `attempt` | a call for a blocking command |
 //! | `pipeline` | a call for several pipelined requests |
-//! | `threads` | the thread pool |
 //!
 //! Invariants:
 //!
@@ -36,7 +35,6 @@ mod pipeline;
 mod request;
 mod rows;
 mod run;
-mod threads;
 
 pub use attempt::{Attempt, AttemptResult};
 pub use events::{execute_with_events, may_notify};
@@ -45,4 +43,3 @@ pub use pipeline::{PipelineEntry, decode_answer, decode_results, execute_pipelin
 pub use request::{CallAnswer, CallPart, CallRequest, Script};
 pub use rows::{Abort, Collection, RowAccess, RunError, RunResult};
 pub use run::{Blocking, Run, StoredValue};
-pub use threads::Threads;

@@ -155,7 +155,7 @@ fn every_function_survives_extreme_arguments() {
     };
     let (sender, ended) = std::sync::mpsc::channel();
     // Run on the thread pool for calls, which has a larger stack.
-    crate::call::Threads::default().spawn(Box::new(move || {
+    flotilla_shard::calls::Threads::default().spawn(Box::new(move || {
         test();
         sender.send(()).unwrap();
     }));

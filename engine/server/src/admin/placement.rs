@@ -44,6 +44,9 @@ pub struct PlacementView {
     /// The node that should lead, if one is preferred.
     #[serde(default)]
     pub preferred_node: Option<u64>,
+    /// The shards whose leaders are not on a preferred node. Each step's `reason` says why.
+    #[serde(default)]
+    pub led_elsewhere: Vec<StepView>,
     /// The sets of nodes that hold shards together. Empty if shards may be on any nodes.
     #[serde(default)]
     pub cells: Vec<Vec<u64>>,
@@ -105,6 +108,7 @@ impl From<PlacementPlan> for PlacementView {
             split_bytes: Some(plan.split_bytes),
             preferred_zone,
             preferred_node,
+            led_elsewhere: plan.led_elsewhere.into_iter().map(step).collect(),
             cells: plan.cells.iter().map(|cell| cell.iter().map(|node| node.0).collect()).collect(),
         }
     }

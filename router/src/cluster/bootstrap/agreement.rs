@@ -257,7 +257,7 @@ impl<'a> Agreement<'a> {
     /// coordinator or has a bootstrap record.
     fn other_shards(&self, view: &View, who: String) -> Option<BootstrapError> {
         let decided = |state: &'_ BootstrapState, keys: &Option<Vec<Bytes>>| match state.record() {
-            Some(record) => Some(record.split_keys.clone()),
+            Some(record) => Some(record.borders().to_vec()),
             None => keys.clone(),
         };
         let one_decides = self.is_coordinator()
@@ -384,8 +384,8 @@ impl<'a> Agreement<'a> {
             cluster_id: BootstrapRecord::new_cluster_id(),
             nodes: nodes.collect(),
             split_keys,
-            cells: cells.unwrap_or_default(),
         }
+        .with_cells(cells.unwrap_or_default())
     }
 
     fn prepare(&mut self, record: BootstrapRecord) -> Result<(), BootstrapError> {

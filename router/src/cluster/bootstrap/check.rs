@@ -98,10 +98,10 @@ pub(super) fn check_record(
         return Err(BootstrapError::OtherPeers { mine, theirs, who });
     }
     if let Some(keys) = &options.split_keys
-        && *keys != record.split_keys
+        && *keys != record.borders()
     {
         let mine = describe_shards(keys);
-        let theirs = describe_shards(&record.split_keys);
+        let theirs = describe_shards(record.borders());
         return Err(BootstrapError::OtherShards { mine, theirs, who });
     }
     Ok(())

@@ -68,7 +68,7 @@ pub async fn probe_address(
         from: me.node,
         incarnation: me.incarnation,
         members: members.collect(),
-        split_keys: Some(record.split_keys.clone()),
+        split_keys: Some(record.borders().to_vec()),
         state: BootstrapState::Committed(record.clone()),
         traits: None,
     };

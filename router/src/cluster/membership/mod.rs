@@ -148,7 +148,7 @@ impl NodeList {
         };
         let nodes = record.nodes.iter();
         let nodes = nodes.map(|(node, known)| (*node, listed(known.incarnation, &known.address)));
-        let copies = record.cells.first().and_then(|cell| u8::try_from(cell.len()).ok());
+        let copies = record.cells().first().and_then(|cell| u8::try_from(cell.len()).ok());
         NodeList { version: 1, nodes: nodes.collect(), copies }
     }
 

@@ -262,7 +262,6 @@ fn a_bootstrapped_cluster_has_its_founders() {
         cluster_id: 1,
         nodes: (1..=4).map(|id| (NodeId(id), node(id))).collect(),
         split_keys: Vec::new(),
-        cells: Vec::new(),
     };
     let list = NodeList::of_bootstrap(&record);
     assert_eq!((list.version, list.copies_wanted(), list.nodes.len()), (1, 4, 4));

@@ -10,8 +10,11 @@
 //! * While placement is paused the plan has repairs only, and no node counts as dead.
 
 use super::replicas::Spread;
+use super::state::Planner;
 use super::step::{Action, Hold, Reason, Step};
-use super::{Cell, Layout, PlanView, Planner, Zones, form_cells, leaders, ranges, voters};
+use super::voter_sets::voters;
+use super::zones::Zones;
+use super::{Cell, Layout, PlanView, form_cells, leaders, ranges};
 use crate::cluster::planner::policy::Policy;
 use crate::metadata::load_stats::{LoadStats, ShardStats};
 use crate::metadata::node_list::{MemberState, NodeList};

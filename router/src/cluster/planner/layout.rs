@@ -38,6 +38,15 @@ codec! {
 }
 
 impl LeaderPreference {
+    /// True if `node` is preferred. `nodes` has the zones.
+    pub fn names(&self, node: NodeId, nodes: &BTreeMap<NodeId, NodeStats>) -> bool {
+        match self {
+            LeaderPreference::None => false,
+            LeaderPreference::Zone(zone) => nodes.get(&node).is_some_and(|it| it.zone == *zone),
+            LeaderPreference::Node(preferred) => *preferred == node,
+        }
+    }
+
     /// Those of a shard's available `voters` that should lead it: the preferred ones, or all if none is
     /// preferred. `nodes` has their zones.
     pub fn candidates(
@@ -45,11 +54,7 @@ impl LeaderPreference {
         mut voters: Vec<NodeId>,
         nodes: &BTreeMap<NodeId, NodeStats>,
     ) -> Vec<NodeId> {
-        let is_preferred = |voter: &NodeId| match self {
-            LeaderPreference::None => false,
-            LeaderPreference::Zone(zone) => nodes.get(voter).is_some_and(|it| it.zone == *zone),
-            LeaderPreference::Node(node) => node == voter,
-        };
+        let is_preferred = |voter: &NodeId| self.names(*voter, nodes);
         if voters.iter().any(is_preferred) {
             voters.retain(is_preferred);
         }

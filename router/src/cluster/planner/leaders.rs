@@ -7,9 +7,11 @@
 //! What is absent: shards that are not busy. Nodes even out their numbers, and hand all shards to
 //! the nodes that an operator prefers, without a plan.
 
+use super::LeaderPreference;
 use super::balance::{PlannerInput, StableShard};
+use super::state::Planner;
 use super::step::{Action, Reason, Step};
-use super::{LeaderPreference, Planner, voters};
+use super::voter_sets::voters;
 use crate::metadata::order::{Order, OrderKind};
 use flotilla_shard::NodeId;
 use std::cmp::Reverse;

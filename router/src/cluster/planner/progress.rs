@@ -2,7 +2,9 @@
 //!
 //! What is absent: when a move will end, which depends on sizes that reports do not contain.
 
-use super::{Obstacle, PlanView, Planner};
+use super::PlanView;
+use super::repairs::Obstacle;
+use super::state::Planner;
 use crate::metadata::node_list::{MemberState, NodeList};
 use flotilla_shard::{GroupId, NodeId, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,8 +6,8 @@
 //!
 //! What is absent: the key at which a shard splits (its leader chooses it), and handing keys over.
 
-use super::Planner;
 use super::balance::{PlannerInput, StableShard};
+use super::state::Planner;
 use super::step::{Action, Hold, Reason, Step};
 use crate::metadata::order::{Order, OrderKind};
 use flotilla_shard::{GroupId, NodeId, ShardReport};

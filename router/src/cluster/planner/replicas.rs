@@ -21,9 +21,12 @@
 //! A move in progress shows as a learner that its shard does not need. Each plan decides anew which
 //! voter it replaces.
 
+use super::Cell;
 use super::balance::{PlannerInput, StableShard};
+use super::state::Planner;
 use super::step::{Action, Reason, Step};
-use super::{Cell, META_GROUP, Planner, added, dropped, mix, replaced, voters};
+use super::voter_sets::{added, dropped, mix, replaced, voters};
+use crate::metadata::node_list::META_GROUP;
 use flotilla_shard::{GroupId, NodeId, Placement, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,6 +4,7 @@ mod automatic;
 pub mod cluster;
 
 use super::*;
+use crate::metadata::node_list::{META_GROUP, MemberState};
 use MemberState::{Draining, Lost, Member, Removed};
 use cluster::{Cluster, nodes};
 use proptest::prelude::*;

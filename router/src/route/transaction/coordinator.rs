@@ -24,6 +24,7 @@ use crate::error::RouteError;
 use crate::metadata::cluster_view::FormatMissing;
 use crate::metrics::TransactionEnd;
 use crate::route::pending::Pending;
+use crate::route::read_point;
 use crate::route::scan::{Page, PageOptions, remaining};
 use crate::route::session::Ticket;
 use crate::router::Router;
@@ -74,6 +75,8 @@ pub struct Coordinator {
     conflicts: u32,
     /// True once a transaction has aborted because another one held many rows too.
     lacked_memory: bool,
+    /// True once a transaction has outlived its locks.
+    has_lapsed: bool,
     current: Option<OpenTransaction>,
     /// The latch on the write's keys. It is dropped after the locks are released.
     latch: Option<Latch>,
@@ -158,6 +161,7 @@ impl Coordinator {
             patience,
             conflicts,
             lacked_memory: false,
+            has_lapsed: false,
             current,
             latch,
         }
@@ -225,6 +229,15 @@ impl Coordinator {
         self.current.as_ref().map(|current| &current.rows)
     }
 
+    /// True if a transaction of this write has gone without a renewal for longer than its locks last.
+    pub fn has_lapsed(&self) -> bool {
+        let is_overdue = |current: &OpenTransaction| {
+            let lifetime = Duration::from_millis(current.transaction.lifetime_ms.into());
+            self.core.environment.now() > current.renewed_at.max(current.granted_at) + lifetime
+        };
+        self.has_lapsed || self.current.as_ref().is_some_and(is_overdue)
+    }
+
     pub(super) fn deadline(&self) -> Instant {
         self.deadline
     }
@@ -235,7 +248,8 @@ impl Coordinator {
     }
 
     /// Renews the locks if that is due.
-    pub(super) fn renew(&mut self) {
+    pub fn renew(&mut self) {
+        self.has_lapsed = self.has_lapsed();
         if let Some(current) = &mut self.current {
             current.renew(&self.core, self.patience);
         }
@@ -252,22 +266,31 @@ impl Coordinator {
         self.current.as_ref().is_some_and(|current| current.guards_hold)
     }
 
-    /// The next rows of a `range` that is locked, forwards.
+    /// The next rows of a `range` that is locked.
     ///
     /// # Errors
     ///
     /// [`RouteError`], without effect.
     pub async fn page(&self, range: &KeyRange, options: PageOptions) -> Result<Page, RouteError> {
-        let Some(part) = self.core.map.load().first_part(range) else {
-            return Ok(Page { rows: Vec::new(), rest: None });
-        };
-        let PageOptions { rows_max, bytes_max, keys_only, .. } = options;
-        let page = Operation::LockedPage { range: part.clone(), rows_max, bytes_max, keys_only };
-        match Pending::step(self.core.clone(), page, None, self.deadline).await? {
-            Answer::Page { rows, rest } => {
-                Ok(Page { rows, rest: remaining(range, &part, rest, false) })
+        let PageOptions { rows_max, bytes_max, reverse, keys_only } = options;
+        if reverse && !read_point::await_format(&self.core, self.deadline).await {
+            return Err(read_point::reverse_too_early());
+        }
+        loop {
+            let map = self.core.map.load_full();
+            let part = if reverse { map.last_part(range) } else { map.first_part(range) };
+            let Some(part) = part else { return Ok(Page { rows: Vec::new(), rest: None }) };
+            let page =
+                Operation::locked_page(part.clone(), rows_max, bytes_max, reverse, keys_only);
+            match Pending::step(self.core.clone(), page, None, self.deadline).await {
+                Ok(Answer::Page { rows, rest }) => {
+                    return Ok(Page { rows, rest: remaining(range, &part, rest, reverse) });
+                }
+                Ok(other) => unreachable!("{other:?} is no page"),
+                // The shard was split meanwhile.
+                Err(RouteError::CrossShard) => {}
+                Err(error) => return Err(error),
             }
-            other => unreachable!("{other:?} is no page"),
         }
     }
 
@@ -390,6 +413,7 @@ impl Coordinator {
 
     /// Aborts the current transaction, if there is one.
     fn abort(&mut self) {
+        self.has_lapsed = self.has_lapsed();
         let Some(OpenTransaction { transaction, shards, may_have_committed, .. }) =
             self.current.take()
         else {
@@ -492,6 +516,7 @@ impl Coordinator {
     /// order and waits for locks; otherwise locks all shards in parallel.
     async fn lock_all(&mut self, wanted: &Footprint, waits: bool) -> Result<(), LockFailure> {
         let (core, stores, deadline) = (self.core.clone(), self.stores, self.deadline);
+        self.has_lapsed = self.has_lapsed();
         let current = self.current.as_mut().expect("a transaction has begun");
         // The write runs again after this round, so the locks must outlast another run like the last.
         let ran = core.environment.now().saturating_duration_since(current.granted_at);

@@ -9,6 +9,7 @@
 //! | --- | --- |
 //! | `footprint` | the keys that a write needs, by shard |
 //! | `coordinator` | locking and committing, until one transaction of a write succeeds |
+//! | `optimistic` | validating and committing a transaction that has read without locks |
 //! | `reads` | dividing large reads, and the memory that they take |
 //! | `resolution` | releasing the locks after the decision, also if the coordinator has failed |
 //! | `writes` | running a write or a call over locked rows |
@@ -28,12 +29,14 @@ mod coordinator;
 mod copies;
 mod footprint;
 mod latches;
+mod optimistic;
 mod reads;
 pub(crate) mod resolution;
 pub(crate) mod writes;
 
 pub use coordinator::{Coordinator, TRANSACTION_BYTES_MAX};
 pub use footprint::Footprint;
+pub use optimistic::{Commit, ReadSet};
 
 use crate::environment::Environment;
 use crate::route::session::Sessions;

@@ -19,20 +19,24 @@ use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::router::Router;
 use bytes::Bytes;
-use flotilla_shard::calls::{CallEnd, RunCalls};
+use flotilla_shard::calls::{CallEnd, RunCalls, procedure};
 use flotilla_shard::machine::{BorrowedPages, LockedRows, Overlay, UnlockedReads};
 use flotilla_shard::{
     Answer, BatchChange, Call, CommandFailure, FORMAT_19, Guard, NewRow, Origin, Permit, Step,
     StepOutcome, TransactionOutcome, Write, WriteOutcome,
 };
+use futures_util::future::{Either, select};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// Longer replies are not kept for deduplication. A retry of such a write ends as "maybe
 /// committed".
 const KEPT_REPLY_BYTES_MAX: u64 = 1 << 20;
+
+/// A procedure cannot be interrupted. Its transaction gives it up after this time, when the locks have lapsed anyway.
+const PROCEDURE_MAX: Duration = Duration::from_secs(10);
 
 /// The request id that makes a write idempotent.
 #[derive(Clone, Copy)]
@@ -54,6 +58,8 @@ struct OverlayRun {
     is_cut_off: bool,
     /// True if the rows written by a call may need more space than they free.
     stores: bool,
+    /// True if the reply must be recorded even without rows, because a duplicate might write.
+    needs_record: bool,
 }
 
 impl Router {
@@ -115,7 +121,7 @@ async fn write_locked(
     let mut copies = Copies::new(core.clone(), coordinator);
     loop {
         coordinator.lock().await?;
-        let Some(OverlayRun { outcome, rows, borrowed, is_cut_off, stores, .. }) =
+        let Some(OverlayRun { outcome, rows, borrowed, is_cut_off, stores, needs_record, .. }) =
             run_locked(core, coordinator, write, seed, copies.borrows_above()).await?
         else {
             continue;
@@ -129,7 +135,8 @@ async fn write_locked(
             return Ok(outcome);
         }
         let Some(rows) = copies.complete(coordinator, rows, borrowed).await? else { continue };
-        let name = if rows.is_empty() && !may_repeat { Origin::default() } else { name };
+        let name =
+            if rows.is_empty() && !may_repeat && !needs_record { Origin::default() } else { name };
         let kept = match name.session != 0 && outcome.payload_bytes() <= KEPT_REPLY_BYTES_MAX {
             true => outcome.clone(),
             false => WriteOutcome::Failed(CommandFailure::Acknowledged),
@@ -157,7 +164,8 @@ async fn run_locked(
         let guards_hold = coordinator.guards_hold();
         let ran = match write {
             Write::Call(call) => {
-                run_call(core, call, guards_hold, rows, seed, borrows_above).await?
+                run_call(core, call, guards_hold, rows, seed, borrows_above, coordinator.deadline())
+                    .await?
             }
             write => run_write(write, guards_hold, rows, borrows_above),
         };
@@ -182,6 +190,7 @@ async fn run_call(
     rows: Arc<LockedRows>,
     seed: u64,
     borrows_above: u64,
+    deadline: Instant,
 ) -> Result<OverlayRun, RouteError> {
     let no_result = || RouteError::Storage("this node cannot run the script".to_owned());
     let interpreter =
@@ -193,6 +202,8 @@ async fn run_call(
         let key = rows.rows.keys().next().cloned().unwrap_or_default();
         call.guards.push(Guard { key, version: Guard::NEVER });
     }
+    let left = deadline.saturating_duration_since(core.environment.now());
+    let timer = procedure::parse(&call).map(|_| core.environment.after(left.min(PROCEDURE_MAX)));
     let (sender, ran) = oneshot::channel();
     interpreter.clone().spawn(Box::new(move || {
         let mut overlay = Overlay::over_locked(rows, TRANSACTION_BYTES_MAX)
@@ -202,34 +213,30 @@ async fn run_call(
         if let CallEnd::Done(_) = end {
             overlay.keep();
         }
-        let _ = sender.send((end, overlay.stores(), overlay.take_borrowed(), overlay.into_rows()));
+        let flags = (overlay.stores(), overlay.meets_unlogged());
+        let _ = sender.send((end, flags, overlay.take_borrowed(), overlay.into_rows()));
     }));
-    let (end, stores, borrowed, (rows, unlocked)) = ran.await.map_err(|_| no_result())?;
+    let ran = match timer {
+        None => ran.await,
+        Some(timer) => match select(ran, timer).await {
+            Either::Left((ran, _)) => ran,
+            Either::Right(_) => return Err(RouteError::Timeout { maybe_committed: false }),
+        },
+    };
+    let (end, (stores, needs_record), borrowed, (rows, unlocked)) = ran.map_err(|_| no_result())?;
     let stores = stores && rows.iter().any(|row| row.value.is_some());
     let is_cut_off = matches!(end, CallEnd::Failed(_));
-    match end {
-        CallEnd::Done(reply) | CallEnd::Read(reply) | CallEnd::Failed(reply) => Ok(OverlayRun {
-            outcome: WriteOutcome::Called { reply },
-            rows,
-            unlocked,
-            borrowed,
-            is_cut_off,
-            stores,
-        }),
-        // The call needs a collection page that is not locked yet, and is run again with that page.
-        CallEnd::Unread(_) if unlocked != UnlockedReads::default() => Ok(OverlayRun {
-            outcome: WriteOutcome::Called { reply: Bytes::new() },
-            rows,
-            unlocked,
-            borrowed,
-            is_cut_off,
-            stores,
-        }),
-        CallEnd::Unread(error) => Err(RouteError::Storage(error)),
-        // Other results should not occur: an overlay over locked rows has all keys, and its own
-        // time limit.
-        _ => Err(no_result()),
-    }
+    let reply = match end {
+        CallEnd::Done(reply) | CallEnd::Read(reply) | CallEnd::Failed(reply) => reply,
+        // The call needs a key or a collection page that is not locked yet, and is run again with it.
+        CallEnd::Unread(_) if unlocked != UnlockedReads::default() => Bytes::new(),
+        CallEnd::Unread(error) => return Err(RouteError::Storage(error)),
+        CallEnd::TooLong => return Err(core.busy()),
+        // Other results should not occur: an overlay over locked rows has all keys.
+        _ => return Err(no_result()),
+    };
+    let outcome = WriteOutcome::Called { reply };
+    Ok(OverlayRun { outcome, rows, unlocked, borrowed, is_cut_off, stores, needs_record })
 }
 
 fn run_write(
@@ -245,6 +252,7 @@ fn run_write(
         borrowed: BTreeMap::new(),
         is_cut_off: false,
         stores: false,
+        needs_record: false,
     };
     if !guards_hold {
         let outcome = WriteOutcome::Atomic { version: rows.version - 1, outcomes: None };

@@ -160,12 +160,11 @@ fn record() -> BootstrapRecord {
         cluster_id: CLUSTER,
         nodes: [(NodeId(1), node(100, "a:1")), (NodeId(2), node(200, "b:2"))].into(),
         split_keys: vec!["b".into(), "c".into()],
-        cells: Vec::new(),
     }
 }
 
 fn pin_bootstrap(file: &mut Golden) {
-    let on_cells = BootstrapRecord { cells: vec![vec![NodeId(2)], vec![NodeId(1)]], ..record() };
+    let on_cells = record().with_cells(vec![vec![NodeId(2)], vec![NodeId(1)]]);
     let records = Samples::of([("record", record()), ("record_with_cells", on_cells)]);
     file.codec("bootstrap", records, BootstrapRecord::encode, BootstrapRecord::decode);
     // The first four bytes of a cluster's id say that its placement begins as automatic.

@@ -31,7 +31,7 @@ const FILES_RESERVED: u64 = 16_384;
 const REPLIES_PART: u64 = 4;
 
 /// The id of the first connection.
-const ID_FIRST: u64 = 1 << 63;
+const ID_FIRST: u64 = NodeId::FIRST_CLIENT.0;
 
 /// The table of clients without data that are connected to this node.
 pub(super) struct Clients {

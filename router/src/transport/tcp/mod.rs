@@ -277,7 +277,7 @@ fn member_view(options: &TransportOptions, record: &BootstrapRecord) -> View {
         from: options.me,
         incarnation: options.incarnation,
         members: members.map(|(node, listed)| (*node, address(node, &listed.address))).collect(),
-        split_keys: Some(record.split_keys.clone()),
+        split_keys: Some(record.borders().to_vec()),
         state: BootstrapState::Committed(record.clone()),
         traits: None,
     }

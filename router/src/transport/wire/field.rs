@@ -88,6 +88,11 @@ pub(super) fn result_bytes(
         }
         Ok(Answer::Cut(CutAnswer::Chunk(chunk))) => value_bytes(&chunk.rows),
         Ok(Answer::Cut(CutAnswer::Record(record))) => record.len(),
+        Ok(Answer::Cut(CutAnswer::Moment(moment))) => {
+            let keys = moment.locks.iter().map(|it| 32 + 4 * it.keys.len() + 9 * it.ranges.len());
+            48 + moment.payload_len() + keys.sum::<usize>()
+        }
+        Ok(Answer::Cut(CutAnswer::Owed(rows))) => 16 + rows.payload_len() + rows.len() * 24,
         Ok(Answer::Restoring { restores, .. }) => {
             let keys = restores
                 .current

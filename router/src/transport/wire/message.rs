@@ -359,7 +359,8 @@ fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
             *operation = Operation::GetWithin { keys, bytes_max, keys_only };
             fit_operation(operation, reads)
         }
-        Operation::Handover(HandoverQuery::Summary { .. } | HandoverQuery::Halves) => {
+        Operation::Handover(HandoverQuery::Summary { .. } | HandoverQuery::Halves)
+        | Operation::Cut { step: CutStep::ReadPoint(_) | CutStep::LockedPageBack { .. }, .. } => {
             reads >= FORMAT_20
         }
         Operation::Handover(_) | Operation::Write(Write::Handover(_)) => reads >= FORMAT_19,

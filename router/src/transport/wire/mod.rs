@@ -22,5 +22,8 @@ pub(crate) const ADMIN_TAG: u8 = 96;
 /// The first byte of a `Question` message of a comparison of replicas.
 pub(crate) const VERIFY_TAG: u8 = 97;
 
+/// The first byte of a `Question` message about the calls that a node can run.
+pub(crate) const CALLS_TAG: u8 = 98;
+
 /// The first bytes of the `Question` messages of a forced recovery. All other bytes are for the Redis server.
 pub(crate) const RECOVERY_TAGS: RangeInclusive<u8> = 64..=71;

@@ -387,8 +387,10 @@ impl Lane {
     fn start(self: &Rc<Self>, start: ReplicaStart) -> SharedStatus {
         let mut replica = Replica::new(start, self.now());
         replica.attach_liveness(self.liveness.clone());
-        replica.attach_history_usage(&self.history_usage);
+        replica.attach_history_usage(&self.history_usage, self.shared.lane_history_bytes());
         replica.attach_account(self.shared.write_account());
+        replica
+            .limit_read_pins(crate::throttle::full_bytes(self.shared.options.memtable_bytes_max));
         let group = replica.group();
         debug_assert!(
             !self.slots.borrow().contains_key(&group),

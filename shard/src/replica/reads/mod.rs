@@ -231,6 +231,9 @@ impl Replica {
         if matches!(read.operation, Operation::Changes { .. }) {
             return self.serve_changes(now, read, effects);
         }
+        if read.operation.as_read_point().is_some() {
+            return self.serve_read_point(now, read, effects);
+        }
         if matches!(read.operation, Operation::Cut { .. }) {
             self.serve_backup_step(now, read, effects);
             return;

@@ -10,7 +10,7 @@
 //! What is absent: looking up rows (`serve`), and how Raft confirms a round.
 
 use crate::admission::Permit;
-use crate::request::{Consistency, Marks, Operation, Reply, Request};
+use crate::request::{Consistency, CutStep, Marks, Operation, Reply, Request};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, ReadId};
 use flotilla_storage::KeyRange;
@@ -66,6 +66,14 @@ impl ReadRequest {
                     Operation::Page { range, rows_max, bytes_max, reverse, keys_only },
                     LockPolicy::Pass,
                 )
+            }
+            Operation::Cut {
+                range,
+                step: CutStep::LockedPageBack { rows_max, bytes_max, keys_only },
+                ..
+            } => {
+                let page = Operation::Page { range, rows_max, bytes_max, reverse: true, keys_only };
+                (page, LockPolicy::Pass)
             }
             other if consistency == Consistency::Local => (other, LockPolicy::Pass),
             other => (other, LockPolicy::Wait),
@@ -152,7 +160,7 @@ impl Reads {
     }
 
     /// Takes out all reads that cannot survive a change of leader: those that wait for an entry
-    /// with the time, logged or not, those that watch keys, and steps of a backup.
+    /// with the time, logged or not, those that watch keys, and steps of backups and read points.
     pub fn take_timed(&mut self) -> Vec<ReadRequest> {
         let mut timed = std::mem::take(&mut self.untimed);
         for (_, reads) in &mut self.confirmed {

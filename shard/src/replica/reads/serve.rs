@@ -25,8 +25,8 @@ use flotilla_storage::{GroupId, KeyRange};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Pages and counts may include rows that expired within this time after the last logged timestamp.
-const LATE_MS: u64 = 100;
+/// Pages, counts and read points may include rows that expired within this time after the last logged timestamp.
+pub(in crate::replica) const LATE_MS: u64 = 100;
 
 /// The most bytes in a chunk of a backup, unless its only row is larger.
 const CHUNK_BYTES_MAX: usize = 4 << 20;
@@ -284,6 +284,12 @@ impl ColdRead {
     /// Runs the read. May block on the disk.
     pub fn run(&self) -> ColdReadOutcome {
         match self.find() {
+            // A read point has no other rows to go back to.
+            Ok(Some(answer)) if self.view.is_lasting() => ColdReadOutcome::Answered(Ok(answer)),
+            Ok(None) | Err(Refusal::Storage(_)) if self.view.is_lasting() => {
+                ColdReadOutcome::Answered(Ok(Answer::Cut(CutAnswer::Over)))
+            }
+            Err(refusal) if self.view.is_lasting() => ColdReadOutcome::Answered(Err(refusal)),
             // Keys have left the shard since the view was taken, so the replica must check its
             // range again.
             _ if self.pinned.is_none() && self.view.has_lost_keys() => ColdReadOutcome::Unresolved,

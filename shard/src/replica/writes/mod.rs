@@ -38,7 +38,7 @@ use crate::machine::sessions::SessionLookup;
 use crate::machine::{Fetched, is_lost, lost_row};
 use crate::replica::effects::{Effects, Now, RowRead, RowsUnread, answer, refuse};
 use crate::replica::reads::ReadRequest;
-use crate::request::{Answer, CutStep, Operation, Refusal, Request, Target};
+use crate::request::{Answer, CutStep, Operation, ReadPointStep, Refusal, Request, Target};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{self as raft, Index, ReplicaId, Term, Time};
@@ -76,9 +76,15 @@ const ROW_READ_PAUSE: Duration = Duration::from_millis(20);
 /// queue.
 const OWN_SERIALS: u64 = 1 << 63;
 
-/// True for all steps of a backup but `Pin`, which alone chooses the rows.
+/// True for the steps of backups and read points that do not choose rows, and so hold whichever keys the shard has.
 fn is_past_pin(operation: &Operation) -> bool {
-    matches!(operation, Operation::Cut { step, .. } if !matches!(step, CutStep::Pin))
+    match operation {
+        Operation::Cut { step: CutStep::ReadPoint(step), .. } => step.is_past_pin(),
+        Operation::Cut { step, .. } => {
+            !matches!(step, CutStep::Pin | CutStep::LockedPageBack { .. })
+        }
+        _ => false,
+    }
 }
 
 /// The result of checking which rows the queued writes need before they can be proposed.
@@ -142,6 +148,12 @@ pub(super) struct FormatProposal {
 
 impl Replica {
     pub(super) fn request(&mut self, now: &Now, request: Request, effects: &mut Effects) {
+        // This comes before the refusals, because a router's map is outdated for as long as pieces keep leaving.
+        if matches!(request.operation.as_read_point(), Some(ReadPointStep::Prepare))
+            && self.gives_keys_of(&request.operation)
+        {
+            self.read_points.handover_hold.want();
+        }
         if let Some(refusal) = self.refusal(now, &request) {
             refuse(request.reply, request.permit, refusal, effects);
         } else if matches!(request.operation, Operation::Write(Write::Call(_))) {
@@ -166,6 +178,9 @@ impl Replica {
             let consistency = request.consistency;
             let read = ReadRequest::of(request);
             match &read.operation {
+                Operation::Cut { step: CutStep::ReadPoint(_), .. } => {
+                    self.read_point_step(now, read, effects);
+                }
                 Operation::Cut { .. } => self.backup_step(now, read, effects),
                 _ => self.read(now, consistency, read, effects),
             }

@@ -14,6 +14,7 @@
 //! * `quorum_loss`: the choice of a survivor when most voters are lost.
 //! * `cells`: the planner, with more nodes than simulated runs have.
 //! * `comparison`: the sums of replicas that drop expired rows at different times.
+//! * `optimistic`, `read_points`, `procedures`: embedding programs in a whole cluster (`world::stage`).
 //! * `duplicate_node`: two nodes over real sockets, and a copy of one of them.
 
 pub mod absent_keys;
@@ -31,9 +32,12 @@ pub mod leadership;
 pub mod levels;
 pub mod members;
 pub mod old_copy;
+pub mod optimistic;
 pub mod overwritten_entries;
+pub mod procedures;
 pub mod quiescence;
 pub mod quorum_loss;
+pub mod read_points;
 pub mod reads;
 pub mod sessions;
 pub mod snapshot_install;

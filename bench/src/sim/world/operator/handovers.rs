@@ -13,6 +13,7 @@ use flotilla_router::cluster::handover::{HandoverError, SplitAt};
 use flotilla_shard::{Descriptor, GroupId, HandoverRole, KeyRange, META_GROUP};
 
 use super::{HANDOVERS, Progress};
+use crate::sim::clients::embedded::table;
 use crate::sim::clock::nanos;
 use crate::sim::judges::Group;
 use crate::sim::node::Node;
@@ -70,10 +71,13 @@ impl World {
         }
         let (counters, values) = self.keys.all();
         let saves_merges = self.sim.options.combined.is_some_and(|it| it.saves_merges);
-        let keys = match saves_merges {
+        let mut keys = match saves_merges {
             true => self.keys.bank.keys().to_vec(),
             false => [&counters, &values, self.keys.bank.keys()].concat(),
         };
+        if self.sim.options.embedding.has_programs() {
+            keys.extend(table::KEYS.map(Bytes::from));
+        }
         let random = &mut self.sim.random;
         let (at, key) = (
             random.below(shards.len() as u64) as usize,

@@ -94,6 +94,7 @@ impl World {
         for line in calls.flat_map(|call| call.unfinished_lines(returned)) {
             self.history.push((self.history.len() + 1, line));
         }
+        self.programs.before_loss = Some(self.programs.history.transactions());
         self.sim.judges.history_is_lost();
         let begins_empty = self.sim.random.permille(300);
         let judged = (self.history.len(), self.ledger.len());

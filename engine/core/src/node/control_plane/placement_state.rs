@@ -104,7 +104,7 @@ impl PlacementState {
             return Ok(None);
         }
         let row = CELLS.read(&self.changes.router, deadline).await.map_err(unreachable)?;
-        let cells = row.map_or_else(|| self.changes.record.cells.clone(), |row| row.value);
+        let cells = row.map_or_else(|| self.changes.record.cells(), |row| row.value);
         Ok(Some(Layout { cells, preference: self.preference(deadline).await? }))
     }
 
@@ -203,7 +203,7 @@ impl PlacementSnapshot<'_> {
             leaders: &self.leaders,
             figures: &self.figures,
             dead: &self.dead,
-            borders: &self.placement_state.changes.record.split_keys,
+            borders: self.placement_state.changes.record.borders(),
             policy: &self.policy,
             is_paused,
         }

@@ -12,6 +12,7 @@
 use super::placement_state::PlacementState;
 use super::split_key::dividing_key;
 use crate::background::wait;
+use crate::node::calls::Reports;
 use flotilla_router::cluster::handover::{HandoverError, SplitAt};
 use flotilla_router::cluster::planner::Meter;
 use flotilla_router::cluster::planner::{Order, OrderKind};
@@ -199,6 +200,12 @@ async fn transfer(
     group: GroupId,
     to: NodeId,
 ) -> Result<(), OrderFailure> {
+    // A node that cannot run the shard's calls would only hand it on.
+    let mut reports = Reports::default();
+    reports.ask(&placement_state.changes.router).await;
+    if !reports.narrow(group, vec![placement_state.changes.me, to]).contains(&to) {
+        return Err(OrderFailure::NotTaken);
+    }
     for _ in 0..TRANSFER_TRIES {
         placement_state.lanes.transfer_if_ready(group, to);
         tokio::time::sleep(TRANSFER_INTERVAL).await;

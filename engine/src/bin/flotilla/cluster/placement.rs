@@ -1,6 +1,8 @@
 //! `flotilla placement`: shows the planner's next splits, merges and moves, pauses and resumes
 //! automatic placement, and says where shards should be led.
 
+use std::collections::BTreeMap;
+
 use clap::{Args, ValueEnum};
 use flotilla::server::admin::placement::{PlacementOrderView, PlacementView, PreferenceView};
 use flotilla::server::process::Failure;
@@ -109,8 +111,19 @@ fn print(view: &PlacementView) {
             held.reason
         );
     }
+    let mut unmet: BTreeMap<&str, usize> = BTreeMap::new();
+    for step in &view.led_elsewhere {
+        *unmet.entry(&step.reason).or_default() += 1;
+    }
+    for (reason, count) in &unmet {
+        let shards = if *count == 1 { "shard is" } else { "shards are" };
+        say!("{count} {shards} not led by a preferred node: {reason}.");
+    }
     if view.steps.is_empty() {
-        return say!("There is nothing to do now.");
+        if unmet.is_empty() {
+            say!("There is nothing to do now.");
+        }
+        return;
     }
     let mut table =
         tables::table(&["#shard", if view.paused { "if resumed" } else { "next step" }, "why"]);

@@ -1,7 +1,8 @@
 //! Shards stay on cells while nodes come and go.
 
 use super::*;
-use crate::cluster::planner::{Cell, LeaderPreference, voters};
+use crate::cluster::planner::voter_sets::voters;
+use crate::cluster::planner::{Cell, LeaderPreference};
 use crate::metadata::cells::founding_cells;
 use proptest::prelude::*;
 

@@ -1,0 +1,92 @@
+//! [`Builder::memory_bytes`]: one bound for the memory of an engine, and how it is divided.
+//!
+//! The parts get about half of a node's share even when all are full. The rest is for fixed
+//! buffers, and for freed memory that the allocator keeps: glibc has an arena for each thread, and
+//! each stays near its own peak.
+//!
+//! What is absent: counting allocations. Each part enforces its own size.
+
+use super::builder::Builder;
+use super::check::refuse;
+use super::node_options::NodeOptions;
+use crate::error::Error;
+
+/// Below this share, fixed buffers leave a node too little.
+const NODE_BYTES_MIN: u64 = 96 << 20;
+
+/// A node's share must hold this many of the largest values, so that the budget for requests, which
+/// holds two of them, stays a small part of it.
+const VALUES_MIN: u64 = 12;
+
+/// Each size is at most a node's share divided by its part. Memtables grow to three times their
+/// size during a checkpoint, and the store buffers as many written bytes as it caches.
+const MEMTABLES_PART: u64 = 16;
+const MERGED_PART: u64 = 32;
+const CACHE_PART: u64 = 16;
+const BUDGET_PART: u64 = 16;
+const WATCHES_PART: u64 = 16;
+
+impl Builder {
+    /// Keeps the engine's resident memory within about this many bytes, for all its
+    /// [`replicas`](Builder::replicas) together. Each needs at least 96 MiB, and twelve times
+    /// [`value_bytes_max`](Builder::value_bytes_max). Default: sizes follow the machine's memory,
+    /// and each replica may take more than 1 GiB.
+    ///
+    /// It lowers the sizes of memtables, caches and requests in flight, also those that were set.
+    /// Writes then wait for more frequent checkpoints, more reads go to the disk, and a burst of
+    /// large requests gets [`Error::Busy`] sooner. Watches get a sixteenth for their history, so
+    /// slow ones [fall behind](Error::FellBehind) sooner.
+    ///
+    /// The bound holds for values and batches up to a hundredth of a replica's share. Checkpoints
+    /// and scans handle several whole values at once, so a load of larger ones can take about sixty
+    /// times their size; [`value_bytes_max`](Builder::value_bytes_max) can refuse them.
+    ///
+    /// It does not cover what the program holds, such as results, open transactions and state
+    /// machines, nor running scripts and backups, nor the state of thousands of shards.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # let directory = tempfile::tempdir().unwrap();
+    /// let db = flotilla::Engine::builder(directory.path()).memory_bytes(128 << 20).start_blocking()?;
+    /// db.put("key", "value")?;
+    /// # db.shutdown()?;
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    pub fn memory_bytes(mut self, bytes: u64) -> Builder {
+        self.options.memory_bytes = Some(bytes);
+        self
+    }
+}
+
+impl NodeOptions {
+    /// Divides the bound, if there is one, among `nodes` nodes, and lowers the sizes to fit.
+    pub(crate) fn bound_memory(&mut self, nodes: usize) -> Result<(), Error> {
+        let Some(bytes) = self.memory_bytes else { return Ok(()) };
+        let nodes = (nodes as u64).max(1);
+        let share = bytes / nodes;
+        let share_min = NODE_BYTES_MIN.max(self.value_bytes_max.saturating_mul(VALUES_MIN));
+        if share < share_min {
+            return refuse(format!(
+                "memory_bytes {bytes} is too small: give at least {} MiB, since each replica needs {} MiB, \
+                 or {VALUES_MIN} times value_bytes_max if that is more",
+                share_min.saturating_mul(nodes).div_ceil(1 << 20),
+                NODE_BYTES_MIN >> 20
+            ));
+        }
+        self.memory_bytes = Some(share);
+        self.memtable_bytes = self.memtable_bytes.min(share / MEMTABLES_PART);
+        self.merged_memtable_bytes = self.merged_memtable_bytes.min(share / MERGED_PART);
+        self.cache_bytes = (self.cache_bytes as u64).min(share / CACHE_PART) as usize;
+        // One large value must not block all other requests.
+        let budget_bytes = (share / BUDGET_PART).max(2 * self.value_bytes_max);
+        self.budget_bytes = self.budget_bytes.min(budget_bytes);
+        Ok(())
+    }
+
+    /// The most bytes of changes that all shards of the node keep for watches.
+    pub(crate) fn watch_history_bytes(&self) -> u64 {
+        self.memory_bytes.map_or(u64::MAX, |share| share / WATCHES_PART)
+    }
+}

@@ -1,0 +1,192 @@
+//! Locks and elections: exclusion, tokens, fences, and the ways in which a lock ends.
+
+use crate::kit::{
+    DEADLINE, REQUEST_TIMEOUT, TestCluster, eventually_async, open_blocking, shut_down,
+    start_engine, temporary_builder,
+};
+use flotilla::{Engine, Error, Lock, PutOptions, WriteBatch};
+use flotilla_engine::host::Host;
+use futures_util::future::join_all;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// A time to live that no test outlasts.
+const LONG: Duration = Duration::from_secs(3600);
+
+const SHORT: Duration = Duration::from_secs(2);
+
+async fn fenced_put(db: &Engine, lock: &Lock, key: &str, value: &str) -> Result<(), Error> {
+    let mut batch = WriteBatch::new();
+    batch.fence(lock).put(key, value);
+    db.write(batch).await.map(drop)
+}
+
+fn unmet<T>() -> Result<T, Error> {
+    Err(Error::Unmet { key: "lock".into() })
+}
+
+#[tokio::test]
+async fn holders_take_turns_with_rising_tokens_while_the_shard_splits_and_merges() {
+    let cluster = TestCluster::new(1);
+    let node = cluster.start(1).await;
+    let client = Engine::client([cluster.address(1)]).request_timeout(REQUEST_TIMEOUT);
+    let client = client.connect().await.unwrap();
+    let tokens = std::sync::Mutex::new(Vec::new());
+    let contend = async |db: &Engine| {
+        for turn in 0..5 {
+            let lock = db.lock("lock", LONG).await.unwrap();
+            tokens.lock().unwrap().push(lock.token());
+            let count = db.get("count").await.unwrap().map_or(0, |marks| marks.len());
+            if count == 5 {
+                node.split("d").await.unwrap();
+            } else if count == 12 {
+                let shards = node.shards().await.unwrap();
+                node.merge(shards[0].id, shards[1].id).await.unwrap();
+            }
+            fenced_put(db, &lock, "count", &"|".repeat(count + 1)).await.unwrap();
+            // In the other turns, the drop releases the lock.
+            if turn % 2 == 0 {
+                assert_eq!(lock.release().await, Ok(true));
+            }
+        }
+    };
+    let all = [contend(&node), contend(&node), contend(&client), contend(&client)];
+    timeout(DEADLINE, join_all(all)).await.unwrap();
+    assert_eq!(node.get("count").await.unwrap().unwrap().len(), 20);
+    assert!(tokens.lock().unwrap().is_sorted_by(|earlier, later| earlier < later));
+    shut_down([client, node]).await;
+}
+
+#[tokio::test]
+async fn fences_hold_across_renewals_and_fail_after_the_expiry() {
+    let db = start_engine(temporary_builder().split_at(["m"])).await;
+    // One key is in the shard of the lock, and one is not.
+    for key in ["a", "z"] {
+        let lock = db.lock("lock", LONG).await.unwrap();
+        let [early, late] = ["early", "late"].map(|value| {
+            let tx = db.begin();
+            tx.fence(&lock);
+            tx.put(key, value);
+            tx
+        });
+        early.get("other").await.unwrap();
+        late.get("other").await.unwrap();
+        // Like a renewal, this changes the version.
+        db.expire("lock", LONG).await.unwrap();
+        early.commit().await.unwrap();
+
+        db.expire("lock", Duration::from_millis(200)).await.unwrap();
+        let next = timeout(DEADLINE, db.lock("lock", LONG)).await.unwrap().unwrap();
+        assert_eq!(late.commit().await, unmet());
+        assert_eq!(fenced_put(&db, &lock, key, "late").await, unmet());
+        assert_eq!(db.get(key).await, Ok(Some("early".into())));
+        assert_eq!(lock.release().await, Ok(false));
+        assert_eq!(next.release().await, Ok(true));
+    }
+}
+
+#[tokio::test]
+async fn a_paused_holder_changes_nothing_once_it_has_a_successor() {
+    let cluster = TestCluster::new(1);
+    let node = cluster.start(1).await;
+    let client = Engine::client([cluster.address(1)]).request_timeout(REQUEST_TIMEOUT);
+    let client = client.connect().await.unwrap();
+    let old = client.campaign("lock", "old", SHORT).await.unwrap();
+    // This blocks the client's only thread, which sends its requests and renews its locks.
+    let (resume, resumed) = std::sync::mpsc::channel::<()>();
+    let (pause, paused) = tokio::sync::oneshot::channel();
+    client.handles()[0].spawn(async move { (pause.send(()), resumed.recv()) });
+    paused.await.unwrap();
+
+    let (late, new) = tokio::join!(fenced_put(&client, &old, "key", "late"), async {
+        let new = node.campaign("lock", "new", LONG).await.unwrap();
+        assert!(old.is_lost() && new.token() > old.token());
+        fenced_put(&node, &new, "key", "new").await.unwrap();
+        drop(resume);
+        new
+    });
+    assert_eq!(late, unmet());
+    timeout(DEADLINE, old.lost()).await.unwrap();
+    assert_eq!(old.release().await, Ok(false));
+    assert_eq!(client.leader("lock").await, Ok(Some("new".into())));
+    assert_eq!(new.release().await, Ok(true));
+    assert_eq!(client.leader("lock").await, Ok(None));
+    shut_down([client, node]).await;
+}
+
+#[tokio::test]
+async fn renewals_outlast_the_time_to_live_and_never_replace_a_successor() {
+    let db = start_engine(temporary_builder()).await;
+    // A stalled machine may really lose the lock, so try again then.
+    let lock = eventually_async("a lock is renewed four times", async || {
+        let lock = db.lock("lock", SHORT).await.unwrap();
+        let mut changes = db.watch_prefix("lock").await.unwrap();
+        for _ in 0..4 {
+            tokio::select! {
+                () = lock.lost() => return None,
+                _ = changes.next() => {}
+            }
+        }
+        fenced_put(&db, &lock, "key", "held").await.ok().map(|()| lock)
+    })
+    .await;
+    db.delete("lock").await.unwrap();
+    let next = db.lock("lock", LONG).await.unwrap();
+    timeout(DEADLINE, lock.lost()).await.unwrap();
+    assert_eq!(next.release().await, Ok(true));
+}
+
+#[tokio::test]
+async fn a_full_disk_loses_locks_and_still_releases_them() {
+    let db = start_engine(temporary_builder()).await;
+    let long = db.lock("long", LONG).await.unwrap();
+    let short = db.lock("short", SHORT).await.unwrap();
+    db.lanes().unwrap().set_disk_full(true);
+    timeout(DEADLINE, short.lost()).await.unwrap();
+    assert_eq!(db.lock("new", LONG).await.unwrap_err(), Error::DiskFull);
+    assert_eq!(long.release().await, Ok(true));
+}
+
+#[tokio::test]
+async fn bad_arguments_and_other_rows_are_refused() {
+    let db = start_engine(temporary_builder()).await;
+    for ttl in [Duration::ZERO, Duration::MAX] {
+        assert!(matches!(db.lock("lock", ttl).await, Err(Error::InvalidArgument(_))));
+    }
+    assert!(matches!(db.lock("", LONG).await, Err(Error::InvalidKey { .. })));
+    assert!(matches!(
+        db.campaign("lock", vec![0; 8 << 20], LONG).await,
+        Err(Error::TooLarge { .. })
+    ));
+    db.put("row", "mine").await.unwrap();
+    assert!(matches!(db.lock("row", LONG).await, Err(Error::WrongType { .. })));
+    assert!(matches!(db.leader("row").await, Err(Error::WrongType { .. })));
+    assert_eq!(db.get("row").await, Ok(Some("mine".into())));
+}
+
+#[tokio::test]
+async fn a_lock_keeps_its_bytes() {
+    let db = start_engine(temporary_builder()).await;
+    let row = "lock1:0123456789abcdef0123456789abcdef:host:80";
+    db.put_with("lock", row, &PutOptions::new().expires_in(LONG)).await.unwrap();
+    assert_eq!(db.leader("lock").await, Ok(Some("host:80".into())));
+    assert!(db.try_lock("lock", LONG).await.unwrap().is_none());
+}
+
+#[test]
+fn locks_and_waiters_end_with_their_engine_and_need_no_runtime() {
+    let directory = tempfile::tempdir().unwrap();
+    let db = open_blocking(&directory);
+    drop((db.lock("dropped", LONG).unwrap(), db));
+
+    let db = open_blocking(&directory);
+    assert_eq!(db.leader("dropped"), Ok(None));
+    let lock = db.try_lock("lock", LONG).unwrap().unwrap();
+    std::thread::scope(|scope| {
+        let waiter = scope.spawn(|| db.lock("lock", LONG));
+        assert!(!lock.lost_within(Duration::from_millis(100)));
+        db.shutdown().unwrap();
+        assert_eq!(waiter.join().unwrap().unwrap_err(), Error::Shutdown);
+    });
+    assert!(lock.lost_within(DEADLINE) && lock.is_lost());
+}

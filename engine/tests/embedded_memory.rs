@@ -1,0 +1,82 @@
+//! `Builder::memory_bytes` bounds the resident memory of a process with the system's allocator.
+
+use crate::kit::{builder_in, runs_alone, start_engine, temporary_builder};
+use flotilla::{Engine, Error};
+use futures_util::future::join_all;
+
+const WRITERS: u64 = 64;
+const VALUE_BYTES: u64 = 30_000;
+
+/// The peak of this process's resident memory, without the code of the test program.
+fn peak_mib() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let kib = |name: &str| {
+        let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+        line.trim().strip_suffix(" kB").unwrap().parse::<u64>().unwrap()
+    };
+    (kib("VmHWM:") - kib("RssFile:")) >> 10
+}
+
+/// Fills memtables, caches and the history of a watch that is never polled.
+async fn fill(db: &Engine, mib: u64) {
+    let _watch = db.watch(..).await.unwrap();
+    let key = |number: u64| number.wrapping_mul(0x9E37_79B9_7F4A_7C15).to_be_bytes();
+    let value = |number: u64| vec![number as u8; VALUE_BYTES as usize];
+    let writer = async |first: u64| {
+        let numbers = (first..(mib << 20) / VALUE_BYTES).step_by(WRITERS as usize);
+        for number in numbers.clone() {
+            db.put(key(number), value(number)).await.unwrap();
+        }
+        for number in numbers.step_by(8) {
+            assert!(db.get(key(number)).await.unwrap().unwrap() == value(number));
+        }
+    };
+    join_all((0..WRITERS).map(writer)).await;
+}
+
+async fn check_bound(replicas: u64, bound_mib: u64, written_mib: u64) {
+    let directory = tempfile::tempdir().unwrap();
+    let builder = builder_in(directory.path()).replicas(replicas).lanes(2).shards(8);
+    // Elections on a busy machine would only repeat work.
+    let builder = builder.election_timeout(std::time::Duration::from_secs(3));
+    let db = start_engine(builder.memory_bytes(bound_mib << 20)).await;
+    fill(&db, written_mib).await;
+    db.shutdown().await.unwrap();
+    let taken = peak_mib();
+    assert!(taken <= bound_mib, "the engine took {taken} of {bound_mib} MiB");
+}
+
+#[tokio::test]
+async fn an_engine_stays_within_its_bound() {
+    if runs_alone("embedded_memory::an_engine_stays_within_its_bound", |_| {}) {
+        check_bound(1, 128, 130).await;
+    }
+}
+
+#[tokio::test]
+async fn replicas_share_the_bound() {
+    if runs_alone("embedded_memory::replicas_share_the_bound", |_| {}) {
+        check_bound(3, 288, 60).await;
+    }
+}
+
+#[tokio::test]
+async fn the_least_bound_serves_the_largest_value_and_a_smaller_one_is_refused() {
+    for (builder, advice) in [
+        (temporary_builder().memory_bytes(0), "at least 96 MiB"),
+        (temporary_builder().memory_bytes(287 << 20).replicas(3), "at least 288 MiB"),
+        (temporary_builder().memory_bytes(96 << 20).value_bytes_max(10 << 20), "at least 120 MiB"),
+    ] {
+        let refusal = builder.start().await.err();
+        assert!(
+            matches!(&refusal, Some(Error::Options(why)) if why.contains(advice)),
+            "{refusal:?}"
+        );
+    }
+    let db = start_engine(temporary_builder().memory_bytes(288 << 20).replicas(3)).await;
+    for key in 0..3_u8 {
+        db.put([key], vec![key; 8 << 20]).await.unwrap();
+        assert!(db.get([key]).await.unwrap().unwrap() == vec![key; 8 << 20]);
+    }
+    db.shutdown().await.unwrap();
+}

@@ -12,6 +12,7 @@ use super::stores::{Kind, Store, increment};
 use crate::load::scratch::scratch_directory;
 
 const TASKS: [usize; 4] = [1, 16, 64, 256];
+const DURATION: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]
 enum UpdateMethod {
@@ -41,7 +42,7 @@ pub(super) async fn run(args: &EmbeddedArgs) -> anyhow::Result<()> {
         let mut figures = String::new();
         for tasks in TASKS {
             let (key, begun) = (tasks.to_be_bytes(), Instant::now());
-            let until = begun + Duration::from_secs(args.seconds);
+            let until = begun + args.seconds.unwrap_or(DURATION);
             let start = |_| match (&*store, way) {
                 (
                     Store::Flotilla(db),

@@ -261,19 +261,22 @@ async fn requests_go_to_their_leaders_in_one_hop() {
     let (cluster, nodes) = three_nodes().await;
     let db = connect(cluster.address(1)).await;
     let sent = || metric(&db, "flotilla_router_forwarded_total");
-    // A round during which leaders change may need more attempts.
+    let passed_on =
+        || nodes.iter().map(|node| metric(node, "flotilla_router_forwarded_total")).sum::<u64>();
+    // A round during which leaders change may need more attempts. The few requests that nodes
+    // forward on their own concern the meta group.
     eventually_async("a round needs one attempt for each request", async || {
-        let before = sent();
+        let (before, passed_before) = (sent(), passed_on());
         for key in ["a", "k", "t"].repeat(20) {
             db.put(key, "value").await.unwrap();
         }
-        sent() - before == 60 && nodes.iter().all(|node| node.status().shards_led() == 1)
+        sent() - before == 60
+            && passed_on() - passed_before < 20
+            && nodes.iter().all(|node| node.status().shards_led() == 1)
     })
     .await;
     for node in &nodes {
         assert!(metric(node, "flotilla_router_served_forwards_total") >= 20);
-        // The few requests that a node forwards on its own concern the node list.
-        assert!(metric(node, "flotilla_router_forwarded_total") < 20);
     }
     shut_down(nodes.into_iter().chain([db])).await;
 }

@@ -83,7 +83,7 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// As [`Engine::get`], and [`Error::Conflict`] if a run of a closure has lost its locks.
+    /// As [`Engine::get`](crate::Engine::get), and [`Error::Conflict`] if a run of a closure has lost its locks.
     /// Return these errors from the closure.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
         Ok(self.get_many([key]).await?.pop().flatten())
@@ -169,7 +169,7 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// The errors of [`Engine::apply`] and of [`Transaction::get`].
+    /// The errors of [`Engine::apply`](crate::Engine::apply) and of [`Transaction::get`].
     pub async fn apply(&self, batch: WriteBatch) -> Result<Vec<StepResult>, Error> {
         let mut run = self.lock().await;
         let run = self.catch_up(&mut run).await?;
@@ -179,7 +179,7 @@ impl Transaction {
         results
     }
 
-    /// As [`Engine::add`], as a write of the transaction.
+    /// As [`Engine::add`](crate::Engine::add), as a write of the transaction.
     ///
     /// # Errors
     ///
@@ -238,8 +238,14 @@ impl Transaction {
     }
 
     async fn lock(&self) -> MutexGuard<'_, Result<Attempt, Error>> {
-        self.shared.page_reads.finish().await;
-        self.shared.attempt.lock().await
+        // Queue for the fair mutex first, so that no page read that begins later can get ahead.
+        let mut guard =
+            std::pin::pin!(tokio::task::coop::unconstrained(self.shared.attempt.lock()));
+        tokio::select! {
+            biased;
+            guard = &mut guard => guard,
+            () = self.shared.page_reads.finish() => guard.await,
+        }
     }
 
     /// Applies the queue to the attempt, and returns it. Fails if the transaction has ended, or a

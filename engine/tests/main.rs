@@ -28,6 +28,7 @@ mod embedded_places;
 mod embedded_procedures;
 mod embedded_reads;
 mod embedded_replicated;
+#[cfg(feature = "server")]
 mod embedded_snapshots;
 mod embedded_transactions;
 mod embedded_watches;

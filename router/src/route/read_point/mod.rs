@@ -198,8 +198,8 @@ fn fit(mut page: Page, range: KeyRange, options: PageOptions) -> Page {
     page
 }
 
-/// True if all nodes know read points and reverse pages under locks. Waits for an upgrade that is imminent, as in the first
-/// moments of a new cluster, but leaves the caller half of its time.
+/// True if all nodes know read points and reverse pages under locks. A node waits for the first upgrade of a new cluster,
+/// but leaves the caller half of its time. Clients do not wait, and nobody waits for an upgrade from format 19.
 pub(crate) async fn await_format(core: &RouterCore, deadline: Instant) -> bool {
     let now = core.environment.now();
     let until = now + (deadline.saturating_duration_since(now) / 2).min(FORMAT_WAIT_MAX);

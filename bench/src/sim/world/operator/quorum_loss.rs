@@ -155,11 +155,26 @@ impl World {
             return;
         }
         let (node, generation) = self.sim.random.pick(&left);
+        if self.is_alone_among_removed(group, node) {
+            return;
+        }
         self.sim.count("damaged copies among those that are left");
         self.with_incarnation(node.0 as usize - 1, None, |life, _, _| {
             life.mailbox.put(group, Event::RowsLost { generation });
             true
         });
+    }
+
+    /// True if `node` has the only voter of `group`, and a removed replica still exists. If that voter is
+    /// damaged, it keeps the removed copy for the operator, so the group may never reach its planned nodes.
+    fn is_alone_among_removed(&self, group: GroupId, node: NodeId) -> bool {
+        let hosted: Vec<_> = self.hosted(group).into_iter().collect();
+        let mut own =
+            hosted.iter().filter(|(at, _)| *at == node).map(|(_, it)| it.replica.members());
+        own.any(|members| {
+            members.voters.iter().chain(&members.outgoing).all(|voter| voter.node == node)
+                && hosted.iter().any(|(at, _)| members.on(*at).is_none())
+        })
     }
 
     /// The highest version of a group's rows on the surviving nodes.

@@ -15,11 +15,17 @@
 //!   transaction fails, and the connection ends with an error where a dropped request would have
 //!   changed how later ones are executed or answered.
 
+use super::Connection;
+use super::socket::Socket;
+use crate::backend::Backend;
 use crate::codec::{Arguments, Decoded, Decoder, DecoderLimits, is_http};
 use crate::commands::table;
-use crate::error::CommandError;
+use crate::error::{CommandError, ErrorKind};
 use crate::options::RespOptions;
 use bytes::BytesMut;
+use std::pin::pin;
+use std::task::{Context, Poll};
+use tokio::io::AsyncReadExt;
 
 /// Longer arguments of a dropped request are not buffered.
 const ARGUMENT_BYTES_MAX: usize = 256;
@@ -27,26 +33,38 @@ const ARGUMENT_BYTES_MAX: usize = 256;
 /// Dropped requests longer than this are not buffered.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
 
+/// Bytes per turn that load shedding scans for request boundaries: some tenths of a millisecond of
+/// work for small requests.
+const PIECE_BYTES: usize = 64 * 1024;
+
+/// Bytes that a client may have sent before it began to read its replies: the capacity of the
+/// socket buffers on both sides.
+const IN_TRANSIT_BYTES_MAX: usize = 16 << 20;
+
+/// Number of replies to dropped requests that count as one request towards a connection's limit per
+/// turn.
+const REPLIES_PER_REQUEST: u64 = 64;
+
 /// The dropped requests of one connection.
 pub(super) struct DroppedRequests {
-    pub(super) decoder: Decoder,
+    decoder: Decoder,
     /// The start of a request whose end has not arrived.
-    pub(super) buffer: BytesMut,
+    buffer: BytesMut,
     arguments: Arguments,
     /// Number of stored bytes that have been searched for ends of requests; `None` when the search
     /// is complete.
-    pub(super) searched: Option<usize>,
+    searched: Option<usize>,
     /// Number of complete requests in the stored bytes that are still to be executed.
-    pub(super) kept: usize,
+    kept: usize,
     /// Number of dropped requests that are not answered yet.
-    pub(super) dropped: u64,
+    dropped: u64,
     /// Number of further bytes to drop after the client has begun to read: it may have sent them
     /// before.
-    pub(super) in_transit: usize,
+    in_transit: usize,
     /// An `EXEC` or a `DISCARD` was dropped.
-    pub(super) ends_transaction: bool,
+    ends_transaction: bool,
     /// The connection ends with this error, after all other replies.
-    pub(super) last: Option<CommandError>,
+    last: Option<CommandError>,
 }
 
 /// The effect of a request on later ones.
@@ -60,7 +78,7 @@ enum Effect {
 
 impl DroppedRequests {
     /// For a connection whose input is decoded by `decoder`.
-    pub(super) fn new(decoder: &Decoder, options: &RespOptions) -> DroppedRequests {
+    fn new(decoder: &Decoder, options: &RespOptions) -> DroppedRequests {
         let limits = DecoderLimits {
             argument_bytes_max: ARGUMENT_BYTES_MAX,
             request_bytes_max: REQUEST_BYTES_MAX,
@@ -97,7 +115,7 @@ impl DroppedRequests {
 
     /// Counts the requests that end in `piece`, which follows the `searched` bytes already scanned.
     /// An empty piece ends the search.
-    pub(super) fn search(&mut self, searched: usize, piece: &[u8]) {
+    fn search(&mut self, searched: usize, piece: &[u8]) {
         self.buffer.extend_from_slice(piece);
         while self.next().is_some() {
             self.kept += 1;
@@ -107,7 +125,7 @@ impl DroppedRequests {
     }
 
     /// Drops all complete requests in the buffer, or only the first.
-    pub(super) fn drop_requests(&mut self, only_first: bool) {
+    fn drop_requests(&mut self, only_first: bool) {
         while let Some(effect) = self.next() {
             if effect == Effect::ChangesLaterOnes {
                 self.last = Some(CommandError::SHED_LAST);
@@ -155,5 +173,117 @@ fn effect(name: &[u8], first: Option<&[u8]>) -> Effect {
         }
         None if is_http(name) => Effect::ChangesLaterOnes,
         _ => Effect::None,
+    }
+}
+
+impl<B: Backend, S: Socket> Connection<B, S> {
+    /// Starts to drop requests if the client has read no reply for long enough; returns true if so.
+    pub(super) fn start_shedding(&mut self) -> bool {
+        let options = &self.context.server.options;
+        if !self.accounting.is_blocked(options.shed_after) {
+            return false;
+        }
+        tracing::info!(
+            address = %self.state.client.address, unread_bytes = self.unsent(),
+            "a Redis client sends requests without reading its replies; further requests get BUSY errors"
+        );
+        self.shedding = Some(DroppedRequests::new(&self.decoder, options));
+        true
+    }
+
+    /// Searches the stored bytes for the end of the last complete request, then drops the requests
+    /// that arrive while the client reads no replies. Returns true if there was progress.
+    pub(super) fn poll_shed(&mut self, context: &mut Context<'_>) -> std::io::Result<bool> {
+        let Some(shedding) = &mut self.shedding else { return Ok(false) };
+        if let Some(searched) = shedding.searched {
+            let rest = match searched.checked_sub(self.input.len()) {
+                None => &self.input[searched..],
+                Some(searched) => self.read_ahead.rest(searched),
+            };
+            shedding.search(searched, &rest[..rest.len().min(PIECE_BYTES)]);
+            self.turn.bytes = 0;
+            return Ok(true);
+        }
+        let is_blocked = self.accounting.is_blocked(self.context.server.options.shed_after);
+        if is_blocked {
+            shedding.in_transit = IN_TRANSIT_BYTES_MAX;
+        } else if shedding.in_transit > 0
+            && shedding.is_next()
+            && shedding.dropped == 0
+            && self.output.unsent().is_empty()
+        {
+            // The client may have read all replies and sent the following requests afterwards.
+            shedding.in_transit = 0;
+            return Ok(true);
+        }
+        // The rest of a partially dropped request must be dropped too.
+        let only_first = shedding.in_transit == 0;
+        if self.ended || only_first && !shedding.decoder.is_dropping() {
+            return Ok(false);
+        }
+        shedding.buffer.reserve(PIECE_BYTES);
+        let read = pin!(self.stream.read_buf(&mut shedding.buffer)).poll(context);
+        let Poll::Ready(result) = read else {
+            // The requests that were in transit have arrived while the client read the replies to
+            // earlier ones.
+            let has_ended = !is_blocked && shedding.kept == 0 && shedding.in_transit > 0;
+            if has_ended {
+                shedding.in_transit = 0;
+            }
+            return Ok(has_ended);
+        };
+        let bytes = result?;
+        shedding.in_transit = shedding.in_transit.saturating_sub(bytes);
+        shedding.drop_requests(only_first);
+        self.note_read(bytes, usize::MAX);
+        self.turn.bytes = 0;
+        Ok(true)
+    }
+
+    /// Answers some dropped requests, and then continues with the requests after them; false if it
+    /// must wait.
+    pub(super) fn answer_dropped(&mut self) -> bool {
+        // Earlier requests may still change the state of the connection.
+        if !self.pipeline.is_empty() {
+            return false;
+        }
+        let is_blocked = self.accounting.is_blocked(self.context.server.options.shed_after);
+        // First, all requests that were sent before the client began to read must have arrived.
+        let is_complete = |it: &mut DroppedRequests| it.in_transit == 0 || self.ended || is_blocked;
+        let Some(mut shedding) = self.shedding.take_if(is_complete) else { return false };
+        // The remaining bytes are the start of the first dropped request.
+        self.input.clear();
+        self.read_ahead = Default::default();
+        if shedding.dropped > 0 {
+            self.state.note_dropped(shedding.ends_transaction);
+        }
+        let answered = shedding.dropped.min(REPLIES_PER_REQUEST);
+        for _ in 0..answered {
+            let format = self.format();
+            self.refuse(CommandError::SHED, format);
+        }
+        shedding.dropped -= answered;
+        if shedding.dropped == 0 {
+            if let Some(error) = shedding.last {
+                if error.kind == ErrorKind::Request {
+                    self.context.server.metrics.protocol_errors.inc();
+                }
+                let format = self.format();
+                self.refuse(error, format);
+                self.closing = true;
+                self.linger = true;
+                return true;
+            }
+            if !shedding.decoder.is_dropping() && (shedding.in_transit == 0 || self.ended) {
+                self.decoder = Decoder::new(
+                    self.context.server.options.decoder_limits(self.state.needs_login),
+                );
+                self.input = shedding.buffer;
+                return true;
+            }
+            self.closing |= self.ended;
+        }
+        self.shedding = Some(shedding);
+        answered > 0
     }
 }

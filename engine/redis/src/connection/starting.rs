@@ -1,0 +1,127 @@
+//! Starting planned requests.
+
+use super::pipeline::request::Work;
+use super::socket::Socket;
+use super::{Barrier, Connection, PlannedRequest};
+use crate::backend::Backend;
+use crate::codec::Replies;
+use crate::commands::blocking::{may_block, run_blocking};
+use crate::commands::call::run_call;
+use crate::commands::plan::{Compound, Plan};
+use crate::commands::pubsub::subscribe;
+use crate::commands::run::run_compound;
+use std::time::Instant;
+
+impl<B: Backend, S: Socket> Connection<B, S> {
+    /// Starts a planned request, or lets it wait for earlier ones on its keys.
+    pub(super) fn start_or_wait(
+        &mut self,
+        request: PlannedRequest,
+        deadline: &mut Option<Instant>,
+    ) {
+        if self.pipeline.admits(&request.access) {
+            self.enqueue(request, deadline);
+        } else if self.pipeline.lets_wait(&request.plan, &request.access) {
+            let timeout = self.context.server.options.request_timeout;
+            self.enqueue_waiting(request, deadline.map_or_else(Instant::now, |it| it - timeout));
+        } else {
+            self.stalled = Some(request);
+        }
+    }
+
+    /// Appends a request to the pipeline; single operations are started later, as a batch.
+    pub(super) fn enqueue(&mut self, request: PlannedRequest, deadline: &mut Option<Instant>) {
+        debug_assert_eq!(self.barrier, Barrier::Nothing, "no request starts behind a barrier");
+        let PlannedRequest { plan, access, format, request_bytes, summary } = request;
+        if let Plan::Subscription(change) = plan {
+            // A subscription is admitted only into an empty pipeline, so all earlier replies are
+            // already written.
+            self.write_messages();
+            let mut replies = Replies::new(self.output.buffer(), format.protocol);
+            return subscribe(&self.context.server, &mut self.state, change, &mut replies);
+        }
+        let timeout = self.context.server.options.request_timeout;
+        let deadline = *deadline.get_or_insert_with(|| Instant::now() + timeout);
+        let read_retry = self.pipeline.read_retry(&plan, &access);
+        let work = match plan {
+            Plan::Single { operation, reply } => {
+                self.batch.push(operation);
+                Work::Queued(reply)
+            }
+            Plan::Call(call) if may_block(&call) => {
+                self.barrier = Barrier::Blocking;
+                self.blocking_request = call.sole_command().unwrap_or_default().to_vec();
+                Work::Compound(run_blocking(&self.context, &self.state.client, call))
+            }
+            Plan::Call(call) => {
+                if self.state.is_undecided() {
+                    self.barrier = Barrier::Exec;
+                }
+                Work::Compound(run_call(&self.context, call, deadline))
+            }
+            Plan::Compound(compound) => {
+                self.barrier = match compound {
+                    Compound::Watch(_) => Barrier::Watch,
+                    Compound::Users(_) | Compound::Notifications(_) => Barrier::Users,
+                    _ if self.state.is_undecided() => Barrier::Exec,
+                    _ => Barrier::Nothing,
+                };
+                Work::Compound(run_compound(&self.context, compound, deadline))
+            }
+            Plan::Once { origin, operation, reply } => {
+                let pending = self.context.backend.start_as(origin, operation, deadline);
+                Work::Single(reply, pending)
+            }
+            Plan::Replied | Plan::Subscription(_) => {
+                unreachable!("a request with a reply is not started")
+            }
+        };
+        // Blocking commands are not timed for the slow log.
+        let timed = (!self.is_blocked()).then_some((summary, deadline - timeout));
+        self.pipeline.push(work, access, read_retry, format, request_bytes, timed);
+        self.account_expected_replies();
+    }
+
+    /// Appends a request that starts when earlier ones on its key have ended.
+    fn enqueue_waiting(&mut self, request: PlannedRequest, began: Instant) {
+        let PlannedRequest { plan, access, format, request_bytes, summary } = request;
+        let work = match plan {
+            Plan::Single { operation, reply } => {
+                Work::Waiting { writer: reply, operation, is_alone: false }
+            }
+            Plan::Call(command) => Work::WaitingCommand { command, is_alone: false },
+            _ => unreachable!("the pipeline lets only single operations and commands wait"),
+        };
+        self.has_waiting_successor |= !self.batch.is_empty();
+        self.pipeline.push(work, access, None, format, request_bytes, Some((summary, began)));
+        self.account_expected_replies();
+    }
+
+    /// Starts requests that waited for others on their keys.
+    pub(super) fn start_waiting(&mut self) {
+        let deadline = Instant::now() + self.context.server.options.request_timeout;
+        self.pipeline.start_waiting(&self.context, deadline);
+    }
+
+    /// Starts the collected operations as one batch.
+    pub(super) fn start_batch(&mut self, deadline: Option<Instant>) {
+        if self.batch.is_empty() {
+            return;
+        }
+        if std::mem::take(&mut self.has_waiting_successor) {
+            self.pipeline.requeue(std::mem::take(&mut self.batch));
+            return self.start_waiting();
+        }
+        let deadline = deadline.expect("a batch has a deadline");
+        let backend = &self.context.backend;
+        if self.batch.len() == 1
+            && let Some(operation) = self.batch.pop()
+        {
+            self.pipeline.started([backend.start(operation, deadline)]);
+        } else {
+            let capacity = self.batch.len();
+            let batch = std::mem::replace(&mut self.batch, Vec::with_capacity(capacity));
+            self.pipeline.start_queued(backend, batch, deadline);
+        }
+    }
+}

@@ -220,6 +220,28 @@ async fn a_scan_that_is_left_unpolled_blocks_no_other_call() {
 }
 
 #[tokio::test]
+async fn a_scan_cannot_get_ahead_of_a_call_that_has_begun() {
+    let node = open().await;
+    // A client's reads always wait, so a scan that is polled once keeps the transaction.
+    let address = node.listen("127.0.0.1:0".parse().unwrap()).unwrap().to_string();
+    let db = Engine::client([address]).request_timeout(crate::kit::REQUEST_TIMEOUT);
+    let db = db.connect().await.unwrap();
+    for _ in 0..5 {
+        let tx = db.begin();
+        let mut get = std::pin::pin!(futures_util::future::maybe_done(tx.get("a")));
+        // Without a budget the task is interrupted at its next lock, as a thread may be at any time.
+        while tokio::task::coop::consume_budget().now_or_never().is_some() {}
+        get.as_mut().now_or_never();
+        tokio::task::yield_now().await;
+        let mut scan = tx.view().scan(..);
+        drop(scan.next().now_or_never());
+        tokio::time::timeout(crate::kit::DEADLINE, get.as_mut()).await.unwrap();
+        assert_eq!(get.take_output(), Some(Ok(None)));
+    }
+    crate::kit::shut_down([db, node]).await;
+}
+
+#[tokio::test]
 async fn typed_rows_decode_with_and_without_their_prefix() {
     let db = open().await;
     let numbers = db.keyspace("n").typed::<u64, String>();

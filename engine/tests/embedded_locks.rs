@@ -6,6 +6,7 @@ use crate::kit::{
 };
 use flotilla::{Engine, Error, Lock, PutOptions, WriteBatch};
 use flotilla_engine::host::Host;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -134,6 +135,28 @@ async fn renewals_outlast_the_time_to_live_and_never_replace_a_successor() {
     let next = db.lock("lock", LONG).await.unwrap();
     timeout(DEADLINE, lock.lost()).await.unwrap();
     assert_eq!(next.release().await, Ok(true));
+}
+
+#[tokio::test]
+async fn a_waiter_removes_the_row_that_an_earlier_attempt_of_its_own_has_left() {
+    let db = start_engine(temporary_builder()).await;
+    let stored = async || db.get("lock").await.unwrap();
+    // The waiter sends its first attempt, and is not polled again until that row has expired.
+    let (waiter, row) = loop {
+        eventually_async("the lock is free", async || stored().await.is_none()).await;
+        let mut waiter = Box::pin(db.lock("lock", SHORT));
+        if waiter.as_mut().now_or_never().is_none() {
+            db.put("later", "").await.unwrap();
+            if let Some(row) = stored().await {
+                break (waiter, row);
+            }
+        }
+    };
+    eventually_async("the row expires", async || stored().await.is_none()).await;
+    // All attempts of one call share the first half of their ids.
+    let orphan = [&row[.."lock1:".len() + 16], &b"0000000000000000:"[..]].concat();
+    db.put_with("lock", orphan, &PutOptions::new().expires_in(LONG)).await.unwrap();
+    drop(timeout(DEADLINE, waiter).await.unwrap().unwrap());
 }
 
 #[tokio::test]

@@ -421,3 +421,49 @@ fn redis_commands_have_the_same_results_when_they_are_passed_back() {
     ];
     crate::kit::rerun_with(crate::kit::PASS_BACK, "1", &tests);
 }
+
+/// The nodes are processes of this test program.
+#[cfg(feature = "server")]
+#[tokio::test]
+async fn a_procedure_that_crashes_its_leaders_is_given_up_after_the_second() {
+    use crate::kit::{DEADLINE, Process, builder_in, eventually};
+
+    const TEST: &str =
+        "embedded_procedures::a_procedure_that_crashes_its_leaders_is_given_up_after_the_second";
+    /// Its lines are the node's id, its directory, and the three addresses.
+    const NODE: &str = "FLOTILLA_TEST_CRASHING_NODE";
+    procedure!(Crash, false, |_rows, _| -> i64 {
+        assert!(std::env::var_os(NODE).is_some(), "the call was passed back");
+        std::process::exit(1)
+    });
+
+    if let Ok(setting) = std::env::var(NODE) {
+        let lines: Vec<&str> = setting.lines().collect();
+        let (id, addresses) = (lines[0].parse::<u64>().unwrap(), &lines[2..]);
+        let builder = builder_in(lines[1]).node_id(id).peers((1..).zip(addresses.iter().copied()));
+        let builder = builder.listen(addresses[id as usize - 1].parse().unwrap());
+        let node = start_engine(builder.procedure::<Crash>()).await;
+        await_upgrade(&node).await;
+        println!("\nready");
+        panic!("{}", node.failed().await);
+    }
+    let cluster = TestCluster::new(3);
+    let addresses = [1, 2, 3].map(|id| cluster.address(id)).join("\n");
+    let mut nodes = [1, 2, 3].map(|id| {
+        let setting = format!("{id}\n{}\n{addresses}", cluster.dir(id).display());
+        let mut command = std::process::Command::new("/proc/self/exe");
+        Process::start(command.args(["--exact", TEST, "--nocapture"]).env(NODE, setting))
+    });
+    for node in &mut nodes {
+        node.await_line(|line| line.starts_with("ready").then_some(()));
+    }
+    // A call that waited for a third leader would outlast the test.
+    let db = connect(cluster.address(1)).await.with_timeout(DEADLINE * 2);
+    await_upgrade(&db).await;
+    eventually("all nodes are connected", || db.status().connected.len() == 3);
+    let result = tokio::time::timeout(DEADLINE, call::<Crash>(&db, "a")).await.unwrap();
+    assert_eq!(result, Err(Error::Timeout { maybe_committed: true }));
+    eventually("two nodes have crashed", || {
+        nodes.iter_mut().map(Process::has_ended).filter(|it| *it).count() == 2
+    });
+}

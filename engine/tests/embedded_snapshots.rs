@@ -304,3 +304,37 @@ async fn before_an_upgrade_snapshots_are_read_only_forwards() {
     assert_eq!(new.view().last(.."m").await.unwrap().unwrap().key, "later");
     db.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_client_of_a_new_cluster_reads_backwards_at_once() {
+    let cluster = TestCluster::new(3);
+    let nodes = cluster.start_all(|node| node).await;
+    let client = Engine::client([cluster.address(1)]).request_timeout(REQUEST_TIMEOUT);
+    let client = client.connect().await.unwrap();
+    assert_eq!(client.snapshot(..).await.unwrap().view().last(..).await, Ok(None));
+    shut_down([client].into_iter().chain(nodes)).await;
+}
+
+#[tokio::test]
+async fn the_snapshot_of_a_client_waits_for_an_imminent_upgrade() {
+    let directory = tempfile::tempdir().unwrap();
+    let released =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/631e5e29/one-replica.tar.gz");
+    let data = directory.path().join("data");
+    archive::unpack(&released, &data);
+    let node = start_engine(builder_in(&data)).await;
+    let address = node.listen("127.0.0.1:0".parse().unwrap()).unwrap().to_string();
+    let client = Engine::client([address]).request_timeout(REQUEST_TIMEOUT);
+    let client = client.connect().await.unwrap();
+    client.put("new/key", "v").await.unwrap();
+    assert!(!client.router().cluster().has_format(FORMAT_20));
+
+    // A node reports this between its mark and the upgrade, which is too short a time for a test.
+    client.router().cluster().note_rising(true);
+    let mut snapshot = Box::pin(client.snapshot(KeyRange::prefix("new/")));
+    assert!(futures_util::FutureExt::now_or_never(snapshot.as_mut()).is_none());
+    node.upgrade(UpgradeOrder::Finish).unwrap();
+    await_newest_format(&client).await;
+    assert_eq!(snapshot.await.unwrap().view().last(..).await.unwrap().unwrap().key, "new/key");
+    shut_down([client, node]).await;
+}

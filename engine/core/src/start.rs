@@ -47,7 +47,7 @@ impl Builder {
             key_bytes_max: self.options.key_bytes_max,
             value_bytes_max: self.options.value_bytes_max,
         };
-        let request_timeout = self.request_timeout;
+        let (request_timeout, has_servers) = (self.request_timeout, self.has_servers);
         self = self.procedure::<crate::replicated::Append>();
         let procedures = std::mem::take(&mut self.procedures);
         for code in &procedures {
@@ -62,6 +62,9 @@ impl Builder {
             .into_iter()
             .try_for_each(|code| engine.register(code))
             .map_err(Error::Options)?;
+        if !has_servers {
+            engine.report_status();
+        }
         Ok(engine)
     }
 

@@ -100,6 +100,8 @@ impl Client {
             Router::new(RouterOptions::new(CLIENT), shards, links.clone(), budget, metrics);
         // Nodes admit clients only once the cluster has reached this format.
         router.cluster().note_risen(FORMAT_19);
+        // The first report of a node may name a newer one.
+        router.cluster().note_rising(true);
         let (news, mut reported) = watch::channel(());
         tokio::spawn(tls.clone().watch());
         let connector = Arc::new(Connector {

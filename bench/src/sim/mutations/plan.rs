@@ -10,10 +10,10 @@ use flotilla_mutation::Mutation;
 use flotilla_shard::FORMAT_NEWEST;
 
 use super::scenes::{
-    absent_keys, after_handover, cells, comparison, damage, duplicate_node, failed_checkpoint,
-    gifts, late_birth, late_lock, later_member, leadership, levels, members, old_copy, optimistic,
-    overwritten_entries::while_being_written, procedures, quiescence, quorum_loss, read_points,
-    reads, sessions, snapshot_install,
+    absent_keys, after_handover, cells, comparison, damage, duplicate_node, ended_groups,
+    failed_checkpoint, gifts, late_birth, late_lock, later_member, leadership, levels, members,
+    old_copy, optimistic, overwritten_entries::while_being_written, procedures, quiescence,
+    quorum_loss, read_points, reads, sessions, snapshot_install, timing, upgrade, votes,
 };
 use crate::sim::judges::Violation;
 use crate::sim::options::combined::{Ballast, CombinedOptions};
@@ -54,7 +54,7 @@ pub fn of(mutation: Mutation) -> Plan {
         | Mutation::ReleaseOnOlderTicket
         | Mutation::AcknowledgeUnsynced
         | Mutation::ApplyBeyondCommit => lives(slow_disks),
-        Mutation::ResetVoteOnEqualTerm => lives(contests),
+        Mutation::ResetVoteOnEqualTerm => lives_or(contests, votes::a_candidate_follows_its_rival),
         Mutation::CountOldTermEntries | Mutation::KeepPreparedAnswer => lives(elections),
         Mutation::SkipEmptyEntry => lives_or(read_by_rounds, reads::before_the_first_entry),
         Mutation::TruncateWithoutConflict | Mutation::ShareOrigin => lives(disorder),
@@ -87,7 +87,8 @@ pub fn of(mutation: Mutation) -> Plan {
         Mutation::LeadWithoutDelivery => scene(leadership::no_entry_arrives),
         Mutation::ReadBeforeApplied => lives(cold_rows),
         Mutation::SnapshotWithoutSessions | Mutation::SnapshotWithoutFormat => lives(short_logs),
-        Mutation::RuleBeforeRaise | Mutation::RaiseBeforeMarks => lives(elections),
+        Mutation::RuleBeforeRaise => lives(elections),
+        Mutation::RaiseBeforeMarks => lives_or(elections, upgrade::a_member_has_no_mark_yet),
         Mutation::InstallInTwoHalves => lives(torn_installs),
         Mutation::InstallBeforeIntent => {
             lives_or(torn_installs, snapshot_install::power_loss_after_swap)
@@ -111,7 +112,7 @@ pub fn of(mutation: Mutation) -> Plan {
         Mutation::AdmitEvictedSession => scene(sessions::come_back),
         Mutation::TrustAbsence => scene(absent_keys::written_and_deleted),
         Mutation::LostForwardIsRefused | Mutation::ForgetCallGuards => lives(elections),
-        Mutation::ExpireByClock => lives(renewals),
+        Mutation::ExpireByClock => lives_or(renewals, timing::a_renewal_commits_late),
         Mutation::StampByWallClock => lives(wrong_clocks),
         Mutation::SuspectVotes => lives(rot),
         other => of_requests(other),
@@ -134,9 +135,8 @@ fn of_requests(mutation: Mutation) -> Plan {
         Mutation::ReadPastLock | Mutation::CallPastLock | Mutation::IgnoreMarks => {
             lives(transactions)
         }
-        Mutation::WriteInCut | Mutation::ReadHalfRestored | Mutation::PinBesideLock => {
-            lives(backups)
-        }
+        Mutation::WriteInCut => lives_or(backups, timing::writes_fall_between_two_pins),
+        Mutation::ReadHalfRestored | Mutation::PinBesideLock => lives(backups),
         Mutation::TrustLongestLog => scene(quorum_loss::the_newest_log_lacks_what_is_committed),
         Mutation::ReuseVersions => lives(quorum_losses),
         Mutation::TakeWithoutVersions => scene(after_handover::versions_go_on_above_a_deleted_row),
@@ -156,8 +156,13 @@ fn of_requests(mutation: Mutation) -> Plan {
         Mutation::KeepLocksOutside => {
             lives_or(losses_during_faults, after_handover::a_recovery_takes_a_locked_key)
         }
-        Mutation::EndReplicasAtOnce | Mutation::ForgetEndedCopies => lives(losses_during_faults),
-        Mutation::RefuseListsOnFullDisk => lives(losses_on_full_disks),
+        Mutation::EndReplicasAtOnce | Mutation::ForgetEndedCopies => {
+            lives_or(losses_during_faults, ended_groups::the_survivor_has_missed_a_merge)
+        }
+        Mutation::RefuseListsOnFullDisk => {
+            lives_or(losses_on_full_disks, ended_groups::a_merge_ends_on_a_full_disk)
+        }
+        Mutation::ReadGivenKeys => lives_or(handovers, timing::reads_arrive_after_a_split),
         Mutation::ExpectAfterWithdrawal => {
             scene(after_handover::a_merge_comes_again_after_it_has_stopped)
         }
@@ -175,7 +180,6 @@ fn of_requests(mutation: Mutation) -> Plan {
         | Mutation::TakeWithoutLastRound
         | Mutation::RenameWithoutOwner
         | Mutation::TakeWithoutSessions
-        | Mutation::ReadGivenKeys
         | Mutation::KeepGrant
         | Mutation::TakeWithoutChanges
         | Mutation::BearWithPresentRange => lives(handovers),

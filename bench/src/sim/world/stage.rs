@@ -162,6 +162,11 @@ impl Stage {
             .set_drift(self.world.sim.now, if is_slow { -990_000 } else { 0 });
     }
 
+    /// From now on, all nodes refuse new data.
+    pub fn fill_disks(&mut self) {
+        self.world.nodes.iter_mut().for_each(|node| node.is_full = true);
+    }
+
     /// From now on, all syncs take between an eighth of `most` and `most`.
     pub fn set_sync_max(&mut self, most: Duration) {
         self.world.sim.options.sync_max = most;
@@ -209,7 +214,8 @@ impl Stage {
         self.world.judge_programs()
     }
 
-    fn until(&mut self, what: &str, is_done: impl Fn(&Stage) -> bool) -> Result<(), Violation> {
+    /// Waits until `is_done` holds.
+    pub fn until(&mut self, what: &str, is_done: impl Fn(&Stage) -> bool) -> Result<(), Violation> {
         let end = self.world.sim.now + nanos(PATIENCE);
         while !is_done(self) {
             if self.world.sim.now > end {

@@ -71,6 +71,8 @@ pub struct Builder {
     /// The directory is created at the start, and removed when the engine ends.
     pub(crate) is_temporary: bool,
     pub(crate) procedures: Vec<ProcedureCode>,
+    /// True if an admin server will report the status, once the whole process serves.
+    pub(crate) has_servers: bool,
 }
 
 impl fmt::Debug for Builder {
@@ -103,6 +105,7 @@ impl Builder {
             cache_bytes: None,
             is_temporary: false,
             procedures: Vec::new(),
+            has_servers: false,
         }
     }
 

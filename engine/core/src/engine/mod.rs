@@ -12,6 +12,7 @@
 //! | `cluster` | nodes, shards and their placement |
 //! | `backups` | backup and restore while the cluster runs |
 //! | `lifecycle`, `subscribers`, `collector` | status, metrics and shutdown |
+//! | `status_report` | the status for the admin servers of other nodes |
 //! | `local_nodes`, `client_thread` | what an engine runs: nodes in this process, or connections to a cluster |
 //!
 //! Invariants:
@@ -29,6 +30,7 @@ mod collector;
 mod lifecycle;
 mod local_nodes;
 mod reads;
+mod status_report;
 mod subscribers;
 mod transaction;
 mod update_chains;

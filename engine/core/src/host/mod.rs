@@ -44,10 +44,12 @@ use flotilla_shard::{Lanes, NodeId};
 use std::path::Path;
 
 /// Makes an engine use the same TLS certificates as its servers. `has_password` says that the
-/// servers require a password, which the peer port must then not let clients bypass.
+/// servers require a password, which the peer port must then not let clients bypass. The engine
+/// leaves the reports of its status to the admin server.
 pub fn protect(mut builder: Builder, tls: Tls, has_password: bool) -> Builder {
     builder.options.tls = tls;
     builder.options.has_password = has_password;
+    builder.has_servers = true;
     builder
 }
 

@@ -70,6 +70,8 @@ enum Source {
 /// A router's state for read points.
 #[derive(Default)]
 pub(crate) struct ReadPoints {
+    /// Since when callers wait for an imminent upgrade. One that stalls must not delay every read point.
+    format_awaited_since: parking_lot::Mutex<Option<Instant>>,
     attempts: marks::SharedAttempts,
     open: pin::OpenPins,
 }
@@ -198,19 +200,26 @@ fn fit(mut page: Page, range: KeyRange, options: PageOptions) -> Page {
     page
 }
 
-/// True if all nodes know read points and reverse pages under locks. A node waits for the first upgrade of a new cluster,
-/// but leaves the caller half of its time. Clients do not wait, and nobody waits for an upgrade from format 19.
+/// True if all nodes know read points and reverse pages under locks. Waits for an imminent upgrade, but leaves the caller
+/// half of its time.
 pub(crate) async fn await_format(core: &RouterCore, deadline: Instant) -> bool {
-    let now = core.environment.now();
-    let until = now + (deadline.saturating_duration_since(now) / 2).min(FORMAT_WAIT_MAX);
     // A new cluster of the previous release calls its upgrade imminent even when it has reached format 19.
-    while core.cluster.require_format(FORMAT_19) == Err(FormatMissing::Imminent) {
+    let is_older = |node| core.transport.reads(node).is_some_and(|reads| reads < FORMAT_20);
+    let is_imminent = |format| core.cluster.require_format(format) == Err(FormatMissing::Imminent);
+    let now = core.environment.now();
+    while is_imminent(FORMAT_19)
+        || is_imminent(FORMAT_20) && !core.other_nodes().into_iter().any(is_older)
+    {
+        let since = *core.read_points.format_awaited_since.lock().get_or_insert(now);
+        let until =
+            (now + deadline.saturating_duration_since(now) / 2).min(since + FORMAT_WAIT_MAX);
         if core.environment.now() >= until
             || core.environment.after(FORMAT_POLL_INTERVAL).await.is_err()
         {
-            break;
+            return core.cluster.has_format(FORMAT_20);
         }
     }
+    *core.read_points.format_awaited_since.lock() = None;
     core.cluster.has_format(FORMAT_20)
 }
 

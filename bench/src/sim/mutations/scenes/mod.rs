@@ -15,6 +15,8 @@
 //! * `cells`: the planner, with more nodes than simulated runs have.
 //! * `comparison`: the sums of replicas that drop expired rows at different times.
 //! * `optimistic`, `read_points`, `procedures`: embedding programs in a whole cluster (`world::stage`).
+//! * `timing`, `ended_groups`: plain requests and merges in such a cluster.
+//! * `votes`: two candidates of a trio. `upgrade`: the agreement on a format.
 //! * `duplicate_node`: two nodes over real sockets, and a copy of one of them.
 
 pub mod absent_keys;
@@ -23,6 +25,7 @@ pub mod cells;
 pub mod comparison;
 pub mod damage;
 pub mod duplicate_node;
+pub mod ended_groups;
 pub mod failed_checkpoint;
 pub mod gifts;
 pub mod late_birth;
@@ -41,4 +44,7 @@ pub mod read_points;
 pub mod reads;
 pub mod sessions;
 pub mod snapshot_install;
+pub mod timing;
 mod trio;
+pub mod upgrade;
+pub mod votes;

@@ -8,7 +8,7 @@ use crate::sim::clients::embedded::{Program, Reads};
 use crate::sim::judges::Violation;
 use crate::sim::world::stage::{A, B, SHARDS, Stage};
 
-fn operation(message: &PeerMessage) -> Option<&Operation> {
+pub(super) fn operation(message: &PeerMessage) -> Option<&Operation> {
     let PeerMessage::Request { body, .. } = message else { return None };
     Some(&body.operation)
 }

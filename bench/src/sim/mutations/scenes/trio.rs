@@ -232,6 +232,11 @@ impl Trio {
         self.members[id - 1].raft.commit()
     }
 
+    /// The hard state that `id` has stored.
+    pub fn hard_state(&self, id: usize) -> HardState {
+        self.members[id - 1].hard_state
+    }
+
     /// True if `id` considers itself leader.
     pub fn leads(&self, id: usize) -> bool {
         self.members[id - 1].raft.role() == Role::Leader

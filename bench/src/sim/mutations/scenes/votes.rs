@@ -1,0 +1,27 @@
+//! Two candidates in one term.
+
+use flotilla_shard::raft::Event;
+
+use super::trio::Trio;
+use crate::sim::judges::{Rule, Violation};
+
+/// Replica 2 has voted for itself, and then hears from the winner of that term.
+///
+/// # Errors
+///
+/// If its stored vote changes, so that it could vote a second time.
+pub fn a_candidate_follows_its_rival() -> Result<(), Violation> {
+    let mut trio = Trio::new(false);
+    trio.step(1, Event::Campaign);
+    trio.step(2, Event::Campaign);
+    let before = trio.hard_state(2);
+    trio.deliver_all();
+    let after = trio.hard_state(2);
+    if after.term == before.term && after.vote != before.vote {
+        return Err(Violation::new(
+            Rule::HardState,
+            format!("2 stores {after:?} after {before:?}"),
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,132 @@
+//! Pipelined `SET`s that travel as parcels meet locks, bad neighbours, a full disk and the death of their leader.
+#![cfg(feature = "server")]
+
+use crate::kit::{
+    Client, REQUEST_TIMEOUT, Served, TestCluster, eventually, serve_redis, shut_down,
+    start_together,
+};
+use flotilla::{FORMATS, NodeId};
+use flotilla_engine::host::Host;
+use flotilla_shard::{
+    Answer, Decision, Lock, Operation, Origin, Transaction, TransactionStep, Write, WriteOutcome,
+};
+use std::time::Instant;
+
+const SETS: usize = 16;
+
+fn sets(prefix: &str, value: usize) -> String {
+    (0..SETS).map(|it| format!("SET {prefix}{it} {value}\r\n")).collect::<Vec<_>>().concat()
+}
+
+fn oks() -> String {
+    "+OK\r\n".repeat(SETS)
+}
+
+/// Two shards, of which the second begins at `m`.
+fn start() -> Served {
+    let served = Served::in_memory(&["m"]);
+    eventually("the shards are upgraded", || {
+        served.engine.upgrade_status()[0].shards == FORMATS[1]
+    });
+    served
+}
+
+/// Checks that there was a parcel, and stops.
+fn finish(served: Served) {
+    let families = served.engine.registry().gather();
+    let routed = families.iter().filter(|it| it.name() == "flotilla_router_requests_total");
+    assert!(routed.flat_map(|it| it.get_metric()).any(|it| {
+        it.get_label().iter().any(|it| it.value() == "batch") && it.get_counter().get_value() > 0.0
+    }));
+    served.stop();
+}
+
+/// Sends a transaction's step to the first shard, as a coordinator would.
+fn step(served: &Served, step: TransactionStep) {
+    let router = served.engine.router();
+    let range = router.map().lookup(b"a").unwrap().range.clone();
+    let write = Operation::Write(Write::Transaction { range, step: Box::new(step) });
+    let answer = served.runtime.block_on(router.start(write, Instant::now() + REQUEST_TIMEOUT));
+    assert!(matches!(answer, Ok(Answer::Written(WriteOutcome::Transaction(_)))), "{answer:?}");
+}
+
+#[test]
+fn a_locked_key_holds_up_the_parcel_of_its_shard_and_no_other() {
+    let served = start();
+    let (mut writer, mut reader) = (served.client(), served.client());
+    let name = Origin { session: 7, session_born_ms: 1, sequence: 1, lowest_unacknowledged: 1 };
+    let transaction = Transaction { name, anchor: "a3".into(), lifetime_ms: u32::MAX };
+    let (keys, reads, guards, ranges) = (vec!["a3".into()], Vec::new(), Vec::new(), Vec::new());
+    let lock = Lock { transaction, keys, reads, guards, ranges, waits: false, stores: true };
+    step(&served, TransactionStep::Lock(lock));
+    writer.write(sets("a", 7) + &sets("z", 7));
+    reader.await_reply("EXISTS z0 z15", ":2");
+    reader.check("EXISTS a2 a4", ":0\r\n");
+
+    let decision = Decision { version: 0, rows: Vec::new() };
+    step(&served, TransactionStep::Release { name, decision });
+    writer.expect(oks() + &oks(), "both parcels");
+    reader.check("EXISTS a2 a3 a4", ":3\r\n");
+    finish(served);
+}
+
+#[test]
+fn each_write_of_a_parcel_has_the_effects_of_a_single_one() {
+    let served = start();
+    let (mut writer, mut watcher) = (served.client(), served.client());
+    writer.check("SET a1 old EX 9999", "+OK\r\n");
+    writer.check("HSET a2 field old", ":1\r\n");
+    watcher.check("WATCH a3", "+OK\r\n");
+    let refused = format!("SET a\r\nSET {} 7\r\n", "a".repeat(5000));
+    writer.write(sets("a", 7) + &refused + &sets("a", 8) + "DEL a3\r\nTTL a1\r\nGET a2\r\n");
+    writer.expect(oks(), "the writes before the bad ones");
+    assert!(writer.line().starts_with('-') && writer.line().starts_with('-'));
+    writer.expect(oks() + ":1\r\n:-1\r\n$1\r\n8\r\n", "the rest");
+    // The watched key is absent again, but it was written.
+    watcher.write("MULTI\r\nSET a3 mine\r\nEXEC\r\n");
+    watcher.expect("+OK\r\n+QUEUED\r\n*-1\r\n", "the transaction");
+    finish(served);
+}
+
+#[test]
+fn a_full_disk_refuses_each_write_of_a_parcel() {
+    let served = start();
+    let mut client = served.client();
+    client.write(sets("a", 7));
+    client.expect(oks(), "the writes");
+    served.engine.lanes().unwrap().set_disk_full(true);
+    let refusal = client.await_reply("SET b 1", "full");
+    client.write(sets("a", 8) + "GET a5\r\n");
+    client.expect(refusal.repeat(SETS) + "$1\r\n7\r\n", "the refusals");
+    finish(served);
+}
+
+#[test]
+fn parcels_keep_their_place_in_a_pipeline_whose_leader_is_killed() {
+    const ROUNDS: usize = 40;
+    let cluster = TestCluster::new(3).flags(&["--shards", "1"]);
+    let leader = cluster.spawn(1);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let others = runtime.block_on(start_together([2, 3].map(|id| cluster.builder(id))));
+    let server = serve_redis(&others[0], 10);
+    let mut client = Client::connect(server.address());
+    eventually("the process leads", || {
+        let shard = others[0].status().shards.remove(0);
+        for node in &others {
+            node.lanes().unwrap().transfer_if_ready(shard.group, NodeId(1));
+        }
+        shard.leader == Some(NodeId(1))
+    });
+    for round in 0..ROUNDS {
+        client.write(sets("a", round * 10) + "INCR a0\r\nINCR a15\r\nINCR rounds\r\n");
+    }
+    for round in 0..ROUNDS {
+        let sums = format!(":{0}\r\n:{0}\r\n:{1}\r\n", round * 10 + 1, round + 1);
+        client.expect(oks() + &sums, "a round");
+        if round == 2 {
+            leader.signal(rustix::process::Signal::KILL);
+        }
+    }
+    drop(server);
+    runtime.block_on(shut_down(others));
+}

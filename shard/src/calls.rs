@@ -5,6 +5,7 @@
 //!
 //! What is absent: when a batch is run, and what becomes of it (`replica::calls`).
 
+pub mod allowance;
 pub mod procedure;
 mod threads;
 
@@ -16,9 +17,12 @@ pub use crate::compat::in_calls::*;
 use crate::command::{Call, Called, TransactionId};
 use crate::format::Format;
 use crate::machine::{Locks, Overlay, OverlayClock, OverlayContext};
+use crate::request::Refusal;
+use allowance::Allowance;
 use bytes::Bytes;
 use flotilla_storage::store::PinnedRows;
 use flotilla_storage::{GroupId, KeyRange};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -35,6 +39,25 @@ const BYTES_MAX: usize = 4 << 20;
 /// releases. Routers of other nodes match on this exact text.
 pub const NO_INTERPRETER: &str = "the leader of the shard runs no scripts";
 
+/// Time limit for a call that contains only commands.
+pub const COMMAND_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// A reply above this size is sent only when the client's node has room for it.
+pub const LARGE_REPLY_BYTES: usize = 256 << 10;
+
+/// The refusal of a request that is a long call or waits for one. Its router may restart the timeout, and sends it
+/// again. Routers of earlier releases retry it like any other `Busy`.
+pub const DEFERRED: Refusal = Refusal::Busy { retry_after: Duration::from_nanos(1) };
+
+/// As [`DEFERRED`], but the router first waits until its node has room for a large reply.
+pub const DEFERRED_FOR_REPLY: Refusal = Refusal::Busy { retry_after: Duration::from_nanos(2) };
+
+/// A pseudo transaction, which stands for the long calls that hold keys. No session has this id.
+pub(crate) const HELD: TransactionId = TransactionId { session: 0, sequence: 1 };
+
+/// The pseudo transaction in the end of a write that must run as a long call, and hold its keys.
+pub(crate) const NEEDS_HOLD: TransactionId = TransactionId { session: 0, sequence: 2 };
+
 /// The interpreter of calls.
 pub trait RunCalls: Send + Sync {
     /// Does `work` on another thread, where it may take long.
@@ -47,6 +70,16 @@ pub trait RunCalls: Send + Sync {
 
     /// True if the call contains a client's script, which could crash the process that runs it.
     fn has_script(&self, _call: &Call) -> bool {
+        false
+    }
+
+    /// True if the call is known to write. As a long call it then holds its keys without waiting for a conflict.
+    fn is_write(&self, _call: &Call) -> bool {
+        false
+    }
+
+    /// True if the call heeds its time limit and its [`Allowance`], so that its locks may be renewed while it runs.
+    fn can_interrupt(&self, _call: &Call) -> bool {
         false
     }
 
@@ -81,6 +114,11 @@ pub enum CallEnd {
 }
 
 impl CallEnd {
+    /// True for a reply above [`LARGE_REPLY_BYTES`].
+    pub fn is_large(&self) -> bool {
+        matches!(self, CallEnd::Done(it) | CallEnd::Read(it) if it.len() > LARGE_REPLY_BYTES)
+    }
+
     /// The end of a call that its leader cannot run. The caller's router runs it under locks instead.
     pub fn passed_back() -> CallEnd {
         CallEnd::Unread(NO_INTERPRETER.to_owned())
@@ -118,6 +156,10 @@ pub struct CallBatch {
     pub calls: Vec<Call>,
     /// The batch is a single call that is exempt from the short time limit.
     pub is_long: bool,
+    /// The memory of a long call.
+    pub allowance: Option<Arc<Allowance>>,
+    /// The keys that long calls hold. A call that writes one has to wait.
+    pub held: Arc<BTreeSet<Bytes>>,
 }
 
 /// The result of running a batch of calls. Nothing is proposed or applied yet.
@@ -142,6 +184,10 @@ pub struct CallBatchResult {
 impl CallBatch {
     /// Runs the calls. May take long.
     pub fn run(self, runner: &dyn RunCalls) -> CallBatchResult {
+        allowance::within(self.allowance.clone(), || self.run_each(runner))
+    }
+
+    fn run_each(self, runner: &dyn RunCalls) -> CallBatchResult {
         let CallBatch { rows, locks, range, closed, version, clock, calls, is_long, .. } = self;
         let CallBatch { format, value_bytes_max, entry_bytes_max, serial, .. } = self;
         let context = OverlayContext {
@@ -162,6 +208,15 @@ impl CallBatch {
             let end = match runner.can_run(self.group, call) {
                 true => runner.run(call, &mut overlay, deadline),
                 false => CallEnd::passed_back(),
+            };
+            let end = match end {
+                CallEnd::TooLong if !is_long && runner.is_write(call) => {
+                    CallEnd::Locked(NEEDS_HOLD)
+                }
+                CallEnd::Done(_) if self.held.iter().any(|key| !overlay.needs_version(key)) => {
+                    CallEnd::Locked(HELD)
+                }
+                end => end,
             };
             if let CallEnd::Done(reply) | CallEnd::Read(reply) = &end {
                 reply_bytes += reply.len();

@@ -95,7 +95,7 @@ pub use outbox::{GroupMessage, OutboundMessage, Outbox, Piggyback};
 pub use process::requeue::requeue;
 pub use process::supervise::supervise;
 pub use replica::effects;
-pub use replica::reads::responses::{charge_response, detach_value, is_counted};
+pub use replica::reads::responses::{charge_response, charge_value, detach_value, is_counted};
 pub use replica::reads::{ColdRead, ColdReadOutcome};
 pub use replica::{
     ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, Inspector, OverdueTransaction, Replica, ReplicaOptions,

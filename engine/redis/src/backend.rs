@@ -186,11 +186,11 @@ impl Backend for Router {
     type Pending = Pending;
 
     fn start(&self, operation: Operation, deadline: Instant) -> Pending {
-        Router::start(self, operation, deadline)
+        Router::start(self, operation, deadline).patient()
     }
 
     fn start_as(&self, origin: Origin, operation: Operation, deadline: Instant) -> Pending {
-        Router::start_as(self, origin, operation, deadline)
+        Router::start_as(self, origin, operation, deadline).patient()
     }
 
     fn start_wait(&self, operation: Operation, deadline: Instant) -> Pending {
@@ -198,7 +198,7 @@ impl Backend for Router {
     }
 
     fn start_all(&self, operations: Vec<Operation>, deadline: Instant) -> Vec<Pending> {
-        Router::start_all(self, operations, deadline)
+        Router::start_all(self, operations, deadline).into_iter().map(Pending::patient).collect()
     }
 
     fn page(

@@ -14,19 +14,22 @@ use crate::lua::{self, RunningScripts, ScriptRunner};
 use crate::options::RespOptions;
 use crate::pubsub::Subscriptions;
 use bytes::{Bytes, BytesMut};
-use flotilla_shard::calls::{CallEnd, RunCalls, Threads};
+use flotilla_shard::calls::{COMMAND_TIME_MAX, CallEnd, RunCalls, Threads, allowance};
 use flotilla_shard::machine::{Overlay, OverlayError};
 use flotilla_shard::{Call, Guard};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The maximum run time of a call: half of the default request timeout.
-const TIME_MAX: Duration = Duration::from_millis(2500);
+/// The maximum run time of a call with a script.
+const SCRIPT_TIME_MAX: Duration = Duration::from_millis(2500);
+
+/// A command with more arguments is not tried in a batch of short calls, whose time limit would waste the work.
+const SHORT_ARGUMENTS_MAX: usize = 256;
 
 /// The reply after a panic in the Lua bindings, which panic when Rust code holds too many Lua values.
 const LUA_PANICKED: &[u8] =
-    b"ERR the script needs too many values at once, and has written nothing";
+    b"ERR the script needs too many values at once, and has written nothing: pass fewer at a time";
 
 /// The reply after any other panic.
 const PANICKED: &[u8] = b"ERR internal error: a command has panicked, and nothing was written";
@@ -104,11 +107,14 @@ impl CallRunner {
             if out.len() + execution.message_bytes() > bytes_max {
                 return failed(
                     protocol,
-                    b"ERR nothing was written: the replies are too large together",
+                    b"ERR nothing was written: the replies are too large together: ask for less at a time",
                 );
             }
             if let Err(abort) = result {
                 return aborted(with_scope(abort, request, part), protocol);
+            }
+            if !allowance::allows_reply(out.len() + execution.message_bytes()) {
+                return CallEnd::TooLong;
             }
         }
         debug_assert!(execution.failed.is_none(), "an aborted call has no answer");
@@ -130,21 +136,36 @@ impl RunCalls for CallRunner {
         CallRequest::decode(call.body.clone()).is_ok_and(|request| request.has_script())
     }
 
+    fn is_write(&self, call: &Call) -> bool {
+        let request = CallRequest::decode(call.body.clone());
+        request.is_ok_and(|request| has_command(&request, is_write_command))
+    }
+
+    fn can_interrupt(&self, _: &Call) -> bool {
+        true
+    }
+
     fn run(&self, call: &Call, overlay: &mut Overlay, deadline: Option<Instant>) -> CallEnd {
         let request = match CallRequest::decode(call.body.clone()) {
             Ok(request) => request,
             Err(error) => return CallEnd::Unread(format!("a script that cannot be read: {error}")),
         };
-        let until = deadline.unwrap_or_else(|| Instant::now() + TIME_MAX);
+        if allowance::is_short() && has_command(&request, |it| it.len() > SHORT_ARGUMENTS_MAX) {
+            return CallEnd::TooLong;
+        }
+        let (what, time_max, way_out) = match request.has_script() {
+            true => ("script", SCRIPT_TIME_MAX, "divide the work among several scripts"),
+            false => ("command", COMMAND_TIME_MAX, "work on a part of the collection at a time"),
+        };
+        let until = deadline.unwrap_or_else(|| Instant::now() + time_max);
         let mut execution =
             Execution::new(self.dispatch, &self.options, &self.subscriptions, overlay, until);
         let run = AssertUnwindSafe(|| self.run_parts(&request, &call.guards, &mut execution));
         match catch_unwind(run) {
             Ok(CallEnd::TooLong) if deadline.is_none() => {
                 let text = format!(
-                    "ERR the {} was ended after {} seconds and has written nothing",
-                    if request.has_script() { "script" } else { "command" },
-                    TIME_MAX.as_secs_f64()
+                    "ERR the {what} was ended after {} seconds and has written nothing: {way_out}",
+                    time_max.as_secs_f64()
                 );
                 failed(request.protocol, text.as_bytes())
             }
@@ -157,6 +178,23 @@ impl RunCalls for CallRunner {
             Err(_) => failed(request.protocol, PANICKED),
         }
     }
+}
+
+/// True if `matches` holds for the name and arguments of some command outside scripts.
+fn has_command(request: &CallRequest, matches: impl Fn(&[Bytes]) -> bool) -> bool {
+    request.parts.iter().any(|part| match part {
+        CallPart::Command { arguments, .. } => matches(arguments),
+        CallPart::Attempt(attempt) => matches(&attempt.arguments),
+        CallPart::Pipeline(entries) => entries.iter().any(|entry| match entry {
+            PipelineEntry::Command { arguments, .. } => matches(arguments),
+            PipelineEntry::Operation(_) => false,
+        }),
+        CallPart::Script(_) | CallPart::Reply(_) => false,
+    })
+}
+
+fn is_write_command(arguments: &[Bytes]) -> bool {
+    arguments.first().and_then(|name| table::find(name)).is_some_and(|it| it.has_flag("write"))
 }
 
 fn may_write(entry: &PipelineEntry) -> bool {
@@ -193,7 +231,7 @@ fn aborted(abort: Abort, protocol: Protocol) -> CallEnd {
         Abort::Overlay(OverlayError::Restoring) => CallEnd::Restoring,
         Abort::Overlay(OverlayError::TooLarge) => failed(
             protocol,
-            b"ERR nothing was written: it would be more than one entry of the log can hold",
+            b"ERR nothing was written: it would be more than one entry of the log can hold: write it in parts",
         ),
     }
 }

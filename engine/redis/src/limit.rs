@@ -35,12 +35,16 @@ pub enum Limit {
     Messages,
     #[error("the reply exceeds the limit of {bytes_max} bytes: ask for less at a time")]
     Reply { bytes_max: usize },
-    #[error("the keys exceed the limit of {bytes_max} bytes in one reply")]
+    #[error("the keys exceed the limit of {bytes_max} bytes in one reply: use SCAN")]
     ListedKeys { bytes_max: usize },
     #[error(
         "the command reads more than 256 MiB and has written nothing: read the collection in parts"
     )]
     Read,
+    #[error(
+        "{bytes} bytes are more than the {bytes_max} allowed, and nothing was written: do it in parts"
+    )]
+    Call { bytes: u64, bytes_max: u64 },
     #[error(
         "a collection above 32 MiB cannot be copied within a shard, nor reach another shard while it changes faster than it \
          is copied or an upgrade is unfinished: copy it in parts, or pause its writers"
@@ -56,7 +60,7 @@ pub enum Limit {
     #[error("the pattern is too long for the elements: use a shorter one")]
     ScanPattern,
     #[error(
-        "values of {} and {} bytes are too long for LCS: their product exceeds {cells_max}",
+        "values of {} and {} bytes are too long for LCS: their product exceeds {cells_max}; compare shorter parts",
         lengths[0],
         lengths[1]
     )]
@@ -67,14 +71,14 @@ pub enum Limit {
     FormatWithoutCollections,
     #[error("{}", flotilla_shard::until_upgraded!("databases 1 to 15 wait"))]
     FormatWithoutDatabases,
-    #[error("the stream is damaged")]
+    #[error("the stream is damaged: restore the key from a backup, or delete it")]
     DamagedStream,
     #[error(
         "the script of {bytes} bytes exceeds the limit of {bytes_max}; pass values as arguments instead of writing \
          them into it"
     )]
     ScriptSource { bytes: usize, bytes_max: usize },
-    #[error("the script needs more than 64 MiB of memory")]
+    #[error("the script needs more than 64 MiB of memory: work on less at a time")]
     ScriptMemory,
     #[error("the arguments are too large together: pass fewer at a time")]
     ScriptArguments,

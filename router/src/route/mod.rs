@@ -20,6 +20,7 @@
 //! * `ownership` tells which shard has which keys, and which keys are between two shards.
 
 pub(crate) mod attempt;
+mod deferral;
 mod direct_read;
 pub(crate) mod forwarding;
 pub(crate) mod in_flight;

@@ -24,6 +24,7 @@
 //! | damaged or suspect, the only replica          | that error            | maybe committed     |
 //! | not sent; refused by a stopping node          | retry                 | retry               |
 //! | `Busy`                                        | retry                 | retry               |
+//! | deferred for a long call                      | retry; a new deadline if patient | the same  |
 //! | disk full, storage unreadable                 | that error            | retry               |
 //! | too large                                     | that error            | maybe committed     |
 //! | this node stops                               | that error            | maybe committed     |
@@ -53,7 +54,7 @@
 //! * The call that starts the request makes the first attempt, if the request is admitted
 //!   immediately. Polling makes the later attempts.
 //! * A request holds its bytes of the memory budget from its first attempt to its end, pauses
-//!   included.
+//!   included. Only a small request that is deferred pauses without them.
 //! * A failed request releases everything at once, before its caller polls.
 //! * A request ends once. Then its sequence counts as finished, and no attempt follows.
 //! * A write gets a new request id (session and sequence number) only if it certainly had no effect
@@ -66,12 +67,13 @@ use crate::error::RouteError;
 use crate::metadata::cluster_view::FormatMissing;
 use crate::metrics::{Cause, Outcome};
 use crate::route::attempt::{self, Attempt, Destination, ReplyReceiver, RequestParams};
+use crate::route::deferral::Deferral;
 use crate::route::session::Ticket;
 use crate::route::target::{self, RetryState, Target};
 use crate::route::timing::{FinishedRequest, first_key};
 use crate::route::transaction::writes::{self, WriteId};
 use flotilla_mutation::{Mutation, planted};
-use flotilla_shard::calls::{NO_INTERPRETER, procedure};
+use flotilla_shard::calls::{DEFERRED, DEFERRED_FOR_REPLY, NO_INTERPRETER, procedure};
 use flotilla_shard::request::OperationKind;
 use flotilla_shard::{
     Admission, Answer, CommandFailure, Consistency, Descriptor, ENTRY_BYTES_MAX, FORMAT_19,
@@ -89,6 +91,13 @@ use tokio::sync::oneshot;
 /// Maximum number of immediate retries after a leader hint or a new descriptor. Then the request
 /// backs off, since nodes may be redirecting it in a circle.
 const IMMEDIATE_RETRIES_MAX: u32 = 3;
+
+/// A deferred request of up to this size pauses without a permit. Otherwise thousands of writers of one held key would
+/// keep those of other keys from being admitted.
+const DEFERRED_FREE_BYTES: u64 = 4 << 10;
+
+/// How often a request checks whether the node has room for its large reply.
+const ROOM_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The future of an operation's result. Dropping it does not cancel what was sent.
 #[must_use = "later attempts are made, and the answer is given, only when it is awaited"]
@@ -117,6 +126,9 @@ pub struct Pending {
     /// The first leader that was lost while this request's script was in flight to it, and the time
     /// of the loss.
     lost_leader: Option<Box<(NodeId, Instant)>>,
+    /// See [`Pending::patient`].
+    is_patient: bool,
+    deferral: Option<Box<Deferral>>,
     state: State,
 }
 
@@ -213,6 +225,8 @@ impl Pending {
             is_admitted: false,
             needs_locks: false,
             lost_leader: None,
+            is_patient: false,
+            deferral: None,
             state: State::Due,
         }
     }
@@ -221,6 +235,13 @@ impl Pending {
     pub(crate) fn named(mut self, origin: Origin) -> Pending {
         self.ticket = None;
         self.terms.origin = origin;
+        self
+    }
+
+    /// Restarts the timeout whenever the leader reports that the request is a long call or waits for one, for up to
+    /// two minutes.
+    pub fn patient(mut self) -> Pending {
+        self.is_patient = true;
         self
     }
 
@@ -263,6 +284,10 @@ impl Pending {
         self.terms.sent = self.terms.sent.max(now);
         if now >= self.terms.deadline {
             self.fail(self.out_of_time());
+            return None;
+        }
+        if self.deferral.as_mut().is_some_and(|it| it.lacks_room()) {
+            self.pause_deferred(ROOM_INTERVAL);
             return None;
         }
         if let Some(format) = format_to_await(&self.operation)
@@ -387,7 +412,10 @@ impl Pending {
     /// leave its outcome unknown although a retry can settle it. A step of a backup is always
     /// admitted too, because the writes that hold the memory may be waiting for it.
     fn admit(&mut self, group: Option<GroupId>) -> bool {
-        if self.in_doubt || self.is_admitted || self.is_step() {
+        // A long call must be back before its leader gives it up.
+        let is_awaited =
+            self.deferral.as_mut().is_some_and(|it| std::mem::take(&mut it.is_awaited));
+        if self.in_doubt || self.is_admitted || self.is_step() || is_awaited {
             self.permit = Some(attempt::readmit(&self.core, &self.operation, group));
             return true;
         }
@@ -428,6 +456,7 @@ impl Pending {
             permit.note_unserved();
         }
         self.ticket = None;
+        self.deferral = None;
         self.state = State::Failed(error);
     }
 
@@ -486,6 +515,37 @@ impl Pending {
         self.state = State::Pausing(self.core.environment.after(pause));
     }
 
+    /// Prepares the next attempt after the leader has deferred this one.
+    fn deferred(&mut self, is_for_reply: bool) {
+        let RequestParams { entered, sent, deadline, .. } = self.terms;
+        let now = self.core.environment.now();
+        let deferral =
+            self.deferral.get_or_insert_with(|| Box::new(Deferral::new(entered, deadline)));
+        if self.is_patient {
+            self.terms.deadline = deferral.deadline(now);
+        }
+        let mut pause = deferral.pause(sent, now);
+        if is_for_reply {
+            deferral.expect_reply(&self.core.budget);
+            pause = Duration::ZERO;
+        }
+        deferral.is_awaited = pause.is_zero();
+        self.core.metrics.retried(Cause::Busy);
+        (self.tries.cause, self.state) = (Some(Cause::Busy), State::Due);
+        if !pause.is_zero() {
+            self.pause_deferred(pause);
+        }
+    }
+
+    fn pause_deferred(&mut self, pause: Duration) {
+        if self.permit.is_none() && self.operation.payload_bytes() > DEFERRED_FREE_BYTES {
+            self.permit = Some(attempt::readmit(&self.core, &self.operation, None));
+        }
+        let left = self.terms.deadline.saturating_duration_since(self.core.environment.now());
+        self.state =
+            State::Pausing(self.core.environment.after(self.core.jittered(pause).min(left)));
+    }
+
     fn pause_length(&self) -> Duration {
         let options = &self.core.options;
         let doubled = options.backoff_min.saturating_mul(1 << self.tries.attempt.min(16));
@@ -528,6 +588,7 @@ impl Pending {
         }
         self.ticket = None;
         self.permit = None;
+        self.deferral = None;
         self.note_end(Outcome::of(&result));
         Poll::Ready(result)
     }
@@ -714,6 +775,9 @@ impl Pending {
 
     /// Ends the request after a refusal, or prepares the next attempt.
     fn judge_refusal(&mut self, node: NodeId, group: GroupId, refusal: Refusal) {
+        if refusal == DEFERRED || refusal == DEFERRED_FOR_REPLY {
+            return self.deferred(refusal == DEFERRED_FOR_REPLY);
+        }
         if let Refusal::Busy { .. } = refusal {
             // `Busy` is transient: the leader is short of memory for forwarded requests or large
             // responses. For a backup step it means that the leader takes part in another backup.

@@ -33,9 +33,12 @@
 //! What is absent: Raft traffic (its windows are bounded in `flotilla_raft`), and clocks (a lane passes
 //! the time in).
 
+mod calls;
 mod pace;
 pub mod queue;
 
+pub use calls::ExpectedReply;
+pub(crate) use calls::Reservation;
 pub use pace::Pace;
 
 #[doc(hidden)]
@@ -164,6 +167,7 @@ struct BudgetShared {
     /// Bytes of the requests in `queue`.
     waiting_bytes: AtomicU64,
     queue: Mutex<Queue>,
+    calls: Mutex<calls::CallMemory>,
 }
 
 /// The admission counters of one group, or of several groups that share the counters.
@@ -298,6 +302,7 @@ impl Budget {
                 waiting: AtomicU64::new(0),
                 waiting_bytes: AtomicU64::new(0),
                 queue: Mutex::default(),
+                calls: Mutex::default(),
             }),
         }
     }

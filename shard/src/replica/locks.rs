@@ -21,6 +21,7 @@
 //! What is absent: the effects of the steps (`machine::transactions`), and resolving overdue transactions (the router).
 
 use super::Replica;
+use crate::calls::{COMMAND_TIME_MAX, HELD};
 use crate::command::{
     Claim, CommandFailure, Lock, Origin, Transaction, TransactionId, TransactionOutcome,
     TransactionStep, Write, WriteOutcome,
@@ -46,7 +47,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Renewals keep a transaction's locks for at most this long in total, because backups and handovers
-/// wait for them.
+/// wait for them. Only a long command asks for a lifetime above this, and gets its own time limit on top.
 const RENEWED_MAX: Duration = Duration::from_secs(8);
 
 /// The most requests that may wait for an overdue transaction. Its anchor may be unavailable for
@@ -207,8 +208,11 @@ impl Replica {
         !self.machine.transactions().is_empty()
     }
 
-    /// The transaction that `write` has to wait for, if any.
+    /// The transaction that `write` has to wait for, if any; [`HELD`] for a long call.
     pub(super) fn blocker(&self, write: &Write) -> Option<TransactionId> {
+        if self.calls.holds.blocks(write) {
+            return Some(HELD);
+        }
         let (applied, LeaderLocks { proposed, in_log, .. }) =
             (self.machine.transactions().locks(), &self.locks);
         if applied.is_empty() && proposed.is_empty() {
@@ -250,8 +254,13 @@ impl Replica {
             }
             blocker = blocker.or(self.locks.calls_first.map(|_| CALLS));
         }
-        let Some(blocker) = blocker else { return Some(request) };
-        self.locks.wait_for_lock(blocker, BlockedRequest::Write(request), effects);
+        match blocker {
+            None => return Some(request),
+            Some(HELD) => self.calls.holds.wait(request),
+            Some(holder) => {
+                self.locks.wait_for_lock(holder, BlockedRequest::Write(request), effects)
+            }
+        }
         None
     }
 
@@ -448,7 +457,8 @@ impl Replica {
             let first = OverdueTimer { at, seen_at: now.time, was_reported: false };
             let mut due = known.remove(&transaction.id()).unwrap_or(first);
             if let Some(lifetime) = renewed.get(&transaction.id()).filter(|_| !due.was_reported) {
-                due.at = due.at.max((now.time + *lifetime).min(due.seen_at + RENEWED_MAX));
+                let more = if *lifetime > RENEWED_MAX { COMMAND_TIME_MAX } else { Duration::ZERO };
+                due.at = due.at.max((now.time + *lifetime).min(due.seen_at + RENEWED_MAX + more));
             }
             if due.at <= now.time {
                 due = OverdueTimer { at: now.time + REPORT_INTERVAL, was_reported: true, ..due };

@@ -18,12 +18,20 @@ use crate::codec::elements_of;
 use crate::context::ServerContext;
 use crate::database::Database;
 use crate::error::CommandError;
+use crate::limit::Limit;
 use crate::notifications::classes::Classes;
 use bytes::Bytes;
-use flotilla_shard::{Call, Guard, Operation, Write, WriteOutcome};
+use flotilla_router::RouteError;
+use flotilla_shard::calls::LARGE_REPLY_BYTES;
+use flotilla_shard::{
+    Budget, Call, Guard, Operation, Part, Write, WriteOutcome, charge_value, is_counted,
+};
 use futures_util::future::join_all;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// The error of a read whose reply does not fit into the memory budget.
+const NO_ROOM: RouteError = RouteError::Busy { retry_after: Duration::from_millis(50) };
 
 /// A call that is ready to be sent, with the data that this node needs to order the call among
 /// other requests and to complete its reply.
@@ -171,8 +179,17 @@ pub fn run_call<B: Backend>(
                 let declared = if moves { &[] } else { &call.keys[..] };
                 context.backend.start(call.operation([declared, &undeclared].concat()), deadline)
             });
-            match atomic_outcome(pending.await, is_write)? {
-                WriteOutcome::Called { reply } => {
+            let result = pending.await;
+            if let Err(RouteError::TooLarge { bytes, bytes_max }) = result {
+                return Err(Limit::Call { bytes, bytes_max }.into());
+            }
+            match atomic_outcome(result, is_write)? {
+                WriteOutcome::Called { mut reply } => {
+                    if is_counted(&reply)
+                        && let Some(router) = context.backend.router()
+                    {
+                        charge_reply(&mut reply, router.budget(), is_write)?;
+                    }
                     return answer(&context, reply, &call.counted_publishes, deadline).await;
                 }
                 WriteOutcome::Elsewhere { key } => undeclared.push(key),
@@ -181,6 +198,17 @@ pub fn run_call<B: Backend>(
         }
     };
     if may_publish { detached(done) } else { Box::pin(done) }
+}
+
+/// Counts `reply` against the budget until it is dropped. A large one has waited for room already. A smaller one is
+/// refused if it has had no effect, and unread replies exceed the whole budget.
+fn charge_reply(reply: &mut Bytes, budget: &Budget, is_write: bool) -> Result<(), CommandError> {
+    let is_full = budget.part_bytes(Part::Replies) > budget.bytes_max();
+    if is_full && !is_write && reply.len() <= LARGE_REPLY_BYTES {
+        return Err(CommandError::of_route(&NO_ROOM, false));
+    }
+    charge_value(reply, &budget.account(Part::Reads));
+    Ok(())
 }
 
 /// Decodes the leader's answer and publishes its messages. Waits for their delivery only to fill in

@@ -27,8 +27,7 @@ const INSTRUCTIONS: u32 = 100;
 const SCRIPTS_MAX: usize = 1000;
 
 const KILLED: &str = "ERR Error running script: Script killed by user with SCRIPT KILL...";
-const TOO_MUCH_MEMORY: &str =
-    "ERR the script needs more than 64 MiB of memory, and has written nothing";
+const TOO_MUCH_MEMORY: &str = "ERR the script needs more than 64 MiB of memory, and has written nothing: work on less at a time";
 
 pub struct Interpreter {
     lua: Lua,

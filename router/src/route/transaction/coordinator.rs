@@ -10,8 +10,8 @@
 //! * At most one transaction of the write holds locks, and at most one commits.
 //! * A transaction aborts if a shard does not respond in time, so that a shard without a quorum
 //!   does not keep keys in other shards locked. The retry has a longer timeout.
-//! * A transaction renews its locks only while it takes further ones or reads pages, so the locks of a
-//!   closure that hangs still expire.
+//! * A transaction renews its locks only while it takes further ones, reads pages or runs a command, so the
+//!   locks of a closure that hangs still expire.
 //!
 //! What is absent: computing the new rows (`writes`, and the closures of the engine).
 
@@ -49,6 +49,14 @@ pub const TRANSACTION_BYTES_MAX: usize = 32 << 20;
 
 /// Initial and maximum timeout of a lock request.
 const LOCK_TIMEOUTS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(2)];
+
+/// The lock timeout of a command or script that is still at work, by the age of its transaction. Leaders recognize a
+/// long command by the lifetime that follows from the first.
+const LONG_TIMEOUTS: [(Duration, Duration); 3] = [
+    (Duration::from_secs(4), Duration::from_millis(2500)),
+    (Duration::from_secs(1), Duration::from_secs(1)),
+    (Duration::from_millis(200), Duration::from_millis(500)),
+];
 
 /// The lock timeout is at least this long for each row that a request reads.
 const TIME_PER_READ: Duration = Duration::from_micros(100);
@@ -255,6 +263,18 @@ impl Coordinator {
         }
     }
 
+    /// Renews the locks of a call that is at work. The more work would be lost, the longer they last.
+    pub(super) fn keep_locks(&mut self) {
+        let Some(current) = &self.current else { return };
+        let now = self.core.environment.now();
+        if let Some((_, timeout)) =
+            LONG_TIMEOUTS.iter().find(|(age, _)| now >= current.begun + *age)
+        {
+            self.patience = self.patience.max(*timeout);
+            self.renew();
+        }
+    }
+
     /// Aborts the transaction, and lets other writes have its keys until the next one.
     pub(super) fn suspend(&mut self) {
         self.abort();
@@ -451,7 +471,7 @@ impl Coordinator {
     }
 
     /// Waits for about `pause`; fails with `error` if the deadline comes first.
-    async fn pause(&self, pause: Duration, error: RouteError) -> Result<(), RouteError> {
+    pub(super) async fn pause(&self, pause: Duration, error: RouteError) -> Result<(), RouteError> {
         let pause = self.core.jittered(pause);
         if self.core.environment.now() + pause >= self.deadline {
             return Err(error);
@@ -521,7 +541,7 @@ impl Coordinator {
         // The write runs again after this round, so the locks must outlast another run like the last.
         let ran = core.environment.now().saturating_duration_since(current.granted_at);
         let reading = TIME_PER_READ * wanted.reads.len().min(READS_MAX) as u32;
-        let patience = self.patience.max(ran / 2).max(reading).min(LOCK_TIMEOUTS[1]);
+        let patience = self.patience.max(reading.max(ran / 2).min(LOCK_TIMEOUTS[1]));
         self.patience = patience;
         current.renew(&core, patience);
         let Some(parts) = wanted.divide(&core.map.load(), &current.transaction) else {

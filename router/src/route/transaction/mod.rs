@@ -13,6 +13,7 @@
 //! | `reads` | dividing large reads, and the memory that they take |
 //! | `resolution` | releasing the locks after the decision, also if the coordinator has failed |
 //! | `writes` | running a write or a call over locked rows |
+//! | `long_call` | the time and the memory of a command or script |
 //! | `copies` | the pages of large collections that a write renames or copies |
 //! | `latches` | queueing this node's transactions that need the same key |
 //!
@@ -29,6 +30,7 @@ mod coordinator;
 mod copies;
 mod footprint;
 mod latches;
+mod long_call;
 mod optimistic;
 mod reads;
 pub(crate) mod resolution;

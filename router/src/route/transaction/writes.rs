@@ -15,11 +15,12 @@
 use super::coordinator::{Coordinator, TRANSACTION_BYTES_MAX, check_size};
 use super::copies::Copies;
 use super::footprint::Footprint;
+use super::long_call::LongCall;
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::router::Router;
 use bytes::Bytes;
-use flotilla_shard::calls::{CallEnd, RunCalls, procedure};
+use flotilla_shard::calls::{CallEnd, RunCalls, allowance, procedure};
 use flotilla_shard::machine::{BorrowedPages, LockedRows, Overlay, UnlockedReads};
 use flotilla_shard::{
     Answer, BatchChange, Call, CommandFailure, FORMAT_19, Guard, NewRow, Origin, Permit, Step,
@@ -119,10 +120,15 @@ async fn write_locked(
     check_size(write.payload_bytes() as usize, TRANSACTION_BYTES_MAX)?;
     let seed = if matches!(write, Write::Call(_)) { core.environment.random() } else { 0 };
     let mut copies = Copies::new(core.clone(), coordinator);
+    let long = match write {
+        Write::Call(call) => LongCall::new(core, call, coordinator.deadline()),
+        _ => None,
+    };
     loop {
         coordinator.lock().await?;
         let Some(OverlayRun { outcome, rows, borrowed, is_cut_off, stores, needs_record, .. }) =
-            run_locked(core, coordinator, write, seed, copies.borrows_above()).await?
+            run_locked(core, coordinator, write, long.as_ref(), seed, copies.borrows_above())
+                .await?
         else {
             continue;
         };
@@ -157,18 +163,18 @@ async fn run_locked(
     core: &RouterCore,
     coordinator: &mut Coordinator,
     write: &Write,
+    long: Option<&LongCall<'_>>,
     seed: u64,
     borrows_above: u64,
 ) -> Result<Option<OverlayRun>, RouteError> {
     while let Some(rows) = coordinator.rows().cloned() {
-        let guards_hold = coordinator.guards_hold();
         let ran = match write {
             Write::Call(call) => {
-                run_call(core, call, guards_hold, rows, seed, borrows_above, coordinator.deadline())
-                    .await?
+                run_call(core, coordinator, call, long, rows, seed, borrows_above).await?
             }
-            write => run_write(write, guards_hold, rows, borrows_above),
+            write => Some(run_write(write, coordinator.guards_hold(), rows, borrows_above)),
         };
+        let Some(ran) = ran else { break };
         if ran.unlocked == UnlockedReads::default() {
             return Ok(Some(ran));
         }
@@ -183,47 +189,66 @@ async fn run_locked(
     Ok(None)
 }
 
+/// Runs a call once. `None` if the transaction was aborted for lack of memory.
 async fn run_call(
     core: &RouterCore,
+    coordinator: &mut Coordinator,
     call: &Call,
-    guards_hold: bool,
+    long: Option<&LongCall<'_>>,
     rows: Arc<LockedRows>,
     seed: u64,
     borrows_above: u64,
-    deadline: Instant,
-) -> Result<OverlayRun, RouteError> {
+) -> Result<Option<OverlayRun>, RouteError> {
     let no_result = || RouteError::Storage("this node cannot run the script".to_owned());
     let interpreter =
         Arc::clone(&*core.transactions.interpreter.load_full().ok_or_else(no_result)?);
     let mut call = call.clone();
-    if !guards_hold {
+    if !coordinator.guards_hold() {
         // Add a guard that always fails, so that the interpreter produces its reply for a failed
         // guard.
         let key = rows.rows.keys().next().cloned().unwrap_or_default();
         call.guards.push(Guard { key, version: Guard::NEVER });
     }
-    let left = deadline.saturating_duration_since(core.environment.now());
+    let left = coordinator.deadline().saturating_duration_since(core.environment.now());
     let timer = procedure::parse(&call).map(|_| core.environment.after(left.min(PROCEDURE_MAX)));
     let (sender, ran) = oneshot::channel();
+    let granted = long.map(|long| long.allowance.clone());
     interpreter.clone().spawn(Box::new(move || {
+        let locked_bytes = rows.rows.values().flatten().map(|row| row.value.len()).sum();
         let mut overlay = Overlay::over_locked(rows, TRANSACTION_BYTES_MAX)
             .with_seed(seed)
             .borrowing_above(borrows_above);
-        let end = interpreter.run(&call, &mut overlay, None);
+        let end = allowance::within(granted, || {
+            // After a refusal the call ends at its first step.
+            allowance::allows_work(locked_bytes);
+            interpreter.run(&call, &mut overlay, None)
+        });
         if let CallEnd::Done(_) = end {
             overlay.keep();
         }
         let flags = (overlay.stores(), overlay.meets_unlogged());
         let _ = sender.send((end, flags, overlay.take_borrowed(), overlay.into_rows()));
     }));
-    let ran = match timer {
-        None => ran.await,
-        Some(timer) => match select(ran, timer).await {
-            Either::Left((ran, _)) => ran,
+    let ran = match (long, timer) {
+        (Some(long), _) => long.await_run(coordinator, ran).await?,
+        (None, None) => ran.await.ok(),
+        (None, Some(timer)) => match select(ran, timer).await {
+            Either::Left((ran, _)) => ran.ok(),
             Either::Right(_) => return Err(RouteError::Timeout { maybe_committed: false }),
         },
     };
-    let (end, (stores, needs_record), borrowed, (rows, unlocked)) = ran.map_err(|_| no_result())?;
+    let (end, (stores, needs_record), borrowed, (rows, mut unlocked)) =
+        ran.ok_or_else(no_result)?;
+    if let Some(long) = long {
+        if long.allowance.is_cancelled() && matches!(end, CallEnd::Failed(_)) {
+            // The time is up, so the error counts although pages are missing.
+            unlocked = UnlockedReads::default();
+        } else if long.lacks_memory(&end) {
+            let has_large_reply = end.is_large();
+            drop((end, rows, unlocked, borrowed));
+            return long.await_memory(coordinator, has_large_reply).await.map(|()| None);
+        }
+    }
     let stores = stores && rows.iter().any(|row| row.value.is_some());
     let is_cut_off = matches!(end, CallEnd::Failed(_));
     let reply = match end {
@@ -236,7 +261,7 @@ async fn run_call(
         _ => return Err(no_result()),
     };
     let outcome = WriteOutcome::Called { reply };
-    Ok(OverlayRun { outcome, rows, unlocked, borrowed, is_cut_off, stores, needs_record })
+    Ok(Some(OverlayRun { outcome, rows, unlocked, borrowed, is_cut_off, stores, needs_record }))
 }
 
 fn run_write(

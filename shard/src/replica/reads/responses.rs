@@ -110,15 +110,18 @@ impl Drop for ChargedBytes {
     }
 }
 
+/// Charges `value`, if it is large, to `account` until it is dropped.
+pub fn charge_value(value: &mut Bytes, account: &Account) {
+    if is_counted(value) {
+        account.add(value.len() as u64);
+        let held = ChargedBytes { bytes: std::mem::take(value), account: account.clone() };
+        *value = Bytes::from_owner(held);
+    }
+}
+
 /// Charges the large values of `answer` to `account` until they are dropped.
 pub fn charge_response(mut answer: Answer, account: &Account) -> Answer {
-    let charge = |value: &mut Bytes| {
-        if is_counted(value) {
-            account.add(value.len() as u64);
-            let held = ChargedBytes { bytes: std::mem::take(value), account: account.clone() };
-            *value = Bytes::from_owner(held);
-        }
-    };
+    let charge = |value: &mut Bytes| charge_value(value, account);
     match &mut answer {
         Answer::Value(entry) => entry.iter_mut().for_each(|entry| charge(&mut entry.value)),
         Answer::Values(entries) | Answer::Marked { values: entries, .. } => {

@@ -111,6 +111,15 @@ impl RunCalls for Interpreter {
         }
     }
 
+    #[cfg(feature = "redis")]
+    fn is_write(&self, call: &Call) -> bool {
+        procedure::parse(call).is_none() && self.redis.is_write(call)
+    }
+
+    fn can_interrupt(&self, call: &Call) -> bool {
+        procedure::parse(call).is_none()
+    }
+
     fn can_run(&self, group: GroupId, call: &Call) -> bool {
         let name = procedure::parse(call).map_or(REDIS, |(name, _)| name);
         let can_run = self.has(name);

@@ -1,0 +1,117 @@
+//! The memory of long calls, and of their large replies.
+//!
+//! What a call needs is known only while it runs, so its [`Reservation`] grows with it. Reservations share a quarter of
+//! the budget. One at a time may be of any size, because a call that exceeds that quarter could otherwise never run.
+//!
+//! Invariants:
+//!
+//! * The right to any size goes to the oldest reservation that waits for it, whatever its shard.
+//! * A node accepts no large reply while unread replies hold half of its budget.
+//!
+//! What is absent: measuring a call (`calls::allowance`), and waiting, which callers do by asking again.
+
+use super::{Budget, Part};
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+/// Reservations share the budget divided by this.
+const SHARED_DIVISOR: u64 = 4;
+
+/// The reservations of a node, and its requests that expect large replies.
+#[derive(Debug, Default)]
+pub(super) struct CallMemory {
+    last_id: u64,
+    shared_bytes: u64,
+    /// The reservation that may be of any size.
+    unlimited: Option<u64>,
+    /// The reservations that could not grow.
+    waiting: BTreeSet<u64>,
+    replies: BTreeSet<(Instant, u64)>,
+}
+
+impl Budget {
+    fn next_call_id(&self) -> u64 {
+        let mut memory = self.shared.calls.lock();
+        memory.last_id += 1;
+        memory.last_id
+    }
+}
+
+/// The memory of one long call. Dropping it returns the memory.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    budget: Budget,
+    id: u64,
+    shared_bytes: u64,
+}
+
+impl Reservation {
+    pub(crate) fn new(budget: Budget) -> Reservation {
+        Reservation { id: budget.next_call_id(), budget, shared_bytes: 0 }
+    }
+
+    /// Grows to at least `bytes`. If that fails, the reservation counts as waiting.
+    pub(crate) fn grow(&mut self, bytes: u64) -> bool {
+        let mut memory = self.budget.shared.calls.lock();
+        if bytes <= self.shared_bytes || memory.unlimited == Some(self.id) {
+            return true;
+        }
+        let others = memory.shared_bytes - self.shared_bytes;
+        if others.saturating_add(bytes) <= self.budget.bytes_max() / SHARED_DIVISOR {
+            self.shared_bytes = bytes;
+        } else if memory.unlimited.is_none() && memory.waiting.range(..self.id).next().is_none() {
+            (memory.unlimited, self.shared_bytes) = (Some(self.id), 0);
+        } else {
+            memory.waiting.insert(self.id);
+            return false;
+        }
+        memory.shared_bytes = others + self.shared_bytes;
+        memory.waiting.remove(&self.id);
+        true
+    }
+
+    /// Returns the memory and stops waiting. The reservation keeps its age.
+    pub(crate) fn release(&mut self) {
+        let mut memory = self.budget.shared.calls.lock();
+        memory.shared_bytes -= std::mem::take(&mut self.shared_bytes);
+        memory.unlimited.take_if(|id| *id == self.id);
+        memory.waiting.remove(&self.id);
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+/// A request of this node's clients that expects a large reply.
+#[derive(Debug)]
+pub struct ExpectedReply {
+    budget: Budget,
+    age: (Instant, u64),
+}
+
+impl ExpectedReply {
+    /// For a request that `entered` the node at this time.
+    pub fn new(budget: &Budget, entered: Instant) -> ExpectedReply {
+        let age = (entered, budget.next_call_id());
+        budget.shared.calls.lock().replies.insert(age);
+        ExpectedReply { budget: budget.clone(), age }
+    }
+
+    /// True if the node can take the reply now. The oldest request has more room: in a pipeline, the results of later
+    /// requests cannot leave before its own.
+    pub fn has_room(&self) -> bool {
+        let (budget, half) = (&self.budget, self.budget.bytes_max() / 2);
+        let (unread, results) = (budget.part_bytes(Part::Replies), budget.part_bytes(Part::Reads));
+        let is_oldest = budget.shared.calls.lock().replies.first() == Some(&self.age);
+        unread < half && unread + results < if is_oldest { budget.bytes_max() } else { half }
+    }
+}
+
+impl Drop for ExpectedReply {
+    fn drop(&mut self) {
+        self.budget.shared.calls.lock().replies.remove(&self.age);
+    }
+}

@@ -1,8 +1,10 @@
 //! Redis clients while shards split and merge.
 #![cfg(feature = "server")]
 
-use crate::kit::{Client, ServedCluster};
+use crate::kit::{Client, Node, REQUEST_TIMEOUT, Served, ServedCluster};
 use flotilla::GroupId;
+use flotilla::backup::RestoreTarget;
+use flotilla::server::admin::restore::RemoteTarget;
 
 const KEYS: usize = 200;
 
@@ -148,4 +150,92 @@ fn pipelines_travel_in_parcels_through_splits_and_merges() {
     clients[0].expect("+OK\r\n".repeat(16) + "$-1\r\n$4\r\n3001\r\n+OK\r\n", "writes with options");
     clients[0].check("PERSIST d", ":1\r\n");
     cluster.stop();
+}
+
+/// Sends the requests as one pipeline, and checks the beginning of each reply after `meanwhile`.
+fn check_pipeline(client: &mut Client, script: &[(String, String)], meanwhile: impl FnOnce()) {
+    client.write(script.iter().map(|(request, _)| request.clone() + "\r\n").collect::<String>());
+    meanwhile();
+    for (request, expected) in script {
+        let reply = client.text();
+        assert!(reply.starts_with(expected), "{request}: {reply}");
+    }
+}
+
+#[test]
+fn additions_to_many_keys_share_requests_and_count_once_through_splits_and_merges() {
+    let (cluster, mut clients) = filled();
+    clients[0].await_reply("SADD ready 1", ":");
+    for round in 1..=4 {
+        let numbers = (0..KEYS).map(|number| number * 67 % KEYS);
+        let script = numbers.flat_map(|it| {
+            [
+                (format!("INCRBY k{it:03} {it}"), format!(":{}\r\n", round * it)),
+                (
+                    format!("HINCRBY k{it:03}h field -{}", it + 1),
+                    format!(":-{}\r\n", round * (it + 1)),
+                ),
+            ]
+        });
+        check_pipeline(&mut clients[0], &Vec::from_iter(script), || match round % 2 {
+            1 => _ = split(&cluster, "k100"),
+            _ => merge_all(&cluster),
+        });
+    }
+    let [alone, writes, calls] = ["add", "atomic", "call"].map(|it| routed(&cluster, it) as usize);
+    assert!(writes > 0 && alone + writes < 2 * KEYS, "{alone} + {writes} writes");
+    assert!((1..2 * KEYS).contains(&calls), "{calls} calls");
+    cluster.stop();
+}
+
+#[test]
+fn additions_that_travel_together_keep_their_own_errors_databases_and_protocols() {
+    let served = Served::in_memory(&[]);
+    let mut client = served.client();
+    client.await_reply("SADD set 1", ":");
+    client.check("MSET text word highest 9223372036854775807", "+OK\r\n");
+    let script = [
+        ("INCR a", ":1"),
+        ("INCR text", "-ERR value is not an integer"),
+        ("INCR highest", "-ERR increment or decrement would overflow"),
+        ("INCR set", "-WRONGTYPE"),
+        ("INCR a", ":2"),
+        ("INCR b", ":1"),
+        ("RPUSH b x", "-WRONGTYPE"),
+        ("RPUSH list x", ":1"),
+        ("ZADD scores many member", "-ERR value is not a valid float"),
+        ("ZINCRBY old 2 member", "$1\r\n2"),
+        ("HELLO 3", "%"),
+        ("ZINCRBY new 2 member", ",2"),
+        ("SELECT 1", "+OK"),
+        ("RPUSH list x y z", ":3"),
+        ("SELECT 0", "+OK"),
+        ("RPUSH list y", ":2"),
+        ("MGET a b", "*2\r\n$1\r\n2\r\n$1\r\n1"),
+    ];
+    check_pipeline(
+        &mut client,
+        &script.map(|(request, reply)| (request.into(), reply.into())),
+        || (),
+    );
+    served.stop();
+}
+
+#[test]
+fn a_restore_refuses_only_the_pipelined_additions_to_its_own_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::serve(directory.path(), &[]);
+    node.await_reply("SADD ready 1\r\nSCARD ready", ":1\r\n");
+    let mut target = RemoteTarget::new(vec![node.admin.clone()], REQUEST_TIMEOUT);
+    target.begin(1, &"closed".into()).unwrap();
+    let script = [
+        ("INCR count", ":1"),
+        ("INCR closed:count", "-LOADING"),
+        ("INCR count", ":2"),
+        ("RPUSH list x", ":1"),
+        ("RPUSH closed:list x", "-LOADING"),
+        ("RPUSH list x", ":2"),
+    ];
+    let script = script.map(|(request, reply)| (request.into(), reply.into()));
+    check_pipeline(&mut node.client(), &script, || ());
 }

@@ -91,7 +91,7 @@ impl CallRunner {
                 }
                 CallPart::Command { database, arguments } => {
                     execution.database = *database;
-                    execution.execute(&Arguments::of(arguments), protocol, &mut out)
+                    execution.execute(arguments, protocol, &mut out)
                 }
                 CallPart::Attempt(attempt) => attempt.execute(execution, protocol, &mut out),
                 CallPart::Pipeline(entries) => {
@@ -181,10 +181,10 @@ impl RunCalls for CallRunner {
 }
 
 /// True if `matches` holds for the name and arguments of some command outside scripts.
-fn has_command(request: &CallRequest, matches: impl Fn(&[Bytes]) -> bool) -> bool {
+fn has_command(request: &CallRequest, matches: impl Fn(&Arguments) -> bool) -> bool {
     request.parts.iter().any(|part| match part {
         CallPart::Command { arguments, .. } => matches(arguments),
-        CallPart::Attempt(attempt) => matches(&attempt.arguments),
+        CallPart::Attempt(attempt) => matches(&Arguments::of(&attempt.arguments)),
         CallPart::Pipeline(entries) => entries.iter().any(|entry| match entry {
             PipelineEntry::Command { arguments, .. } => matches(arguments),
             PipelineEntry::Operation(_) => false,
@@ -193,15 +193,15 @@ fn has_command(request: &CallRequest, matches: impl Fn(&[Bytes]) -> bool) -> boo
     })
 }
 
-fn is_write_command(arguments: &[Bytes]) -> bool {
-    arguments.first().and_then(|name| table::find(name)).is_some_and(|it| it.has_flag("write"))
+fn is_write_command(arguments: &Arguments) -> bool {
+    arguments.iter_from(0).next().and_then(table::find).is_some_and(|it| it.has_flag("write"))
 }
 
 fn may_write(entry: &PipelineEntry) -> bool {
     match entry {
         PipelineEntry::Operation(operation) => operation.is_write(),
         PipelineEntry::Command { arguments, .. } => {
-            let command = arguments.first().and_then(|name| table::find(name));
+            let command = table::find(arguments.get(0));
             command.is_some_and(|command| !command.has_flag("readonly"))
         }
     }
@@ -310,7 +310,7 @@ mod tests {
         }));
         let pop = |key: &'static str| CallPart::Command {
             database: Default::default(),
-            arguments: ["lpop", key].map(Bytes::from).into(),
+            arguments: Arguments::of(&["lpop", key]),
         };
         run_on(&runner, vec![pop("a"), pop("b")], &mut overlay);
         let lacking = overlay.into_rows().1.keys;
@@ -325,7 +325,7 @@ mod tests {
         };
         let runner =
             CallRunner { dispatch: panics_in_zadd, ..CallRunner::new(RespOptions::default()) };
-        let arguments = ["zadd", "k", "1", "m"].map(Bytes::from).into();
+        let arguments = Arguments::of(&["zadd", "k", "1", "m"]);
         let zadd = CallPart::Command { database: Default::default(), arguments };
         let error = "-ERR internal error: a command has panicked, and nothing was written\r\n";
         for parts in [

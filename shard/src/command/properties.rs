@@ -298,6 +298,7 @@ impl Write {
                 requirements.iter().for_each(|requirement| visit(&requirement.key));
                 steps.iter().for_each(|step| step.for_each_read(visit));
             }
+            Write::Called(called) => called.guards.iter().for_each(|guard| visit(&guard.key)),
             write if write.needs_previous() => write.visit_keys(visit),
             _ => {}
         }

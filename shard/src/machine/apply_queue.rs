@@ -308,6 +308,10 @@ impl ApplyQueue {
         {
             let rows = keys.iter().filter_map(|key| self.read_before.remove_entry(key));
             self.fetched.extend(rows);
+            // A write with steps stops at its first missing row, and would start again for each.
+            if let Change::Write(write) = &command.change {
+                write.for_each_read(&mut |key| self.fetched.extend(self.read_before.remove_entry(key)));
+            }
             applied = machine.apply(command, &self.fetched);
         }
         match applied {

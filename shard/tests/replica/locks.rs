@@ -583,6 +583,19 @@ fn further_lock_requests_renew_the_lifetime_for_at_most_eight_seconds() {
 }
 
 #[test]
+fn a_long_command_renews_its_locks_for_a_minute_more() {
+    let mut shard = Shard::holding_b();
+    shard.group.attach_liveness();
+    for _ in 0..8 {
+        assert_eq!(shard.group.overdue, []);
+        let transaction = Transaction { lifetime_ms: 10_000, ..transaction(1) };
+        granted(shard.write(take(Lock { transaction, ..lock_of(1, &[]) })));
+        shard.group.pass(9000 * MS);
+    }
+    assert_ne!(shard.group.overdue, []);
+}
+
+#[test]
 fn an_overdue_transaction_keeps_no_other_from_its_locks() {
     let mut shard = Shard::holding_b();
     let _count = shard.waiting(count());

@@ -1,4 +1,4 @@
-//! Pipelined requests on one key that travel as one call: how the leader runs them, and their results.
+//! Pipelined requests that travel as one call: how the leader runs them, and their results.
 //!
 //! The leader executes the first request, and further ones while the call is short and its results are small: other calls
 //! of the shard wait behind it, and the results are logged. The client's node, which forms the batch
@@ -6,7 +6,7 @@
 
 use super::Abort;
 use super::execution::Execution;
-use super::request::{decode_database, decode_list, encode_list};
+use super::request::{decode_database, decode_command, encode_command};
 use crate::codec::{Arguments, Protocol};
 use crate::database::Database;
 use bytes::{Bytes, BytesMut};
@@ -31,8 +31,8 @@ const RESULTS: u8 = b'*';
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PipelineEntry {
     /// A command that the leader executes. Its result is its reply.
-    Command { database: Database, arguments: Vec<Bytes> },
-    /// A read or a write of the key. Its result is an [`Answer`].
+    Command { database: Database, arguments: Arguments },
+    /// A read or a write of a key. Its result is an [`Answer`].
     Operation(Operation),
 }
 
@@ -79,7 +79,7 @@ impl PipelineEntry {
         match self {
             PipelineEntry::Command { database, arguments } => {
                 out.u8(database.number());
-                encode_list(arguments, out);
+                encode_command(arguments, out);
             }
             PipelineEntry::Operation(operation) => operation.encode(out),
         }
@@ -90,7 +90,7 @@ impl PipelineEntry {
             true => PipelineEntry::Operation(Operation::decode(input)?),
             false => PipelineEntry::Command {
                 database: decode_database(input)?,
-                arguments: decode_list(input)?,
+                arguments: decode_command(input)?,
             },
         })
     }
@@ -104,7 +104,7 @@ impl PipelineEntry {
         let step = match self {
             PipelineEntry::Command { database, arguments } => {
                 execution.database = *database;
-                return execution.execute(&Arguments::of(arguments), protocol, out);
+                return execution.execute(arguments, protocol, out);
             }
             PipelineEntry::Operation(Operation::Get { key }) => Step::Get { key: key.clone() },
             PipelineEntry::Operation(Operation::Write(write)) => Step::Write(write.clone()),

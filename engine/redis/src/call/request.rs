@@ -4,7 +4,7 @@
 
 use super::attempt::Attempt;
 use super::pipeline::PipelineEntry;
-use crate::codec::Protocol;
+use crate::codec::{Arguments, Protocol};
 use crate::database::Database;
 use crate::notifications::classes::Classes;
 use crate::pubsub::Message;
@@ -44,7 +44,7 @@ pub enum CallPart {
         /// The database of the command's keys.
         database: Database,
         /// The command's name and arguments.
-        arguments: Vec<Bytes>,
+        arguments: Arguments,
     },
     /// A script.
     Script(Script),
@@ -97,7 +97,7 @@ impl CallRequest {
                 CallPart::Command { database, arguments } => {
                     out.u8(0);
                     out.u8(database.number());
-                    encode_list(arguments, &mut out);
+                    encode_command(arguments, &mut out);
                 }
                 CallPart::Script(script) => {
                     out.u8(1);
@@ -147,7 +147,7 @@ impl CallRequest {
             parts.push(match input.u8()? {
                 0 => CallPart::Command {
                     database: decode_database(&mut input)?,
-                    arguments: decode_list(&mut input)?,
+                    arguments: decode_command(&mut input)?,
                 },
                 1 => CallPart::Script(Script {
                     database: decode_database(&mut input)?,
@@ -224,6 +224,20 @@ pub(super) fn decode_database(input: &mut Reader) -> Result<Database, DecodeErro
     Database::new(input.u8()?.into()).map_err(|_| DecodeError("unknown database"))
 }
 
+pub(super) fn encode_command(arguments: &Arguments, out: &mut Writer<'_>) {
+    out.buffer().reserve(arguments.frame_bytes());
+    out.u32(arguments.len() as u32);
+    arguments.iter_from(0).for_each(|argument| out.bytes(argument));
+}
+
+pub(super) fn decode_command(input: &mut Reader) -> Result<Arguments, DecodeError> {
+    let count = input.count(4)?;
+    let mut rest = input.take_rest();
+    let arguments = Arguments::take_length_prefixed(&mut rest, count);
+    *input = Reader::new(rest);
+    arguments.filter(|it| !it.is_empty()).ok_or(DecodeError("a command ends early"))
+}
+
 pub(super) fn encode_list(list: &[Bytes], out: &mut Writer<'_>) {
     out.u32(list.len() as u32);
     list.iter().for_each(|item| out.bytes(item));
@@ -264,14 +278,14 @@ mod tests {
             is_read_only: true,
         };
         let parts = vec![
-            CallPart::Command { database, arguments: vec!["GET".into(), "k".into()] },
+            CallPart::Command { database, arguments: Arguments::of(&["GET", "k"]) },
             CallPart::Attempt(Attempt {
                 database,
                 arguments: vec!["BLPOP".into()],
                 may_take: true,
             }),
             CallPart::Pipeline(vec![
-                PipelineEntry::Command { database, arguments: vec!["LLEN".into(), "k".into()] },
+                PipelineEntry::Command { database, arguments: Arguments::of(&["LLEN", "k"]) },
                 PipelineEntry::Operation(flotilla_shard::Operation::Get { key: "k".into() }),
             ]),
             CallPart::Script(script),

@@ -27,11 +27,20 @@ use bytes::Bytes;
 /// One request: the command's name and its arguments, as slices of the received bytes.
 ///
 /// Reused for successive requests, so that decoding allocates nothing.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Arguments {
     frame: Bytes,
     spans: Vec<Span>,
 }
+
+/// Requests are equal if their arguments are, however these were framed.
+impl PartialEq for Arguments {
+    fn eq(&self, other: &Arguments) -> bool {
+        self.iter_from(0).eq(other.iter_from(0))
+    }
+}
+
+impl Eq for Arguments {}
 
 /// The position of an argument in its frame.
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +65,25 @@ impl Arguments {
             spans.push(Span { start, end: place(&frame) });
         }
         Arguments { frame: frame.into(), spans }
+    }
+
+    /// Takes `count` arguments from the front of `input` without copying them. Each follows its length, a little-endian
+    /// u32. Returns `None` if the input ends early.
+    pub fn take_length_prefixed(input: &mut Bytes, count: usize) -> Option<Arguments> {
+        let (mut spans, mut end) = (Vec::with_capacity(count.min(input.len() / 4)), 0u32);
+        for _ in 0..count {
+            let length = u32::from_le_bytes(*input.get(end as usize..)?.first_chunk::<4>()?);
+            let start = end.checked_add(4)?;
+            end = start.checked_add(length)?;
+            spans.push(Span { start, end });
+        }
+        let bytes = end as usize;
+        (bytes <= input.len()).then(|| Arguments { frame: input.split_to(bytes), spans })
+    }
+
+    /// All arguments, sharing the received bytes.
+    pub fn to_vec(&self) -> Vec<Bytes> {
+        (0..self.len()).map(|index| self.share(index)).collect()
     }
 
     /// The number of arguments, the command's name included.

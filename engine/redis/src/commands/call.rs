@@ -14,7 +14,7 @@ use super::scripts::find_missing;
 use crate::acl::{AclRequest, User};
 use crate::backend::Backend;
 use crate::call::{CallAnswer, CallPart, CallRequest, may_notify};
-use crate::codec::elements_of;
+use crate::codec::{Arguments, elements_of};
 use crate::context::ServerContext;
 use crate::database::Database;
 use crate::error::CommandError;
@@ -93,7 +93,7 @@ impl CallPlan {
     }
 
     /// The name and arguments, if this is one command outside a transaction.
-    pub fn sole_command(&self) -> Option<&[Bytes]> {
+    pub fn sole_command(&self) -> Option<&Arguments> {
         match &self.request.parts[..] {
             [CallPart::Command { arguments, .. }] if self.request.transaction.is_none() => {
                 Some(arguments)
@@ -145,8 +145,7 @@ pub fn plan_call(request: &Request<'_>) -> Result<Plan, CommandError> {
 
 /// The command of `request` as a part of a call.
 pub fn command_part(request: &Request<'_>) -> CallPart {
-    let arguments = request.arguments;
-    let arguments = (0..arguments.len()).map(|at| arguments.share(at)).collect();
+    let arguments = request.arguments.clone();
     CallPart::Command { database: request.connection.database.unwrap_or_default(), arguments }
 }
 

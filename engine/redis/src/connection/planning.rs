@@ -60,7 +60,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             }
             progressed = true;
         }
-        self.start_batch(deadline);
+        self.start_planned(deadline);
         progressed
     }
 

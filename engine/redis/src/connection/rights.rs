@@ -54,7 +54,7 @@ fn may_start(user: Option<&User>, plan: &Plan) -> bool {
             change.names.iter().all(|name| user.may_listen(name, change.is_pattern))
         }),
         Plan::Call(call) if may_block(call) => {
-            user.is_some_and(|user| permits(user, call.sole_command().unwrap_or_default()))
+            user.zip(call.sole_command()).is_some_and(|(user, it)| permits(user, &it.to_vec()))
         }
         _ => true,
     }

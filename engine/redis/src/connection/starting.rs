@@ -4,7 +4,7 @@ use super::pipeline::request::Work;
 use super::socket::Socket;
 use super::{Barrier, Connection, PlannedRequest};
 use crate::backend::Backend;
-use crate::codec::Replies;
+use crate::codec::{Arguments, Replies};
 use crate::commands::blocking::{may_block, run_blocking};
 use crate::commands::call::run_call;
 use crate::commands::plan::{Compound, Plan};
@@ -20,13 +20,25 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         deadline: &mut Option<Instant>,
     ) {
         if self.pipeline.admits(&request.access) {
-            self.enqueue(request, deadline);
+            if !self.defers(&request) {
+                return self.enqueue(request, deadline);
+            }
+            self.pipeline.note_deferred();
+            self.enqueue_waiting(request, deadline);
         } else if self.pipeline.lets_wait(&request.plan, &request.access) {
-            let timeout = self.context.server.options.request_timeout;
-            self.enqueue_waiting(request, deadline.map_or_else(Instant::now, |it| it - timeout));
+            self.has_waiting_successor |= !self.batch.is_empty();
+            self.pipeline.note_conflict();
+            self.enqueue_waiting(request, deadline);
         } else {
             self.stalled = Some(request);
         }
+    }
+
+    /// True if the request may share a batch with others that have arrived with it. Only the router knows their shards.
+    fn defers(&self, request: &PlannedRequest) -> bool {
+        (!self.input.is_empty() || self.pipeline.has_deferred())
+            && self.context.backend.router().is_some()
+            && self.pipeline.lets_defer(&request.plan, &request.access)
     }
 
     /// Appends a request to the pipeline; single operations are started later, as a batch.
@@ -50,7 +62,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             }
             Plan::Call(call) if may_block(&call) => {
                 self.barrier = Barrier::Blocking;
-                self.blocking_request = call.sole_command().unwrap_or_default().to_vec();
+                self.blocking_request = call.sole_command().map(Arguments::to_vec).unwrap_or_default();
                 Work::Compound(run_blocking(&self.context, &self.state.client, call))
             }
             Plan::Call(call) => {
@@ -70,7 +82,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             }
             Plan::Once { origin, operation, reply } => {
                 let pending = self.context.backend.start_as(origin, operation, deadline);
-                Work::Single(reply, pending)
+                Work::Single(reply, Box::new(pending))
             }
             Plan::Replied | Plan::Subscription(_) => {
                 unreachable!("a request with a reply is not started")
@@ -82,8 +94,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         self.account_expected_replies();
     }
 
-    /// Appends a request that starts when earlier ones on its key have ended.
-    fn enqueue_waiting(&mut self, request: PlannedRequest, began: Instant) {
+    /// Appends a request that is deferred, or that starts when earlier ones on its key have ended.
+    fn enqueue_waiting(&mut self, request: PlannedRequest, deadline: &mut Option<Instant>) {
         let PlannedRequest { plan, access, format, request_bytes, summary } = request;
         let work = match plan {
             Plan::Single { operation, reply } => {
@@ -92,7 +104,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             Plan::Call(command) => Work::WaitingCommand { command, is_alone: false },
             _ => unreachable!("the pipeline lets only single operations and commands wait"),
         };
-        self.has_waiting_successor |= !self.batch.is_empty();
+        let timeout = self.context.server.options.request_timeout;
+        let began = *deadline.get_or_insert_with(|| Instant::now() + timeout) - timeout;
         self.pipeline.push(work, access, None, format, request_bytes, Some((summary, began)));
         self.account_expected_replies();
     }
@@ -103,8 +116,16 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         self.pipeline.start_waiting(&self.context, deadline);
     }
 
+    /// Starts the collected operations and the deferred requests. Without a deadline there are none.
+    pub(super) fn start_planned(&mut self, deadline: Option<Instant>) {
+        if let Some(deadline) = deadline {
+            self.start_batch(deadline);
+            self.pipeline.start_deferred(&self.context, deadline);
+        }
+    }
+
     /// Starts the collected operations as one batch.
-    pub(super) fn start_batch(&mut self, deadline: Option<Instant>) {
+    fn start_batch(&mut self, deadline: Instant) {
         if self.batch.is_empty() {
             return;
         }
@@ -112,7 +133,6 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             self.pipeline.requeue(std::mem::take(&mut self.batch));
             return self.start_waiting();
         }
-        let deadline = deadline.expect("a batch has a deadline");
         let backend = &self.context.backend;
         if self.batch.len() == 1
             && let Some(operation) = self.batch.pop()

@@ -133,6 +133,11 @@ impl RowChecks {
         if self.reading.is_empty() { 0 } else { self.waiting }
     }
 
+    /// The number of keys whose rows are being read.
+    fn under_way(&self) -> usize {
+        self.reading.values().map(|reading| reading.keys.len()).sum()
+    }
+
     fn is_reading(&self, key: &Bytes) -> bool {
         self.reading.values().any(|reading| reading.keys.binary_search(key).is_ok())
     }
@@ -637,7 +642,7 @@ impl Replica {
 
     fn read_needed(&mut self, now: &Now, keys: BTreeSet<Bytes>, effects: &mut Effects) {
         let checks = &mut self.row_checks;
-        let under_way: usize = checks.reading.values().map(|reading| reading.keys.len()).sum();
+        let under_way = checks.under_way();
         if keys.is_empty() && under_way == 0 {
             checks.one_by_one = false;
         }
@@ -661,13 +666,14 @@ impl Replica {
         let known = self.apply_queue.read_before();
         let (shard, value_bytes_max) = (self.machine.shard(), self.options.value_bytes_max);
         let mut needed = NeededRows::default();
+        let room = CHECKED_KEYS_MAX.saturating_sub(self.row_checks.under_way());
         for (at, request) in self.queued_writes.iter().enumerate() {
             let Operation::Write(write) = &request.operation else { continue };
             let (mut waits, mut may_fail) = (false, false);
             write.for_each_read(&mut |key| {
                 // A write with many cold rows is checked again for each row read, so stop looking
                 // up keys once a read is full.
-                let has_enough = waits && needed.keys.len() >= CHECKED_KEYS_MAX;
+                let has_enough = waits && needed.keys.len() >= room;
                 if !has_enough && matches!(shard.lookup(key), Lookup::Below) {
                     match known.get(key) {
                         Some(row) => may_fail |= row.as_ref().is_some_and(is_lost),
@@ -687,7 +693,7 @@ impl Replica {
                     break;
                 }
                 needed.ready += 1;
-            } else if needed.keys.len() >= CHECKED_KEYS_MAX
+            } else if needed.keys.len() >= room
                 || at >= needed.ready + LOOK_AHEAD_WRITES
             {
                 break;

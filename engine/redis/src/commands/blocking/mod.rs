@@ -24,11 +24,12 @@ mod spec;
 
 use super::answer::{CompoundAnswer, CompoundFuture};
 use super::call::{CallPlan, run_call};
+use super::table;
 use crate::backend::Backend;
 use crate::call::{Attempt, AttemptResult, CallPart};
 use crate::clients::Client;
 use crate::clients::blocked::Interrupt;
-use crate::codec::Replies;
+use crate::codec::{Arguments, Replies};
 use crate::context::ServerContext;
 use crate::error::{CommandError, ErrorKind};
 use bytes::{Bytes, BytesMut};
@@ -100,7 +101,10 @@ struct Waiter<B> {
 
 /// True if the call is a single command outside a transaction, and may block.
 pub fn may_block(call: &CallPlan) -> bool {
-    call.sole_command().and_then(BlockingSpec::of).is_some()
+    call.sole_command().is_some_and(|arguments| {
+        table::find(arguments.get(0)).is_some_and(|command| command.has_flag("blocking"))
+            && BlockingSpec::of(&arguments.to_vec()).is_some()
+    })
 }
 
 /// Executes a command for which [`may_block`] is true.
@@ -109,7 +113,7 @@ pub fn run_blocking<B: Backend>(
     client: &Arc<Client>,
     call: Box<CallPlan>,
 ) -> CompoundFuture {
-    let arguments = call.sole_command().unwrap_or_default().to_vec();
+    let arguments = call.sole_command().map(Arguments::to_vec).unwrap_or_default();
     let spec = BlockingSpec::of(&arguments).expect("only commands that may block come here");
     let (context, client, begun) = (context.clone(), client.clone(), Instant::now());
     let cancellable_from = Some(begun + FIRST_ATTEMPT_TIME);

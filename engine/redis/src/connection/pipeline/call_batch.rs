@@ -1,4 +1,4 @@
-//! Waiting requests on one key that are sent as one call, because a collection command is among them.
+//! A batch of requests that is sent as one call, because a collection command is among them.
 //!
 //! The leader executes as many of the requests as fit into a short call (`call::pipeline`), and the
 //! rest wait for the next call. If the call is refused as a whole, each request is sent alone and
@@ -11,6 +11,7 @@ use crate::commands::call::{CallPlan, run_call};
 use crate::context::ServerContext;
 use crate::error::{CommandError, ErrorKind};
 use bytes::Bytes;
+use flotilla_router::RouteError;
 use flotilla_shard::Operation;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -64,20 +65,19 @@ impl CallBatchResult {
     /// If none of the `members` is a command.
     pub fn start<'a, B: Backend>(
         server: &Arc<ServerContext<B>>,
-        members: impl Iterator<Item = BatchMember<'a>>,
+        members: impl ExactSizeIterator<Item = BatchMember<'a>>,
         deadline: Instant,
     ) -> CallBatchResult {
-        let (mut requests, mut keys, mut first) = (Vec::new(), Vec::new(), None);
+        let (mut requests, mut keys, mut first) = (Vec::with_capacity(members.len()), Vec::new(), None);
         for member in members {
             match member {
                 BatchMember::Operation(operation) => {
                     requests.push(PipelineEntry::Operation(operation.clone()))
                 }
                 BatchMember::Command(call) => {
-                    let arguments = call.sole_command().unwrap_or_default().to_vec();
+                    let arguments = call.sole_command().cloned().unwrap_or_default();
                     requests.push(PipelineEntry::Command { database: call.database, arguments });
                     first.get_or_insert(call);
-                    // The keys may differ, since requests are batched by the hashes of their keys.
                     if !keys.ends_with(&call.keys) {
                         keys.extend_from_slice(&call.keys);
                     }
@@ -119,6 +119,8 @@ impl State {
                 decode_results(reply).map_or(State::Failed(unexpected), State::Done)
             }
             Ok(_) => State::Failed(unexpected),
+            // A restore may have closed only some of the keys.
+            Err(error) if error == CommandError::of_route(&RouteError::Restoring, true) => State::Refused,
             Err(error) => match error.kind {
                 ErrorKind::InDoubt | ErrorKind::TryAgain | ErrorKind::Busy => State::Failed(error),
                 _ if error == unexpected || error == CommandError::interrupted() => {

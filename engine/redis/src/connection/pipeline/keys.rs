@@ -212,6 +212,7 @@ impl KeyHasher {
     /// Hashes `keys`. `None`, or too many keys, yields `Keys::All`.
     fn hash_all(&self, keys: Option<&[Bytes]>) -> Keys {
         match keys {
+            Some([key]) => Keys::One(self.hash(key)),
             Some(keys) if keys.len() <= KEYS_COMPARED_MAX => {
                 Keys::Many(keys.iter().map(|key| self.hash(key)).collect())
             }

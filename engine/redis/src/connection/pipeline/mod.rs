@@ -9,7 +9,8 @@
 //! [`call_batch`]). A conflicting request on several keys, or on any key, waits outside the
 //! pipeline until the earlier replies are complete, and holds back all that follow.
 //!
-//! Plain puts that start together share one operation for each shard (see [`parcel`]).
+//! Plain puts that start together share one operation for each shard (see [`parcel`]). So do counters and
+//! small additions to collections (see [`batches`]), which are deferred until the requests that have arrived are planned.
 //!
 //! Keys are compared by hash; a collision only causes an unnecessary wait.
 //!
@@ -21,6 +22,7 @@
 //!
 //! What is absent: requests that wait outside the pipeline. The connection holds the next one.
 
+mod batches;
 mod call_batch;
 pub mod keys;
 pub mod parcel;
@@ -38,17 +40,18 @@ use crate::commands::plan::{Compound, Plan};
 use crate::commands::run::run_compound;
 use crate::context::ServerContext;
 use crate::error::CommandError;
+use batches::Starting;
 use bytes::Bytes;
 use call_batch::CallBatchResult;
 use flotilla_router::RouteError;
-use flotilla_shard::{Answer, Operation, is_counted};
-use keys::{ByHash, KeyAccess, KeyHasher, KeyUses, Keys};
+use flotilla_shard::{Answer, Operation, Write, is_counted};
+use keys::{KeyAccess, KeyHasher, KeyUses, Keys};
 use request::{ReadRetry, ReplyFormat, RequestInFlight, Work};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Context;
 use std::time::{Duration, Instant};
-use write_batch::{KeyBatch, WriteBatchResult};
+use write_batch::WriteBatchResult;
 
 /// Number of requests after the first that are polled before their reply is due, since polling
 /// drives their retries.
@@ -82,6 +85,8 @@ pub struct Pipeline<B: Backend> {
     uses: KeyUses,
     tracking: bool,
     replied: u64,
+    /// Set while requests are deferred: the position of the first request that their start depends on.
+    deferred_from: Option<usize>,
 }
 
 impl<B: Backend> Pipeline<B> {
@@ -94,7 +99,7 @@ impl<B: Backend> Pipeline<B> {
             hasher: KeyHasher::default(),
             uses: KeyUses::default(),
             tracking: false,
-            replied: 0,
+            replied: 0, deferred_from: None,
         }
     }
 
@@ -129,7 +134,7 @@ impl<B: Backend> Pipeline<B> {
         let next = self
             .requests
             .front()
-            .filter(|next| matches!(next.work, Work::Single(..) | Work::InParcel { .. }))?;
+            .filter(|next| matches!(next.work, Work::Single(..) | Work::InParcel { .. } | Work::InWriteBatch { .. }))?;
         next.timed.as_ref().map(|(_, began)| *began)
     }
 
@@ -226,7 +231,7 @@ impl<B: Backend> Pipeline<B> {
         for request in self.requests.iter_mut() {
             if let Work::Queued(writer) = request.work {
                 let pending = pendings.next().expect("every started operation has a future");
-                request.work = Work::Single(writer, pending);
+                request.work = Work::Single(writer, Box::new(pending));
             }
         }
         assert!(pendings.next().is_none(), "every future belongs to an operation");
@@ -270,7 +275,7 @@ impl<B: Backend> Pipeline<B> {
         let deadline = Instant::now() + server.server.options.request_timeout;
         first.work = match (read_retry, &first.work) {
             (ReadRetry::One(key), Work::Answered(writer, _)) => {
-                Work::Single(*writer, server.backend.start(Operation::Get { key }, deadline))
+                Work::Single(*writer, Box::new(server.backend.start(Operation::Get { key }, deadline)))
             }
             (ReadRetry::One(key), _) => unreachable!("a read of {key:?} has the result of one"),
             (ReadRetry::Many(keys), _) => {
@@ -396,20 +401,60 @@ impl<B: Backend> Pipeline<B> {
         }
     }
 
+    /// True for a write that gains from starting in a batch with the requests that have arrived with it.
+    pub fn lets_defer(&self, plan: &Plan, access: &KeyAccess) -> bool {
+        let gains = match plan {
+            Plan::Single { operation: Operation::Write(Write::Add { .. }), .. } => true,
+            Plan::Call(call) => !call.is_read_only,
+            _ => false,
+        };
+        gains && self.lets_wait(plan, access)
+    }
+
+    /// True if [`Pipeline::start_deferred`] has requests to start.
+    pub fn has_deferred(&self) -> bool {
+        self.deferred_from.is_some()
+    }
+
+    /// Notes that the next request could start, but waits for [`Pipeline::start_deferred`].
+    pub fn note_deferred(&mut self) {
+        self.deferred_from.get_or_insert(self.requests.len());
+    }
+
+    /// Notes that the next request waits for an earlier one, which may be anywhere in the pipeline.
+    pub fn note_conflict(&mut self) {
+        self.deferred_from = self.deferred_from.and(Some(0));
+    }
+
+    /// Starts the deferred requests. Call this before any request leaves the pipeline.
+    pub fn start_deferred(&mut self, server: &Arc<ServerContext<B>>, deadline: Instant) {
+        if let Some(from) = self.deferred_from {
+            self.start_from(from, server, deadline);
+        }
+    }
+
     /// Starts all requests that wait and whose keys have no other requests in flight.
     pub fn start_waiting(&mut self, server: &Arc<ServerContext<B>>, deadline: Instant) {
+        self.start_from(0, server, deadline);
+    }
+
+    fn start_from(&mut self, from: usize, server: &Arc<ServerContext<B>>, deadline: Instant) {
+        self.deferred_from = None;
+        let map = server.backend.router().map(|router| router.map());
+        let shard_of = |key: &[u8]| Some(map.as_ref()?.lookup(key)?.descriptor.group);
+        let starting = batches::startable(&self.requests, from, shard_of);
         let (mut together, mut alone) = (Vec::new(), Vec::new());
         let mut operations = Vec::new();
-        for (merged, positions) in self.merge() {
-            if merged.has_commands() {
-                self.start_commands(server, &positions, deadline);
-            } else if merged.is_worth_it() {
-                operations.push(merged.into_operation());
-                together.push(positions);
+        for batch in starting.chunk_by(|one, other| one.batch == other.batch) {
+            let requests = || batch.iter().map(|it| &self.requests[it.position]);
+            if requests().any(|it| matches!(it.work, Work::WaitingCommand { .. })) {
+                self.start_commands(server, batch, deadline);
+            } else if batch.len() > 1 && requests().any(|it| it.member().is_write()) {
+                operations.push(write_batch::merged(requests().map(RequestInFlight::operation)));
+                together.push(batch);
             } else {
-                // The first read is checked for staleness too, which is unnecessary but harmless.
-                let are_concurrent = positions.len() > 1;
-                alone.extend(positions.into_iter().map(|at| (at, are_concurrent)));
+                // Reads run concurrently. The first is checked for staleness too, which is harmless.
+                alone.extend(batch.iter().map(|it| (it.position, batch.len() > 1)));
             }
         }
         operations.extend(alone.iter().map(|(at, _)| self.requests[*at].operation()));
@@ -418,94 +463,41 @@ impl<B: Backend> Pipeline<B> {
         }
         let mut pendings = server.backend.start_all(operations, deadline).into_iter();
         let mut next = || pendings.next().expect("every started operation has a future");
-        for positions in together {
+        for batch in together {
             let result = WriteBatchResult::new(next());
-            for (at, request) in positions.into_iter().enumerate() {
-                let result = result.clone();
+            for (at, member) in batch.iter().enumerate() {
+                let (request, result) = (&mut self.requests[member.position], result.clone());
                 // Never repeat a read of a batch: it would see the later writes.
-                self.requests[request].read_retry = None;
-                self.requests[request].begin(|writer, operation| Work::InWriteBatch {
-                    writer,
-                    operation,
-                    result,
-                    at,
-                });
+                request.read_retry = None;
+                request.begin(|writer, operation| Work::InWriteBatch { writer, operation, result, at });
             }
         }
         for (at, is_concurrent) in alone {
-            let (pending, request) = (next(), &mut self.requests[at]);
+            let (pending, request) = (Box::new(next()), &mut self.requests[at]);
             let operation = is_concurrent.then(|| request.operation());
             request.read_retry = operation.as_ref().and_then(ReadRetry::of_operation);
             request.begin(|writer, _| Work::Single(writer, pending));
         }
     }
 
-    /// Starts the requests at these positions, of which at least one is a command on a collection.
-    fn start_commands(
-        &mut self,
-        server: &Arc<ServerContext<B>>,
-        positions: &[usize],
-        deadline: Instant,
-    ) {
-        if let [at] = positions {
-            let work = &mut self.requests[*at].work;
+    /// Starts a batch that has at least one command on a collection.
+    fn start_commands(&mut self, server: &Arc<ServerContext<B>>, batch: &[Starting], deadline: Instant) {
+        if let [only] = batch {
+            let work = &mut self.requests[only.position].work;
             let Work::WaitingCommand { command, .. } = work.take() else {
                 unreachable!("it waits")
             };
             *work = Work::Compound(run_call(server, command, deadline));
             return;
         }
-        let members = positions.iter().filter_map(|at| Some(self.requests[*at].work.waiting()?.0));
+        let members = batch.iter().map(|it| self.requests[it.position].member());
         let result = CallBatchResult::start(server, members, deadline);
-        for (at, position) in positions.iter().enumerate() {
-            let request = &mut self.requests[*position];
+        for (at, member) in batch.iter().enumerate() {
+            let request = &mut self.requests[member.position];
             // Never repeat a read of a batch: it would see the later writes.
             request.read_retry = None;
             let waiting = Box::new(request.work.take());
             request.work = Work::InCallBatch { waiting, result: result.clone(), at };
         }
-    }
-
-    /// Groups the waiting requests that can start now by key. Returns each batch with the positions
-    /// of its requests.
-    fn merge(&mut self) -> Vec<(KeyBatch, Vec<usize>)> {
-        let mut found: Vec<(KeyBatch, Vec<usize>)> = Vec::new();
-        // For each key, the index of its batch in `found`; `None` if no further request on the key
-        // can start.
-        let mut places: ByHash<Option<usize>> = ByHash::default();
-        for (at, request) in self.requests.iter().enumerate() {
-            let Some((member, is_alone)) = request.work.waiting() else {
-                if !request.work.is_answered() || request.read_retry.is_some() {
-                    places.extend(request.access.keys.as_slice().iter().map(|key| (*key, None)));
-                }
-                continue;
-            };
-            let keys = request.access.keys.as_slice();
-            let [key] = keys else {
-                // A request on several keys starts alone, once all its keys are free.
-                let is_free = keys.iter().all(|key| !places.contains_key(key));
-                places.extend(keys.iter().map(|key| (*key, None)));
-                if is_free {
-                    found.push((KeyBatch::of(member), vec![at]));
-                }
-                continue;
-            };
-            let place = places.entry(*key).or_insert_with(|| {
-                found.push((KeyBatch::default(), Vec::new()));
-                Some(found.len() - 1)
-            });
-            let Some(index) = *place else { continue };
-            let (merged, positions) = &mut found[index];
-            if !merged.admits(member) || (is_alone && merged.len() > 0) {
-                *place = None;
-                continue;
-            }
-            merged.push(member);
-            positions.push(at);
-            if is_alone {
-                *place = None;
-            }
-        }
-        found
     }
 }

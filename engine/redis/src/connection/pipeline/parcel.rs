@@ -12,11 +12,12 @@
 //!
 //! What is absent: isolation from locks. A parcel waits as a whole while a transaction holds one of its keys.
 
+use super::write_batch::may_succeed_alone;
 use crate::backend::Backend;
 use bytes::Bytes;
 use flotilla_router::RouteError;
 use flotilla_shard::{
-    Answer, BatchChange, CommandFailure, Condition, Expiry, GroupId, Operation, Write, WriteOutcome,
+    Answer, BatchChange, Condition, Expiry, GroupId, Operation, Write, WriteOutcome,
 };
 use parking_lot::Mutex;
 use std::pin::Pin;
@@ -161,18 +162,7 @@ impl<P> Parcel<P> {
                     let outcome = WriteOutcome::Put { version, written, previous: None };
                     State::Same(Ok(Answer::Written(outcome)))
                 }
-                // Nothing was done, and the cause may be one key, or that the keys travel together.
-                Ok(Answer::Written(WriteOutcome::Failed(
-                    CommandFailure::TooLarge | CommandFailure::RowDamaged,
-                )))
-                | Err(
-                    RouteError::CrossShard
-                    | RouteError::TooLarge { .. }
-                    | RouteError::Restoring
-                    | RouteError::Corrupt(_)
-                    | RouteError::Storage(_)
-                    | RouteError::Unfit(_),
-                ) => {
+                result if may_succeed_alone(&result) => {
                     let alone = backend.start_all(puts.into_iter().map(unpack).collect(), deadline);
                     State::Alone(alone.into_iter().map(|it| Some(Box::new(it))).collect())
                 }

@@ -65,7 +65,7 @@ pub enum Work<P> {
         /// True if the request must not be batched with others.
         is_alone: bool,
     },
-    /// One of several requests on a key, in flight as one call.
+    /// One of several requests, in flight as one call.
     InCallBatch {
         /// The request's earlier waiting state, kept in case it must be sent again.
         waiting: Box<Work<P>>,
@@ -74,7 +74,7 @@ pub enum Work<P> {
         /// The request's position in the batch.
         at: usize,
     },
-    /// One of several operations on a key, in flight as one atomic write.
+    /// One of several operations, in flight as one atomic write.
     InWriteBatch {
         /// The form of the reply.
         writer: ReplyWriter,
@@ -94,8 +94,8 @@ pub enum Work<P> {
         /// The request's position in the parcel.
         at: usize,
     },
-    /// An operation on one key, in flight.
-    Single(ReplyWriter, P),
+    /// An operation on one key, in flight. The future is boxed because it is several times as large as the other states.
+    Single(ReplyWriter, Box<P>),
     /// The result of `Single`.
     Answered(ReplyWriter, Result<Answer, RouteError>),
     /// A compound request or a call, in flight.
@@ -198,7 +198,7 @@ impl<P> Work<P> {
 
 /// True for commands like `RPUSH` and `ZADD`, whose replies are short.
 fn only_adds(command: &CallPlan) -> bool {
-    let command = command.sole_command().and_then(|arguments| table::find(arguments.first()?));
+    let command = command.sole_command().and_then(|arguments| table::find(arguments.get(0)));
     command.is_some_and(|it| it.flags.contains(&"denyoom") && it.flags.contains(&"fast"))
 }
 
@@ -231,6 +231,11 @@ impl ReadRetry {
 impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> RequestInFlight<P> {
     pub fn is_waiting(&self) -> bool {
         matches!(self.work, Work::Waiting { .. } | Work::WaitingCommand { .. })
+    }
+
+    /// A request that waits, as a member of a batch.
+    pub fn member(&self) -> BatchMember<'_> {
+        self.work.waiting().expect("it waits").0
     }
 
     /// The operation of a request that waits.
@@ -280,7 +285,7 @@ impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> RequestInFlight<P> 
                     true
                 }
                 Poll::Ready(Share::Alone(pending)) => {
-                    self.work = Work::Single(*writer, *pending);
+                    self.work = Work::Single(*writer, pending);
                     self.poll(context)
                 }
                 Poll::Pending => false,

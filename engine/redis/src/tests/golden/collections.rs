@@ -2,6 +2,7 @@
 
 use super::{check, run, words};
 use crate::call::CallPart;
+use crate::codec::Arguments;
 use crate::database::Database;
 use flotilla_shard::{Kind, NewRow};
 use flotilla_testkit::every_variant;
@@ -119,7 +120,7 @@ fn expand(text: &str) -> String {
 
 fn commands(lines: &str) -> Vec<CallPart> {
     let command =
-        |line| CallPart::Command { database: Database::default(), arguments: words(line) };
+        |line| CallPart::Command { database: Database::default(), arguments: Arguments::of(&words(line)) };
     expand(lines).split(';').map(command).collect()
 }
 

@@ -6,6 +6,7 @@
 //! What is absent: when a batch is run, and what becomes of it (`replica::calls`).
 
 pub mod allowance;
+pub(crate) mod chore;
 pub mod procedure;
 mod threads;
 
@@ -205,15 +206,18 @@ impl CallBatch {
         let (mut reply_bytes, mut rewritten) = (0, Vec::new());
         for call in &calls {
             let deadline = (!is_long).then(|| runner.now() + SHORT);
-            let end = match runner.can_run(self.group, call) {
-                true => runner.run(call, &mut overlay, deadline),
-                false => CallEnd::passed_back(),
+            let end = match chore::run(call, &mut overlay) {
+                Some(end) => end,
+                None if runner.can_run(self.group, call) => {
+                    runner.run(call, &mut overlay, deadline)
+                }
+                None => CallEnd::passed_back(),
             };
             let end = match end {
                 CallEnd::TooLong if !is_long && runner.is_write(call) => {
                     CallEnd::Locked(NEEDS_HOLD)
                 }
-                CallEnd::Done(_) if self.held.iter().any(|key| !overlay.needs_version(key)) => {
+                CallEnd::Done(_) if overlay.written().any(|key| self.held.contains(key)) => {
                     CallEnd::Locked(HELD)
                 }
                 end => end,

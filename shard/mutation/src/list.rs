@@ -209,6 +209,10 @@ mutations! {
     /// Renaming a collection leaves the old key in its owner page, which the sweep of orphaned
     /// pages relies on.
     RenameWithoutOwner "rename a collection but not its pages' owner",
+    /// A collection that loses its last item deletes its owner page although it has litter.
+    LitterWithoutOwner "leave litter without an owner page",
+    /// A large removal replaces the bounds of stale items instead of widening them.
+    ForgetEarlierCuts "forget earlier cuts of a sorted set",
     /// A repeated release of a transaction also stores rows that were released in another shard and
     /// handed over since.
     ReleaseMovedRows "release rows that have moved here",

@@ -2,9 +2,17 @@
 //! of values.
 
 use super::node::{NODE_BYTES_MAX, Node, put_bytes, put_number, take_bytes, take_number};
+use super::stale::Staleness;
+use super::tree::Tree;
 use crate::codec::DecodeError;
 use bytes::Bytes;
 use flotilla_storage::pages::{HAS_PAGES, OWNER, SUFFIX_BYTES, number_in_head};
+use flotilla_storage::store::Row;
+
+/// The sequence of the subtrees that were cut off, and whose pages are still stored.
+pub(super) const LITTER: Tree = Tree(8);
+
+static EMPTY: Node = Node::EMPTY;
 
 /// The type of a key's value. The discriminant is stored in the flags of the row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,14 +61,14 @@ impl Kind {
         let has_pages = self != Kind::String && number_in_head(value).is_some();
         let Some(head) = has_pages.then(|| Head::read(value)).flatten() else { return 0 };
         // A node is half full after it has split. The owner page has no items.
-        let bytes = head.paged_bytes();
+        let bytes = head.stored_bytes();
         let pages = bytes.div_ceil(NODE_BYTES_MAX as u64 / 2).min(head.last_page) + 1;
         bytes.saturating_add(pages.saturating_mul((key.len() + SUFFIX_BYTES) as u64))
     }
 }
 
 /// The value stored under a collection's key: its metadata and the roots of its trees.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Head {
     /// The encoding tag that was set for the collection. Below 128.
     pub encoding: u8,
@@ -70,6 +78,22 @@ pub(crate) struct Head {
     pub last_page: u64,
     pub meta: Bytes,
     pub roots: Vec<Node>,
+    /// The size of the items in the litter.
+    pub(super) litter_bytes: u64,
+    /// Set while a tree has stale items.
+    pub(super) staleness: Option<Box<Staleness>>,
+}
+
+/// True if `row` is the head of a collection with litter or stale items.
+pub fn has_chores(row: &Row) -> bool {
+    row.flags != 0 && head_has_chores(&row.value)
+}
+
+/// As [`has_chores`], for the value of a row that is a head.
+pub(super) fn head_has_chores(value: &[u8]) -> bool {
+    let Some(mut rest) = number_in_head(value).and(value.get(17..)) else { return false };
+    take_number(&mut rest);
+    std::iter::from_fn(|| take_bytes(&mut rest)).skip(1).any(<[u8]>::is_empty)
 }
 
 impl Head {
@@ -78,11 +102,20 @@ impl Head {
         let (number, encoding) = (number_in_head(value), Kind::encoding_in(value));
         let mut rest = value.get(if number.is_some() { 17 } else { 1 }..)?;
         let last_page = if number.is_some() { take_number(&mut rest)? } else { OWNER };
-        let (meta, mut roots) = (value.slice_ref(take_bytes(&mut rest)?), Vec::new());
-        while !rest.is_empty() {
-            roots.push(Node::read(value.slice_ref(take_bytes(&mut rest)?))?);
+        let meta = value.slice_ref(take_bytes(&mut rest)?);
+        let mut head = Head { encoding, number, last_page, meta, ..Head::default() };
+        let root = |rest: &mut &[u8]| Node::read(value.slice_ref(take_bytes(rest)?));
+        while rest.first().is_some_and(|length| *length != 0) {
+            head.roots.push(root(&mut rest)?);
         }
-        Some(Head { encoding, number, last_page, meta, roots })
+        if rest.split_off_first().is_some() {
+            *head.root_mut(LITTER) = root(&mut rest)?;
+            head.litter_bytes = take_number(&mut rest)?;
+            if !rest.is_empty() {
+                head.staleness = Some(Box::new(Staleness::read(rest)?));
+            }
+        }
+        Some(head)
     }
 
     pub(super) fn encode(&self) -> Bytes {
@@ -94,18 +127,51 @@ impl Head {
             put_number(&mut out, self.last_page);
         }
         put_bytes(&mut out, &self.meta);
-        self.roots.iter().for_each(|root| put_bytes(&mut out, root.bytes()));
+        self.item_roots().for_each(|root| put_bytes(&mut out, root.bytes()));
+        if self.has_chores() {
+            // Earlier releases take this for an invalid root, so they cannot revive stale items.
+            out.push(0);
+            put_bytes(&mut out, self.root(LITTER).bytes());
+            put_number(&mut out, self.litter_bytes);
+            self.staleness.iter().for_each(|staleness| staleness.put(&mut out));
+        }
         out.into()
     }
 
-    /// The number of items in the first tree.
-    pub(crate) fn first_count(&self) -> u64 {
-        self.roots.first().map_or(0, |root| root.link(0).count)
+    pub(super) fn has_chores(&self) -> bool {
+        self.staleness.is_some() || !self.root(LITTER).is_empty()
     }
 
-    /// The bytes of the items in pages.
+    pub(super) fn root(&self, tree: Tree) -> &Node {
+        self.roots.get(tree.0).unwrap_or(&EMPTY)
+    }
+
+    pub(super) fn root_mut(&mut self, tree: Tree) -> &mut Node {
+        if self.roots.len() <= tree.0 {
+            self.roots.resize(tree.0 + 1, Node::EMPTY);
+        }
+        &mut self.roots[tree.0]
+    }
+
+    /// The roots of all trees but the litter.
+    pub(super) fn item_roots(&self) -> impl Iterator<Item = &Node> {
+        self.roots.iter().take(LITTER.0)
+    }
+
+    /// The number of elements of a collection of this `kind`.
+    pub(crate) fn elements(&self, kind: Kind) -> u64 {
+        let has_stale_names = kind == Kind::SortedSet && self.staleness.is_some();
+        self.root(Tree(usize::from(has_stale_names))).link(0).count
+    }
+
+    /// The bytes of the items in the pages of the trees.
     pub(crate) fn paged_bytes(&self) -> u64 {
         self.roots.iter().filter(|root| root.level() > 0).map(|root| root.link(0).bytes).sum()
+    }
+
+    /// As [`Head::paged_bytes`], with the litter.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.paged_bytes().saturating_add(self.litter_bytes)
     }
 
     /// The pages that the roots refer to.

@@ -9,25 +9,36 @@
 //! | `head` | the bytes of a head, and the kinds of values |
 //! | `node` | the bytes of a node |
 //! | `tree` | a collection that is open: reading it |
+//! | `open_pages` | the pages that it has changed or lately read |
 //! | `edit` | changing its trees |
+//! | `litter` | subtrees that were cut off, and whose pages are deleted later |
+//! | `stale` | items that were removed only from their index |
+//! | `chores` | the steps that remove litter and stale items |
 //!
 //! Invariants:
 //!
 //! * Pages are read one by one, never as a range: a queue that has lost its first million items does not scan them.
 //! * Every change writes the head, whose version therefore guards all pages.
+//! * Every page belongs to a tree or to the litter, and no page number is used twice.
 //!
 //! What is absent: what the items mean (the Redis protocol's), and where rows come from ([`Source`]).
 
+mod chores;
 mod edit;
 mod head;
+mod litter;
 mod node;
+mod open_pages;
+mod stale;
 #[cfg(test)]
 mod tests;
 mod tree;
 
+pub use chores::Chore;
 pub(crate) use head::Head;
-pub use head::Kind;
+pub use head::{Kind, has_chores};
 pub(crate) use node::{Child, Node};
+pub use stale::score_order;
 pub use tree::{Collection, CollectionWrite, Item, Source, Tree};
 
 #[doc(hidden)]

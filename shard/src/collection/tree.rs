@@ -1,10 +1,13 @@
 //! An open collection: item lookups, and the rows that saving it writes.
 
 use crate::collection::head::{Head, Kind};
-use crate::collection::node::{Link, Node, Slot};
+use crate::collection::node::Node;
+use crate::collection::open_pages::OpenPages;
 use bytes::Bytes;
+use flotilla_mutation::{Mutation, planted};
 use flotilla_storage::pages::{self, OWNER};
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::cell::Cell;
 use std::ops::Range;
 
 /// The storage from which a collection reads its pages.
@@ -25,6 +28,21 @@ pub trait Source {
 
     /// The error for a head or a page that is missing or invalid.
     fn broken(&self, key: &[u8]) -> Self::Error;
+
+    /// About the most pages that one removal deletes or rewrites; it leaves the others to chores. With
+    /// `None`, as below format 20, it does all the work.
+    fn removal_pages_max(&self) -> Option<u64> {
+        None
+    }
+
+    /// Ends a change early if the changed pages, which have `bytes` so far, could not be saved.
+    ///
+    /// # Errors
+    ///
+    /// If they are too large.
+    fn check_written(&self, _bytes: usize) -> Result<(), Self::Error> {
+        Ok(())
+    }
 }
 
 /// One of the trees of a collection, from 0 to 7.
@@ -55,34 +73,26 @@ pub struct CollectionWrite {
     pub pages: Vec<(Bytes, Option<Bytes>)>,
 }
 
-/// Addresses an item by key or by rank.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Locator<'a> {
-    Key(&'a [u8]),
-    Rank(u64),
-}
-
 /// A collection with buffered changes, which take effect only once it is [saved](Collection::save).
 pub struct Collection<S> {
-    source: S,
-    key: Bytes,
+    pub(super) source: S,
+    pub(super) key: Bytes,
     kind: Kind,
     pub(super) head: Head,
     existed: bool,
     pub(super) is_changed: bool,
-    /// The changed pages, by page number; `None` if the page was removed.
-    pub(super) written: BTreeMap<u64, Option<Node>>,
+    pub(super) pages: OpenPages,
     had_pages: bool,
+    /// A buffer for encoding slots, so that an edit allocates nothing.
+    pub(super) scratch: Vec<u8>,
 }
-
-static EMPTY: Node = Node::EMPTY;
 
 impl<S: Source> Collection<S> {
     /// Creates an empty collection. Saving it replaces the value of `key`.
     pub fn new(source: S, key: Bytes, kind: Kind) -> Collection<S> {
-        let (head, written) = (Head::default(), BTreeMap::new());
+        let (head, pages, scratch) = Default::default();
         let (existed, is_changed, had_pages) = (false, false, false);
-        Collection { source, key, kind, head, existed, is_changed, written, had_pages }
+        Collection { source, key, kind, head, existed, is_changed, pages, had_pages, scratch }
     }
 
     /// Opens the collection whose `key` has the value `head`.
@@ -116,14 +126,33 @@ impl<S: Source> Collection<S> {
         self.kind
     }
 
-    /// The number of items in a tree.
+    /// The number of items in a tree. Lengths and ranks count [stale](Collection::remove_indexed) items.
     pub fn len(&self, tree: Tree) -> u64 {
-        self.root(tree).link(0).count
+        self.head.root(tree).link(0).count
     }
 
     /// True if no tree has an item.
     pub fn is_empty(&self) -> bool {
-        self.head.roots.iter().all(Node::is_empty)
+        let stale = self.stale_tree();
+        let mut roots = self.head.item_roots().enumerate();
+        roots.all(|(tree, root)| root.is_empty() || Some(Tree(tree)) == stale)
+    }
+
+    /// The size of all items, without an estimate for the stale ones.
+    pub fn bytes(&self) -> u64 {
+        let all: u64 = self.head.item_roots().map(|root| root.link(0).bytes).sum();
+        all - self.stale_tree().map_or(0, |tree| self.mean_bytes(tree, self.stale_count()))
+    }
+
+    /// The size of the items in a tree.
+    pub fn bytes_of(&self, tree: Tree) -> u64 {
+        self.head.root(tree).link(0).bytes
+    }
+
+    /// The size of `count` average items of a tree.
+    pub(super) fn mean_bytes(&self, tree: Tree, count: u64) -> u64 {
+        let all = self.head.root(tree).link(0);
+        (u128::from(all.bytes) * u128::from(count) / u128::from(all.count.max(1))) as u64
     }
 
     /// Type-specific metadata that is stored beside the trees.
@@ -154,42 +183,76 @@ impl<S: Source> Collection<S> {
     ///
     /// If the source cannot read a page. The same holds for all methods that read pages.
     pub fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Bytes>, S::Error> {
-        let (leaf, _) = self.leaf(tree, Locator::Key(key))?;
-        let slot = leaf.slots().find(|slot| slot.key == key);
-        Ok(slot.map(|slot| leaf.bytes().slice_ref(slot.value)))
+        let value = |leaf: &Node| leaf.search(key).ok().map(|at| leaf.share(leaf.slot(at).value));
+        let value = self.descend(tree, |inner| inner.child_for_key(key), value)?;
+        self.unless_stale(tree, key, value)
     }
 
     /// The number of items with smaller keys.
     pub fn rank(&self, tree: Tree, key: &[u8]) -> Result<u64, S::Error> {
-        let (leaf, before) = self.leaf(tree, Locator::Key(key))?;
-        Ok(before + leaf.slots().take_while(|slot| slot.key < key).count() as u64)
+        let mut before = 0;
+        let choose = |inner: &Node| {
+            let at = inner.child_for_key(key);
+            before += inner.links(0..at).map(|link| link.count).sum::<u64>();
+            at
+        };
+        let (Ok(within) | Err(within)) = self.descend(tree, choose, |leaf| leaf.search(key))?;
+        Ok(before + within as u64)
     }
 
-    /// The item at the zero-based position `rank`.
+    /// The item at the zero-based position `rank`, even if it is stale.
     pub fn at(&self, tree: Tree, rank: u64) -> Result<Option<Item>, S::Error> {
-        self.items(tree, rank..rank.saturating_add(1), false).next().transpose()
+        let rank = Cell::new(rank);
+        let choose = |inner: &Node| {
+            let (at, within) = inner.child_for_rank(rank.get());
+            rank.set(within);
+            at
+        };
+        self.descend(tree, choose, |leaf| {
+            (rank.get() < leaf.len() as u64).then(|| item_in(leaf, rank.get() as usize))
+        })
     }
 
-    /// Iterates over the items at `ranks`. Ranks past the end are ignored.
+    /// Iterates over the items at `ranks`, and skips stale ones. Ranks past the end are ignored.
     pub fn items(
         &self,
         tree: Tree,
         ranks: Range<u64>,
         reverse: bool,
     ) -> impl Iterator<Item = Result<Item, S::Error>> {
-        let mut work = Vec::new();
-        push_slots_in_range(self.root(tree), 0, &ranks, reverse, &mut work);
+        let living = move |item: Result<Item, S::Error>| {
+            let item = item?;
+            Ok((!self.is_stale(tree, &item.key, &item.value)?).then_some(item))
+        };
+        self.stored_items(tree, ranks, reverse).filter_map(move |item| living(item).transpose())
+    }
+
+    /// As [`Collection::items`], with the stale ones. Keeps only the pages of one path.
+    pub(super) fn stored_items(
+        &self,
+        tree: Tree,
+        ranks: Range<u64>,
+        reverse: bool,
+    ) -> impl Iterator<Item = Result<Item, S::Error>> {
+        let mut path = vec![Visit::of(Cow::Borrowed(self.head.root(tree)), ranks)];
         std::iter::from_fn(move || {
             loop {
-                match work.pop()? {
-                    PendingSlot::Item(item) => return Some(Ok(item)),
-                    PendingSlot::Child(parent, link, first) => match self.child(&parent, link) {
-                        Ok(node) => push_slots_in_range(&node, first, &ranks, reverse, &mut work),
-                        Err(error) => {
-                            work.clear();
-                            return Some(Err(error));
-                        }
-                    },
+                let visit = path.last_mut()?;
+                let next = if reverse { visit.slots.next_back() } else { visit.slots.next() };
+                let Some(at) = next else {
+                    path.pop();
+                    continue;
+                };
+                if visit.node.level() == 0 {
+                    return Some(Ok(item_in(&visit.node, at)));
+                }
+                let ranks = visit.ranks_in(at);
+                match self.child(&visit.node, at) {
+                    Ok(child) => path.push(Visit::of(child, ranks)),
+                    Err(error) => {
+                        path.clear();
+                        return Some(Err(error));
+                    }
                 }
             }
         })
@@ -197,21 +260,24 @@ impl<S: Source> Collection<S> {
 
     /// Returns the rows to write; `None` if nothing has changed. An empty collection is deleted,
     /// unless it is a stream.
-    pub fn save(self) -> Option<CollectionWrite> {
-        if !self.is_changed && self.written.is_empty() {
+    pub fn save(mut self) -> Option<CollectionWrite> {
+        if !self.is_changed {
             return None;
         }
+        if self.stale_count() == 0 {
+            self.head.staleness = None;
+        }
         let stays = !self.is_empty() || self.kind == Kind::Stream;
-        let Collection { key, kind, head, existed, written, had_pages, .. } = self;
-        let mut changed = Vec::with_capacity(written.len());
+        let Collection { key, kind, head, existed, pages: open, had_pages, .. } = self;
+        let mut changed = Vec::new();
         if let Some(number) = head.number {
-            if stays != had_pages {
-                changed.push((pages::name(&key, number, OWNER), stays.then(|| key.clone())));
+            // The sweep finds the litter of a deleted collection by its owner page.
+            let has_pages = stays || head.has_chores() && !planted(Mutation::LitterWithoutOwner);
+            if has_pages != had_pages {
+                changed.push((pages::name(&key, number, OWNER), has_pages.then(|| key.clone())));
             }
-            let row = |(page, node): (u64, Option<Node>)| {
-                (pages::name(&key, number, page), node.map(|node| node.bytes().clone()))
-            };
-            changed.extend(written.into_iter().map(row));
+            let row = |(page, bytes)| (pages::name(&key, number, page), bytes);
+            changed.extend(open.into_written().map(row));
         }
         Some(CollectionWrite {
             key,
@@ -221,97 +287,37 @@ impl<S: Source> Collection<S> {
             pages: changed,
         })
     }
-
-    pub(super) fn root(&self, tree: Tree) -> &Node {
-        self.head.roots.get(tree.0).unwrap_or(&EMPTY)
-    }
-
-    /// The leaf for `locator`, and the number of items before it.
-    fn leaf(&self, tree: Tree, locator: Locator<'_>) -> Result<(Node, u64), S::Error> {
-        let (mut node, mut locator, mut before) = (self.root(tree).clone(), locator, 0);
-        while node.level() > 0 {
-            let (slot, skipped, within) = descend(&node, locator);
-            (node, locator, before) = (self.child(&node, slot.link())?, within, before + skipped);
-        }
-        Ok((node, before))
-    }
-
-    /// The child of `parent` that `link` refers to.
-    pub(super) fn child(&self, parent: &Node, link: Link) -> Result<Node, S::Error> {
-        let node = match (self.written.get(&link.page), self.head.number) {
-            (Some(written), _) => written.clone(),
-            (None, Some(number)) => {
-                self.source.page(&pages::name(&self.key, number, link.page))?.and_then(Node::read)
-            }
-            (None, None) => None,
-        };
-        let fits = |node: &Node| Some(node.level()) == parent.level().checked_sub(1);
-        node.filter(fits).ok_or_else(|| self.source.broken(&self.key))
-    }
-
-    /// Allocates a page number that this collection has never used.
-    pub(super) fn new_page(&mut self) -> u64 {
-        self.head.number.get_or_insert_with(|| self.source.draw(&self.key));
-        self.head.last_page += 1;
-        self.head.last_page
-    }
 }
 
-/// Returns the slot of the child for `locator`, the number of items before that child, and the
-/// locator within it. A rank past the last item belongs to the last child.
-pub(super) fn descend<'a, 'b>(
-    inner: &'a Node,
-    locator: Locator<'b>,
-) -> (Slot<'a>, u64, Locator<'b>) {
-    let mut slots = inner.slots();
-    let (mut found, mut before) = (slots.next().expect("an inner node has a child"), 0);
-    for slot in slots {
-        let through = before + found.link().count;
-        match locator {
-            Locator::Key(key) if key < slot.key => break,
-            Locator::Rank(rank) if rank < through => break,
-            _ => (found, before) = (slot, through),
-        }
-    }
-    match locator {
-        Locator::Key(_) => (found, before, locator),
-        Locator::Rank(rank) => (found, before, Locator::Rank(rank - before)),
-    }
+fn item_in(leaf: &Node, at: usize) -> Item {
+    let slot = leaf.slot(at);
+    Item { key: leaf.share(slot.key), value: leaf.share(slot.value) }
 }
 
-/// An element of the stack of an iteration over a tree.
-enum PendingSlot {
-    Item(Item),
-    /// A child of this node, and the rank of its first item.
-    Child(Node, Link, u64),
+/// A node on the path of an iteration.
+struct Visit<'a> {
+    node: Cow<'a, Node>,
+    /// The slots that are still to be visited.
+    slots: Range<usize>,
+    /// For the first and the last item of the iteration: its slot, and its rank within that child.
+    ends: [(usize, u64); 2],
 }
 
-/// Pushes the slots of `node` that overlap `ranks` onto `work`. `first` is the rank of the node's
-/// first item.
-fn push_slots_in_range(
-    node: &Node,
-    mut first: u64,
-    ranks: &Range<u64>,
-    reverse: bool,
-    work: &mut Vec<PendingSlot>,
-) {
-    let start = work.len();
-    for slot in node.slots() {
-        if first >= ranks.end || ranks.is_empty() {
-            break;
+impl<'a> Visit<'a> {
+    /// Visits the items of `node` at `ranks`.
+    fn of(node: Cow<'a, Node>, ranks: Range<u64>) -> Visit<'a> {
+        if node.level() == 0 || ranks.is_empty() {
+            let slot = |rank: u64| rank.min(node.len() as u64) as usize;
+            let slots = slot(ranks.start)..slot(ranks.end);
+            return Visit { node, slots, ends: [(0, 0); 2] };
         }
-        let link = (node.level() > 0).then(|| slot.link());
-        let behind = first + link.map_or(1, |link| link.count);
-        if behind > ranks.start {
-            let part = |part| node.bytes().slice_ref(part);
-            work.push(match link {
-                Some(link) => PendingSlot::Child(node.clone(), link, first),
-                None => PendingSlot::Item(Item { key: part(slot.key), value: part(slot.value) }),
-            });
-        }
-        first = behind;
+        let ends = [ranks.start, ranks.end - 1].map(|rank| node.child_for_rank(rank));
+        Visit { node, slots: ends[0].0..ends[1].0 + 1, ends }
     }
-    if !reverse {
-        work[start..].reverse();
+
+    /// The ranks to visit within the child in the slot `at`.
+    fn ranks_in(&self, at: usize) -> Range<u64> {
+        let [first, last] = self.ends.map(|(slot, rank)| (slot == at).then_some(rank));
+        first.unwrap_or(0)..last.map_or(u64::MAX, |rank| rank + 1)
     }
 }

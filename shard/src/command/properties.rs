@@ -53,6 +53,7 @@ impl Write {
     pub fn format(&self) -> Format {
         match self {
             Write::Called(called) if called.has_collections() => FORMAT_19,
+            Write::Restore { step, .. } if step.has_chores() => FORMAT_20,
             Write::Restore { step, .. } if step.has_collections() => FORMAT_19,
             Write::Handover(step) if step.uses_reservation() || step.uses_gift() => FORMAT_20,
             Write::Conditional { .. }

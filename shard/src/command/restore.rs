@@ -52,6 +52,12 @@ codec! {
 }
 
 impl RestoreStep {
+    /// True if the step carries a head with litter or stale items.
+    pub(super) fn has_chores(&self) -> bool {
+        let RestoreStep::Rows(rows) = self else { return false };
+        rows.iter().any(|(_, row)| crate::collection::has_chores(row))
+    }
+
     /// True if the step carries the head or a page of a collection.
     pub(super) fn has_collections(&self) -> bool {
         let RestoreStep::Rows(rows) = self else { return false };

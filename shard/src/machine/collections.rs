@@ -88,7 +88,7 @@ impl Execution<'_> {
             match row.map(|row| row.and_then(|row| Node::read(row.value))) {
                 Ok(Some(node)) => {
                     left.extend(node.children());
-                    found.push((page, node.bytes().clone()));
+                    found.push((page, node.into_bytes()));
                     self.note_page_read(name);
                 }
                 Ok(None) => is_whole = false,

@@ -33,9 +33,11 @@ use std::sync::Arc;
 /// The most keys that are read from the store at once.
 const KEYS_MAX: usize = 1024;
 
-/// The most bytes that a command reads from collections, and that a transaction reads with its
-/// locks. Either may keep all of them in memory.
+/// The most bytes that a transaction reads with its locks. It keeps all of them in memory.
 pub const READ_BYTES_MAX: usize = 256 << 20;
+
+/// The most pages that one removal from a collection deletes or rewrites itself.
+const REMOVAL_PAGES_MAX: u64 = 1024;
 
 /// Rows that were written; `None`: deleted.
 type RowWrites = BTreeMap<Bytes, Option<Row>>;
@@ -490,6 +492,11 @@ impl Overlay {
         })
     }
 
+    /// The keys that the current call has written, without pages.
+    pub(crate) fn written(&self) -> impl Iterator<Item = &Bytes> {
+        self.own.keys()
+    }
+
     /// Keeps the current call's writes, for the following calls and for the log.
     pub fn keep(&mut self) {
         let rows = self.own.keys().filter_map(|key| self.kept.get_key_value(key));
@@ -704,6 +711,21 @@ impl Overlay {
     /// False while the shard has a format without collections.
     pub fn has_collections(&self) -> bool {
         self.format >= FORMAT_19
+    }
+
+    /// See [`Source::removal_pages_max`](crate::collection::Source::removal_pages_max).
+    pub fn removal_pages_max(&self) -> Option<u64> {
+        // Only from format 20 on may a transaction borrow pages.
+        let has_chores = match self.rows {
+            BaseRows::Pinned(..) => self.format >= FORMAT_20,
+            BaseRows::Locked(..) => self.borrows_above != u64::MAX,
+        };
+        has_chores.then_some(REMOVAL_PAGES_MAX)
+    }
+
+    /// The most bytes that a call may write.
+    pub fn written_bytes_max(&self) -> usize {
+        self.entry_bytes_max
     }
 
     /// The kind and the bytes of the value of `key`.

@@ -312,6 +312,7 @@ impl Replica {
         self.settled_at = leads.then_some(raft::Position { index, term: change.term });
         self.expiry.restart();
         self.page_sweep.restart();
+        self.chores = super::chores::Chores::default();
         self.absent_keys = AbsentKeys::default();
         self.proposals.orphan();
         self.backup_points.end_drain();

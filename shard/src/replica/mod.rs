@@ -17,7 +17,7 @@
 //! | `comparison` | sums of rows, by which replicas are compared |
 //! | `handovers` | keys that move to or from a neighbour in a split or merge |
 //! | `adoption` | a split that passes tables instead of rows |
-//! | `expiry`, `sweep` | the shard's clock and expired rows; garbage collection of pages |
+//! | `expiry`, `sweep`, `chores` | the shard's clock and expired rows; garbage collection of pages, and within collections |
 //! | `compaction`, `log_size` | checkpoints, log compaction, snapshots |
 //! | `membership` | membership changes, including forced recovery |
 //! | `read_clock` | the times by which a read judges expiry |
@@ -45,6 +45,7 @@
 mod adoption;
 mod backup;
 mod calls;
+mod chores;
 mod compaction;
 mod comparison;
 mod consensus;
@@ -157,6 +158,7 @@ pub struct Replica {
     events: ReportedEvents,
     expiry: ExpiryState,
     page_sweep: PageSweep,
+    chores: chores::Chores,
     absent_keys: AbsentKeys,
     /// The last format that this replica has proposed.
     proposed_format: Option<FormatProposal>,
@@ -228,6 +230,7 @@ impl Replica {
             events: ReportedEvents::new(group, id),
             expiry: ExpiryState::default(),
             page_sweep: PageSweep::default(),
+            chores: chores::Chores::default(),
             absent_keys: AbsentKeys::default(),
             proposed_format: None,
             snapshots: SnapshotTransfers::default(),
@@ -546,6 +549,7 @@ impl Replica {
                 break;
             }
         }
+        self.do_chores(now, effects);
         // The entries that waiting calls depended on may be applied now.
         self.start_calls(now, effects);
         self.poll_gifts(now, effects);

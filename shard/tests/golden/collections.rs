@@ -38,7 +38,8 @@ fn pin(file: &mut Golden, name: &str, items: &[Item]) -> Bytes {
     let mut collection = Collection::new(Pages::default(), KEY, Kind::Hash);
     collection.set_encoding(3);
     collection.set_meta(b"meta".to_vec());
-    for item in items {
+    // With the last item first, none is appended, and nodes split in the middle.
+    for item in items.last().into_iter().chain(items) {
         collection.put(TREE, &item.key, &item.value).unwrap();
     }
     let saved = collection.save().unwrap();

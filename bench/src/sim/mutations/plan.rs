@@ -179,6 +179,8 @@ fn of_requests(mutation: Mutation) -> Plan {
         | Mutation::RenameWithoutLastRound
         | Mutation::TakeWithoutLastRound
         | Mutation::RenameWithoutOwner
+        | Mutation::LitterWithoutOwner
+        | Mutation::ForgetEarlierCuts
         | Mutation::TakeWithoutSessions
         | Mutation::KeepGrant
         | Mutation::TakeWithoutChanges

@@ -5,7 +5,7 @@ use crate::error::CommandError;
 use crate::limit::Limit;
 use bytes::Bytes;
 use flotilla_shard::collection::{self, Source};
-use flotilla_shard::machine::{Overlay, OverlayError, READ_BYTES_MAX};
+use flotilla_shard::machine::{Overlay, OverlayError};
 use std::cell::{Cell, RefCell};
 use std::time::Instant;
 
@@ -109,14 +109,22 @@ impl Source for &RowAccess<'_> {
         if page.as_ref().is_some_and(Bytes::is_unique) {
             self.read_bytes.set(self.read_bytes.get() + page.as_ref().map_or(0, Bytes::len));
         }
-        if self.read_bytes.get() > READ_BYTES_MAX {
-            return Err(Limit::Read.into());
-        }
         Ok(page)
     }
 
     fn draw(&self, key: &[u8]) -> u128 {
         self.overlay.borrow().draw(key)
+    }
+
+    fn removal_pages_max(&self) -> Option<u64> {
+        self.overlay.borrow().removal_pages_max()
+    }
+
+    fn check_written(&self, bytes: usize) -> RunResult {
+        if bytes > self.overlay.borrow().written_bytes_max() {
+            return Err(OverlayError::TooLarge.into());
+        }
+        self.step()
     }
 
     fn broken(&self, _: &[u8]) -> RunError {

@@ -249,6 +249,7 @@ impl Replica {
             }
             _ => Time::NEVER,
         };
+        let clock = clock.min(self.chores.resume_at.unwrap_or(Time::NEVER));
         clock.min(self.expiry.search_at.unwrap_or(Time::NEVER)).min(self.page_sweep.next_tick())
     }
 
@@ -260,6 +261,7 @@ impl Replica {
     /// True if a tick needs a turn because of the clock, or because the next search is due.
     pub(super) fn clock_needs_turn(&mut self, now: &Now) -> bool {
         let searches = self.expiry.search_at.take_if(|at| *at <= now.time).is_some()
+            | self.chores.resume_at.take_if(|at| *at <= now.time).is_some()
             | self.page_sweep.search_at.take_if(|at| *at <= now.time).is_some();
         searches || self.leads() && !self.expiry.knows_time() || self.must_log_offset(now)
     }

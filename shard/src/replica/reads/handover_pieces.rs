@@ -149,7 +149,7 @@ pub(super) fn read_changed(
 }
 
 fn paged_bytes(row: &Row) -> u64 {
-    pages::number_in(row).and_then(|_| Head::read(&row.value)).map_or(0, |head| head.paged_bytes())
+    pages::number_in(row).and_then(|_| Head::read(&row.value)).map_or(0, |head| head.stored_bytes())
 }
 
 /// The key that splits `range` into halves by bytes; `None` for fewer than two rows, or if

@@ -462,7 +462,7 @@ impl Waiters {
 fn elements(machine: &Machine, key: &Bytes) -> Option<u64> {
     match machine.shard().lookup(key) {
         Lookup::Row(row) if Kind::of(row.flags) == Kind::String => Some(0),
-        Lookup::Row(row) => Head::read(&row.value).map(|head| head.first_count()),
+        Lookup::Row(row) => Head::read(&row.value).map(|head| head.elements(Kind::of(row.flags))),
         Lookup::Absent => Some(0),
         Lookup::Below => None,
     }

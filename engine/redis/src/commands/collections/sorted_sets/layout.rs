@@ -5,12 +5,13 @@
 //! | `BY_NAME` | 4 bytes of the member's hash, the member | the bits of the score, big-endian |
 //! | `BY_SCORE` | 8 bytes of the score that sort as bytes, the member | empty; `-` if the score is -0 |
 //!
-//! Invariant: both trees have the same members with the same scores, and no score is NaN.
+//! Invariant: both trees have the same members with the same scores, and no score is NaN. After a large removal `BY_NAME`
+//! also has stale members, which its reads skip, but which its length and ranks count.
 
 use crate::call::{Collection, Run, RunError, RunResult};
 use crate::commands::collections::scan::{BY_NAME, key_of_name, name_of};
 use bytes::Bytes;
-use flotilla_shard::collection::{Item, Kind, Tree};
+use flotilla_shard::collection::{Item, Kind, Tree, score_order};
 use std::ops::Range;
 
 const BY_SCORE: Tree = Tree(1);
@@ -53,19 +54,13 @@ impl ScoredMember {
 
     /// Compares in the order of a sorted set: by score, then by member.
     pub fn order(&self, other: &ScoredMember) -> std::cmp::Ordering {
-        (place(self.score), &self.member).cmp(&(place(other.score), &other.member))
+        (score_order(self.score), &self.member).cmp(&(score_order(other.score), &other.member))
     }
 }
 
 /// The score in a value of `BY_NAME`; 1 for the empty value of a plain set.
 pub fn score_of_value(value: &[u8]) -> f64 {
     value.first_chunk().map_or(1.0, |bytes| f64::from_be_bytes(*bytes))
-}
-
-/// Maps `score` to an integer with the same sort order. Even infinity maps below `u64::MAX`, so 1
-/// can be added.
-fn place(score: f64) -> u64 {
-    if score < 0.0 { !score.to_bits() } else { score.to_bits() | SIGN }
 }
 
 fn order_key(place: u64, member: &[u8]) -> Vec<u8> {
@@ -132,12 +127,12 @@ impl<'a> SortedSet<'a> {
 
     /// The number of members that sort before `member` with `score`. That member need not exist.
     pub fn rank(&self, score: f64, member: &[u8]) -> Result<u64, RunError> {
-        self.0.rank(BY_SCORE, &order_key(place(score), member))
+        self.0.rank(BY_SCORE, &order_key(score_order(score), member))
     }
 
     /// The number of members with this score or a lower one.
     pub fn rank_behind(&self, score: f64) -> Result<u64, RunError> {
-        self.0.rank(BY_SCORE, &order_key(place(score) + 1, b""))
+        self.0.rank(BY_SCORE, &order_key(score_order(score) + 1, b""))
     }
 
     pub fn at(&self, rank: u64) -> Result<Option<ScoredMember>, RunError> {
@@ -156,37 +151,43 @@ impl<'a> SortedSet<'a> {
     /// Sets the score of `member`. `before` is its current score, or `None` if it is new.
     pub fn put(&mut self, member: &[u8], score: f64, before: Option<f64>) -> RunResult {
         match before {
-            Some(before) => drop(self.0.remove(BY_SCORE, &order_key(place(before), member))?),
-            None => self.note_size(self.len() + 1, member.len()),
+            Some(before) => drop(self.0.remove(BY_SCORE, &order_key(score_order(before), member))?),
+            None if self.is_listpack() => self.note_size(self.len() + 1, member.len()),
+            None => {}
         }
         // A listpack holds whole scores as integers, so that Redis loses the sign of -0 there.
         let score = if score == 0.0 && self.is_listpack() { 0.0 } else { score };
         let sign = if score == 0.0 && score.is_sign_negative() { NEGATIVE_ZERO } else { b"" };
         self.0.put(BY_NAME, &key_of_name(member), &score.to_be_bytes())?;
-        self.0.put(BY_SCORE, &order_key(place(score), member), sign)?;
+        self.0.put(BY_SCORE, &order_key(score_order(score), member), sign)?;
         Ok(())
     }
 
     /// Removes `member`; returns whether it existed.
     pub fn remove(&mut self, member: &[u8]) -> Result<bool, RunError> {
         let Some(value) = self.0.remove(BY_NAME, &key_of_name(member))? else { return Ok(false) };
-        self.0.remove(BY_SCORE, &order_key(place(score_of_value(&value)), member))?;
+        self.0.remove(BY_SCORE, &order_key(score_order(score_of_value(&value)), member))?;
         Ok(true)
     }
 
     /// Removes the members with these ranks, which exist.
     pub fn remove_range(&mut self, run: &Run<'_>, ranks: Range<u64>) -> RunResult {
-        if ranks == (0..self.len()) {
-            self.0.remove_range(BY_NAME, ranks.clone())?;
-        } else {
-            let is_selected: Vec<ScoredMember> =
-                self.range(ranks.clone(), false).collect::<Result<_, _>>()?;
-            for ScoredMember { member, .. } in is_selected {
-                run.check()?;
-                self.0.remove(BY_NAME, &key_of_name(&member))?;
+        let count = ranks.end - ranks.start;
+        let rest = self.len() - count;
+        if rest >= count || self.0.exceeds_removal(BY_SCORE, rest) {
+            let name = |key: &[u8]| key_of_name(key.get(SCORE_BYTES..).unwrap_or_default());
+            return self.0.remove_indexed(ranks, name);
+        }
+        // It is cheaper to name the few remaining members anew.
+        self.0.remove_range(BY_SCORE, ranks)?;
+        self.0.remove_range(BY_NAME, 0..u64::MAX)?;
+        for rank in 0..rest {
+            run.check()?;
+            if let Some(ScoredMember { member, score }) = self.at(rank)? {
+                self.0.put(BY_NAME, &key_of_name(&member), &score.to_be_bytes())?;
             }
         }
-        self.0.remove_range(BY_SCORE, ranks)
+        Ok(())
     }
 
     fn note_size(&mut self, members: u64, member_bytes: usize) {
@@ -206,12 +207,12 @@ mod tests {
         let tiny = f64::from_bits(1);
         let scores =
             [f64::NEG_INFINITY, f64::MIN, -1.5, -tiny, 0.0, tiny, 1.0, f64::MAX, f64::INFINITY];
-        let keys = scores.map(|score| order_key(place(score), b"m"));
+        let keys = scores.map(|score| order_key(score_order(score), b"m"));
         assert!(keys.is_sorted_by(|one, other| one < other));
         for (score, key) in scores.into_iter().zip(keys) {
             let read = ScoredMember::of_order_item(&Item { key: key.into(), value: Bytes::new() });
             assert_eq!((read.score.to_bits(), &read.member[..]), (score.to_bits(), &b"m"[..]));
         }
-        assert_eq!(place(-0.0), place(0.0));
+        assert_eq!(score_order(-0.0), score_order(0.0));
     }
 }

@@ -173,26 +173,24 @@ pub fn xautoclaim(run: &mut Run<'_>) -> RunResult {
     let start = Id::parse_start(run.arguments.get(5))?;
     let count = read_search_options(run, &mut claim)?;
     let (mut stream, group) = open_group(run)?;
-    let mut ahead = stream.pending_between(&group, None, start, Id::MAX)?.ranks;
+    let mut ahead = stream.pending_from(&group, start, false)?;
     let mut dropped = Vec::new();
     for _ in 0..count * SCANNED_PER_CLAIM {
-        if ahead.is_empty() || (claim.claimed.len() + dropped.len()) as i64 == count {
+        let Some(pending) = ahead else { break };
+        if (claim.claimed.len() + dropped.len()) as i64 == count {
             break;
         }
         run.check()?;
-        let pending = stream.pending_at(ahead.start)?;
+        ahead =
+            pending.id.next().map_or(Ok(None), |next| stream.pending_from(&group, next, false))?;
         if stream.fields(pending.id)?.is_none() {
             stream.remove_pending(&group, pending.id)?;
             dropped.push(pending.id);
-            ahead.end -= 1;
-            continue;
-        }
-        if claim.is_due(run, &pending) {
+        } else if claim.is_due(run, &pending) {
             claim.take(run, &mut stream, &group, pending.id, pending.deliveries)?;
         }
-        ahead.start += 1;
     }
-    let cursor = if ahead.is_empty() { Id::ZERO } else { stream.pending_at(ahead.start)?.id };
+    let cursor = ahead.map_or(Id::ZERO, |pending| pending.id);
     run.replies().array(3);
     cursor.write(&mut run.replies());
     claim.write(run, &stream)?;

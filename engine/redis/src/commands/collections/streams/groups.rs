@@ -87,16 +87,11 @@ impl PendingEntry {
     }
 }
 
-/// A contiguous range of the pending entries of a group or of one consumer.
+/// A contiguous range of the pending entries of a group or of one consumer. The ranks of a group count
+/// stale entries too.
 pub struct PendingRange {
     owner: Option<ConsumerId>,
     pub ranks: Range<u64>,
-}
-
-impl PendingRange {
-    pub fn count(&self) -> u64 {
-        self.ranks.end - self.ranks.start
-    }
 }
 
 /// Groups.
@@ -199,14 +194,12 @@ impl Stream<'_> {
 
     /// Removes a consumer with its pending entries, and returns the number of those entries.
     pub fn delete_consumer(&mut self, group: &Group, consumer: &Consumer) -> Result<u64, RunError> {
-        let owned = self.all_pending(group, Some(consumer.number))?;
-        for id in self.pending_ids(&owned)? {
-            self.trees.remove(PENDING, &group.key(&id.bytes()))?;
-        }
-        self.trees.remove_range(OWNED, owned.ranks.clone())?;
+        let owned = self.all_pending(group, Some(consumer.number))?.ranks;
+        let by_id = |key: &[u8]| group.key(key.get(2 * size_of::<u64>()..).unwrap_or_default());
+        self.trees.remove_indexed(owned.clone(), by_id)?;
         self.trees.remove(NAMES, &group.key(&consumer.number.0.to_be_bytes()))?;
         self.trees.remove(CONSUMERS, &group.key(&consumer.name))?;
-        Ok(owned.count())
+        Ok(owned.end - owned.start)
     }
 }
 
@@ -283,15 +276,25 @@ impl Stream<'_> {
         })
     }
 
-    /// The pending entry at `rank` of the tree `PENDING`. The rank must come from the range of a
-    /// whole group, not of one consumer.
-    pub fn pending_at(&self, rank: u64) -> Result<PendingEntry, RunError> {
-        let item = self.trees.at(PENDING, rank)?.ok_or(DAMAGED)?;
-        PendingEntry::decode(id_at_end(&item.key)?, &item.value)
+    /// The number of pending entries of `group`, or of one of its consumers.
+    pub fn pending_count(&self, group: &Group, owner: Option<ConsumerId>) -> Result<u64, RunError> {
+        let ranks = match owner {
+            Some(_) => self.all_pending(group, owner)?.ranks,
+            None => self.ranks_of(group, OWNED)?,
+        };
+        Ok(ranks.end - ranks.start)
     }
 
-    pub fn pending_ids(&self, range: &PendingRange) -> Result<Vec<Id>, RunError> {
-        self.pending_items(range).map(|item| Ok(id_at_end(&item?.key)?)).collect()
+    /// The first pending entry of `group` from `start` on, or with `reverse` the last.
+    pub fn pending_from(
+        &self,
+        group: &Group,
+        start: Id,
+        reverse: bool,
+    ) -> Result<Option<PendingEntry>, RunError> {
+        let ranks = self.pending_between(group, None, start, Id::MAX)?.ranks;
+        let item = self.trees.items(PENDING, ranks, reverse).next().transpose()?;
+        item.map(|item| PendingEntry::decode(id_at_end(&item.key)?, &item.value)).transpose()
     }
 
     fn pending_items(&self, range: &PendingRange) -> impl Iterator<Item = Result<Item, RunError>> {

@@ -84,7 +84,7 @@ fn describe_consumers(run: &mut Run<'_>) -> RunResult {
     for consumer in stream.consumers(&group)? {
         let consumer = consumer?;
         named_map(run, 3, &consumer.name)?;
-        number(run, "pending", stream.all_pending(&group, Some(consumer.number))?.count());
+        number(run, "pending", stream.pending_count(&group, Some(consumer.number))?);
         number(run, "idle", now_ms.saturating_sub(consumer.seen_ms));
     }
     Ok(())
@@ -97,7 +97,7 @@ fn describe_groups(run: &mut Run<'_>) -> RunResult {
         let group = group?;
         named_map(run, 6, &group.name)?;
         number(run, "consumers", stream.consumer_count(&group)?);
-        number(run, "pending", stream.all_pending(&group, None)?.count());
+        number(run, "pending", stream.pending_count(&group, None)?);
         write_progress(run, &stream, &group);
     }
     Ok(())
@@ -175,12 +175,12 @@ fn write_pending(
     owner: Option<ConsumerId>,
     count: u64,
 ) -> RunResult {
-    let mut range = stream.all_pending(group, owner)?;
-    number(run, "pel-count", range.count());
-    range.ranks = first(range.ranks, count);
+    let (range, all) = (stream.all_pending(group, owner)?, stream.pending_count(group, owner)?);
+    number(run, "pel-count", all);
+    let count = count.min(all) as usize;
     label(run, "pending");
-    run.replies().array(range.count() as usize);
-    for pending in stream.pending_in(group, &range) {
+    run.replies().array(count);
+    for pending in stream.pending_in(group, &range).take(count) {
         let (pending, mut replies) = (pending?, run.replies());
         replies.array(if owner.is_some() { 3 } else { 4 });
         pending.id.write(&mut replies);

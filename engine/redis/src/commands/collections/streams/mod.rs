@@ -19,8 +19,8 @@
 //! | 4, pending entries | group, id | consumer, time of the last delivery, count of deliveries |
 //! | 5, the same by consumer | group, consumer, id | empty |
 //!
-//! Invariant: trees 2 and 3 have the same consumers, and trees 4 and 5 the same entries. A pending
-//! entry stays when its entry is deleted or trimmed.
+//! Invariant: trees 2 and 3 have the same consumers, and trees 4 and 5 the same entries, apart from stale
+//! ones in tree 4 after a consumer with many was deleted. A pending entry stays when its entry is deleted or trimmed.
 
 mod add;
 mod claim;

@@ -66,22 +66,27 @@ pub fn xpending(run: &mut Run<'_>) -> RunResult {
 }
 
 fn summarize(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group) -> RunResult {
-    let all = stream.all_pending(group, None)?;
+    let all = stream.pending_count(group, None)?;
     let mut replies = run.replies();
     replies.array(4);
-    replies.integer(all.count() as i64);
-    if all.count() == 0 {
+    replies.integer(all as i64);
+    if all == 0 {
         replies.null();
         replies.null();
         replies.null_array();
         return Ok(());
     }
-    stream.pending_at(all.ranks.start)?.id.write(&mut replies);
-    stream.pending_at(all.ranks.end - 1)?.id.write(&mut replies);
+    for reverse in [false, true] {
+        stream
+            .pending_from(group, Id::ZERO, reverse)?
+            .ok_or(super::DAMAGED)?
+            .id
+            .write(&mut replies);
+    }
     let mut owners = Vec::new();
     for consumer in stream.consumers(group)? {
         let consumer = consumer?;
-        let count = stream.all_pending(group, Some(consumer.number))?.count();
+        let count = stream.pending_count(group, Some(consumer.number))?;
         if count > 0 {
             owners.push((consumer.name, count));
         }

@@ -1,5 +1,9 @@
 //! Tests that compare collection trees with a vector as the model, over in-memory rows.
 
+mod chores;
+
+use super::head::{LITTER, head_has_chores};
+use super::litter::Subtree;
 use super::node::NODE_BYTES_MAX;
 use super::*;
 use bytes::Bytes;
@@ -14,6 +18,7 @@ struct Rows {
     rows: RefCell<BTreeMap<Bytes, Bytes>>,
     reads: Cell<usize>,
     numbers: Cell<u128>,
+    removal_pages_max: Option<u64>,
 }
 
 impl Source for &Rows {
@@ -31,13 +36,17 @@ impl Source for &Rows {
     fn broken(&self, _: &[u8]) -> &'static str {
         "broken"
     }
+
+    fn removal_pages_max(&self) -> Option<u64> {
+        self.removal_pages_max
+    }
 }
 
 impl Rows {
     fn open(&self) -> Collection<&Rows> {
         match self.rows.borrow().get(&b"k"[..]) {
-            Some(head) => Collection::open(self, "k".into(), Kind::Set, head).unwrap(),
-            None => Collection::new(self, "k".into(), Kind::Set),
+            Some(head) => Collection::open(self, "k".into(), Kind::SortedSet, head).unwrap(),
+            None => Collection::new(self, "k".into(), Kind::SortedSet),
         }
     }
 
@@ -55,17 +64,24 @@ impl Rows {
         bytes
     }
 
-    /// Asserts that no page is missing or orphaned.
+    /// Asserts that no page is missing or orphaned, and that all links have the right totals.
     fn check_pages(&self) {
         let (rows, mut reached) = (self.rows.borrow(), BTreeSet::new());
         if let Some(head) = rows.get(&b"k"[..]).map(|head| Head::read(head).unwrap()) {
             reached.insert(Bytes::from("k"));
             let name = |page| pages::name(b"k", head.number.unwrap(), page);
             reached.extend(head.number.map(|_| name(OWNER)));
-            let mut left: Vec<u64> = head.children().collect();
-            while let Some(page) = left.pop() {
-                assert!(reached.insert(name(page)), "page {page} has two parents");
-                left.extend(Node::read(rows[&name(page)].clone()).unwrap().children());
+            let links = |node: &Node| Vec::from_iter(node.links(0..node.children().count()));
+            let litter = |item: Result<Item, _>| Subtree::read(&item.unwrap().value).unwrap().link;
+            let mut left =
+                Vec::from_iter(self.open().items(LITTER, 0..u64::MAX, false).map(litter));
+            assert_eq!(head.litter_bytes, left.iter().map(|link| link.bytes).sum::<u64>());
+            left.extend(head.roots.iter().flat_map(links));
+            while let Some(link) = left.pop() {
+                assert!(reached.insert(name(link.page)), "{link:?} has two parents");
+                let node = Node::read(rows[&name(link.page)].clone()).unwrap();
+                assert_eq!(node.link(link.page), link);
+                left.extend(links(&node));
             }
         }
         assert!(rows.keys().eq(&reached), "{} rows, {} are reached", rows.len(), reached.len());
@@ -129,6 +145,14 @@ fn trees_grow_and_shrink_like_a_vector() {
                     let end = rank + roll(150);
                     collection.remove_range(TREE, rank..end).unwrap();
                     model.drain(rank as usize..model.len().min(end as usize));
+                } else if !is_sorted && adds && roll(8) == 0 {
+                    let values = Vec::from_iter((0..roll(30)).map(|_| text(0, &mut roll)));
+                    let at_front = roll(2) == 0;
+                    collection.push(TREE, at_front, values.iter().map(|it| &it[..])).unwrap();
+                    for value in values {
+                        let at = if at_front { 0 } else { model.len() };
+                        model.insert(at, Item { key: Bytes::new(), value });
+                    }
                 } else if !is_sorted && adds {
                     collection.insert_at(TREE, rank, &value).unwrap();
                     model.insert(rank as usize, Item { key: Bytes::new(), value });
@@ -173,7 +197,7 @@ fn a_change_of_a_large_tree_reads_and_writes_a_few_pages() {
     let mut collection = rows.open();
     (0..30_000_u32).for_each(|key| _ = collection.put(TREE, &key.to_be_bytes(), &[0; 40]).unwrap());
     rows.save(collection);
-    assert!(rows.rows.borrow().len() > 2000);
+    assert!((1350..1400).contains(&rows.rows.borrow().len()), "appends fill their pages");
     for key in (0..30_000_u32).step_by(997) {
         let mut collection = rows.open();
         rows.reads.set(0);

@@ -1,0 +1,109 @@
+//! When a leader does the [chores](crate::collection::Collection::do_chore) of its collections.
+//!
+//! The sweep reports the keys. They take turns, one step at a time. A step is a call like a client's, so it obeys the same
+//! rules about locks, handovers, backups and a full disk, and shares a batch with the writers of its key.
+//!
+//! Invariant: a key may be forgotten at any time, since the sweep finds it again.
+
+use super::Replica;
+use super::effects::{Effects, Now};
+use crate::admission::Budget;
+use crate::calls::chore;
+use crate::command::{Origin, Write, WriteOutcome};
+use crate::request::{Answer, Consistency, Operation, Refusal, Reply, Request};
+use bytes::Bytes;
+use flotilla_raft::Time;
+use std::collections::VecDeque;
+use std::time::Duration;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+/// The most keys that take turns.
+const KEYS_MAX: usize = 256;
+
+/// The pause between steps, which leaves most of the time to clients.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// The pause after a step that was refused, for example because the disk is full.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// The longest time for which a step waits, for example for a lock.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+type StepResult = oneshot::Receiver<Result<Answer, Refusal>>;
+
+/// The chores that a leader knows of.
+#[derive(Default)]
+pub(super) struct Chores {
+    keys: VecDeque<Bytes>,
+    /// The key whose step is under way, and its result.
+    step: Option<(Bytes, StepResult)>,
+    /// When to look at the step again, or to begin the next.
+    pub(super) resume_at: Option<Time>,
+}
+
+impl Replica {
+    /// Notes that the collection at `key` may have chores.
+    pub(super) fn note_chores(&mut self, key: Bytes) {
+        let keys = &mut self.chores.keys;
+        if keys.len() < KEYS_MAX && !keys.contains(&key) {
+            keys.push_back(Bytes::copy_from_slice(&key));
+            self.needs_turn = true;
+        }
+    }
+
+    /// Takes the result of the last step, and queues the next one when it is due.
+    pub(super) fn do_chores(&mut self, now: &Now, effects: &mut Effects) {
+        if let Some((key, mut step)) = self.chores.step.take() {
+            match step.try_recv() {
+                Err(TryRecvError::Empty) => self.await_chore(now, key, step),
+                result => self.chore_ended(now, key, result.ok()),
+            }
+        }
+        if self.chores.resume_at.is_some_and(|at| now.time < at) {
+            return;
+        }
+        let Some(key) = self.chores.keys.pop_front() else { return };
+        let (reply, step) = oneshot::channel();
+        self.request(
+            now,
+            Request {
+                group: self.group,
+                epoch: self.descriptor().epoch,
+                operation: Operation::Write(Write::Call(Box::new(chore::call(key.clone())))),
+                consistency: Consistency::Linearizable,
+                origin: Origin::default(),
+                deadline: now.instant + TIMEOUT,
+                entered: now.instant,
+                sent: now.instant,
+                // One small step at a time needs no admission.
+                permit: Budget::new(0).carry_on(None, 0),
+                reply: Reply::Oneshot(reply),
+            },
+            effects,
+        );
+        self.await_chore(now, key, step);
+    }
+
+    fn await_chore(&mut self, now: &Now, key: Bytes, step: StepResult) {
+        self.chores.step = Some((key, step));
+        // A refusal causes no turn by itself.
+        self.chores.resume_at = Some(now.time + RETRY_PAUSE);
+    }
+
+    fn chore_ended(&mut self, now: &Now, key: Bytes, result: Option<Result<Answer, Refusal>>) {
+        let (goes_on, pause) = match result {
+            Some(Ok(Answer::Written(WriteOutcome::Called { reply }))) => {
+                (reply == chore::MORE, PAUSE)
+            }
+            Some(Err(Refusal::Storage(error) | Refusal::Corrupt(error))) => {
+                tracing::warn!(group = self.group.0, %error, "cannot free the space of elements that were removed from a collection");
+                (false, RETRY_PAUSE)
+            }
+            _ => (self.leads() && self.descriptor().range.contains(&key), RETRY_PAUSE),
+        };
+        self.chores.resume_at = Some(now.time + pause);
+        if goes_on && !self.chores.keys.contains(&key) {
+            self.chores.keys.push_back(key);
+        }
+    }
+}

@@ -40,7 +40,11 @@ const PAUSE_TO_WORK_RATIO: u32 = 9;
 
 /// The key statistics of each database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Count([DatabaseCount; DATABASES as usize]);
+pub struct Count {
+    databases: [DatabaseCount; DATABASES as usize],
+    /// The estimated number of keys when the count began.
+    estimate: u64,
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct DatabaseCount {
@@ -89,14 +93,14 @@ impl KeyCounter {
 
 impl Count {
     fn keys(&self) -> u64 {
-        self.0.iter().map(|it| it.keys).sum()
+        self.databases.iter().map(|it| it.keys).sum()
     }
 
-    /// A complete count of few keys is exact. Otherwise the number of keys is the estimate, and everything else is
-    /// extrapolated.
+    /// A complete count of few keys is exact, and so is one of many while the estimate is unchanged. Otherwise the number
+    /// of keys is the estimate, and everything else is extrapolated.
     fn lines(&self, estimate: u64, is_complete: bool) -> String {
         let counted = self.keys();
-        let is_exact = is_complete && counted <= FEW_KEYS;
+        let is_exact = is_complete && (counted <= FEW_KEYS || estimate == self.estimate);
         let all = if is_exact { counted } else { estimate };
         if counted == 0 && all > 0 {
             return format!("db0:keys={all},expires=0,avg_ttl=0\r\n");
@@ -106,7 +110,7 @@ impl Count {
             scaled.checked_div(u128::from(counted)).unwrap_or(0)
         };
         let mut lines = String::new();
-        for (number, it) in self.0.iter().enumerate().filter(|(_, it)| it.keys > 0) {
+        for (number, it) in self.databases.iter().enumerate().filter(|(_, it)| it.keys > 0) {
             let (keys, expires) = (scale(it.keys), scale(it.expiring));
             let ttl = it.left_ms.checked_div(u128::from(it.expiring)).unwrap_or(0);
             lines += &format!("db{number}:keys={keys},expires={expires},avg_ttl={ttl}\r\n");
@@ -125,7 +129,7 @@ pub async fn database_lines<B: Backend>(
 ) -> String {
     let mut running = counter.running.subscribe();
     if counter.begin() {
-        tokio::spawn(count(counter.clone(), backend, page_timeout));
+        tokio::spawn(count(counter.clone(), backend, estimate, page_timeout));
     }
     let wait_max = if estimate <= FEW_KEYS { WAIT_FOR_FEW_MAX } else { WAIT_MAX };
     let _ = tokio::time::timeout(wait_max, running.wait_for(Option::is_none)).await;
@@ -133,10 +137,18 @@ pub async fn database_lines<B: Backend>(
 }
 
 /// Counts all keys.
-async fn count<B: Backend>(counter: Arc<KeyCounter>, backend: B, page_timeout: Duration) {
+async fn count<B: Backend>(
+    counter: Arc<KeyCounter>,
+    backend: B,
+    estimate: u64,
+    page_timeout: Duration,
+) {
     let begun = Instant::now();
     match count_rows(&counter, backend, page_timeout).await {
-        Ok(count) => *counter.last.lock() = Some((Instant::now(), begun.elapsed(), count)),
+        Ok(count) => {
+            *counter.last.lock() =
+                Some((Instant::now(), begun.elapsed(), Count { estimate, ..count }))
+        }
         Err(error) => tracing::debug!(%error, "cannot count keys for INFO"),
     }
     counter.running.send_replace(None);
@@ -160,7 +172,7 @@ async fn count_rows<B: Backend>(
         };
         let page = backend.page_nearby(range, options, page_begun + page_timeout).await?;
         for (key, entry) in &page.rows {
-            let of_database = &mut count.0[usize::from(Database::of(key).number())];
+            let of_database = &mut count.databases[usize::from(Database::of(key).number())];
             of_database.keys += 1;
             if entry.expires_at_ms.is_some() {
                 of_database.expiring += 1;
@@ -183,7 +195,7 @@ mod tests {
     /// A count of keys in database 0.
     fn count(of_database: DatabaseCount) -> Count {
         let mut count = Count::default();
-        count.0[0] = of_database;
+        count.databases[0] = of_database;
         count
     }
 
@@ -195,6 +207,8 @@ mod tests {
         assert_eq!(part, "db0:keys=1000000,expires=400000,avg_ttl=1000\r\n");
         let many = count(DatabaseCount { keys: 100_000, expiring: 50_000, left_ms: 50_000 });
         assert_eq!(many.lines(200_000, true), "db0:keys=200000,expires=100000,avg_ttl=1\r\n");
+        let fresh = Count { estimate: 200_000, ..many };
+        assert_eq!(fresh.lines(200_000, true), "db0:keys=100000,expires=50000,avg_ttl=1\r\n");
         assert_eq!(Count::default().lines(0, true), "");
         assert_eq!(Count::default().lines(5, true), "");
         assert_eq!(Count::default().lines(5, false), "db0:keys=5,expires=0,avg_ttl=0\r\n");
@@ -203,7 +217,7 @@ mod tests {
     #[test]
     fn each_database_has_a_line() {
         let mut both = count(DatabaseCount { keys: 30, expiring: 0, left_ms: 0 });
-        both.0[15] = DatabaseCount { keys: 10, expiring: 10, left_ms: 10 };
+        both.databases[15] = DatabaseCount { keys: 10, expiring: 10, left_ms: 10 };
         assert_eq!(
             both.lines(0, true),
             "db0:keys=30,expires=0,avg_ttl=0\r\ndb15:keys=10,expires=10,avg_ttl=1\r\n"

@@ -11,6 +11,7 @@
 //! | `execution` | one write: reading rows and gathering changes |
 //! | `strings`, `keys` | the single kinds of writes |
 //! | `collections` | moving and copying the pages of collections |
+//! | `head_index` | which collections may have died, for the leader's sweep |
 //! | `float`, `big_uint` | decimal numbers as Redis computes them |
 //! | `sessions` | recognizing retries |
 //! | `damaged_rows` | damaged rows that no other replica has |
@@ -44,6 +45,7 @@ mod float;
 #[cfg(test)]
 mod golden;
 mod handovers;
+mod head_index;
 mod history;
 mod keys;
 mod locks;
@@ -61,6 +63,8 @@ pub use borrowed_pages::BorrowedPages;
 pub(crate) use damaged_rows::{is_lost, lost_row};
 pub use execution::ATOMIC_BYTES_MAX;
 pub use float::Float;
+pub use head_index::Suspects;
+pub(crate) use head_index::{HeadIndex, LivingHead};
 pub use history::{History, WATCHED_FOR_MS};
 pub use locks::Locks;
 pub(crate) use locks::hash;
@@ -140,6 +144,8 @@ pub struct Machine {
     may_have_legacy_keys: bool,
     /// The shard's version just before the last write of a page, plus one.
     pages_written_at: u64,
+    /// Only a leader whose shard has pages keeps it.
+    pub(crate) head_index: Option<Box<HeadIndex>>,
 }
 
 impl Machine {
@@ -151,6 +157,7 @@ impl Machine {
             format: meta.format,
             newest: FORMAT_NEWEST,
             pages_written_at: 0,
+            head_index: None,
             may_have_legacy_keys: false,
             may_have_pages: shard.version() > 0 && meta.format >= FORMAT_19,
             shard,
@@ -461,7 +468,10 @@ impl Machine {
                 range.clip(own).inspect(|range| self.history.watch(range, own, version, stamp_ms));
                 return Ok(WriteOutcome::Batch { version, written: true });
             }
-            Write::Sweep { pages } => return Ok(self.sweep(pages)),
+            Write::Sweep { pages } => {
+                self.note_heads(&[]);
+                return Ok(self.sweep(pages));
+            }
             Write::Restore { restore, step, range } => {
                 self.expect_format(FORMAT_10);
                 if matches!(**step, RestoreStep::Open { .. }) {
@@ -497,6 +507,7 @@ impl Machine {
             // rows are never reaped.
             let is_reap = matches!(write, Write::Reap { .. });
             if is_reap {
+                self.note_heads(&changes);
                 self.changed_keys.note(&changes);
             }
             _ = if is_reap { self.shard.apply(changes) } else { self.change_rows(changes) };
@@ -522,12 +533,20 @@ impl Machine {
             RowChange::Delete { .. } | RowChange::DeleteRange(_) => None,
         }));
         self.changed_keys.note(&changes);
+        self.note_heads(&changes);
         let watched = self.history.watched(&changes);
         let version = self.shard.apply(changes);
         if !watched.is_empty() {
             self.history.record(version, watched);
         }
         version
+    }
+
+    /// Shows the head index the changes of the command that is about to be applied.
+    fn note_heads(&mut self, changes: &[RowChange]) {
+        if let Some(index) = &mut self.head_index {
+            index.note(self.shard.version(), changes);
+        }
     }
 
     /// Records whether any of `keys`, which are about to be written, is a page of a collection.

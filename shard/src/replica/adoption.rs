@@ -173,7 +173,7 @@ impl Replica {
         let shard = self.machine.shard();
         HandoverSummary {
             format: self.format(),
-            bytes: shard.keys_estimate().saturating_mul(shard.row_bytes_estimate()),
+            bytes: shard.rows_estimate().saturating_mul(shard.row_bytes_estimate()),
             clock_ms,
             ahead_ms: self.ahead_ms(now, clock_ms),
             is_merging: self.is_merging(),

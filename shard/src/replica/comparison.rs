@@ -87,7 +87,7 @@ impl Replica {
         if !self.leads_settled() || self.is_replacing_rows() || self.format() < FORMAT_20 {
             return refused;
         }
-        let (shard, rows_estimate) = (self.report(), self.machine.shard().keys_estimate());
+        let (shard, rows_estimate) = (self.report(), self.machine.shard().rows_estimate());
         if shard.members.voters.len() < 2 || shard.descriptor.range.is_empty() {
             return Proposal::Accepted { index: None, shard, rows_estimate };
         }

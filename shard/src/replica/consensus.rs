@@ -311,7 +311,7 @@ impl Replica {
         let index = self.raft.last().index;
         self.settled_at = leads.then_some(raft::Position { index, term: change.term });
         self.expiry.restart();
-        self.page_sweep.restart();
+        self.restart_sweep();
         self.chores = super::chores::Chores::default();
         self.absent_keys = AbsentKeys::default();
         self.proposals.orphan();

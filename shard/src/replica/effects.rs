@@ -336,10 +336,12 @@ pub struct PageScan {
     pub format: Format,
     /// The lowest collection id to check.
     pub first: u128,
+    /// The collections to check; `None` for all.
+    pub suspects: Option<std::sync::Arc<crate::machine::Suspects>>,
 }
 
 /// The result of a [`PageScan`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct DeadPages {
     /// The stored keys of the orphaned pages.
     pub pages: Vec<Bytes>,
@@ -350,6 +352,13 @@ pub struct DeadPages {
     pub has_met_pages: bool,
     /// Where the next search begins; `None` at the end.
     pub next: Option<u128>,
+    /// The living heads that the scan has read.
+    pub(crate) living: Vec<crate::machine::LivingHead>,
+    /// The keys of those that have chores.
+    pub(crate) chores: Vec<Bytes>,
+    /// The collections to check again: those that were spared or have chores, and dead ones, whose
+    /// removal may fail.
+    pub(crate) unsettled: Vec<u128>,
 }
 
 /// The outputs of some replicas; a lane collects them from all its replicas and performs them

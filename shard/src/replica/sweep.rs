@@ -4,6 +4,9 @@
 //! The first page of each collection, its owner page, holds the key of its head. If that key has no
 //! head with the collection's id, all pages of the collection are dead.
 //!
+//! A *full* round checks all collections, and fills the [`HeadIndex`]. While that is complete, later rounds check only
+//! its suspects. Every round reports the living heads with chores that it meets.
+//!
 //! The same search finds *legacy keys*, which releases without collections have stored in the part of the key space that
 //! is now reserved for pages. Scans, handovers and range deletes skip that part, so the leader renames such keys by
 //! ordinary writes.
@@ -23,8 +26,10 @@
 //! What is absent: when a replica may search (`lanes`).
 
 use super::Replica;
+use crate::collection::has_chores;
 use crate::command::{Claim, HandoverStep, Origin, Write};
 use crate::format::{FORMAT_20, Format};
+use crate::machine::{HeadIndex, LivingHead, Suspects};
 use crate::replica::effects::{DeadPages, Effects, Event, Now, PageScan};
 use bytes::Bytes;
 use flotilla_raft::{Index, Time};
@@ -32,6 +37,7 @@ use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, OWNER, PageId};
 use flotilla_storage::store::{PageOptions, StoreError, View};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The most collections that one scan checks, and the most dead pages that it returns.
@@ -40,6 +46,14 @@ const PAGES_MAX: usize = 8192;
 
 /// The pause after a round that has found dead pages.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// While the index is incomplete, full rounds are this far apart for each living collection. That
+/// limits them to about a hundredth of a core.
+const REST_PER_COLLECTION: Duration = Duration::from_millis(1);
+
+/// With a complete index they are this many times further apart. They then only find what no write
+/// points to, such as a legacy key whose new name has become free.
+const COMPLETE_REST_FACTOR: u32 = 100;
 
 /// A reservation that gets no piece for this long is abandoned. A new leader counts from the start.
 const RESERVATION_IDLE_MAX: Duration = Duration::from_secs(60);
@@ -75,8 +89,8 @@ pub(super) struct PageSweep {
     /// The shard's version and timestamp when the last round began. No page can die while both are
     /// unchanged.
     searched: Option<(u64, u64)>,
-    /// The shard's version when the last complete round began.
-    completed_from: Option<u64>,
+    /// The last full round that was completed.
+    last_full: Option<FullRound>,
     /// The shard's version after the last handover.
     pub(super) handed_at: u64,
     /// The log index of the last proposed removal.
@@ -87,9 +101,25 @@ pub(super) struct PageSweep {
     reservations: BTreeMap<(u128, u64), Time>,
 }
 
-/// One pass through all collections that have pages.
-#[derive(Clone, Copy, Default)]
+/// A completed round through all collections.
+#[derive(Clone, Copy)]
+struct FullRound {
+    /// The shard's version and format when the round began.
+    version: u64,
+    format: Format,
+    ended_at: Time,
+    living: u32,
+}
+
+/// One pass through the collections that have pages.
+#[derive(Default)]
 struct SweepRound {
+    /// The collections to check; `None` in a full round.
+    suspects: Option<Arc<Suspects>>,
+    /// The number of living collections so far.
+    living: u32,
+    /// The shard's format when the round began.
+    format: Format,
     /// The id of the next collection to check.
     next: u128,
     /// The shard's version and timestamp when the round began.
@@ -101,12 +131,6 @@ struct SweepRound {
 }
 
 impl PageSweep {
-    /// Resets the sweep when the leadership changes. The result of a scan in flight finds no round,
-    /// and is dropped.
-    pub(super) fn restart(&mut self) {
-        *self = PageSweep { is_searching: self.is_searching, ..PageSweep::default() };
-    }
-
     /// When the pause after a round ends.
     pub(super) fn next_tick(&self) -> Time {
         self.search_at.unwrap_or(Time::NEVER)
@@ -114,8 +138,21 @@ impl PageSweep {
 }
 
 impl Replica {
-    /// True if the search should continue.
+    /// Resets the sweep when the leadership changes. The result of a scan in flight finds no round,
+    /// and is dropped.
+    pub(super) fn restart_sweep(&mut self) {
+        let is_searching = self.page_sweep.is_searching;
+        self.page_sweep = PageSweep { is_searching, ..PageSweep::default() };
+        self.machine.head_index = None;
+    }
+
+    /// True if there are chores to report, or if the search should continue.
     pub(super) fn wants_to_sweep(&self, now: &Now) -> bool {
+        let index = self.machine.head_index.as_ref();
+        index.is_some_and(|index| !index.chores.is_empty()) || self.wants_to_search(now)
+    }
+
+    fn wants_to_search(&self, now: &Now) -> bool {
         let page_sweep = &self.page_sweep;
         self.machine.may_have_pages()
             && !page_sweep.is_searching
@@ -128,25 +165,63 @@ impl Replica {
             && !self.is_replacing_rows()
     }
 
-    /// True until this leader has completed a round that began after the last handover. Later
+    /// True until this leader has completed a full round that began after the last handover. Later
     /// garbage does not count, since a busy shard always has some.
     pub(super) fn may_have_foreign_pages(&self) -> bool {
-        let PageSweep { completed_from, handed_at, .. } = self.page_sweep;
-        self.machine.may_have_pages() && completed_from.is_none_or(|version| version < handed_at)
+        let PageSweep { last_full, handed_at, .. } = self.page_sweep;
+        self.machine.may_have_pages() && last_full.is_none_or(|full| full.version < handed_at)
     }
 
     fn version_and_time(&self) -> (u64, u64) {
         (self.version(), self.machine.stamp_ms())
     }
 
-    /// Searches the next collections.
+    /// True if a round that begins now must check all collections.
+    fn needs_full_round(&self, now: &Now) -> bool {
+        let (Some(index), Some(last)) = (&self.machine.head_index, self.page_sweep.last_full)
+        else {
+            return true;
+        };
+        let rest = REST_PER_COLLECTION * last.living;
+        let rest = match index.is_complete(self.version()) {
+            true => rest.max(self.options.sweep_interval).saturating_mul(COMPLETE_REST_FACTOR),
+            false if now.conditions.is_disk_full => Duration::ZERO,
+            false => rest,
+        };
+        // Only a full round can show that no page is left.
+        index.is_empty()
+            || now.time >= last.ended_at + rest
+            || last.format != self.format()
+            || self.may_have_foreign_pages()
+    }
+
+    fn begin_round(&mut self, now: &Now) -> SweepRound {
+        let begun @ (version, stamp_ms) = self.version_and_time();
+        let suspects = if self.needs_full_round(now) {
+            self.machine.head_index = Some(Box::new(HeadIndex::new(version)));
+            None
+        } else {
+            self.machine.head_index.as_mut().map(|index| Arc::new(index.take_suspects(stamp_ms)))
+        };
+        SweepRound { suspects, begun, format: self.format(), ..SweepRound::default() }
+    }
+
+    /// Reports new chores, and searches the next collections.
     pub(super) fn sweep(&mut self, now: &Now, effects: &mut Effects) {
-        if !self.wants_to_sweep(now) {
+        let chores =
+            self.machine.head_index.as_mut().map(|index| std::mem::take(&mut index.chores));
+        chores.into_iter().flatten().for_each(|key| self.note_chores(key));
+        // Tombstones take memory like other writes. But on a full disk, checkpoints may need them.
+        let must_wait = now.conditions.is_memory_full && !now.conditions.is_disk_full;
+        if must_wait || !self.wants_to_search(now) {
             return;
         }
-        let begun = self.version_and_time();
-        let first =
-            self.page_sweep.round.get_or_insert(SweepRound { begun, ..SweepRound::default() }).next;
+        let round = self.page_sweep.round.take().unwrap_or_else(|| self.begin_round(now));
+        let (first, suspects) = (round.next, round.suspects.clone());
+        self.page_sweep.round = Some(round);
+        if let Some(index) = &mut self.machine.head_index {
+            index.begin_scan();
+        }
         self.page_sweep.is_searching = true;
         let view = self.machine.shard().view().fixed().at(self.machine.stamp_ms());
         let locks = self.machine.transactions().locks().clone();
@@ -162,6 +237,7 @@ impl Replica {
             range,
             format,
             first,
+            suspects,
         });
     }
 
@@ -183,12 +259,19 @@ impl Replica {
         let found = found.ok().map(|found| *found);
         self.page_sweep.is_searching = false;
         let round = self.page_sweep.round.take().filter(|_| self.leads_settled());
-        let (Some(mut round), Some(DeadPages { pages, keys, has_met_pages, next })) =
-            (round, found)
-        else {
+        let (Some(mut round), Some(found)) = (round, found) else {
+            // The suspects of this round are lost.
+            (self.machine.head_index, self.page_sweep.searched) = (None, None);
             self.page_sweep.search_at = Some(now.time + self.options.sweep_interval);
             return;
         };
+        let DeadPages { pages, keys, has_met_pages, next, living, chores, unsettled } = found;
+        round.living = round.living.saturating_add(living.len() as u32);
+        if let Some(index) = &mut self.machine.head_index {
+            index.end_scan(living);
+            unsettled.into_iter().for_each(|collection| index.suspect(collection));
+        }
+        chores.into_iter().for_each(|key| self.note_chores(key));
         round.has_met_pages |= has_met_pages;
         round.has_met_dead |= !pages.is_empty();
         self.rename_legacy_keys(now, keys, &mut round);
@@ -200,22 +283,35 @@ impl Replica {
         {
             self.page_sweep.removed_at = position.index;
         }
-        if let Some(next) = next {
-            self.page_sweep.round = Some(SweepRound { next, ..round });
-            return;
+        match next {
+            Some(next) => self.page_sweep.round = Some(SweepRound { next, ..round }),
+            None => self.end_round(now, &round),
         }
-        self.page_sweep.completed_from = Some(round.begun.0);
-        if !round.has_met_keys {
-            self.machine.clear_legacy_keys();
+    }
+
+    fn end_round(&mut self, now: &Now, round: &SweepRound) {
+        let SweepRound { begun: (version, _), format, living, .. } = *round;
+        let is_full = round.suspects.is_none();
+        if is_full {
+            self.page_sweep.last_full =
+                Some(FullRound { version, format, ended_at: now.time, living });
+            if !round.has_met_keys {
+                self.machine.clear_legacy_keys();
+            }
+            if !round.has_met_pages {
+                self.machine.head_index = None;
+                return self.machine.had_no_pages_at(version);
+            }
         }
-        if round.has_met_pages {
-            self.page_sweep.searched = (!round.has_met_dead).then_some(round.begun);
-            self.page_sweep.search_at = Some(
-                now.time + if round.has_met_dead { PAUSE } else { self.options.sweep_interval },
-            );
-        } else {
-            self.machine.had_no_pages_at(round.begun.0);
+        if round.has_met_keys {
+            // The index does not follow legacy keys, so the next round must be full.
+            self.machine.head_index = None;
         }
+        let index = self.machine.head_index.as_ref();
+        let has_seen_all = is_full || index.is_some_and(|it| it.is_complete(self.version()));
+        self.page_sweep.searched = (has_seen_all && !round.has_met_dead).then_some(round.begun);
+        let pause = if round.has_met_dead { PAUSE } else { self.options.sweep_interval };
+        self.page_sweep.search_at = Some(now.time + pause);
     }
 
     /// Proposes to end the reservations that have been idle for too long. A later round repeats a
@@ -272,9 +368,9 @@ impl PageScan {
 }
 
 fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
-    let PageScan { view, locks, in_transit, reserved, range, format, first, .. } = scan;
-    let mut found =
-        DeadPages { pages: Vec::new(), keys: Vec::new(), has_met_pages: false, next: Some(*first) };
+    let PageScan { view, locks, in_transit, reserved, range, format, first, suspects, .. } = scan;
+    let first_from = |id: u128| suspects.as_ref().map_or(Some(id), |it| it.first_from(id));
+    let mut found = DeadPages { next: Some(*first), ..DeadPages::default() };
     let options = |rows_max, keys_only| PageOptions {
         rows_max,
         bytes_max: usize::MAX,
@@ -282,7 +378,7 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
         keys_only,
     };
     for _ in 0..COLLECTIONS_MAX {
-        let Some(collection) = found.next.take() else { break };
+        let Some(collection) = found.next.take().and_then(first_from) else { break };
         let is_wanted = |key: &Bytes| {
             // Keep sweeping even if this key cannot be renamed now: a later format may allow it.
             found.has_met_pages = true;
@@ -293,13 +389,25 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
         let Some((id, owner)) = next else { break };
         (found.has_met_pages, found.next) = (true, id.collection.checked_add(1));
         // Without its owner page, a collection cannot be proved dead.
-        if id.page != OWNER
-            || in_transit.iter().any(|keys| keys.contains(&owner.value))
-            || reserved.contains(&id.collection)
-            || locks.holder(Claim::Key(&owner.value), |_| true).is_some()
-            || view.get(&owner.value)?.and_then(|head| pages::number_in(&head))
-                == Some(id.collection)
+        if id.page != OWNER || first_from(id.collection) != Some(id.collection) {
+            continue;
+        }
+        let key = owner.value;
+        if in_transit.iter().any(|keys| keys.contains(&key)) || reserved.contains(&id.collection) {
+            found.unsettled.push(id.collection);
+            continue;
+        }
+        if let Some(head) = view.get(&key)?.filter(|it| pages::number_in(it) == Some(id.collection))
         {
+            found.living.push(LivingHead::new(&key, id.collection, &head));
+            if has_chores(&head) {
+                found.chores.push(key);
+                found.unsettled.push(id.collection);
+            }
+            continue;
+        }
+        found.unsettled.push(id.collection);
+        if locks.holder(Claim::Key(&key), |_| true).is_some() {
             continue;
         }
         let room = PAGES_MAX - found.pages.len();

@@ -14,8 +14,9 @@ use crate::request::{Answer, Operation};
 use crate::status::direct_reads::GrantSlot;
 use crate::status::request_counters::RequestCounters;
 use flotilla_raft::{Index, Raft, ReplicaId, Role as RaftRole, Time};
-use flotilla_storage::store::Shard;
+use flotilla_storage::store::{KeysGauge, Shard};
 use flotilla_storage::{GroupId, KeyRange};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -109,7 +110,8 @@ pub struct PublishedStatus {
     commit_index: AtomicU64,
     applied_index: AtomicU64,
     persisted_index: AtomicU64,
-    keys_estimate: AtomicU64,
+    /// Read on demand, because the store may correct its estimate while the replica sleeps.
+    keys: Mutex<KeysGauge>,
     bytes_estimate: AtomicU64,
     memory_bytes: AtomicU64,
     pub(crate) requests: RequestCounters,
@@ -211,6 +213,7 @@ impl PublishedStatus {
 
     /// All fields, with the shard's data from `descriptor`.
     pub fn snapshot(&self, descriptor: &Descriptor) -> ShardStatus {
+        let keys = self.keys.lock().clone();
         ShardStatus {
             group: descriptor.group,
             range: descriptor.range.clone(),
@@ -222,7 +225,7 @@ impl PublishedStatus {
             commit_index: self.commit_index.load(Relaxed),
             applied_index: self.applied_index.load(Relaxed),
             persisted_index: self.persisted_index.load(Relaxed),
-            keys_estimate: self.keys_estimate.load(Relaxed),
+            keys_estimate: keys.get(),
             suspect: self.suspect.load(Relaxed),
             needs_snapshot: self.needs_snapshot.load(Relaxed),
             installing: self.installing.load(Relaxed),
@@ -298,9 +301,9 @@ impl PublishedStatus {
     /// Updates the sizes of the rows. Reads the memtables, so it is skipped while nothing has
     /// changed there.
     pub(crate) fn count_rows(&self, shard: &Shard) {
-        let keys = shard.keys_estimate();
-        self.keys_estimate.store(keys, Relaxed);
-        self.bytes_estimate.store(keys.saturating_mul(shard.row_bytes_estimate()), Relaxed);
+        *self.keys.lock() = shard.keys_gauge();
+        let rows = shard.rows_estimate();
+        self.bytes_estimate.store(rows.saturating_mul(shard.row_bytes_estimate()), Relaxed);
         self.memory_bytes.store(shard.memory_bytes(), Relaxed);
     }
 

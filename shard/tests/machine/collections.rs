@@ -84,7 +84,17 @@ impl Fixture {
         let in_transit = self.machine.keys_in_transit();
         let reserved = self.machine.reservations().map(|(number, _)| number).collect();
         let (range, format) = (self.machine.descriptor().range.clone(), self.machine.format());
-        PageScan { group: GroupId(1), view, locks, in_transit, reserved, range, format, first: 0 }
+        PageScan {
+            group: GroupId(1),
+            view,
+            locks,
+            in_transit,
+            reserved,
+            range,
+            format,
+            first: 0,
+            suspects: None,
+        }
     }
 
     fn dead(&self) -> Write {

@@ -36,6 +36,7 @@ fn search_damaged_store() -> Event {
         range: KeyRange::whole(),
         format: FORMAT_NEWEST,
         first: 0,
+        suspects: None,
     }
     .perform()
 }

@@ -562,7 +562,7 @@ impl Replica {
             version: self.version(),
             expiring_until_ms: self.machine.meta().expiring_until_ms,
             parts: keys.into_iter().map(pin).collect(),
-            bytes_estimate: shard.keys_estimate().saturating_mul(shard.row_bytes_estimate()),
+            bytes_estimate: shard.rows_estimate().saturating_mul(shard.row_bytes_estimate()),
             comparison: None,
         }
     }

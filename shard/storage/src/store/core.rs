@@ -1,7 +1,8 @@
-//! The state that all shards of a store share: the redb file, and the cache of memtables that are
-//! already merged.
+//! The state that all shards of a store share: the redb file, its key counts, and the cache of
+//! memtables that are already merged.
 
 use super::file::RedbFile;
+use super::key_counts::KeyCounts;
 use super::memtable::merged::MergedMemtables;
 use super::metrics::StoreMetrics;
 
@@ -9,16 +10,21 @@ use super::metrics::StoreMetrics;
 pub(crate) struct StoreCore {
     redb: RedbFile,
     merged: MergedMemtables,
+    key_counts: KeyCounts,
 }
 
 impl StoreCore {
     pub(crate) fn new(redb: RedbFile) -> StoreCore {
         let merged = MergedMemtables::new(redb.options().merged_bytes_max);
-        StoreCore { redb, merged }
+        StoreCore { redb, merged, key_counts: KeyCounts::default() }
     }
 
     pub(crate) fn redb(&self) -> &RedbFile {
         &self.redb
+    }
+
+    pub(crate) fn key_counts(&self) -> &KeyCounts {
+        &self.key_counts
     }
 
     pub(crate) fn merged(&self) -> &MergedMemtables {

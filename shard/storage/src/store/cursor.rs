@@ -10,8 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::error::StoreError;
-use super::file::merged_rows::ShardRowsCursor;
+use super::file::merged_rows::{KeyState, ShardRowsCursor};
 use super::file::shard_rows::ShardRows;
+use super::gap_finder::GapFinder;
 use super::memtable::key::Key;
 use super::memtable::tombstones::Tombstones;
 use super::memtable::{Cell, PinnedMemtable};
@@ -45,11 +46,10 @@ impl MemtableSource {
     }
 }
 
-/// The redb rows of a scan, with the next row read ahead.
+/// The redb rows of a scan, with the next key read ahead.
 struct RedbSource {
     cursor: ShardRowsCursor,
-    range: KeyRange,
-    head: Option<(Bytes, Row)>,
+    head: Option<KeyState>,
     ended: bool,
 }
 
@@ -58,6 +58,8 @@ pub(crate) struct Cursor {
     /// The memtables, newest first.
     sources: Vec<MemtableSource>,
     redb: Option<RedbSource>,
+    range: KeyRange,
+    gaps: Option<GapFinder>,
     /// Range deletions of all memtables that have any.
     tombstones: Vec<Arc<Tombstones>>,
     reverse: bool,
@@ -90,10 +92,11 @@ impl Cursor {
             sources: pinned.into_iter().map(source).collect(),
             redb: redb.map(|redb| RedbSource {
                 cursor: ShardRowsCursor::new(redb, range.clone(), reverse),
-                range,
                 head: None,
                 ended: false,
             }),
+            range,
+            gaps: None,
             tombstones,
             reverse,
             keys_only,
@@ -101,37 +104,75 @@ impl Cursor {
         }
     }
 
+    /// Makes the scan use and extend the shard's [gaps](super::gaps).
+    pub(crate) fn with_gaps(self, gaps: Option<GapFinder>) -> Cursor {
+        Cursor { gaps, ..self }
+    }
+
     /// The next row.
     pub(crate) fn next(&mut self) -> Result<Option<(Bytes, Row)>, StoreError> {
-        loop {
-            for source in &mut self.sources {
-                source.fill(self.reverse, self.chunk_keys);
+        let found = loop {
+            match self.next_key()? {
+                None => break None,
+                Some((key, Some(row))) => break Some((key, row)),
+                Some((key, None)) => {
+                    if let Some(bound) =
+                        self.gaps.as_mut().and_then(|it| it.pass(key, self.reverse))
+                    {
+                        self.jump(bound);
+                    }
+                }
             }
-            self.fill_redb()?;
+        };
+        if let Some(gaps) = &mut self.gaps {
+            gaps.end_run();
+        }
+        Ok(found)
+    }
 
-            let heads = self.sources.iter().filter_map(|source| source.chunk.front());
-            let keys = heads.map(|(key, _)| key.as_slice());
-            let newest = if self.reverse { keys.max() } else { keys.min() };
-            let redb_key = self.redb.as_ref().and_then(|redb| redb.head.as_ref());
-            let from_redb = match (newest, redb_key) {
-                (None, None) => return Ok(None),
-                (Some(_), None) => false,
-                (None, Some(_)) => true,
-                (Some(key), Some((redb_key, _))) if self.reverse => &redb_key[..] > key,
-                (Some(key), Some((redb_key, _))) => &redb_key[..] < key,
-            };
-            if from_redb {
-                return Ok(self.redb.as_mut().and_then(|redb| redb.head.take()));
-            }
-            if let Some(row) = self.take_newest() {
-                return Ok(Some(row));
-            }
+    /// Continues at `bound`, or in reverse below it.
+    fn jump(&mut self, bound: Bytes) {
+        let ahead = match self.reverse {
+            true => KeyRange::new(Bytes::new(), Some(bound)),
+            false => KeyRange::new(bound, None),
+        };
+        let rest = self.range.clip(&ahead);
+        for source in &mut self.sources {
+            source.chunk.clear();
+            source.rest.clone_from(&rest);
+        }
+        if let Some(redb) = &mut self.redb {
+            (redb.head, redb.ended) = (None, rest.is_none());
+            redb.cursor.seek(rest);
         }
     }
 
-    /// Removes the next memtable key from all sources that contain it, and returns its newest row.
-    /// `None` if the key is deleted.
-    fn take_newest(&mut self) -> Option<(Bytes, Row)> {
+    /// The next key that has a row or is deleted.
+    fn next_key(&mut self) -> Result<Option<KeyState>, StoreError> {
+        for source in &mut self.sources {
+            source.fill(self.reverse, self.chunk_keys);
+        }
+        self.fill_redb()?;
+
+        let heads = self.sources.iter().filter_map(|source| source.chunk.front());
+        let keys = heads.map(|(key, _)| key.as_slice());
+        let newest = if self.reverse { keys.max() } else { keys.min() };
+        let redb_key = self.redb.as_ref().and_then(|redb| redb.head.as_ref());
+        let from_redb = match (newest, redb_key) {
+            (None, None) => return Ok(None),
+            (Some(_), None) => false,
+            (None, Some(_)) => true,
+            (Some(key), Some((redb_key, _))) if self.reverse => &redb_key[..] > key,
+            (Some(key), Some((redb_key, _))) => &redb_key[..] < key,
+        };
+        if from_redb {
+            return Ok(self.redb.as_mut().and_then(|redb| redb.head.take()));
+        }
+        Ok(self.take_newest())
+    }
+
+    /// Removes the next memtable key from all sources that contain it, and returns its newest state.
+    fn take_newest(&mut self) -> Option<KeyState> {
         let mut taken: Option<(Key, Cell)> = None;
         let mut next: Option<usize> = None;
         // Find the first source with the smallest key (in reverse: the largest). It is the newest
@@ -163,34 +204,30 @@ impl Cursor {
             redb.head = None;
         }
         let deleted = self.deleted_at(key.as_slice());
-        if deleted.is_some_and(|deleted| deleted > cell.version) {
-            return None;
-        }
-        let mut row = cell.to_row()?;
-        if self.keys_only {
+        let mut row = cell.to_row().filter(|_| deleted.is_none_or(|at| at <= cell.version));
+        if let Some(row) = row.as_mut().filter(|_| self.keys_only) {
             row.value = Bytes::new();
         }
         Some((key.to_bytes(), row))
     }
 
-    /// Reads ahead the next row of redb that no range deletion hides. The cursor skips a deleted
-    /// range instead of reading its rows.
+    /// Reads the next key of redb ahead. Of a deleted range only the first key is read, and counts as
+    /// deleted.
     fn fill_redb(&mut self) -> Result<(), StoreError> {
-        let Some(redb) = &mut self.redb else { return Ok(()) };
-        while redb.head.is_none() && !redb.ended {
-            let Some((key, row)) = redb.cursor.next(self.keys_only)? else {
-                redb.ended = true;
-                break;
-            };
-            let deleted = self.tombstones.iter().find_map(|tombstones| tombstones.range_at(&key));
-            let Some(deleted) = deleted else {
-                redb.head = Some((key, row));
-                break;
-            };
+        let Some(redb) = self.redb.as_mut().filter(|it| it.head.is_none() && !it.ended) else {
+            return Ok(());
+        };
+        let Some((key, row)) = redb.cursor.next(self.keys_only)? else {
+            redb.ended = true;
+            return Ok(());
+        };
+        let deleted = self.tombstones.iter().find_map(|tombstones| tombstones.range_at(&key));
+        redb.head = Some((key, row.filter(|_| deleted.is_none())));
+        if let Some(deleted) = deleted {
             let rest = if self.reverse {
-                Some(KeyRange { start: redb.range.start.clone(), end: Some(deleted.start) })
+                Some(KeyRange { start: self.range.start.clone(), end: Some(deleted.start) })
             } else {
-                deleted.end.map(|start| KeyRange { start, end: redb.range.end.clone() })
+                deleted.end.map(|start| KeyRange { start, end: self.range.end.clone() })
             };
             let rest = rest.filter(|rest| !rest.is_empty());
             redb.ended = rest.is_none();

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::cursor::Cursor;
 use super::error::StoreError;
 use super::file::shard_rows::ShardRows;
+use super::gap_finder::GapFinder;
 use super::memtable::PinnedMemtable;
 use super::row::Row;
 use crate::pages;
@@ -30,6 +31,7 @@ impl KeysCursor {
         reverse: bool,
         keys_only: bool,
         rows_max: usize,
+        gaps: Option<GapFinder>,
     ) -> KeysCursor {
         let [first, second] = match pages::around(&range).filter(|_| allows_pages) {
             None => [Some(range), None],
@@ -37,12 +39,15 @@ impl KeysCursor {
             Some(parts) => parts,
         };
         let beyond = second.map(|range| {
-            let (pinned, redb) = (pinned.clone(), redb.cloned());
-            let begin =
-                move || Cursor::new(pinned, redb.as_ref(), range, reverse, keys_only, rows_max);
+            let (pinned, redb, gaps) = (pinned.clone(), redb.cloned(), gaps.clone());
+            let begin = move || {
+                Cursor::new(pinned, redb.as_ref(), range, reverse, keys_only, rows_max)
+                    .with_gaps(gaps)
+            };
             Box::new(begin) as Box<dyn FnOnce() -> Cursor>
         });
-        let current = first.map(|it| Cursor::new(pinned, redb, it, reverse, keys_only, rows_max));
+        let current = first
+            .map(|it| Cursor::new(pinned, redb, it, reverse, keys_only, rows_max).with_gaps(gaps));
         KeysCursor { current, beyond }
     }
 

@@ -30,6 +30,7 @@ pub struct StoreMetrics {
     pub(crate) reads_from_memtable: IntCounter,
     pub(crate) reads_from_merged: IntCounter,
     pub(crate) reads_from_redb: IntCounter,
+    pub(crate) scanned_deletions_total: IntCounter,
     pub(crate) corruptions_total: IntCounter,
     pub(crate) read_pool_panics_total: IntCounter,
     /// Progress of checkpoints. Not exported to Prometheus.
@@ -157,6 +158,10 @@ impl StoreMetrics {
             reads_from_merged: reads_total.with_label_values(&["merged"]),
             reads_from_redb: reads_total.with_label_values(&["redb"]),
             reads_total,
+            scanned_deletions_total: counter(
+                "flotilla_store_scanned_deletions_total",
+                "Deleted keys that scans have passed one by one.",
+            ),
             corruptions_total: counter(
                 "flotilla_store_corruptions_total",
                 "Rows and records that failed their checksum when read.",
@@ -180,7 +185,7 @@ impl StoreMetrics {
     ///
     /// If one of the names is registered there already, for example by another node's metrics.
     pub fn register(&self, registry: &Registry) -> prometheus::Result<()> {
-        let collectors: [Box<dyn Collector>; 24] = [
+        let collectors: [Box<dyn Collector>; 25] = [
             Box::new(self.checkpoint_duration_seconds.clone()),
             Box::new(self.checkpoint_rows.clone()),
             Box::new(self.checkpoint_bytes_total.clone()),
@@ -203,6 +208,7 @@ impl StoreMetrics {
             Box::new(self.live_bytes.clone()),
             Box::new(self.checkpoints_total.clone()),
             Box::new(self.reads_total.clone()),
+            Box::new(self.scanned_deletions_total.clone()),
             Box::new(self.corruptions_total.clone()),
             Box::new(self.read_pool_panics_total.clone()),
         ];

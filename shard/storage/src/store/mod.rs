@@ -34,6 +34,8 @@
 //! * `shard`, `stack`, `view`, `cursor`, `keys_cursor`, `row`: one shard for its writer and its
 //!   readers.
 //! * `pinned_rows`, `transfer_cursor`: all rows of a shard at one version, for a backup.
+//! * `gaps`, `gap_finder`: ranges of deleted keys that scans jump over.
+//! * `key_counts`: how many of the rows in redb are keys, and not pages of collections.
 //! * `memtable`: rows in memory.
 //! * `file`: the redb file and its published snapshot.
 //! * `checkpoint`: from frozen memtables into redb.
@@ -56,6 +58,7 @@ use self::core::StoreCore;
 use self::file::RedbFile;
 use self::file::location::{self, UnreplaceableFile};
 use self::file::record::is_gift;
+use self::key_counts::KeyCounts;
 use self::memtable::merged::MergedMemtables;
 use self::stack::ShardShared;
 
@@ -68,7 +71,10 @@ mod core;
 mod cursor;
 mod error;
 mod file;
+mod gap_finder;
+mod gaps;
 mod gift;
+mod key_counts;
 mod keys_cursor;
 mod levels;
 mod maintenance;
@@ -103,7 +109,7 @@ pub use options::StoreOptions;
 pub use pinned_rows::{PinnedChunk, PinnedRows, RowsSum};
 pub use read_pool::ReadPool;
 pub use row::{Lookup, Row, RowChange};
-pub use shard::{Frozen, Shard, ShardReader};
+pub use shard::{Frozen, KeysGauge, Shard, ShardReader};
 pub use transfer::check::{
     RowsCheck, changes_of, collection_in, push_row, row_of, rows_of, stored_form,
 };
@@ -309,6 +315,10 @@ impl Store {
         self.merged().clear();
     }
 
+    pub(crate) fn key_counts(&self) -> &KeyCounts {
+        self.shared.core.key_counts()
+    }
+
     pub(crate) fn merged(&self) -> &MergedMemtables {
         self.shared.core.merged()
     }
@@ -323,6 +333,7 @@ impl Store {
     /// Forgets the handles of a removed shard. A later shard of the same group gets new handles.
     pub(crate) fn unregister(&self, group: GroupId) {
         self.shared.shards.lock().remove(&group);
+        self.key_counts().forget(group);
     }
 
     pub(crate) fn registered(&self, group: GroupId) -> Option<Arc<ShardShared>> {

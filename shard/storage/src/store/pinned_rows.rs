@@ -14,6 +14,7 @@ use flotilla_mutation::{Mutation, planted};
 
 use super::error::StoreError;
 use super::file::read_snapshot::ReadSnapshot;
+use super::gap_finder::GapFinder;
 use super::keys_cursor::KeysCursor;
 use super::memtable::PinnedMemtable;
 use super::row::{self, Lookup, Row};
@@ -88,6 +89,7 @@ pub struct PinnedRows {
     now_ms: u64,
     /// Whether the shard allowed collection pages when the rows were pinned.
     allows_pages: bool,
+    gaps: Option<GapFinder>,
     _pin: Arc<()>,
 }
 
@@ -97,10 +99,11 @@ impl PinnedRows {
         memtables: Vec<PinnedMemtable>,
         snapshot: Option<Arc<ReadSnapshot>>,
         now_ms: u64,
+        gaps: Option<GapFinder>,
     ) -> PinnedRows {
         let (range, _pin) = (shard.range.clone(), shard.store.redb().pin());
         let allows_pages = shard.allows_pages();
-        PinnedRows { range, shard, memtables, snapshot, now_ms, allows_pages, _pin }
+        PinnedRows { range, shard, memtables, snapshot, now_ms, allows_pages, gaps, _pin }
     }
 
     /// Restricts the chunks to the keys of `range`.
@@ -273,7 +276,15 @@ impl PinnedRows {
             None => None,
         };
         let (memtables, range) = (self.memtables.clone(), (range, self.allows_pages));
-        let mut cursor = KeysCursor::new(memtables, redb.as_ref(), range, false, true, rows_max);
+        let mut cursor = KeysCursor::new(
+            memtables,
+            redb.as_ref(),
+            range,
+            false,
+            true,
+            rows_max,
+            self.gaps.clone(),
+        );
         let mut found = Vec::new();
         while found.len() < rows_max
             && let Some(row) = cursor.next()?

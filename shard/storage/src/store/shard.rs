@@ -18,7 +18,7 @@
 //! What is absent: when to freeze. The layer above decides that, from the log, the memory budget
 //! and the clock.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
@@ -155,6 +155,7 @@ impl Shard {
         }
         version += 1;
         place_pages(&self.shared, &mut changes);
+        self.shared.gaps.lock().cut(version, &changes);
         self.active.apply(version, &changes);
         version
     }
@@ -213,6 +214,7 @@ impl Shard {
             self.shared.store.metrics().frozen_memtables.inc();
             Stack { active: self.active.clone(), frozen, merged: stack.merged.clone() }
         });
+        self.shared.note_freeze();
         self.meta = meta.clone();
         Frozen { shared: self.shared.clone(), memtable, applied, version, now_ms, meta, gift: None }
     }
@@ -263,8 +265,19 @@ impl Shard {
         self.active.memory_bytes()
     }
 
-    /// Estimated number of rows. Cheap; exact if all rows are in redb or none is. Assumes the same
-    /// share of new keys among puts as in the last checkpoint.
+    /// Estimated number of rows, including the pages of collections. Cheap; exact if all rows are in
+    /// redb or none is. Assumes the same share of new keys among puts as in the last checkpoint.
+    pub fn rows_estimate(&self) -> u64 {
+        self.shared.rows_estimate()
+    }
+
+    /// A handle through which other threads read [`Shard::keys_estimate`].
+    pub fn keys_gauge(&self) -> KeysGauge {
+        KeysGauge(Arc::downgrade(&self.shared))
+    }
+
+    /// As [`Shard::rows_estimate`], without the pages of collections. Just after the store was
+    /// opened they are included, until the checkpoint thread has counted them.
     pub fn keys_estimate(&self) -> u64 {
         self.shared.keys_estimate()
     }
@@ -284,6 +297,17 @@ impl Shard {
     /// Version of the last command.
     pub fn version(&self) -> u64 {
         self.active.version()
+    }
+}
+
+/// The current [`Shard::keys_estimate`] of a shard. It keeps neither the shard nor the store open.
+#[derive(Clone, Debug, Default)]
+pub struct KeysGauge(Weak<ShardShared>);
+
+impl KeysGauge {
+    /// The estimate; 0 if the shard is closed.
+    pub fn get(&self) -> u64 {
+        self.0.upgrade().map_or(0, |shard| shard.keys_estimate())
     }
 }
 

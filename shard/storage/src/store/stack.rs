@@ -7,11 +7,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use super::core::StoreCore;
 use super::file::read_snapshot::ReadSnapshot;
 use super::file::record::ShardState;
+use super::gaps::Gaps;
 use super::memtable::Memtable;
 use super::memtable::merged::MergedOwner;
 use crate::GroupId;
@@ -58,15 +59,40 @@ pub(crate) struct ShardShared {
     pub(crate) evictions: AtomicU64,
     /// See [`Shard::set_pages_since`](super::Shard::set_pages_since); `u64::MAX` stands for `None`.
     pub(crate) pages_since: AtomicU64,
+    pub(crate) gaps: Mutex<Gaps>,
+    freezes: AtomicU64,
     stack: RwLock<Arc<Stack>>,
     /// After the rows were replaced or removed as a whole: the last snapshot that these memtables belong to.
     last_snapshot: RwLock<Option<Arc<ReadSnapshot>>>,
     /// Number of rows in redb as of the last checkpoint.
     redb_rows: AtomicU64,
-    /// From the last checkpoint, in permille: the share of puts whose key was new to redb, and the
-    /// share of deletes whose key was in redb.
-    new_puts_permille: AtomicU32,
-    hit_deletes_permille: AtomicU32,
+    row_shares: Shares,
+    /// As `row_shares`, without the pages of collections.
+    key_shares: Shares,
+}
+
+/// From the last checkpoint, in permille: the share of puts whose key was new to redb, and the
+/// share of deletes whose key was in redb.
+struct Shares {
+    new_puts: AtomicU32,
+    hit_deletes: AtomicU32,
+}
+
+impl Shares {
+    /// Until the first checkpoint all puts are new, and all deletions match a row.
+    fn new() -> Shares {
+        Shares { new_puts: AtomicU32::new(1000), hit_deletes: AtomicU32::new(1000) }
+    }
+
+    fn update(&self, tally: MergeTally) {
+        let permille = |part: u64, of: u64| (part * 1000).checked_div(of);
+        if let Some(permille) = permille(tally.puts_new, tally.puts) {
+            self.new_puts.store(permille as u32, Ordering::Relaxed);
+        }
+        if let Some(permille) = permille(tally.deletes_hit, tally.deletes) {
+            self.hit_deletes.store(permille as u32, Ordering::Relaxed);
+        }
+    }
 }
 
 impl ShardShared {
@@ -90,10 +116,21 @@ impl ShardShared {
             stack: RwLock::new(Arc::new(stack)),
             last_snapshot: RwLock::default(),
             redb_rows: AtomicU64::new(state.rows),
-            // Until the first checkpoint: all puts are new, all deletions match a row.
-            new_puts_permille: AtomicU32::new(1000),
-            hit_deletes_permille: AtomicU32::new(1000),
+            row_shares: Shares::new(),
+            key_shares: Shares::new(),
+            gaps: Mutex::new(Gaps::new(state.version)),
+            freezes: AtomicU64::new(0),
         }
+    }
+
+    /// The number of memtables that were frozen so far.
+    pub(crate) fn freezes(&self) -> u64 {
+        self.freezes.load(Ordering::SeqCst)
+    }
+
+    /// Counts a frozen memtable, before its checkpoint can begin.
+    pub(crate) fn note_freeze(&self) {
+        self.freezes.fetch_add(1, Ordering::SeqCst);
     }
 
     /// False if no row of the shard can be a collection page. A reader must pin its rows before it
@@ -161,33 +198,66 @@ impl ShardShared {
         *self.last_snapshot.write() = Some(snapshot);
     }
 
-    /// Updates the estimates after a checkpoint: rows in redb, and the share of puts with new keys.
-    pub(crate) fn update_estimates(&self, rows: u64, tally: MergeTally) {
+    /// Updates the estimates after a checkpoint of the `merged` memtables, which has left `rows` in
+    /// redb. Reads from the disk if the shard has pages.
+    pub(crate) fn update_estimates(&self, rows: u64, tally: MergeTally, merged: &[&Memtable]) {
+        let counted = self.store.key_counts().get(self.group, self.generation);
+        let mut before = counted.unwrap_or(self.redb_rows.load(Ordering::Relaxed));
+        let (mut puts, mut deletes, mut has_pages) = (0_u64, 0_u64, counted.is_some());
+        for memtable in merged {
+            if memtable.hides_older() {
+                (before, puts, deletes) = (0, 0, 0);
+            }
+            let of_keys = memtable.client_key_counts();
+            has_pages |= of_keys != memtable.key_counts();
+            (puts, deletes) = (puts + of_keys.0, deletes + of_keys.1);
+        }
+        let recount = || self.store.key_counts().refresh(self.store.redb(), self.group);
+        let key_tally = has_pages.then(recount).flatten().map(|after| {
+            // The highest shares that explain the change. If none does, a range was deleted.
+            let puts_new = (after + deletes).checked_sub(before).unwrap_or(puts).min(puts);
+            let deletes_hit = (before + puts_new).saturating_sub(after).min(deletes);
+            MergeTally { puts, puts_new, deletes, deletes_hit }
+        });
         self.redb_rows.store(rows, Ordering::Relaxed);
-        let permille = |part: u64, of: u64| (part * 1000).checked_div(of);
-        if let Some(permille) = permille(tally.puts_new, tally.puts) {
-            self.new_puts_permille.store(permille as u32, Ordering::Relaxed);
-        }
-        if let Some(permille) = permille(tally.deletes_hit, tally.deletes) {
-            self.hit_deletes_permille.store(permille as u32, Ordering::Relaxed);
-        }
+        self.row_shares.update(tally);
+        self.key_shares.update(key_tally.unwrap_or(tally));
     }
 
     /// See [`Shard::keys_estimate`](super::Shard::keys_estimate).
     pub(crate) fn keys_estimate(&self) -> u64 {
+        if !self.allows_pages() {
+            return self.rows_estimate();
+        }
+        let counted = self.store.key_counts().get(self.group, self.generation);
+        let stored = counted.unwrap_or(self.redb_rows.load(Ordering::Relaxed));
+        self.estimate(stored, &self.key_shares, Memtable::client_key_counts)
+    }
+
+    /// See [`Shard::rows_estimate`](super::Shard::rows_estimate).
+    pub(crate) fn rows_estimate(&self) -> u64 {
+        self.estimate(
+            self.redb_rows.load(Ordering::Relaxed),
+            &self.row_shares,
+            Memtable::key_counts,
+        )
+    }
+
+    /// Adjusts the number `stored` in redb by the `counts` of puts and deletes in the memtables.
+    fn estimate(&self, stored: u64, shares: &Shares, counts: fn(&Memtable) -> (u64, u64)) -> u64 {
         let stack = self.stack();
         let (memtables, redb_visible) = stack.visible();
-        let redb_rows = if redb_visible { self.redb_rows.load(Ordering::Relaxed) } else { 0 };
+        let redb_rows = if redb_visible { stored } else { 0 };
         let (new_permille, hit_permille) = match redb_rows {
             0 => (1000, 0),
             _ => (
-                u64::from(self.new_puts_permille.load(Ordering::Relaxed)),
-                u64::from(self.hit_deletes_permille.load(Ordering::Relaxed)),
+                u64::from(shares.new_puts.load(Ordering::Relaxed)),
+                u64::from(shares.hit_deletes.load(Ordering::Relaxed)),
             ),
         };
         let (mut more, mut fewer) = (0, 0);
         for memtable in memtables {
-            let (puts, deletes) = memtable.key_counts();
+            let (puts, deletes) = counts(memtable);
             more += puts * new_permille / 1000;
             fewer += deletes * hit_permille / 1000;
         }

@@ -36,7 +36,9 @@ impl TransferCursor {
         range: (KeyRange, bool),
         now_ms: u64,
     ) -> TransferCursor {
-        let keys = KeysCursor::new(pinned.clone(), redb.as_ref(), range, false, false, usize::MAX);
+        // Transfers and comparisons read each range once, and rely on nothing but the stored rows.
+        let keys =
+            KeysCursor::new(pinned.clone(), redb.as_ref(), range, false, false, usize::MAX, None);
         TransferCursor { pinned, redb, keys, pages: None, now_ms }
     }
 

@@ -19,6 +19,8 @@ use super::cursor::Cursor;
 use super::error::StoreError;
 use super::file::read_snapshot::ReadSnapshot;
 use super::file::shard_rows::ShardRows;
+use super::gap_finder::GapFinder;
+use super::gaps::Moment;
 use super::keys_cursor::KeysCursor;
 use super::memtable::{Memtable, PinnedMemtable};
 use super::pinned_rows::PinnedRows;
@@ -74,6 +76,8 @@ pub struct View {
     /// they begin.
     fixed: Option<PinnedMemtable>,
     evictions: u64,
+    /// The number of memtables that were frozen before the view was loaded.
+    freezes: u64,
     is_lasting: bool,
 }
 
@@ -85,6 +89,7 @@ impl View {
     /// Loads a view. For tests, `between` runs between loading the memtable stack and loading the
     /// snapshot.
     fn load_around(shard: &Arc<ShardShared>, mut between: impl FnMut()) -> View {
+        let freezes = shard.freezes();
         loop {
             // Load the stack before the snapshot: a memtable leaves the stack only after a snapshot
             // with its rows has been published.
@@ -106,6 +111,7 @@ impl View {
                     now_ms: 0,
                     fixed: None,
                     evictions,
+                    freezes,
                     is_lasting: false,
                 };
             }
@@ -410,7 +416,14 @@ impl View {
     pub fn pin_rows(&self) -> PinnedRows {
         let (pinned, redb_visible) = self.pinned();
         let snapshot = redb_visible.then(|| self.snapshot.clone());
-        PinnedRows::new(self.shard.clone(), pinned, snapshot, self.now_ms)
+        let gaps = self.gap_finder(&pinned);
+        PinnedRows::new(self.shard.clone(), pinned, snapshot, self.now_ms, gaps)
+    }
+
+    /// A finder of gaps for a scan of `pinned`, whose first memtable has the version of the scan.
+    fn gap_finder(&self, pinned: &[PinnedMemtable]) -> Option<GapFinder> {
+        let at = Moment { version: pinned.first()?.version(), freezes: self.freezes };
+        Some(GapFinder::new(self.shard.clone(), at))
     }
 
     /// A scan of `range`; `rows_max`: about how many rows the caller will read.
@@ -423,7 +436,8 @@ impl View {
     ) -> Result<KeysCursor, StoreError> {
         let (pinned, redb) = self.sources()?;
         let range = (range, self.shard.allows_pages());
-        Ok(KeysCursor::new(pinned, redb.as_ref(), range, reverse, keys_only, rows_max))
+        let gaps = self.gap_finder(&pinned);
+        Ok(KeysCursor::new(pinned, redb.as_ref(), range, reverse, keys_only, rows_max, gaps))
     }
 
     /// The pinned memtables and the rows in redb that a scan reads. The active memtable comes
@@ -455,7 +469,9 @@ impl View {
             let ((pinned, redb), range) =
                 (view.sources()?, pages::range_from_collection(collection));
             let since = view.shard.pages_since.load(std::sync::atomic::Ordering::SeqCst);
-            let mut cursor = Cursor::new(pinned, redb.as_ref(), range, false, false, 1);
+            let gaps = view.gap_finder(&pinned);
+            let mut cursor =
+                Cursor::new(pinned, redb.as_ref(), range, false, false, 1).with_gaps(gaps);
             let mut passed = Vec::new();
             while keys.len() + passed.len() < keys_max
                 && let Some((key, row)) = cursor.next()?
@@ -489,8 +505,10 @@ impl View {
         let PageOptions { rows_max, bytes_max, keys_only, .. } = options;
         let walk = |view: &View| {
             let ((pinned, redb), range) = (view.sources()?, pages::from(first, goes_on));
+            let gaps = view.gap_finder(&pinned);
             let mut cursor =
-                Cursor::new(pinned, redb.as_ref(), range, false, keys_only, rows_max.max(1));
+                Cursor::new(pinned, redb.as_ref(), range, false, keys_only, rows_max.max(1))
+                    .with_gaps(gaps);
             let (mut found, mut bytes) = (Vec::new(), 0);
             while let Some((key, row)) = cursor.next()? {
                 bytes += key.len() + row.value.len();

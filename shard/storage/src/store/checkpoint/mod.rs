@@ -126,12 +126,18 @@ impl Store {
         // retired.
         let shards: BTreeMap<GroupId, _> =
             merged.shards.iter().map(|(group, rows, tally)| (*group, (*rows, *tally))).collect();
+        let mut memtables: BTreeMap<GroupId, Vec<_>> = BTreeMap::new();
+        for frozen in &frozen {
+            memtables.entry(frozen.group()).or_default().push(&*frozen.memtable);
+        }
         for frozen in frozen {
             if report.left_out.contains(&frozen.group()) {
                 continue;
             }
-            if let Some((rows, tally)) = shards.get(&frozen.group()) {
-                frozen.shared.update_estimates(*rows, *tally);
+            if let Some((rows, tally)) = shards.get(&frozen.group())
+                && let Some(memtables) = memtables.remove(&frozen.group())
+            {
+                frozen.shared.update_estimates(*rows, *tally, &memtables);
             }
             if !planted(Mutation::DropFrozenBeforePublish) {
                 frozen.shared.retire(&frozen.memtable);

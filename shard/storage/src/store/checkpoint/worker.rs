@@ -404,7 +404,9 @@ impl Worker {
         } else if !self.store.redb().known().has_filters() {
             // Build Bloom filters before merging levels, which may take minutes: without filters,
             // each get reads all levels.
-            self.make_filter();
+            if !self.count_keys() {
+                self.make_filter();
+            }
         } else if self.merges_levels {
             // Interleave the sweep with the merges: under load there are always levels to merge, so
             // orphaned tables cannot wait for the merges to end.
@@ -452,6 +454,7 @@ impl Worker {
                 result => {
                     self.merge_plan.forget(task.taker);
                     (task.done)(result);
+                    self.store.key_counts().refresh(self.store.redb(), task.taker);
                 }
             }
             self.merges_levels = true;
@@ -476,6 +479,15 @@ impl Worker {
             }
             Some(Compacted::Partly | Compacted::Postponed | Compacted::Refused) | None => {}
         }
+    }
+
+    /// Counts the keys of the next shard with pages that was not counted since the file was opened;
+    /// false if there is none.
+    fn count_keys(&self) -> bool {
+        let (redb, counts) = (self.store.redb(), self.store.key_counts());
+        let snapshot = redb.snapshot();
+        let mut groups = snapshot.states().map(|state| state.group).filter(|it| !is_gift(*it));
+        groups.any(|group| !counts.has_seen(group) && counts.refresh(redb, group).is_some())
     }
 
     /// Builds the next Bloom filter that is missing since the file was opened. Reads work without

@@ -206,6 +206,9 @@ impl MergedRows {
     }
 }
 
+/// A key and its row; `None` if the key is deleted.
+pub(crate) type KeyState = (Bytes, Option<Row>);
+
 /// A scan of a shard's rows in redb, in key order or in reverse.
 pub(crate) struct ShardRowsCursor {
     rows: MergedRows,
@@ -217,8 +220,8 @@ impl ShardRowsCursor {
         ShardRowsCursor { rows: MergedRows::new(shard, range, reverse) }
     }
 
-    /// Returns the next row. With `keys_only` its value is left out, but is still verified.
-    pub(crate) fn next(&mut self, keys_only: bool) -> Result<Option<(Bytes, Row)>, StoreError> {
+    /// Returns the next row or tombstone. With `keys_only` a value is left out, but is still verified.
+    pub(crate) fn next(&mut self, keys_only: bool) -> Result<Option<KeyState>, StoreError> {
         let next = guarded("walk over rows", || self.next_unguarded(keys_only));
         match next {
             Ok(next) => Ok(next),
@@ -231,18 +234,13 @@ impl ShardRowsCursor {
         self.rows.seek(range.as_ref());
     }
 
-    fn next_unguarded(&mut self, keys_only: bool) -> Result<Option<(Bytes, Row)>, StoreError> {
-        while let Some(entry) = self.rows.next(|_| ())? {
-            let key = Bytes::copy_from_slice(entry.key.value());
-            match row::decode_entry(&key, entry.stored.value()) {
-                Ok(None) => {}
-                Ok(Some(row)) if keys_only => {
-                    return Ok(Some((key, row.with_value(Bytes::new()))));
-                }
-                Ok(Some(row)) => return Ok(Some((key, row.to_row()))),
-                Err(what) => return Err(self.rows.shard.corrupt(entry.position, what)),
-            }
-        }
-        Ok(None)
+    fn next_unguarded(&mut self, keys_only: bool) -> Result<Option<KeyState>, StoreError> {
+        let Some(entry) = self.rows.next(|_| ())? else { return Ok(None) };
+        let key = Bytes::copy_from_slice(entry.key.value());
+        let row = row::decode_entry(&key, entry.stored.value())
+            .map_err(|what| self.rows.shard.corrupt(entry.position, what))?;
+        let row =
+            row.map(|row| if keys_only { row.with_value(Bytes::new()) } else { row.to_row() });
+        Ok(Some((key, row)))
     }
 }

@@ -109,6 +109,12 @@ impl ShardRows {
         }
     }
 
+    /// True if the levels below the extent at `position` have a row under `key`.
+    pub(crate) fn is_below(&self, position: usize, key: &[u8]) -> Result<bool, StoreError> {
+        let older = self.levels.partition_point(|level| level.start <= position);
+        Ok(self.get_in(&self.levels[older..], key)?.is_some())
+    }
+
     fn get_in(&self, levels: &[Range<usize>], key: &[u8]) -> Result<Option<Row>, StoreError> {
         let hash = if self.filters.is_empty() { 0 } else { filters::hash(key) };
         for level in levels {

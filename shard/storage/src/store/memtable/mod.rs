@@ -34,6 +34,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use self::key::{Key, detached, detached_into};
 use self::key_map::{Entry, KeyMap};
 use self::tombstones::Tombstones;
+use crate::page_names::MARKER;
 use crate::store::metrics::MemtableGauges;
 use crate::store::row::{self, Lookup, Row, RowChange};
 
@@ -185,6 +186,9 @@ pub(crate) struct MemtableData {
     puts: u64,
     /// Number of keys whose newest cell is a tombstone.
     deletes: u64,
+    /// How many of the `puts` and `deletes` are of collection pages.
+    page_puts: u64,
+    page_deletes: u64,
     bytes: u64,
 }
 
@@ -192,6 +196,7 @@ impl MemtableData {
     /// Makes `cell` the newest of `key`. Its value is copied if it is part of a larger buffer.
     fn write(&mut self, key: &Bytes, mut cell: Cell, pins: &PinCounts) {
         let is_put = cell.content.is_some();
+        let pages = u64::from(key.starts_with(MARKER));
         match self.rows.entry(key) {
             Entry::Vacant(vacant) => {
                 if let Some(content) = &mut cell.content {
@@ -202,16 +207,28 @@ impl MemtableData {
             }
             Entry::Occupied(history) => {
                 match history.newest.content {
-                    Some(_) => self.puts -= 1,
-                    None => self.deletes -= 1,
+                    Some(_) => {
+                        self.puts -= 1;
+                        self.page_puts -= pages;
+                    }
+                    None => {
+                        self.deletes -= 1;
+                        self.page_deletes -= pages;
+                    }
                 }
                 self.bytes += cell.memory_bytes();
                 self.bytes -= history.overwrite(cell, pins);
             }
         }
         match is_put {
-            true => self.puts += 1,
-            false => self.deletes += 1,
+            true => {
+                self.puts += 1;
+                self.page_puts += pages;
+            }
+            false => {
+                self.deletes += 1;
+                self.page_deletes += pages;
+            }
         }
     }
 
@@ -412,6 +429,12 @@ impl Memtable {
     pub(crate) fn key_counts(&self) -> (u64, u64) {
         let data = self.data.read();
         (data.puts, data.deletes)
+    }
+
+    /// As [`Memtable::key_counts`], without the pages of collections.
+    pub(crate) fn client_key_counts(&self) -> (u64, u64) {
+        let data = self.data.read();
+        (data.puts - data.page_puts, data.deletes - data.page_deletes)
     }
 
     /// Number of rows, and about how many bytes their keys and values have.

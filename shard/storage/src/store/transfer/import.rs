@@ -368,6 +368,7 @@ impl ImportTask {
         redb.health().forget(self.group);
         store.metrics().imports_total.inc();
         assert!(before.state(self.group) == Some(&state), "the swap was published");
+        store.key_counts().refresh(redb, self.group);
         Ok(store.attach(self.range.clone(), &state))
     }
 }

@@ -65,7 +65,7 @@ pub use command::{
     Entry, Expect, ExpireCondition, Expiry, GiftState, Guard, HandedPiece, Handover,
     HandoverOutcome, HandoverRole, HandoverStep, Happened, KeyChange, Lock, Locked, NewRow,
     OfferedGift, Origin, Requirement, RestoreStep, Restores, Restoring, Seen, StagedPages, Step,
-    StepOutcome, Transaction, TransactionId, TransactionOutcome, TransactionStep, Write,
+    StepOutcome, Transaction, TransactionId, TransactionOutcome, TransactionStep, WatchKind, Write,
     WriteOutcome,
 };
 pub use descriptor::{Descriptor, Epoch, META_GROUP, NodeId, ReplicaDescriptor};

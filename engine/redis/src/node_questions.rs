@@ -8,12 +8,13 @@ use super::info::ServerInfo;
 use super::notifications::classes::Classes;
 use super::notifications::hub::Hub;
 use super::notifications::setting::Versioned;
-use super::pubsub::{Message, Subscriptions};
+use super::pubsub::{Interest, Message, Subscriptions};
 use bytes::{Bytes, BytesMut};
 use flotilla_router::cluster::redis_rpc::RedisRpcHandler;
 use flotilla_shard::{DecodeError, Reader, Writer};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// A list of names in a response is truncated at this many bytes.
 const NAMES_BYTES_MAX: usize = 8 << 20;
@@ -24,6 +25,8 @@ const LISTENERS: u8 = 3;
 const PATTERNS: u8 = 4;
 const ENDPOINT: u8 = 5;
 const SETTING: u8 = 6;
+const AUDIENCE: u8 = 7;
+const SUBSCRIBED: u8 = 8;
 
 /// An RPC that a node's Redis server sends to all other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +43,11 @@ pub enum Question {
     Endpoint,
     /// Announces the sender's value of `notify-keyspace-events`. From format 19 on.
     Setting(Versioned),
+    /// Lists the subscriptions that may receive keyspace events. From format 20 on.
+    Audience,
+    /// Announces a new such subscription. The response is the count 1 while requests are in flight
+    /// that omit their events, and else 0. From format 20 on.
+    Subscribed,
 }
 
 impl Question {
@@ -65,6 +73,8 @@ impl Question {
             }
             Question::Patterns => out.u8(PATTERNS),
             Question::Endpoint => out.u8(ENDPOINT),
+            Question::Audience => out.u8(AUDIENCE),
+            Question::Subscribed => out.u8(SUBSCRIBED),
             Question::Setting(Versioned { version, classes }) => {
                 out.u8(SETTING);
                 out.u64(*version);
@@ -93,6 +103,8 @@ impl Question {
             }
             PATTERNS => Question::Patterns,
             ENDPOINT => Question::Endpoint,
+            AUDIENCE => Question::Audience,
+            SUBSCRIBED => Question::Subscribed,
             SETTING => Question::Setting(Versioned {
                 version: input.u64()?,
                 classes: Classes(input.u32()?),
@@ -113,6 +125,11 @@ impl Question {
             }
             Question::Channels(pattern) => names(&subscriptions.channels(pattern.as_deref())),
             Question::Patterns => names(&subscriptions.patterns()),
+            Question::Audience => {
+                subscriptions.audience.is_surveyed.store(true, Ordering::SeqCst);
+                interests(&subscriptions.event_interests())
+            }
+            Question::Subscribed => counts([u64::from(!subscriptions.audience.forget())]),
         }
     }
 }
@@ -233,6 +250,27 @@ fn names(names: &[Bytes]) -> Bytes {
 pub fn names_of(answer: Bytes) -> Vec<Bytes> {
     let mut input = Reader::new(answer);
     std::iter::from_fn(|| input.bytes().ok()).collect()
+}
+
+fn interests(interests: &[Interest]) -> Bytes {
+    let mut buffer = BytesMut::new();
+    let mut out = Writer::new(&mut buffer);
+    for interest in interests {
+        let (Interest::Channel(name) | Interest::Pattern(name)) = interest;
+        out.bool(interest.is_pattern());
+        out.bytes(name);
+    }
+    buffer.freeze()
+}
+
+/// Decodes the subscriptions in an RPC response.
+pub fn interests_of(answer: Bytes) -> Vec<Interest> {
+    let mut input = Reader::new(answer);
+    let next = || {
+        let (is_pattern, name) = (input.bool().ok()?, input.bytes().ok()?);
+        Some(if is_pattern { Interest::Pattern(name) } else { Interest::Channel(name) })
+    };
+    std::iter::from_fn(next).collect()
 }
 
 #[cfg(test)]

@@ -23,7 +23,8 @@ use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::machine::WATCHED_FOR_MS;
 use flotilla_shard::{
-    Answer, Changes, KeyChange, KeyRange, Operation, Origin, Seen, Write, WriteOutcome,
+    Answer, Changes, FORMAT_19, FORMAT_20, KeyChange, KeyRange, Operation, Origin, Seen, WatchKind,
+    Write, WriteOutcome,
 };
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -46,6 +47,9 @@ const ANSWERS_BYTES: [usize; 2] = [16 << 20, 16 << 10];
 /// before it expires.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(WATCHED_FOR_MS / 12);
 
+/// How often a new watcher checks whether an imminent upgrade has happened.
+const UPGRADE_PAUSE: Duration = Duration::from_millis(10);
+
 /// Why a watcher returns no change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
@@ -65,6 +69,10 @@ pub struct Watcher {
     timeout: Duration,
     /// The changes returned so far, not counting those from `page`.
     seen: Seen,
+    /// The changes that the caller wants. Below format 20 it gets all, with their values.
+    kind: WatchKind,
+    /// See [`Watcher::take_backlog`].
+    has_backlog: bool,
     page: Option<Page>,
     /// The map by which the range is divided.
     map: Option<Arc<RangeMap>>,
@@ -98,28 +106,61 @@ impl Router {
         range: KeyRange,
         timeout: Duration,
     ) -> Result<Watcher, RouteError> {
-        let mut seen = Seen::new(range.clone(), 0);
-        for (part, version) in retain_changes(&self.core, range, timeout).await? {
-            seen.raise(&part, version);
-        }
-        Ok(Watcher::new(self.core.clone(), seen, timeout))
+        self.watch_for(WatchKind::Values, range, timeout).await
     }
 
-    /// Resumes watching from the position `seen`, which may come from a watcher on any node.
+    /// Watches `range` for one kind of changes from now on.
+    ///
+    /// # Errors
+    ///
+    /// As [`Router::watch_range`].
+    pub async fn watch_for(
+        &self,
+        kind: WatchKind,
+        range: KeyRange,
+        timeout: Duration,
+    ) -> Result<Watcher, RouteError> {
+        let core = &self.core;
+        // A watch of values would cost the shards for an hour, so wait for an imminent upgrade.
+        let deadline = core.environment.now() + timeout;
+        while usable_kind(core, kind) != kind
+            && core.cluster.may_have_format(FORMAT_20)
+            && core.environment.now() < deadline
+        {
+            core.environment.after(UPGRADE_PAUSE).await.map_err(|_| RouteError::Shutdown)?;
+        }
+        if kind != WatchKind::Values && !core.cluster.has_format(FORMAT_19) {
+            return Err(RouteError::older_format());
+        }
+        let mut seen = Seen::new(range.clone(), 0);
+        for (part, version) in retain_changes(core, usable_kind(core, kind), range, timeout).await?
+        {
+            seen.raise(&part, version);
+        }
+        Ok(Watcher::new(core.clone(), kind, seen, timeout))
+    }
+
+    /// Resumes watching values from the position `seen`, which may come from a watcher on any node.
     ///
     /// # Errors
     ///
     /// As [`Router::watch_range`].
     pub async fn watch_from(&self, seen: Seen, timeout: Duration) -> Result<Watcher, RouteError> {
-        retain_changes(&self.core, seen.range().clone(), timeout).await?;
-        Ok(Watcher::new(self.core.clone(), seen, timeout))
+        retain_changes(&self.core, WatchKind::Values, seen.range().clone(), timeout).await?;
+        Ok(Watcher::new(self.core.clone(), WatchKind::Values, seen, timeout))
     }
+}
+
+/// The kind that the shards can be asked for, if a watcher wants `kind`.
+fn usable_kind(core: &RouterCore, kind: WatchKind) -> WatchKind {
+    if core.cluster.has_format(FORMAT_20) { kind } else { WatchKind::Values }
 }
 
 /// Tells the shards to retain the changes of `range`. Returns each shard's part of the range and
 /// its current version.
 async fn retain_changes(
     core: &Arc<RouterCore>,
+    kind: WatchKind,
     range: KeyRange,
     timeout: Duration,
 ) -> Result<Vec<(KeyRange, u64)>, RouteError> {
@@ -128,8 +169,13 @@ async fn retain_changes(
     }
     let deadline = core.environment.now() + timeout;
     let start = |range: KeyRange| {
-        let write = Operation::Write(Write::Watch { range: range.clone() });
-        (range, Pending::step(core.clone(), write, Some(Origin::default()), deadline))
+        let (operation, origin) = if kind == WatchKind::Values {
+            (Operation::Write(Write::Watch { range: range.clone() }), Some(Origin::default()))
+        } else {
+            let seen = Box::new(Seen::unstarted(range.clone(), kind));
+            (Operation::Changes { seen, bytes_max: 0, wait_ms: 0 }, None)
+        };
+        (range, Pending::step(core.clone(), operation, origin, deadline))
     };
     let cut = |ranges: &[KeyRange]| -> Vec<_> {
         let map = core.map.load();
@@ -142,20 +188,24 @@ async fn retain_changes(
         error => error,
     })?;
     let version_of = |(part, answer)| match answer {
-        Answer::Written(WriteOutcome::Batch { version, .. }) => (part, version),
+        Answer::Written(WriteOutcome::Batch { version, .. })
+        | Answer::Changes(Changes::Next { through: Some(version), .. }) => Ok((part, version)),
+        Answer::Changes(_) => Err(RouteError::Corrupt("a watch began at no version".to_owned())),
         other => unexpected(&other),
     };
-    Ok(answers.into_iter().map(version_of).collect())
+    answers.into_iter().map(version_of).collect()
 }
 
 impl Watcher {
-    fn new(core: Arc<RouterCore>, seen: Seen, timeout: Duration) -> Watcher {
+    fn new(core: Arc<RouterCore>, kind: WatchKind, seen: Seen, timeout: Duration) -> Watcher {
         let (renewed_at, parts, answers) =
             (core.environment.now(), BTreeMap::new(), FuturesUnordered::new());
         Watcher {
             core,
             timeout,
             seen,
+            kind,
+            has_backlog: false,
             page: None,
             map: None,
             parts,
@@ -169,7 +219,12 @@ impl Watcher {
     pub fn seen(&self) -> Seen {
         let mut seen = self.seen.clone();
         self.page.iter().for_each(|page| page.add_to(&mut seen));
-        seen
+        seen.with_kind(usable_kind(&self.core, self.kind))
+    }
+
+    /// True if, since the last call, a shard had more changes than fit into its response.
+    pub fn take_backlog(&mut self) -> bool {
+        std::mem::take(&mut self.has_backlog)
     }
 
     /// The next change.
@@ -205,6 +260,7 @@ impl Watcher {
     ) -> Result<(), WatchError> {
         let error = match result {
             Ok(Answer::Changes(Changes::Next { changes, through })) => {
+                self.has_backlog |= through.is_none();
                 self.page = Some(Page { range, changes, returned: 0, through });
                 return Ok(());
             }
@@ -239,7 +295,7 @@ impl Watcher {
     /// and the caller may not poll for a long time.
     fn ask(&mut self, range: KeyRange) {
         let bytes_max = (ANSWERS_BYTES[0] / self.parts.len().max(1)).max(ANSWERS_BYTES[1]) as u32;
-        let seen = Box::new(self.seen.clip(&range));
+        let seen = Box::new(self.seen.clip(&range).with_kind(usable_kind(&self.core, self.kind)));
         let changes = Operation::Changes { seen, bytes_max, wait_ms: WAIT_MS };
         let wait = Duration::from_millis(WAIT_MS.into());
         let deadline = self.core.environment.now() + wait + self.timeout;
@@ -255,13 +311,15 @@ impl Watcher {
 
     fn renew(&mut self) {
         let now = self.core.environment.now();
-        if now >= self.renewed_at + RENEWAL_INTERVAL {
+        // Leaders renew the other kinds themselves.
+        let kind = usable_kind(&self.core, self.kind);
+        if kind == WatchKind::Values && now >= self.renewed_at + RENEWAL_INTERVAL {
             self.renewed_at = now;
             let (core, range, timeout) =
                 (self.core.clone(), self.seen.range().clone(), self.timeout);
             // Ignore errors: if the renewal fails, the requests for changes fail too and report
             // that to the caller.
-            self.core.spawn(async move { drop(retain_changes(&core, range, timeout).await) });
+            self.core.spawn(async move { drop(retain_changes(&core, kind, range, timeout).await) });
         }
     }
 }

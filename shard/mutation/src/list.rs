@@ -248,6 +248,8 @@ mutations! {
     /// A handover tells the destination that its new keys are watched, but omits their history of
     /// changes.
     TakeWithoutChanges "hand keys over without their changes",
+    /// As `TakeWithoutChanges`, but only for watches without values.
+    TakeWithoutKeyChanges "hand over only the changes with values",
     /// A comparison of replicas ignores the timestamp of its entry, so it sums expired rows that only some stores
     /// still have.
     SumExpiredRows "compare rows that have expired",

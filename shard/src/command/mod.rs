@@ -58,7 +58,7 @@ pub use restore::{RestoreStep, Restores, Restoring};
 pub use transaction::{
     Decision, Lock, Locked, Transaction, TransactionId, TransactionOutcome, TransactionStep,
 };
-pub use watch::{Changes, Happened, KeyChange, Seen};
+pub use watch::{Changes, Happened, KeyChange, Seen, WatchKind};
 pub use write::{BatchChange, Condition, ExpireCondition, Step, Write};
 
 use crate::codec;
@@ -100,6 +100,9 @@ pub enum Change {
     /// Has every replica sum a slice of its rows, for a [comparison](crate::comparison). Changes nothing but the time.
     /// From format 20 on.
     Compare(Box<Slice>),
+    /// Makes the shard keep this kind of changes of all its keys for an hour. A leader writes it
+    /// while watchers ask for them. From format 20 on.
+    Watch(WatchKind),
 }
 
 /// The rows that replicas sum at one entry.
@@ -127,6 +130,7 @@ codec! {
         [131] => Time { ahead_ms },
         [MEMBERS] => Members(change),
         [134] => Compare(slice),
+        [140] => Watch(kind),
         [] => Write(write),
     }
 }

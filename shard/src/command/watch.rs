@@ -6,6 +6,32 @@ use crate::codec::{Codec, DecodeError, Reader, Writer, option_as_list};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
+/// Which changes a watch reports. It may report more, up to all that [`WatchKind::Values`] does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WatchKind {
+    /// Every change, with its value.
+    Values,
+    /// Changes without their values. Calls that share a log entry make one change of each key.
+    Keys,
+    /// As [`WatchKind::Keys`], but only deletions, and puts with an expiry.
+    Expiries,
+}
+
+codec! {
+    enum WatchKind, unknown "unknown kind of watch" {
+        [0] => Values,
+        [1] => Keys,
+        [2] => Expiries,
+    }
+}
+
+impl WatchKind {
+    /// All kinds, in the order of their numbers.
+    pub(crate) const ALL: [WatchKind; 3] =
+        [WatchKind::Values, WatchKind::Keys, WatchKind::Expiries];
+}
+
 /// The change that one command made to a key, or to a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyChange {
@@ -93,13 +119,20 @@ codec! {
     }
 }
 
-impl KeyChange {
+impl Happened {
     /// The first key that the change affects.
     pub(crate) fn start(&self) -> &Bytes {
-        match &self.what {
+        match self {
             Happened::Put(key, _) | Happened::Deleted(key) => key,
             Happened::Cleared(range) => &range.start,
         }
+    }
+}
+
+impl KeyChange {
+    /// The first key that the change affects.
+    pub(crate) fn start(&self) -> &Bytes {
+        self.what.start()
     }
 
     /// The exclusive end of the keys that the change affects; `None` if unbounded.
@@ -150,16 +183,65 @@ impl Changes {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
     range: KeyRange,
+    kind: WatchKind,
     /// The first key and the version of each part, in key order. The first part begins with the range.
     parts: Vec<(Bytes, u64)>,
 }
 
-codec! { pub struct Seen { range, parts } size(range.payload_len()) check(Seen::check) }
+codec! { pub struct Seen { range, kind via marked_kind, parts } size(range.payload_len()) check(Seen::check) }
+
+/// The kind in a position: nothing for values. Any other follows a mark, which would otherwise be
+/// an empty, and thus invalid, list of parts.
+mod marked_kind {
+    use super::WatchKind;
+    use crate::codec::{DecodeError, Reader, Writer};
+
+    const MARK: u32 = 0;
+
+    pub(super) fn encode(kind: &WatchKind, out: &mut Writer<'_>) {
+        if *kind != WatchKind::Values {
+            out.u32(MARK);
+            out.put(kind);
+        }
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<WatchKind, DecodeError> {
+        if !input.unread().starts_with(&MARK.to_le_bytes()) {
+            return Ok(WatchKind::Values);
+        }
+        input.u32()?;
+        match input.take::<WatchKind>()? {
+            WatchKind::Values => Err(DecodeError("a marked watch of values")),
+            kind => Ok(kind),
+        }
+    }
+}
 
 impl Seen {
     /// The position of a watcher that has all changes of `range` up to `version`.
     pub fn new(range: KeyRange, version: u64) -> Seen {
-        Seen { parts: vec![(range.start.clone(), version)], range }
+        Seen { parts: vec![(range.start.clone(), version)], kind: WatchKind::Values, range }
+    }
+
+    /// The position of a watcher without values that has yet to begin. The shard answers it with no
+    /// changes, but with the version after which it keeps them. From format 20 on.
+    pub fn unstarted(range: KeyRange, kind: WatchKind) -> Seen {
+        Seen::new(range, u64::MAX).with_kind(kind)
+    }
+
+    pub(crate) fn is_unstarted(&self) -> bool {
+        matches!(self.parts[..], [(_, u64::MAX)])
+    }
+
+    /// The same position for another kind of watch. Kinds without values need format 20.
+    #[must_use]
+    pub fn with_kind(self, kind: WatchKind) -> Seen {
+        Seen { kind, ..self }
+    }
+
+    /// Which changes the watcher asks for.
+    pub fn kind(&self) -> WatchKind {
+        self.kind
     }
 
     /// The watched keys.
@@ -197,7 +279,7 @@ impl Seen {
     /// The position restricted to `range`, which must lie within the watched keys.
     pub fn clip(&self, range: &KeyRange) -> Seen {
         let parts = self.parts_in(range).map(|(part, version)| (part.start, version));
-        Seen { range: range.clone(), parts: parts.collect() }
+        Seen { range: range.clone(), kind: self.kind, parts: parts.collect() }
     }
 
     /// Marks all changes of `range` up to `version` as seen.
@@ -238,7 +320,7 @@ impl Seen {
 
     /// Fails unless the parts partition the range.
     fn check(&self) -> Result<(), DecodeError> {
-        let Seen { range, parts } = self;
+        let Seen { range, parts, .. } = self;
         let is_sound = parts.first().is_some_and(|(start, _)| *start == range.start)
             && parts.is_sorted_by(|(one, _), (next, _)| one < next)
             && parts[1..].iter().all(|(start, _)| range.encloses(start));

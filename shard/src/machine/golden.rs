@@ -7,8 +7,8 @@ use super::{Handovers, History, Machine, ShardMeta, Transactions};
 use crate::codec::Reader;
 use crate::collection::Kind;
 use crate::command::{
-    Decision, Expiry, Handover, HandoverRole, Happened, Lock, NewRow, Origin, Restores, Restoring,
-    Transaction, WriteOutcome,
+    Decision, Expiry, Handover, HandoverRole, Lock, NewRow, Origin, Restores, Restoring,
+    Transaction, WatchKind, WriteOutcome,
 };
 use crate::descriptor::{Descriptor, Epoch, NodeId, ReplicaDescriptor};
 use crate::format::{FORMAT_NEWEST, Format, is_readable};
@@ -16,7 +16,7 @@ use crate::lifecycle::creation_record::CreationRecord;
 use crate::members::Members;
 use bytes::Bytes;
 use flotilla_raft::{Index, ReplicaId};
-use flotilla_storage::store::{Store, StoreMetrics, StoreOptions};
+use flotilla_storage::store::{RowChange, Store, StoreMetrics, StoreOptions};
 use flotilla_storage::{GroupId, KeyRange};
 use flotilla_testkit::golden::{self, Golden, Samples};
 
@@ -67,8 +67,10 @@ fn transactions() -> Transactions {
 
 fn history() -> History {
     let mut history = History::default();
-    history.watch(&range("d", "g"), &descriptor().range, 19, NOW_MS);
-    history.record(20, vec![Happened::Deleted("e".into()), Happened::Cleared(range("f", "g"))]);
+    history.watch(WatchKind::Values, &range("d", "g"), &descriptor().range, 19, NOW_MS);
+    history
+        .stage(&[RowChange::Delete { key: "e".into() }, RowChange::DeleteRange(range("f", "g"))]);
+    history.commit(20);
     history
 }
 
@@ -117,6 +119,15 @@ fn pin_sessions_of_pieces(file: &mut Golden) {
     }
 }
 
+fn pin_watch_of_keys(file: &mut Golden) {
+    let (mut history, keys) = (History::default(), range("d", "g"));
+    history.watch(WatchKind::Keys, &keys, &keys, 19, 0);
+    let mut encoded = bytes::BytesMut::new();
+    history.encode(&mut crate::codec::Writer::new(&mut encoded));
+    let bytes = file.bytes("history_with_keys", encoded.freeze());
+    assert_eq!(History::decode(&mut Reader::new(bytes.into())), Ok(history));
+}
+
 fn pin_withdrawn_handover(file: &mut Golden) {
     let mut meta = ShardMeta { format: 20, ..ShardMeta::new(descriptor()) };
     meta.handovers.first = Some((KeyRange::whole(), 32));
@@ -155,6 +166,7 @@ fn records_of_all_formats_keep_their_bytes() {
         file.codec("birth", births, CreationRecord::encode, CreationRecord::decode);
         pin_sessions_of_pieces(file);
         pin_withdrawn_handover(file);
+        pin_watch_of_keys(file);
         pin_reservation(file);
         pin_adoption(file);
         // A forced recovery writes this key to advance the version counter.

@@ -4,328 +4,201 @@
 //! can continue serving the watchers. How many changes a replica keeps is a local decision: no
 //! outcome of a command depends on it.
 //!
-//! Invariants:
-//!
-//! * Each span (a watched range) has all changes of its keys above its floor version. Dropping a
-//!   change raises floors or removes spans.
-//! * Changes are ordered by version, and within a version by key, each key once.
+//! Each [`WatchKind`] has a `track` of its own, so that large values displace no keys, and plain
+//! writes no expiry times.
 //!
 //! What is absent: watchers, and waiting for changes (`replica::watchers`).
 
-use crate::codec;
+mod track;
+
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::collection::Kind;
-use crate::command::{Changes, Entry, Happened, KeyChange, Seen};
-use bytes::Bytes;
+use crate::command::{Changes, Seen, WatchKind};
 use flotilla_mutation::{Mutation, planted};
+use flotilla_storage::KeyRange;
 use flotilla_storage::store::RowChange;
-use flotilla_storage::{KeyRange, pages};
-use std::collections::VecDeque;
+use track::Track;
 
 /// Keys stay watched for this long after a watcher last renewed the watch.
 pub const WATCHED_FOR_MS: u64 = 3_600_000;
 
-/// Maximum size of the newest changes that are included in a checkpoint, a snapshot, or a piece of
-/// a handover.
-const PASSED_BYTES_MAX: usize = 1 << 20;
+/// The most bytes of changes that one track keeps.
+const TRACK_BYTES_MAX: usize = 16 << 20;
 
-/// From this many spans on, a new watch covers the whole shard. Beyond four times as many, which
-/// only handovers can cause, adjacent spans are merged.
-const SPANS_MAX: usize = 256;
+/// Begins the encoding of all tracks, from format 20 on. That of the values alone begins with a
+/// count, which is never this high.
+const ALL_TRACKS: u32 = u32::MAX;
 
 /// The watched ranges of a shard, and the latest changes of their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
-    /// The watched ranges, in key order, without overlap.
-    spans: Vec<Span>,
-    changes: VecDeque<KeyChange>,
-    bytes: usize,
+    /// One track for each [`WatchKind`]. Most shards are never watched, and have none.
+    tracks: Vec<Track>,
 }
-
-/// Keys that are watched.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Span {
-    range: KeyRange,
-    floor: u64,
-    until_ms: u64,
-}
-
-codec! { struct Span { range, floor, until_ms } }
 
 impl History {
+    fn of(tracks: Vec<Track>) -> History {
+        let mut history = History { tracks };
+        history.free_if_unwatched();
+        history
+    }
+
+    fn free_if_unwatched(&mut self) {
+        if self.tracks.iter().all(Track::is_empty) {
+            self.tracks = Vec::new();
+        }
+    }
+
+    fn track(&self, kind: WatchKind) -> Option<&Track> {
+        self.tracks.get(kind as usize)
+    }
+
+    fn track_mut(&mut self, kind: WatchKind) -> &mut Track {
+        self.tracks.resize_with(WatchKind::ALL.len(), Track::default);
+        &mut self.tracks[kind as usize]
+    }
+
     /// True while no key is watched.
     pub(crate) fn is_empty(&self) -> bool {
-        self.spans.is_empty()
+        self.tracks.is_empty()
     }
 
-    /// The watched keys.
+    /// The keys whose watchers must see each value.
     pub(crate) fn ranges(&self) -> Vec<KeyRange> {
-        self.spans.iter().map(|span| span.range.clone()).collect()
+        self.track(WatchKind::Values).map(Track::ranges).unwrap_or_default()
     }
 
+    /// True if watchers must see each value of `key`.
     pub(crate) fn is_watched(&self, key: &[u8]) -> bool {
-        !self.places_of(key).is_empty()
+        self.track(WatchKind::Values).is_some_and(|track| track.is_watched(key))
+    }
+
+    /// The time until which all of `range` is watched; `None` if a part of it is not watched.
+    pub(crate) fn watched_until_ms(&self, kind: WatchKind, range: &KeyRange) -> Option<u64> {
+        self.track(kind)?.watched_until_ms(range)
     }
 
     /// The memory that the kept changes occupy.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.tracks.iter().map(Track::bytes).sum()
     }
 
     /// The version of the newest change; 0 without one.
     pub(crate) fn latest(&self) -> u64 {
-        self.changes.back().map_or(0, |change| change.version)
+        self.tracks.iter().map(Track::latest).max().unwrap_or(0)
     }
 
     /// Starts or renews keeping the changes of `range` after `version`. `shard` is the shard's
     /// whole range.
     pub(super) fn watch(
         &mut self,
+        kind: WatchKind,
         range: &KeyRange,
         shard: &KeyRange,
         version: u64,
         stamp_ms: u64,
     ) {
-        let range = if self.spans.len() < SPANS_MAX { range } else { shard };
-        let until_ms = stamp_ms.saturating_add(WATCHED_FOR_MS);
-        let watched = self.places_in(range);
-        self.spans[watched].iter_mut().for_each(|span| span.until_ms = until_ms);
-        let gaps = KeyRange::gaps_between(self.spans.iter().map(|span| &span.range));
-        let new = gaps.iter().filter_map(|gap| gap.clip(range));
-        self.spans.extend(new.map(|range| Span { range: owned(&range), floor: version, until_ms }));
-        self.join_spans();
+        if let Some(range) = range.clip(shard) {
+            self.track_mut(kind).watch(&range, shard, version, stamp_ms);
+        }
     }
 
-    fn join_spans(&mut self) {
-        self.spans.sort_by(|one, other| one.range.start.cmp(&other.range.start));
-        let are_many = self.spans.len() > 4 * SPANS_MAX;
-        self.spans.dedup_by(|next, span| {
-            let is_alike = (span.floor, span.until_ms) == (next.floor, next.until_ms);
-            let joined = span.range.adjoin(&next.range).filter(|_| is_alike || are_many);
-            let (floor, until_ms) = (span.floor.max(next.floor), span.until_ms.max(next.until_ms));
-            joined.map(|range| *span = Span { range, floor, until_ms }).is_some()
-        });
-    }
-
-    /// The indexes of the spans that overlap `range`.
-    fn places_in(&self, range: &KeyRange) -> std::ops::Range<usize> {
-        let first = self.first_behind(&range.start);
-        let begins_inside =
-            |span: &Span| range.end.as_ref().is_none_or(|end| span.range.start < end);
-        first..self.spans.partition_point(begins_inside).max(first)
-    }
-
-    fn places_of(&self, key: &[u8]) -> std::ops::Range<usize> {
-        let at = self.first_behind(key);
-        at..at + usize::from(self.spans.get(at).is_some_and(|span| span.range.start <= key))
-    }
-
-    /// The index of the first span that ends after `key`.
-    fn first_behind(&self, key: &[u8]) -> usize {
-        self.spans.partition_point(|span| span.range.end.as_ref().is_some_and(|end| end <= key))
-    }
-
-    /// Removes the spans that no watcher has renewed in time. Checks once per minute of the shard's
-    /// clock.
+    /// Ends the watches that were not renewed in time.
     pub(super) fn advance(&mut self, from_ms: u64, to_ms: u64) {
-        if !self.is_empty() && from_ms / 60_000 != to_ms / 60_000 {
-            self.spans.retain(|span| span.until_ms > to_ms);
-            self.free_if_empty();
+        if from_ms != to_ms {
+            self.tracks.iter_mut().for_each(|track| track.advance(from_ms, to_ms));
+            self.free_if_unwatched();
         }
     }
 
-    fn free_if_empty(&mut self) {
-        if self.is_empty() {
-            *self = History::default();
-        }
-    }
-
-    /// Copies the `changes` of watched keys; slices would pin whole log entries in memory. Version
-    /// 0 in a row is a placeholder for the version of its command.
-    pub(super) fn watched(&self, changes: &[RowChange]) -> Vec<Happened> {
-        if self.is_empty() {
-            return Vec::new();
-        }
-        let is_watched = |key: &[u8]| self.is_watched(key) && !pages::is_name(key);
-        let own = |key: &Bytes| is_watched(key).then(|| Bytes::copy_from_slice(key));
-        let put = |key, (value, flags): (&Bytes, u8), version, expires_at_ms| {
-            let (key, value) = (own(key)?, Bytes::copy_from_slice(value));
-            Some(Happened::Put(
-                key,
-                Entry { value, version, expires_at_ms, left_ms: None, kind: Kind::of(flags) },
-            ))
-        };
-        let watched = changes.iter().filter_map(|change| match change {
-            RowChange::Put { key, value, expires_at_ms, flags } => {
-                put(key, (value, *flags), 0, *expires_at_ms)
+    /// Copies the watched ones of the `changes` of a command. [`History::commit`] must follow.
+    pub(super) fn stage(&mut self, changes: &[RowChange]) {
+        for (track, kind) in self.tracks.iter_mut().zip(WatchKind::ALL) {
+            if !track.is_empty() {
+                changes.iter().for_each(|change| track.stage(kind, change));
             }
-            RowChange::Restore { key, row } => {
-                put(key, (&row.value, row.flags), row.version, row.expires_at_ms)
-            }
-            RowChange::Delete { key } => own(key).map(Happened::Deleted),
-            RowChange::DeleteRange(range) => {
-                (!self.places_in(range).is_empty()).then(|| Happened::Cleared(owned(range)))
-            }
-        });
-        watched.collect()
-    }
-
-    /// Records the watched changes of the command with `version`.
-    pub(super) fn record(&mut self, version: u64, watched: Vec<Happened>) {
-        // Iterate in reverse, so that deduplication keeps the last change of each key.
-        let mut changes: Vec<_> =
-            watched.into_iter().rev().map(|what| KeyChange { version, what }).collect();
-        changes.sort_by(|one, other| one.start().cmp(other.start()));
-        changes.dedup_by(|earlier, last| earlier.start() == last.start());
-        for mut change in changes {
-            if let Happened::Put(_, Entry { version: own @ 0, .. }) = &mut change.what {
-                *own = version;
-            }
-            self.bytes += change.bytes();
-            self.changes.push_back(change);
         }
     }
 
-    /// Drops the oldest changes beyond `bytes_max`.
-    pub(crate) fn trim(&mut self, bytes_max: usize) {
-        while self.bytes > bytes_max
-            && let Some(change) = self.changes.pop_front()
-        {
-            self.bytes -= change.bytes();
-            self.raise_floors(&change);
+    /// Records the staged changes as those of the command with `version`.
+    pub(super) fn commit(&mut self, version: u64) {
+        let watched = self.tracks.iter_mut().filter(|track| !track.is_empty());
+        watched.for_each(|track| track.commit(version));
+    }
+
+    /// Drops the oldest changes beyond `bytes_max`. Each track gets an equal share of what the
+    /// smaller ones leave.
+    pub(crate) fn trim(&mut self, mut bytes_max: usize) {
+        if self.bytes() <= bytes_max.min(TRACK_BYTES_MAX) {
+            return;
         }
-        debug_assert!(self.bytes <= bytes_max, "only changes count towards the size");
+        let mut kinds = WatchKind::ALL;
+        kinds.sort_by_key(|kind| self.track(*kind).map(Track::bytes));
+        for (trimmed, kind) in kinds.into_iter().enumerate() {
+            let track = self.track_mut(kind);
+            track.trim((bytes_max / (kinds.len() - trimmed)).min(TRACK_BYTES_MAX));
+            bytes_max -= track.bytes();
+        }
     }
 
-    fn raise_floors(&mut self, dropped: &KeyChange) {
-        let places = match &dropped.what {
-            Happened::Cleared(range) => self.places_in(range),
-            _ => self.places_of(dropped.start()),
-        };
-        self.spans[places].iter_mut().for_each(|span| span.floor = span.floor.max(dropped.version));
-    }
-
-    /// The spans and newest changes of `range`, limited in size, for a checkpoint, a snapshot or a
-    /// handover.
+    /// The watches and newest changes of `range`, limited in size, for a checkpoint, a snapshot or
+    /// a handover.
     pub(crate) fn newest_of(&self, range: &KeyRange) -> History {
-        let mut part = History { spans: self.spans_in(range).collect(), ..History::default() };
-        let mut changes = self.changes.iter().rev().filter_map(|change| change.clip(range));
-        for change in changes.by_ref() {
-            if part.bytes + change.bytes() > PASSED_BYTES_MAX {
-                part.raise_floors(&change);
-                break;
-            }
-            part.bytes += change.bytes();
-            part.changes.push_front(change);
-        }
-        changes.for_each(|change| part.raise_floors(&change));
-        part
+        History::of(self.tracks.iter().map(|track| track.newest_of(range)).collect())
     }
 
-    fn spans_in(&self, range: &KeyRange) -> impl Iterator<Item = Span> {
-        let spans = self.spans[self.places_in(range)].iter();
-        spans.filter_map(|span| Some(Span { range: span.range.clip(range)?, ..*span }))
-    }
-
-    /// Keeps only the watched spans and the changes within `ranges`, which are in key order.
+    /// Keeps only the watches and the changes within `ranges`, which are in key order.
     pub(super) fn keep(&mut self, ranges: &[KeyRange]) {
-        self.spans = ranges.iter().flat_map(|range| self.spans_in(range)).collect();
-        let parts = |change: KeyChange| ranges.iter().filter_map(move |range| change.clip(range));
-        self.changes = std::mem::take(&mut self.changes).into_iter().flat_map(parts).collect();
-        self.bytes = self.changes.iter().map(KeyChange::bytes).sum();
-        self.free_if_empty();
+        self.tracks.iter_mut().for_each(|track| track.keep(ranges));
+        self.free_if_unwatched();
     }
 
     /// Merges in another shard's history of `range`, whose keys are moving to this shard. This
     /// history must contain nothing about those keys yet.
-    pub(super) fn absorb(&mut self, mut other: History, range: &KeyRange) {
-        other.keep(std::slice::from_ref(range));
-        if other.is_empty() {
-            return;
+    pub(super) fn absorb(&mut self, other: History, range: &KeyRange) {
+        for (mut track, kind) in other.tracks.into_iter().zip(WatchKind::ALL) {
+            if planted(Mutation::TakeWithoutChanges)
+                || kind != WatchKind::Values && planted(Mutation::TakeWithoutKeyChanges)
+            {
+                track.lose_changes();
+            }
+            self.track_mut(kind).absorb(track, range);
         }
-        self.spans.extend(other.spans);
-        self.join_spans();
-        if planted(Mutation::TakeWithoutChanges) {
-            return;
-        }
-        self.bytes += other.bytes;
-        self.changes.extend(other.changes);
-        let order = |one: &KeyChange, next: &KeyChange| {
-            (one.version, one.start()).cmp(&(next.version, next.start()))
-        };
-        self.changes.make_contiguous().sort_by(order);
+        self.free_if_unwatched();
     }
 
     /// The next changes that a watcher at `seen` lacks, up to the change that reaches `bytes_max`.
     /// `version` is the shard's current version.
     pub(crate) fn next(&self, seen: &Seen, version: u64, bytes_max: usize) -> Changes {
-        if !seen.parts().all(|(range, seen)| seen <= version && self.has_all(&range, seen)) {
-            return Changes::Gone;
+        let next =
+            |kind| self.track(kind).map_or(Changes::Gone, |it| it.next(seen, version, bytes_max));
+        match next(seen.kind()) {
+            // A watcher that began before the upgrade to format 20 has watched the values. It
+            // reads on in them until it reaches the beginning of its own track.
+            Changes::Gone => next(WatchKind::Values),
+            changes => changes,
         }
-        let lowest = seen.parts().map(|(_, seen)| seen).min().unwrap_or(version);
-        let first = self.changes.partition_point(|change| change.version <= lowest);
-        let (mut changes, mut bytes) = (Vec::new(), 0);
-        for change in self.changes.range(first..) {
-            if bytes >= bytes_max.max(1) {
-                return Changes::Next { changes, through: None };
-            }
-            let before = changes.len();
-            match &change.what {
-                Happened::Cleared(range) => {
-                    let lacking = seen.parts_in(range).filter(|(_, seen)| *seen < change.version);
-                    let mut parts: Vec<KeyRange> = lacking.map(|(part, _)| part).collect();
-                    parts.dedup_by(|next, part| {
-                        part.adjoin(next).map(|both| *part = both).is_some()
-                    });
-                    changes.extend(parts.iter().filter_map(|part| change.clip(part)));
-                }
-                _ if seen.lacks(change.start(), change.version) => changes.push(change.clone()),
-                _ => {}
-            }
-            bytes += changes[before..].iter().map(KeyChange::bytes).sum::<usize>();
-        }
-        Changes::Next { changes, through: Some(version) }
-    }
-
-    /// True if the history contains all changes of `range` after `version`.
-    fn has_all(&self, range: &KeyRange, version: u64) -> bool {
-        let mut spans = self.spans_in(range);
-        let kept = spans.try_fold(KeyRange::empty(), |kept, span| {
-            kept.adjoin(&span.range).filter(|_| span.floor <= version)
-        });
-        kept.is_some_and(|kept| kept.covers(range))
     }
 
     pub(crate) fn encode(&self, out: &mut Writer<'_>) {
-        out.put(&self.spans);
-        out.u32(self.changes.len() as u32);
-        self.changes.iter().for_each(|change| out.put(change));
+        match self.tracks.split_first() {
+            None => Track::default().encode(out),
+            Some((values, others)) if others.iter().all(Track::is_empty) => values.encode(out),
+            Some(_) => {
+                out.u32(ALL_TRACKS);
+                self.tracks.iter().for_each(|track| track.encode(out));
+            }
+        }
     }
 
     pub(super) fn decode(input: &mut Reader) -> Result<History, DecodeError> {
-        let mut spans: Vec<Span> = input.take()?;
-        spans.iter_mut().for_each(|span| span.range = owned(&span.range));
-        let copy = |mut change: KeyChange| {
-            match &mut change.what {
-                Happened::Put(key, entry) => {
-                    *key = Bytes::copy_from_slice(key);
-                    entry.value = Bytes::copy_from_slice(&entry.value);
-                }
-                Happened::Deleted(key) => *key = Bytes::copy_from_slice(key),
-                Happened::Cleared(range) => *range = owned(range),
-            }
-            change
+        let has_all = input.unread().starts_with(&ALL_TRACKS.to_le_bytes());
+        if has_all {
+            input.u32()?;
+        }
+        let track = |kind| match has_all || kind == WatchKind::Values {
+            true => Track::decode(input),
+            false => Ok(Track::default()),
         };
-        let changes: VecDeque<_> = input.take::<Vec<_>>()?.into_iter().map(copy).collect();
-        Ok(History { spans, bytes: changes.iter().map(KeyChange::bytes).sum(), changes })
+        WatchKind::ALL.into_iter().map(track).collect::<Result<_, _>>().map(History::of)
     }
 }
-
-/// A copy of `range` that does not pin a log entry in memory.
-fn owned(range: &KeyRange) -> KeyRange {
-    let end = range.end.as_deref().map(Bytes::copy_from_slice);
-    KeyRange::new(Bytes::copy_from_slice(&range.start), end)
-}
-
-#[cfg(test)]
-mod tests;

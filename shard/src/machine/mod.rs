@@ -81,7 +81,7 @@ pub use crate::compat::in_machine::*;
 use crate::codec::Writer;
 use crate::command::{
     Called, Change, Command, CommandFailure, HandoverRole, MembersChange, Origin, RestoreStep,
-    Restores, Write, WriteOutcome,
+    Restores, WatchKind, Write, WriteOutcome,
 };
 use crate::descriptor::Descriptor;
 use crate::format::{FORMAT_10, FORMAT_19, FORMAT_20, FORMAT_NEWEST, Format};
@@ -350,6 +350,12 @@ impl Machine {
                 self.expect_format(FORMAT_20);
                 Applied::Time
             }
+            Change::Watch(kind) => {
+                self.expect_format(FORMAT_20);
+                let own = &self.descriptor.range;
+                self.history.watch(*kind, own, own, self.shard.version(), stamp_ms);
+                Applied::Time
+            }
             Change::RaiseFormat { format } => {
                 self.expect_format(*format);
                 if self.format < FORMAT_19 && *format >= FORMAT_19 {
@@ -465,7 +471,7 @@ impl Machine {
             Write::DeleteRange { range } => return Ok(self.delete_range(range)),
             Write::Watch { range } => {
                 let (own, version) = (&self.descriptor.range, self.shard.version());
-                range.clip(own).inspect(|range| self.history.watch(range, own, version, stamp_ms));
+                self.history.watch(WatchKind::Values, range, own, version, stamp_ms);
                 return Ok(WriteOutcome::Batch { version, written: true });
             }
             Write::Sweep { pages } => {
@@ -534,11 +540,9 @@ impl Machine {
         }));
         self.changed_keys.note(&changes);
         self.note_heads(&changes);
-        let watched = self.history.watched(&changes);
+        self.history.stage(&changes);
         let version = self.shard.apply(changes);
-        if !watched.is_empty() {
-            self.history.record(version, watched);
-        }
+        self.history.commit(version);
         version
     }
 
@@ -586,7 +590,8 @@ impl Machine {
                 self.handovers.reservations.clear();
                 self.changed_keys.note_range(&part);
                 let version = self.shard.clear();
-                self.history.record(version, self.history.watched(&[RowChange::DeleteRange(part)]));
+                self.history.stage(&[RowChange::DeleteRange(part)]);
+                self.history.commit(version);
                 version
             }
             Some(part) => self.change_rows(vec![RowChange::DeleteRange(part)]),

@@ -98,7 +98,7 @@ impl Replica {
         }
     }
 
-    fn propose_change(&mut self, now: &Now, change: Change) -> Option<Index> {
+    pub(super) fn propose_change(&mut self, now: &Now, change: Change) -> Option<Index> {
         let (origin, value_bytes_max) = (Origin::default(), self.options.value_bytes_max);
         let command = Command { origin, stamp_ms: self.stamp_ms(now), value_bytes_max, change };
         self.raft.propose(now.time, command.encode()).ok().map(|position| position.index)

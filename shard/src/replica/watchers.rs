@@ -11,7 +11,9 @@
 //! What is absent: which changes are kept (`machine::history`), and watchers of several shards (the router's `watch`).
 
 use super::Replica;
-use crate::command::{Changes, Seen};
+use crate::command::{Change, Changes, Seen, WatchKind};
+use crate::format::FORMAT_20;
+use crate::machine::WATCHED_FOR_MS;
 use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::reads::ReadRequest;
 use crate::request::{Answer, Operation, Refusal, Reply};
@@ -20,9 +22,11 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The most bytes of changes that one replica keeps, and that all replicas of a lane keep together.
-const KEPT_BYTES_MAX: usize = 16 << 20;
+/// The most bytes of changes that all replicas of a lane keep together.
 const LANE_BYTES_MAX: usize = 64 << 20;
+
+/// The leader renews a watch without values when less than this is left of it.
+const RENEWAL_LEAD_MS: u64 = WATCHED_FOR_MS / 2;
 
 /// Limits on the wait time, the answer size and the number of waiting watchers, regardless of the
 /// values in requests.
@@ -39,8 +43,10 @@ pub(super) struct Watchers {
     /// The version of the newest change and that of the shard's range, when the watchers were last
     /// checked.
     last_seen: (u64, u64),
-    /// The last entry of this replica that begins or renews a watch.
+    /// The last entry of this replica that begins or renews a watch of values.
     pub(super) proposed: Position,
+    /// The same for the other kinds.
+    renewed: Position,
     share: HistoryShare,
     /// The lane's limit for histories, if the node has one. [`LANE_BYTES_MAX`] applies too.
     lane_bytes_max: Option<usize>,
@@ -129,8 +135,22 @@ impl Replica {
         let Operation::Changes { seen, bytes_max, wait_ms } = read.operation else {
             unreachable!("only watchers come here")
         };
+        let busy = Refusal::Busy { retry_after: self.options.retry_after };
+        if seen.kind() != WatchKind::Values {
+            let until_ms = self.machine.history().watched_until_ms(seen.kind(), seen.range());
+            if self.leads_settled()
+                && until_ms.unwrap_or(0) < self.stamp_ms(now).saturating_add(RENEWAL_LEAD_MS)
+            {
+                self.renew_watch(now, seen.kind());
+            }
+            if seen.is_unstarted() {
+                // The router asks again until the entry is applied.
+                let start = Changes::Next { changes: Vec::new(), through: Some(self.version()) };
+                let result = until_ms.map(|_| Answer::Changes(start)).ok_or(busy);
+                return answer(read.reply, result, effects);
+            }
+        }
         if self.watchers.waiting.len() >= WAITING_MAX {
-            let busy = Refusal::Busy { retry_after: self.options.retry_after };
             return refuse(read.reply, read.permit, busy, effects);
         }
         let left = read.deadline.saturating_duration_since(now.instant);
@@ -141,6 +161,22 @@ impl Replica {
             Watcher { seen, bytes_max, until: now.time + wait, reply: read.reply },
             effects,
         );
+    }
+
+    /// Proposes to keep the changes of `kind`, unless such an entry is in flight.
+    fn renew_watch(&mut self, now: &Now, kind: WatchKind) {
+        if self.format() >= FORMAT_20
+            && !self.is_unapplied(self.watchers.renewed)
+            && let Some(index) = self.propose_change(now, Change::Watch(kind))
+        {
+            self.watchers.renewed = Position { index, term: self.raft.term() };
+            self.needs_turn = true;
+        }
+    }
+
+    /// True if an entry that this replica has proposed is of its present term, and not applied yet.
+    fn is_unapplied(&self, proposed: Position) -> bool {
+        proposed.term == self.raft.term() && proposed.index > self.apply_queue.applied().index
     }
 
     fn serve_watcher(&mut self, now: &Now, mut watcher: Watcher, effects: &mut Effects) {
@@ -166,12 +202,10 @@ impl Replica {
         answer(watcher.reply, Ok(Answer::Changes(changes)), effects);
     }
 
-    /// True if `key` may be watched by the time that an entry proposed now is applied. Only valid
+    /// True if the values of `key` may be watched by the time that an entry proposed now is applied. Only valid
     /// on a leader that has applied the entries of earlier terms.
     pub(super) fn may_be_watched(&self, key: &[u8]) -> bool {
-        let proposed = self.watchers.proposed;
-        (proposed.term == self.raft.term() && proposed.index > self.apply_queue.applied().index)
-            || self.machine.history().is_watched(key)
+        self.is_unapplied(self.watchers.proposed) || self.machine.history().is_watched(key)
     }
 
     /// Answers the watchers that have new changes or have timed out. Then drops the changes that
@@ -189,7 +223,7 @@ impl Replica {
             }
         }
         let lane_bytes = self.watchers.lane_bytes_max.unwrap_or(usize::MAX).min(LANE_BYTES_MAX);
-        self.machine.trim_history(self.watchers.share.part_of(lane_bytes).min(KEPT_BYTES_MAX));
+        self.machine.trim_history(self.watchers.share.part_of(lane_bytes));
         self.watchers.share.set(Some(self.machine.history().bytes()));
     }
 }

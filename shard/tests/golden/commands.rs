@@ -269,12 +269,14 @@ fn commands() -> Samples<Command> {
         ("ceiling", Change::Ceiling { ms: NOW_MS + 19 }),
         ("time", Change::Time { ahead_ms: -20 }),
         ("compare", Change::Compare(Box::new(slice))),
+        ("watch.keys", Change::Watch(flotilla_shard::WatchKind::Keys)),
+        ("watch.expiries", Change::Watch(flotilla_shard::WatchKind::Expiries)),
         ("raise_format", Change::RaiseFormat { format: 19 }),
         ("members", change(Members::of_voters(vec![replica(1)]))),
         ("members.joint", change(members())),
     ])
     .nest("write", writes(), Change::Write);
-    every_variant!(samples, Change, [Write, Ceiling, Time, RaiseFormat, Members, Compare])
+    every_variant!(samples, Change, [Write, Ceiling, Time, RaiseFormat, Members, Compare, Watch])
         .map(|change| command(ORIGIN, change))
 }
 

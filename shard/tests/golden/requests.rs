@@ -100,6 +100,7 @@ fn reads() -> Samples<Operation> {
         reverse,
         keys_only,
     };
+    let unstarted = Box::new(Seen::unstarted(range(), flotilla_shard::WatchKind::Keys));
     let mut seen = Seen::new(range(), 9);
     seen.raise(&KeyRange::new("middle", None), 10);
     Samples::of([
@@ -117,6 +118,7 @@ fn reads() -> Samples<Operation> {
         ("count", Operation::Count { range: range() }),
         ("has_keys", Operation::HasKeys { range: range() }),
         ("restoring", Operation::Restoring { range: range() }),
+        ("changes.keys", Operation::Changes { seen: unstarted, bytes_max: 11, wait_ms: 12 }),
         ("changes", Operation::Changes { seen: Box::new(seen), bytes_max: 11, wait_ms: 12 }),
     ])
 }

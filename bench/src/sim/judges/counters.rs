@@ -94,7 +94,7 @@ impl Counters {
     }
 }
 
-fn broken(key: &[u8], text: String) -> Violation {
+pub(super) fn broken(key: &[u8], text: String) -> Violation {
     let key = String::from_utf8_lossy(key);
     Violation::new(Rule::ExactlyOnce, format!("counter {key}: {text}"))
 }

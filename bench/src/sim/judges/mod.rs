@@ -385,6 +385,12 @@ impl Judges {
         self.keep_unless_history_is_lost(outcome);
     }
 
+    /// A watch of keys has passed over a change of this counter.
+    pub fn key_change_omitted(&mut self, key: &[u8]) {
+        let text = "a watch of keys has omitted a change".to_owned();
+        self.keep_unless_history_is_lost(Err(counters::broken(key, text)));
+    }
+
     /// The watcher has learned that it has missed changes.
     pub fn watcher_fell_behind(&mut self) {
         self.counters.forget_watched();

@@ -184,6 +184,7 @@ fn of_requests(mutation: Mutation) -> Plan {
         | Mutation::TakeWithoutSessions
         | Mutation::KeepGrant
         | Mutation::TakeWithoutChanges
+        | Mutation::TakeWithoutKeyChanges
         | Mutation::BearWithPresentRange => lives(handovers),
         other => of_embedding(other),
     }

@@ -5,7 +5,7 @@ use super::transaction::{Transaction, WatchedKey, WatchedKeys};
 use crate::acl::{AccessControl, AnonymousGuard, DEFAULT, User, UserSet};
 use crate::codec::Protocol;
 use crate::database::Database;
-use crate::pubsub::{Interest, Subscriber};
+use crate::pubsub::{Interest, Reliance, Subscriber};
 use crate::tracking::tracker::Tracker;
 use bytes::Bytes;
 use flotilla_router::transport::lobby::Seat;
@@ -63,6 +63,8 @@ pub struct ConnectionState {
     pub subscriber: Option<Subscriber>,
     /// Set while the client tracks keys.
     pub tracker: Option<Box<Tracker>>,
+    /// The requests in flight that omit their keyspace events.
+    pub reliance: Reliance,
 }
 
 /// Which replies a connection gets; set by `CLIENT REPLY`.
@@ -101,6 +103,7 @@ impl ConnectionState {
             lobby_seat: None,
             subscriber: None,
             tracker: None,
+            reliance: Reliance::default(),
         }
     }
 

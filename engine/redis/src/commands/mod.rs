@@ -25,6 +25,7 @@
 //! | `run`, `multi_key`, `blocking`, `lcs` | executing compound requests, and waiting in blocking commands |
 //! | `partial`, `filtered_scan` | listing keys while shards are unavailable, or for a user with key patterns |
 //! | `reply`, `answer` | replies from the results of single operations and of compound requests |
+//! | `audience` | sparing keyspace events that have no subscriber |
 //! | `declared_keys` | recognizing scripts that use only their `KEYS` |
 //!
 //! Invariants:
@@ -34,6 +35,7 @@
 
 pub mod answer;
 mod arguments;
+pub mod audience;
 pub mod blocking;
 pub mod call;
 mod cluster;
@@ -104,9 +106,14 @@ pub fn plan(
     if planned.is_err() && command.name == "watch" && request.connection.transaction.is_none() {
         request.connection.note_watched(None);
     }
-    match server.notifications.setting.classes().is_on() {
-        true => with_events(&request, planned?),
-        false => planned,
+    match planned {
+        Ok(plan)
+            if server.notifications.setting.classes().is_on()
+                && !audience::omits_events(&mut request, &plan) =>
+        {
+            with_events(&request, plan)
+        }
+        planned => planned,
     }
 }
 

@@ -214,8 +214,13 @@ pub fn publish<B: Backend>(
     deadline: Instant,
 ) -> impl Future<Output = u64> + Send + 'static {
     let here = context.server.subscriptions.deliver(&message);
-    let asked = context.backend.ask_others(Question::Publish(message).encode(), deadline);
-    async move { here + asked.await.iter().flat_map(|answer| counts_of(answer)).sum::<u64>() }
+    let is_wanted = !context.server.subscriptions.audience.ignores(&message.channel);
+    let asked = is_wanted
+        .then(|| context.backend.ask_others(Question::Publish(message).encode(), deadline));
+    async move {
+        let Some(asked) = asked else { return here };
+        here + asked.await.iter().flat_map(|answer| counts_of(answer)).sum::<u64>()
+    }
 }
 
 /// `PUBSUB`.

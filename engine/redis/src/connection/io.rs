@@ -60,7 +60,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
     /// Writes replies; true if the socket accepted some bytes.
     pub(super) fn poll_write(&mut self, context: &mut Context<'_>) -> std::io::Result<bool> {
-        if self.poll_corked(context) {
+        if self.poll_announcing(context) || self.poll_corked(context) {
             return Ok(false);
         }
         let mut wrote = false;

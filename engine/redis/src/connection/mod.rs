@@ -131,6 +131,8 @@ pub struct Connection<B: Backend, S> {
     has_waiting_successor: bool,
     output: Output,
     cork: Cork,
+    /// Tells the other nodes of a subscription to keyspace events. Nothing is sent to the client meanwhile.
+    announcement: Option<futures_util::future::BoxFuture<'static, ()>>,
     /// True if the stream may still buffer reply bytes itself and needs a flush.
     is_unflushed: bool,
     /// Buffer for replies that must wait for earlier ones.
@@ -211,6 +213,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             has_waiting_successor: false,
             output: Output::default(),
             cork: Cork::default(),
+            announcement: None,
             is_unflushed: false,
             scratch: BytesMut::new(),
             reply_bytes: FIRST_REPLY_BYTES,

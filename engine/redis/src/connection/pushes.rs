@@ -5,8 +5,10 @@ use super::{Connection, WRITE_BYTES};
 use crate::acl::User;
 use crate::backend::Backend;
 use crate::codec::{Protocol, Replies};
+use crate::commands::audience::announcement;
 use crate::commands::command::Command;
-use crate::commands::pubsub::write_message;
+use crate::commands::plan::Subscription;
+use crate::commands::pubsub::{subscribe, write_message};
 use crate::pubsub::UNREAD_BYTES_MAX;
 use crate::tracking::inbox::Invalidations;
 use bytes::Bytes;
@@ -20,6 +22,23 @@ pub(super) struct SlowSubscriber;
 
 /// Pub/sub messages, which are written between replies.
 impl<B: Backend, S: Socket> Connection<B, S> {
+    /// Changes the client's subscriptions. All earlier replies must be written.
+    pub(super) fn change_subscriptions(&mut self, change: Subscription, protocol: Protocol) {
+        self.write_messages();
+        // A later announcement covers the earlier subscriptions too.
+        self.announcement = announcement(&self.context, &change).or(self.announcement.take());
+        let mut replies = Replies::new(self.output.buffer(), protocol);
+        subscribe(&self.context.server, &mut self.state, change, &mut replies);
+    }
+
+    /// True while the output must wait, because it confirms a subscription that other nodes may not
+    /// know yet. Also lets subscriptions go on that wait for requests of this connection.
+    pub(super) fn poll_announcing(&mut self, context: &mut Context<'_>) -> bool {
+        self.state.reliance.note_replied(self.pipeline.replied());
+        self.announcement.take_if(|it| it.as_mut().poll(context).is_ready());
+        self.announcement.is_some()
+    }
+
     /// Writes all messages to the output buffer: the client is about to end its subscriptions.
     pub(super) fn write_messages(&mut self) {
         let Some(subscriber) = &self.state.subscriber else { return };
@@ -62,12 +81,14 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
 /// Invalidations for `CLIENT TRACKING`, which are written between replies.
 impl<B: Backend, S: Socket> Connection<B, S> {
-    /// Updates client tracking after a request is planned. `is_in_flight`: the request is about to
+    /// Records the position of a request that was just planned. `is_in_flight`: the request is about to
     /// enter the pipeline.
     pub(super) fn note_tracked(&mut self, command: &Command, is_in_flight: bool) {
+        let position =
+            self.pipeline.replied() + self.pipeline.len() as u64 + u64::from(is_in_flight);
+        self.state.reliance.note_planned(position);
         let Some(tracker) = &mut self.state.tracker else { return };
-        let earlier = self.pipeline.replied() + self.pipeline.len() as u64;
-        tracker.note_planned(earlier + u64::from(is_in_flight));
+        tracker.note_planned(position);
         tracker.has_opted &= command.name == "client" || self.state.transaction.is_some();
     }
 

@@ -4,11 +4,10 @@ use super::pipeline::request::Work;
 use super::socket::Socket;
 use super::{Barrier, Connection, PlannedRequest};
 use crate::backend::Backend;
-use crate::codec::{Arguments, Replies};
+use crate::codec::Arguments;
 use crate::commands::blocking::{may_block, run_blocking};
 use crate::commands::call::run_call;
 use crate::commands::plan::{Compound, Plan};
-use crate::commands::pubsub::subscribe;
 use crate::commands::run::run_compound;
 use std::time::Instant;
 
@@ -48,9 +47,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         if let Plan::Subscription(change) = plan {
             // A subscription is admitted only into an empty pipeline, so all earlier replies are
             // already written.
-            self.write_messages();
-            let mut replies = Replies::new(self.output.buffer(), format.protocol);
-            return subscribe(&self.context.server, &mut self.state, change, &mut replies);
+            return self.change_subscriptions(change, format.protocol);
         }
         let timeout = self.context.server.options.request_timeout;
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + timeout);

@@ -1,9 +1,9 @@
 //! The golden bytes of the RPCs between the Redis servers of a cluster, and of their responses.
 
-use super::{Endpoint, Question, counts, counts_of, names, names_of};
+use super::{Endpoint, Question, counts, counts_of, interests, interests_of, names, names_of};
 use crate::notifications::classes::Classes;
 use crate::notifications::setting::Versioned;
-use crate::pubsub::Message;
+use crate::pubsub::{Interest, Message};
 use bytes::Bytes;
 use flotilla_testkit::every_variant;
 use flotilla_testkit::golden::{self, Samples};
@@ -23,10 +23,16 @@ fn questions() -> Samples<Question> {
         ("channels.matching", Question::Channels(Some("news.*".into()))),
         ("listeners", Question::Listeners(channels())),
         ("patterns", Question::Patterns),
+        ("audience", Question::Audience),
+        ("subscribed", Question::Subscribed),
         ("endpoint", Question::Endpoint),
         ("setting", Question::Setting(Versioned { version: NUMBER, classes: Classes(0x0809) })),
     ]);
-    every_variant!(samples, Question, [Publish, Channels, Listeners, Patterns, Endpoint, Setting])
+    every_variant!(
+        samples,
+        Question,
+        [Publish, Channels, Listeners, Patterns, Endpoint, Setting, Audience, Subscribed]
+    )
 }
 
 #[test]
@@ -37,6 +43,8 @@ fn questions_and_answers_keep_their_bytes() {
         let golden = file.bytes("answer.endpoint", endpoint.encode());
         assert_eq!(Endpoint::decode(golden.into()), Some(endpoint));
         assert_eq!(counts_of(&file.bytes("answer.counts", counts([NUMBER, 9]))), [NUMBER, 9]);
+        let listed = [Interest::Channel("a".into()), Interest::Pattern("*".into())];
+        assert_eq!(interests_of(file.bytes("answer.interests", interests(&listed)).into()), listed);
         assert_eq!(names_of(file.bytes("answer.names", names(&channels())).into()), channels());
     });
 }

@@ -1,7 +1,7 @@
 //! The letters of `notify-keyspace-events`, and the messages that they ask for.
 
 use crate::database::split_stored_key;
-use crate::pubsub::Message;
+use crate::pubsub::{Message, event_channel};
 use bytes::Bytes;
 
 /// The letters of `notify-keyspace-events`, in the order in which Redis lists them. A letter's
@@ -73,7 +73,7 @@ impl Classes {
             [(b'K', "space", key, event.as_bytes()), (b'E', "event", event.as_bytes(), key)];
         let wanted = forms.into_iter().filter(move |form| self.has(class) && self.has(form.0));
         wanted.map(move |(_, kind, name, payload)| Message {
-            channel: [format!("__key{kind}@{database}__:").as_bytes(), name].concat().into(),
+            channel: event_channel(kind, database, name).into(),
             payload: Bytes::copy_from_slice(payload),
         })
     }

@@ -2,16 +2,18 @@
 //!
 //! ```text
 //! write ──> leader runs it, and adds its events to the reply ──> client's node publishes them at all nodes
-//! watch of all keys, at each node ──> timers ──> `expired`, for the subscribers of that node
-//!                                └──> invalidations
+//! watch of expiry times, at each node ──> timers ──> `expired`, for the subscribers of that node
+//!                                               └──> invalidations
+//! watch of keys, at each node that tracks ─────────> invalidations
 //! ```
 //!
 //! | file | subject |
 //! | --- | --- |
 //! | `classes` | which events are enabled, and their messages |
 //! | `setting` | `notify-keyspace-events` of the cluster |
-//! | `hub` | what the connections of a node share with its feed |
-//! | `feed` | following the changes of all keys |
+//! | `hub` | what the connections of a node share with its feeds |
+//! | `expiry_feed`, `key_feed` | following the expiry times of all keys, and their changes |
+//! | `watch` | starting and pacing the watch of a feed |
 //! | `timers` | when keys will expire |
 //! | `expiry` | checking whether keys with due timers have expired |
 //!
@@ -25,7 +27,9 @@
 
 pub mod classes;
 mod expiry;
-pub mod feed;
+pub mod expiry_feed;
 pub mod hub;
+pub mod key_feed;
 pub mod setting;
 mod timers;
+mod watch;

@@ -12,6 +12,7 @@
 //! | `subscriptions` | the subscribers of each channel and pattern, on this node |
 //! | `subscriber` | the subscriptions of one client |
 //! | `inbox` | a client's unread messages |
+//! | `audience`, `event_filter` | which keyspace events have a subscriber on any node; the others are not sent |
 //!
 //! Invariants:
 //!
@@ -21,10 +22,14 @@
 //! What is absent: the RPC between nodes (`node_questions`). Messages are not stored: a client
 //! misses them while it or its node is disconnected.
 
+mod audience;
+mod event_filter;
 mod inbox;
 mod subscriber;
 mod subscriptions;
 
+pub use audience::{RELIANCE_MAX, Reliance};
+pub use event_filter::{EventFilter, event_channel};
 pub use inbox::UNREAD_BYTES_MAX;
 pub use subscriber::Subscriber;
 pub use subscriptions::Subscriptions;
@@ -57,6 +62,14 @@ impl Interest {
     pub fn name_bytes(&self) -> usize {
         let (Interest::Channel(name) | Interest::Pattern(name)) = self;
         name_bytes(name, self.is_pattern())
+    }
+}
+
+/// False if a subscription with this name receives no keyspace events.
+pub fn may_receive_events(name: &[u8], is_pattern: bool) -> bool {
+    match is_pattern {
+        true => event_filter::may_match_below(name, event_filter::EVENT_PREFIX),
+        false => name.starts_with(event_filter::EVENT_PREFIX),
     }
 }
 

@@ -1,17 +1,23 @@
 //! The subscribers of each channel and pattern, on this node.
 
+use super::audience::Audience;
+use super::event_filter::EVENT_PREFIX;
 use super::inbox::Inbox;
-use super::{Interest, Message};
+use super::{Interest, Message, may_receive_events};
 use crate::glob::Glob;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The most bytes of subscriptions to keyspace events that a node lists.
+const LISTED_BYTES_MAX: usize = 64 << 10;
+
 /// The subscriptions of a node's clients.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
     table: RwLock<Table>,
+    pub(crate) audience: Audience,
 }
 
 #[derive(Debug, Default)]
@@ -94,6 +100,24 @@ impl Subscriptions {
     /// The patterns that clients subscribe to.
     pub fn patterns(&self) -> Vec<Bytes> {
         self.table.read().patterns.keys().cloned().collect()
+    }
+
+    /// The subscriptions that may receive keyspace events; if there are many, the pattern `*`.
+    pub(crate) fn event_interests(&self) -> Vec<Interest> {
+        let table = self.table.read();
+        let channels =
+            table.channels.range(Bytes::from_static(EVENT_PREFIX)..).map(|(name, _)| name);
+        let channels = channels.take_while(|name| may_receive_events(name, false)).cloned();
+        let patterns = table.patterns.keys().filter(|name| may_receive_events(name, true)).cloned();
+        let (mut interests, mut bytes) = (Vec::new(), 0);
+        for interest in channels.map(Interest::Channel).chain(patterns.map(Interest::Pattern)) {
+            bytes += interest.name_bytes();
+            if bytes > LISTED_BYTES_MAX {
+                return vec![Interest::Pattern(Bytes::from_static(b"*"))];
+            }
+            interests.push(interest);
+        }
+        interests
     }
 
     /// The numbers of channels and of patterns.

@@ -19,7 +19,7 @@
 //!
 //! As in Redis, keys are tracked by name alone, regardless of their database.
 //!
-//! What is absent: noticing changes (`notifications::feed`), and the commands.
+//! What is absent: noticing changes (`notifications::key_feed`), and the commands.
 
 pub mod inbox;
 pub mod table;

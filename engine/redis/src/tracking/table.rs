@@ -6,7 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 
 /// When the tracking table exceeds this many bytes, it is cleared and all client caches are
 /// invalidated.
@@ -20,7 +20,7 @@ const READER_BYTES: usize = 16;
 #[derive(Debug, Default)]
 pub struct Table {
     state: Mutex<State>,
-    joined: Notify,
+    joined: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl Table {
         let state = &mut *self.state.lock();
         state.last_id += 1;
         state.inboxes.insert(state.last_id, inbox);
-        self.joined.notify_one();
+        self.joined.send_replace(());
         state.last_id
     }
 
@@ -64,9 +64,9 @@ impl Table {
         !self.state.lock().inboxes.is_empty()
     }
 
-    /// Waits until a client has joined since this last returned.
-    pub async fn joined(&self) {
-        self.joined.notified().await;
+    /// Reports from now on when clients join.
+    pub fn joins(&self) -> watch::Receiver<()> {
+        self.joined.subscribe()
     }
 
     /// Registers client `id` for invalidations of all keys with this prefix.
@@ -105,8 +105,10 @@ impl Table {
         }
     }
 
-    /// Sends invalidations for these changed keys, which are given in their stored form.
-    pub fn invalidate(&self, stored: &[Bytes]) {
+    /// Sends invalidations for these changed keys, which are given in their stored form. True if
+    /// any of them was tracked.
+    pub fn invalidate(&self, stored: &[Bytes]) -> bool {
+        let mut was_tracked = false;
         for stored in stored {
             let (_, name) = split_stored_key(flotilla_shard::pages::unaliased(stored));
             // Lock once per key, so that no reader waits for long.
@@ -114,12 +116,15 @@ impl Table {
             if let Some((key, readers)) = state.readers.remove_entry(name) {
                 state.bytes -= key.len() + KEY_BYTES + readers.len() * READER_BYTES;
                 state.send(&readers, &key);
+                was_tracked = true;
             }
             for (_, ids) in state.prefixes.iter().filter(|(prefix, _)| name.starts_with(prefix)) {
                 // Copy the key, so that it does not keep a shard's whole response in memory.
                 state.send(ids, &Bytes::copy_from_slice(name));
+                was_tracked = true;
             }
         }
+        was_tracked
     }
 
     /// Invalidates the whole cache of every client, because any key may have changed.

@@ -363,6 +363,9 @@ fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
         | Operation::Cut { step: CutStep::ReadPoint(_) | CutStep::LockedPageBack { .. }, .. } => {
             reads >= FORMAT_20
         }
+        Operation::Changes { seen, .. } if seen.kind() != flotilla_shard::WatchKind::Values => {
+            reads >= FORMAT_20
+        }
         Operation::Handover(_) | Operation::Write(Write::Handover(_)) => reads >= FORMAT_19,
         Operation::LockedPage { .. }
         | Operation::Cut { step: CutStep::Drain { .. }, .. }

@@ -68,7 +68,10 @@ fn sessions_that_fit(encoded: &Bytes, row_bytes: usize) -> Bytes {
     let table = SessionTable::decode(&mut input).expect("this replica has encoded the table");
     let mut buffer = BytesMut::new();
     SessionTable::refusing(table.latest_ms()).encode(&mut Writer::new(&mut buffer));
-    buffer.extend_from_slice(input.unread());
+    // If even the history has no room, the watchers of these keys fall behind.
+    if input.remaining() as u64 <= room + ENTRY_OVERHEAD_BYTES * 3 / 4 {
+        buffer.extend_from_slice(input.unread());
+    }
     buffer.freeze()
 }
 

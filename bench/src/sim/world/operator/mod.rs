@@ -123,6 +123,8 @@ pub struct Watcher {
 pub struct WatchedChanges {
     /// The changes, in the order of their arrival.
     pub changes: Vec<Happened>,
+    /// A key with one of these changes that the watch of keys lacks.
+    pub omitted: Option<bytes::Bytes>,
     /// As [`Watcher::seen`].
     pub seen: Option<flotilla_shard::Seen>,
 }

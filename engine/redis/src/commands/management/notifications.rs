@@ -4,12 +4,13 @@
 
 use crate::backend::Backend;
 use crate::commands::answer::CompoundAnswer;
+use crate::commands::audience;
 use crate::commands::plan::{Compound, NotificationsRequest, Plan};
 use crate::context::{ServerContext, ServerState};
 use crate::error::CommandError;
 use crate::node_questions::Question;
 use crate::notifications::classes::Classes;
-use crate::notifications::feed;
+use crate::notifications::{expiry_feed, key_feed};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -43,7 +44,7 @@ pub fn plan_change(server: &ServerState, classes: Classes) -> Result<Option<Plan
 }
 
 /// Stores and broadcasts a new `notify-keyspace-events`, if the request has one, and waits until
-/// the feed of key changes has started.
+/// the feeds have started.
 pub async fn run_request<B: Backend>(
     context: Arc<ServerContext<B>>,
     request: NotificationsRequest,
@@ -57,11 +58,11 @@ pub async fn run_request<B: Backend>(
         let stored = stored.map_err(|error| CommandError::of_route(&error, true))?;
         router.ask_others(Question::Setting(stored).encode(), deadline).await;
     }
-    hub.feed_started().await;
+    hub.feeds_started().await;
     Ok(CompoundAnswer::Done)
 }
 
-/// Keeps this node's copy of `notify-keyspace-events` up to date, and runs the feed of key changes.
+/// Keeps this node's copy of `notify-keyspace-events` up to date, and runs the feeds.
 /// Never returns.
 pub async fn serve<B: Backend>(context: &ServerContext<B>) {
     let Some(router) = context.backend.router() else { return std::future::pending().await };
@@ -75,5 +76,11 @@ pub async fn serve<B: Backend>(context: &ServerContext<B>) {
         }
     };
     let subscriptions = &context.server.subscriptions;
-    tokio::join!(hub.setting.follow(router), announce, feed::run(router, hub, subscriptions));
+    tokio::join!(
+        hub.setting.follow(router),
+        announce,
+        expiry_feed::run(router, hub, subscriptions),
+        key_feed::run(router, hub),
+        audience::survey(router, &context.server)
+    );
 }

@@ -40,7 +40,7 @@ fn action(trims: bool) -> impl Strategy<Value = Action> {
 type Lives = BTreeMap<u8, Vec<u64>>;
 
 struct World {
-    shards: [(History, u64); 2],
+    shards: [(Track, u64); 2],
     border: u8,
     commands: u64,
     seen: Seen,
@@ -51,7 +51,7 @@ struct World {
 impl World {
     fn new() -> World {
         let mut world = World {
-            shards: [(History::default(), 0), (History::default(), 50)],
+            shards: [(Track::default(), 0), (Track::default(), 50)],
             border: 3,
             commands: 0,
             seen: Seen::new(range(1, KEYS), 0),
@@ -73,7 +73,8 @@ impl World {
     fn apply(&mut self, at: usize, changes: &[RowChange]) {
         let (history, version) = &mut self.shards[at];
         *version += 1;
-        history.record(*version, history.watched(changes));
+        changes.iter().for_each(|change| history.stage(WatchKind::Values, change));
+        history.commit(*version);
     }
 
     fn write(&mut self, rows: &[(u8, bool)]) {
@@ -156,10 +157,10 @@ impl World {
     }
 }
 
-fn stored(history: &History) -> History {
+fn stored(history: &Track) -> Track {
     let mut bytes = BytesMut::new();
     history.encode(&mut Writer::new(&mut bytes));
-    History::decode(&mut Reader::new(bytes.freeze())).unwrap()
+    Track::decode(&mut Reader::new(bytes.freeze())).unwrap()
 }
 
 proptest! {
@@ -180,15 +181,15 @@ proptest! {
     }
 }
 
-fn put(history: &mut History, key: u8, version: u64, bytes: usize) {
+fn put(history: &mut Track, key: u8, version: u64, bytes: usize) {
     let (key, value) = (vec![key].into(), vec![0; bytes].into());
-    let changes = [RowChange::Put { key, value, flags: 0, expires_at_ms: None }];
-    history.record(version, history.watched(&changes));
+    history.stage(WatchKind::Values, &RowChange::Put { key, value, flags: 0, expires_at_ms: None });
+    history.commit(version);
 }
 
 #[test]
 fn a_checkpoint_has_the_newest_changes_and_quiet_keys_lose_nothing() {
-    let mut history = History::default();
+    let mut history = Track::default();
     [range(0, 1), range(2, 3)].iter().for_each(|it| history.watch(it, &range(0, 9), 0, 0));
     (1..=3).for_each(|version| put(&mut history, 0, version, PASSED_BYTES_MAX / 2 - 500));
     let kept = history.newest_of(&KeyRange::whole());
@@ -202,19 +203,19 @@ fn a_checkpoint_has_the_newest_changes_and_quiet_keys_lose_nothing() {
 
 #[test]
 fn keys_are_watched_for_an_hour_after_the_last_watcher() {
-    let mut history = History::default();
+    let mut history = Track::default();
     history.watch(&range(0, 1), &range(0, 9), 0, 0);
     history.watch(&range(0, 1), &range(0, 9), 7, 120_000);
     put(&mut history, 0, 8, 10);
     history.advance(0, WATCHED_FOR_MS + 60_000);
     assert_eq!(history.next(&Seen::new(range(0, 1), 0), 8, 1).list().len(), 1);
     history.advance(WATCHED_FOR_MS + 60_000, WATCHED_FOR_MS + 120_000);
-    assert_eq!(history, History::default());
+    assert_eq!(history, Track::default());
 }
 
 #[test]
 fn many_watchers_of_single_keys_take_bounded_room_and_lose_nothing() {
-    let mut history = History::default();
+    let mut history = Track::default();
     let only = |number: u32| KeyRange::only(&number.to_be_bytes().to_vec().into());
     (0..5_000).for_each(|it| history.watch(&only(it), &KeyRange::whole(), it.into(), it.into()));
     assert!(history.spans.len() <= 2 * SPANS_MAX + 1);

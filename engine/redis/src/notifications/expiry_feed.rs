@@ -1,37 +1,26 @@
-//! The feed of a node: a watch of all keys, while `expired` events are wanted or clients track keys.
+//! The feed of expiry times, while `expired` events are wanted or clients track keys.
 //!
 //! One task alternates between reading changes, checking keys whose timers are due, and scanning
 //! for the expiry times of keys that were written earlier. A change may be older than a row that
-//! was scanned or checked, but then the later changes follow.
+//! was scanned or checked, but then the later changes follow. A write that removes an expiry is not
+//! reported: the key keeps its timer, and the check finds that it is still there.
 //!
-//! Invariant: whenever a change or an expiry may be missed, or is late by seconds, the clients'
+//! Invariant: whenever an expiry may be missed, or is late by seconds, the clients'
 //! caches are invalidated entirely.
 
 use super::expiry::{KeyStatus, statuses};
-use super::hub::Hub;
+use super::hub::{FeedKind, Hub};
 use super::timers::Timers;
+use super::watch::{LINGER, PacedWatch, RETRY_PAUSE, TICK, TIMEOUT, TURN_KEYS, while_needed};
 use crate::pubsub::Subscriptions;
-use flotilla_router::route::watch::{WatchError, Watcher};
+use flotilla_router::route::watch::WatchError;
 use flotilla_router::{PageOptions, Router};
 use flotilla_shard::{Entry, Happened, KeyRange};
-use futures_util::FutureExt;
-use std::future::poll_fn;
 use std::time::{Duration, Instant};
-use tokio::time::{sleep, timeout_at};
+use tokio::time::sleep;
 
-/// A shard that does not answer within this time counts as unreachable.
-const TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The pause after a failure.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
-
-/// How often client caches are invalidated while the feed is incomplete, and the longest time that
-/// an idle feed sleeps.
-const TICK: Duration = Duration::from_secs(1);
-
-/// The feed keeps running this long after its last use, so that clients that reconnect cause no new
-/// scan.
-const LINGER: Duration = Duration::from_secs(60);
+/// Under load the feed reads changes at this interval.
+const PACE: Duration = Duration::from_millis(25);
 
 /// The pause between checks of keys whose expiry timers are due. Each check may cost the keys'
 /// shards a Raft log entry.
@@ -43,48 +32,19 @@ const SCAN_LEAD: Duration = Duration::from_secs(10);
 /// Times to live are capped at this value, so that adding them to a clock cannot overflow.
 const LEFT_MS_MAX: u64 = 10 * 365 * 86_400_000;
 
-/// Maximum number of changes, keys or rows that one step of the feed handles.
-const TURN_KEYS: usize = 2048;
-
 const TIMERS_BYTES_MAX: usize = 64 << 20;
 
 /// Runs the feed whenever it is needed.
 pub async fn run(router: &Router, hub: &Hub, subscriptions: &Subscriptions) {
-    loop {
-        hub.feed_needed().await;
-        let following = async {
-            while hub.needs_feed() {
-                match router.watch_range(KeyRange::whole(), TIMEOUT).await {
-                    Ok(watcher) => Feed::new(router, hub, subscriptions, watcher).follow().await,
-                    Err(error) => {
-                        tracing::debug!(%error, "cannot watch the keys for Redis clients")
-                    }
-                }
-                hub.set_complete(false);
-                sleep(RETRY_PAUSE).await;
-            }
-        };
-        tokio::select! {
-            () = following => {}
-            () = empty_caches_while_incomplete(hub) => {}
-        }
-    }
-}
-
-async fn empty_caches_while_incomplete(hub: &Hub) {
-    loop {
-        sleep(TICK).await;
-        if !hub.is_complete() {
-            hub.tracked.invalidate_all();
-        }
-    }
+    let follow = |changes| Feed::new(router, hub, subscriptions, changes).follow();
+    while_needed(router, hub, FeedKind::Expiries, follow).await;
 }
 
 struct Feed<'a> {
     router: &'a Router,
     hub: &'a Hub,
     subscriptions: &'a Subscriptions,
-    watcher: Watcher,
+    changes: PacedWatch,
     timers: Timers,
     /// The earliest time for the next check of due keys.
     check_at: Instant,
@@ -100,12 +60,12 @@ impl<'a> Feed<'a> {
         router: &'a Router,
         hub: &'a Hub,
         subscriptions: &'a Subscriptions,
-        watcher: Watcher,
+        changes: PacedWatch,
     ) -> Feed<'a> {
         let now = Instant::now();
         let timers = Timers::new(now, TIMERS_BYTES_MAX);
         let (check_at, scan, scan_at, scan_lead) = (now, None, now, SCAN_LEAD);
-        Feed { router, hub, subscriptions, watcher, timers, check_at, scan, scan_at, scan_lead }
+        Feed { router, hub, subscriptions, changes, timers, check_at, scan, scan_at, scan_lead }
     }
 
     /// Returns when the feed is no longer needed, or has missed changes.
@@ -116,9 +76,15 @@ impl<'a> Feed<'a> {
             self.check_due().await;
             let now = Instant::now();
             let is_late = self.timers.next_due().is_some_and(|due| due + TIMEOUT < now);
-            self.hub.set_complete(!is_late && self.timers.horizon().is_none_or(|end| now < end));
+            self.hub.set_complete(
+                FeedKind::Expiries,
+                !is_late && self.timers.horizon().is_none_or(|end| now < end),
+            );
             match self.take_changes(self.idle_until(now)).await {
-                Ok(()) => tokio::task::yield_now().await,
+                Ok(()) => {
+                    let until = self.idle_until(now);
+                    self.changes.pause(PACE, until).await;
+                }
                 Err(WatchError::Route(_)) => self.note_failure().await,
                 Err(WatchError::Behind) => {
                     return tracing::info!(
@@ -126,7 +92,7 @@ impl<'a> Feed<'a> {
                     );
                 }
             }
-            if self.hub.needs_feed() {
+            if self.hub.needs(FeedKind::Expiries) {
                 needed_at = now;
             }
         }
@@ -145,32 +111,17 @@ impl<'a> Feed<'a> {
         sleep(RETRY_PAUSE).await;
     }
 
-    /// Handles the available changes, waiting for the first one until `until`.
+    /// Sets the timers for the available changes, waiting for the first one until `until`.
     async fn take_changes(&mut self, until: Instant) -> Result<(), WatchError> {
-        let first = poll_fn(|context| self.watcher.poll_next(context));
-        let mut next = timeout_at(until.into(), first).await.ok();
-        let (now, mut keys) = (Instant::now(), Vec::new());
-        while let Some(Ok(change)) = next.take_if(|next| next.is_ok()) {
-            match change.what {
-                Happened::Put(key, entry) => {
-                    self.timers.set(&key, due(&entry, now));
-                    keys.push(key);
-                }
-                Happened::Deleted(key) => {
-                    self.timers.set(&key, None);
-                    keys.push(key);
-                }
-                Happened::Cleared(range) => {
-                    self.timers.clear(&range);
-                    self.hub.tracked.invalidate_all();
-                }
+        let (timers, mut now) = (&mut self.timers, None);
+        let set_timer = |change| match change {
+            Happened::Put(key, entry) => {
+                timers.set(&key, due(&entry, *now.get_or_insert_with(Instant::now)));
             }
-            if keys.len() < TURN_KEYS {
-                next = poll_fn(|context| self.watcher.poll_next(context)).now_or_never();
-            }
-        }
-        self.hub.tracked.invalidate(&keys);
-        next.transpose().map(drop)
+            Happened::Deleted(key) => timers.set(&key, None),
+            Happened::Cleared(range) => timers.clear(&range),
+        };
+        self.changes.take(until, set_timer).await
     }
 
     /// Checks keys whose timers are due.
@@ -181,7 +132,7 @@ impl<'a> Feed<'a> {
         }
         let keys = self.timers.take_due(now, TURN_KEYS);
         self.check_at = if keys.len() < TURN_KEYS { now + CHECK_PAUSE } else { now };
-        let seen = self.watcher.seen();
+        let seen = self.changes.seen();
         let statuses = statuses(self.router, keys, &seen, now + TIMEOUT).await;
         let (now, mut gone) = (Instant::now(), Vec::new());
         let classes = self.hub.setting.classes();
@@ -224,7 +175,7 @@ impl<'a> Feed<'a> {
         if self.scan.is_none() {
             // Keys may have expired before the scan reached them.
             if self.timers.horizon().is_some_and(|end| end <= now) {
-                self.hub.set_complete(false);
+                self.hub.set_complete(FeedKind::Expiries, false);
             }
             self.timers.end_scan();
             let took = now - begun;

@@ -80,8 +80,9 @@ pub mod server {
     pub mod resp {
         #[doc(inline)]
         pub use flotilla_redis::{
-            Backend, ClusterMode, DATABASES, RespMetrics, RespOptions, RespServer, ServerFacts,
-            ServerInfo, StartError, Subscriptions, Wiring, split_stored_key, stored_key,
+            Backend, CallCursors, ClusterMode, DATABASES, RespMetrics, RespOptions, RespServer,
+            ServerFacts, ServerInfo, StartError, Subscriptions, Wiring, split_stored_key,
+            stored_key,
         };
     }
 }

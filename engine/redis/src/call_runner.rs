@@ -10,6 +10,7 @@ use crate::call::{
 use crate::codec::{Arguments, Protocol, Replies};
 use crate::commands::dispatch::dispatch;
 use crate::commands::table;
+use crate::cursor::CallCursors;
 use crate::lua::{self, RunningScripts, ScriptRunner};
 use crate::options::RespOptions;
 use crate::pubsub::Subscriptions;
@@ -40,6 +41,7 @@ pub struct CallRunner {
     options: RespOptions,
     /// The Pub/Sub subscriptions of this node's clients.
     subscriptions: Arc<Subscriptions>,
+    cursors: Arc<CallCursors>,
     threads: Threads,
     scripts: Arc<RunningScripts>,
     dispatch: Dispatch,
@@ -48,13 +50,18 @@ pub struct CallRunner {
 impl CallRunner {
     /// A runner whose commands have these limits.
     pub fn new(options: RespOptions) -> CallRunner {
-        let (subscriptions, threads, scripts) = Default::default();
-        CallRunner { options, subscriptions, threads, scripts, dispatch }
+        let (subscriptions, cursors, threads, scripts) = Default::default();
+        CallRunner { options, subscriptions, cursors, threads, scripts, dispatch }
     }
 
     /// The Pub/Sub subscriptions of this node's clients.
     pub fn subscriptions(&self) -> &Arc<Subscriptions> {
         &self.subscriptions
+    }
+
+    /// The link from calls to the `SCAN` cursors of this node.
+    pub fn cursors(&self) -> &Arc<CallCursors> {
+        &self.cursors
     }
 
     /// Kills all Lua scripts that are running on this node. Returns false if there is none.
@@ -78,6 +85,7 @@ impl CallRunner {
         }
         execution.user = request.rights.as_ref().map(|rights| Arc::new(User::read(b"", rights)));
         execution.notifier.classes = request.events;
+        execution.effects.is_in_transaction = request.transaction.is_some();
         let mut out = BytesMut::new();
         if let Some(count) = request.transaction {
             Replies::new(&mut out, protocol).array(count);
@@ -160,6 +168,7 @@ impl RunCalls for CallRunner {
         let until = deadline.unwrap_or_else(|| Instant::now() + time_max);
         let mut execution =
             Execution::new(self.dispatch, &self.options, &self.subscriptions, overlay, until);
+        execution.scans.cursors = Some(&self.cursors);
         let run = AssertUnwindSafe(|| self.run_parts(&request, &call.guards, &mut execution));
         match catch_unwind(run) {
             Ok(CallEnd::TooLong) if deadline.is_none() => {

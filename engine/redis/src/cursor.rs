@@ -14,17 +14,21 @@
 //! * Using a cursor does not remove it: a client that lost a response may repeat the request.
 //! * Cursors can be guessed. So for a user with hidden keys the position is stored with its owner,
 //!   and such a user cannot continue anyone else's scan: the keys returned would reveal that scan's
-//!   position.
+//!   position. Calls know the rights of their user but not the name, so there users with equal rights count as one.
 //!
 //! What is absent: patterns and counts, which clients send with each request, and the RPC to other
 //! nodes (the router's `cluster::redis_rpc`).
 
+use crate::acl::User;
 use bytes::Bytes;
 use flotilla_router::cluster::redis_rpc::{CursorPositions, ISSUER_BITS, issuer_bits};
 use flotilla_router::transport::access::hash;
 use flotilla_shard::NodeId;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::{Arc, Weak};
+use tokio::runtime::Handle;
 
 /// Number of bits for a cursor's sequence number. Above them are the random bits of this process
 /// run, then those of the node.
@@ -35,8 +39,11 @@ const BOOT_BITS: u32 = 12;
 /// reserved for the pages of collections.
 const OWNED: &[u8] = b"\xff\xffredis\xffcursor";
 
-/// Bytes of the hash of an owner's name.
-const OWNER_BYTES: usize = 32;
+/// Bytes of the hash of an owner's name, and of the hash of the owner's rights.
+const HASH_BYTES: usize = 32;
+
+/// Of the cursors that a call has both issued and used, this many stay valid.
+const USED_MAX: usize = 16;
 
 /// The positions of the cursors that this node has issued.
 #[derive(Debug)]
@@ -115,20 +122,81 @@ pub fn issuer(cursor: u64) -> Option<u64> {
     (bits < 1 << ISSUER_BITS).then_some(bits)
 }
 
-/// Tags the position `next` with the hash of the name of the user who owns it.
-pub fn with_owner(user: &[u8], next: &[u8]) -> Vec<u8> {
-    [OWNED, &hash(user), next].concat()
+/// The position that is stored for the key `next`, tagged with its owner if it has one.
+pub fn position(owner: Option<&User>, next: &[u8]) -> Vec<u8> {
+    match owner {
+        Some(user) => [OWNED, &hash(&user.name), &hash(&user.describe_rights()), next].concat(),
+        None => next.to_vec(),
+    }
 }
 
-/// True if this user owns the position.
-pub fn is_owner(user: &[u8], position: &[u8]) -> bool {
-    position.starts_with(&with_owner(user, b""))
+/// The next key of a position; `None` if `owner` is set and does not own it. The user of a call has the empty name.
+pub fn next_key(owner: Option<&User>, position: &Bytes) -> Option<Bytes> {
+    let Some(tagged) = position.strip_prefix(OWNED) else {
+        return owner.is_none().then(|| position.clone());
+    };
+    let (name, rest) = tagged.split_at_checked(HASH_BYTES)?;
+    let (rights, next) = rest.split_at_checked(HASH_BYTES)?;
+    let owns = |user: &User| match user.name.is_empty() || name == hash(b"") {
+        true => rights == hash(&user.describe_rights()),
+        false => name == hash(&user.name),
+    };
+    owner.is_none_or(owns).then(|| position.slice_ref(next))
 }
 
-/// The next key of a position, which may have an owner.
-pub fn without_owner(position: &Bytes) -> Bytes {
-    let next = position.strip_prefix(OWNED).and_then(|rest| rest.get(OWNER_BYTES..));
-    position.slice_ref(next.unwrap_or(position))
+/// What a `SCAN` within a call needs of the node's Redis server.
+pub trait CursorServer: Send + Sync {
+    fn cursors(&self) -> &Cursors;
+
+    /// True once all nodes know positions with owners: earlier releases would read the tag as a part of the key.
+    fn has_owners(&self) -> bool;
+
+    /// Asks the node with the bits `issuer` for the position of its cursor.
+    fn ask_issuer(&self, cursor: u64, issuer: u64) -> BoxFuture<'static, Option<Bytes>>;
+}
+
+/// Lets the scripts and transactions that run on a node use the `SCAN` cursors of its Redis server.
+#[derive(Debug, Default)]
+pub struct CallCursors(Mutex<Option<(Weak<dyn CursorServer>, Handle)>>);
+
+impl CallCursors {
+    /// Uses `server`, which runs on `runtime`, until it stops.
+    pub(crate) fn attach(&self, server: Arc<dyn CursorServer>, runtime: Handle) {
+        *self.0.lock() = Some((Arc::downgrade(&server), runtime));
+    }
+}
+
+/// The scans of one call.
+#[derive(Default)]
+pub struct CallScans<'a> {
+    pub cursors: Option<&'a CallCursors>,
+    last_issued: u64,
+    used: VecDeque<u64>,
+}
+
+impl CallScans<'_> {
+    /// The node's Redis server and its runtime, if there is one.
+    pub fn server(&self) -> Option<(Arc<dyn CursorServer>, Handle)> {
+        let (server, runtime) = self.cursors?.0.lock().clone()?;
+        Some((server.upgrade()?, runtime))
+    }
+
+    pub fn issue(&mut self, position: &[u8], cursors: &Cursors) -> u64 {
+        self.last_issued = cursors.issue(position);
+        self.last_issued
+    }
+
+    /// Drops the cursors that a loop in a script has left behind, which would push out those of other clients.
+    pub fn note_used(&mut self, cursor: u64, cursors: &Cursors) {
+        if cursor == self.last_issued {
+            self.used.push_back(cursor);
+        }
+        if self.used.len() > USED_MAX
+            && let Some(oldest) = self.used.pop_front()
+        {
+            cursors.table.lock().forget(oldest);
+        }
+    }
 }
 
 impl CursorPositions for Cursors {

@@ -1,5 +1,6 @@
 //! The state of the node that `INFO` reports.
 
+use super::cursor::CallCursors;
 use super::pubsub::Subscriptions;
 use flotilla_router::cluster::users::{UserList, Users};
 use flotilla_shard::diagnosis::Diagnosis;
@@ -69,6 +70,11 @@ pub trait ServerInfo: Send + Sync + 'static {
 
     /// The Pub/Sub subscriptions of the node's clients. Called once.
     fn subscriptions(&self) -> Arc<Subscriptions> {
+        Arc::default()
+    }
+
+    /// The link by which the node's scripts reach the server's `SCAN` cursors. Called once.
+    fn call_cursors(&self) -> Arc<CallCursors> {
         Arc::default()
     }
 

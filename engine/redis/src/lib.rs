@@ -62,6 +62,7 @@ pub use call_runner::CallRunner;
 pub use clients::ClientCount;
 #[doc(hidden)]
 pub use compat::*;
+pub use cursor::CallCursors;
 pub use database::{DATABASES, split_stored_key, stored_key};
 pub use info::{ServerFacts, ServerInfo, UserScoping};
 pub use metrics::RespMetrics;

@@ -38,10 +38,6 @@ pub enum Limit {
     #[error("the keys exceed the limit of {bytes_max} bytes in one reply: use SCAN")]
     ListedKeys { bytes_max: usize },
     #[error(
-        "the command reads more than 256 MiB and has written nothing: read the collection in parts"
-    )]
-    Read,
-    #[error(
         "{bytes} bytes are more than the {bytes_max} allowed, and nothing was written: do it in parts"
     )]
     Call { bytes: u64, bytes_max: u64 },

@@ -694,7 +694,7 @@ fn format_to_await(operation: &Operation) -> Option<flotilla_shard::Format> {
             write @ (Write::Conditional { .. } | Write::Steps { .. } | Write::Watch { .. }),
         ) => Some(write.format()),
         Operation::Write(write) if write.is_commit() || matches!(write, Write::Restore { .. }) => {
-            Some(write.format()).filter(|format| *format == FORMAT_19)
+            Some(write.format()).filter(|format| *format >= FORMAT_19)
         }
         Operation::Wait(_) => Some(FORMAT_19),
         _ if is_procedure(operation) => Some(FORMAT_19),

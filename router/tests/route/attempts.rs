@@ -4,9 +4,10 @@ use crate::route::world::{BUDGET_BYTES, Fault, World, get, late, put, soon, valu
 use bytes::Bytes;
 use flotilla_router::RouteError;
 use flotilla_router::transport::PeerMessage;
+use flotilla_shard::calls::{DEFERRED, DEFERRED_FOR_REPLY};
 use flotilla_shard::{
-    Answer, BatchChange, CutStep, Epoch, GroupId, KeyRange, NodeId, Operation, Refusal, Reply,
-    Write, WriteOutcome,
+    Answer, BatchChange, CutStep, Epoch, GroupId, KeyRange, NodeId, Operation, Part, Refusal,
+    Reply, Write, WriteOutcome,
 };
 use flotilla_testkit::eventually_async;
 use std::time::{Duration, Instant};
@@ -260,6 +261,36 @@ async fn a_busy_leader_is_asked_again() {
     (0..10_000).for_each(|_| world.fault(1, busy()));
     let error = world.router(1).start(put("d", "1"), soon()).await.unwrap_err();
     assert!(matches!(error, RouteError::Busy { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn a_deferral_renews_the_deadline_of_a_patient_request_only() {
+    for is_patient in [false, true] {
+        let (world, deadline) = (World::new(&[]), late());
+        world.fault(1, Fault::Refuse(DEFERRED));
+        world.fault(1, Fault::Hold);
+        let write = world.router(1).start(put("a", "1"), deadline);
+        let mut write = if is_patient { write.patient() } else { write };
+        eventually_async("the request is sent again", async || {
+            assert!(futures_util::poll!(&mut write).is_pending());
+            !world.shared.lock().held.is_empty()
+        })
+        .await;
+        assert_eq!(world.shared.lock().held[0].deadline > deadline, is_patient);
+    }
+}
+
+#[tokio::test]
+async fn a_large_reply_is_fetched_only_when_the_client_s_node_has_room() {
+    let world = World::new(&[]);
+    let unread = world.nodes[0].budget.account(Part::Replies);
+    unread.add(BUDGET_BYTES / 2);
+    world.fault(1, Fault::Refuse(DEFERRED_FOR_REPLY));
+    let mut write = world.router(1).start(put("a", "1"), late());
+    assert!(futures_util::poll!(&mut write).is_pending());
+    assert_eq!((world.targets(), world.nodes[0].budget.used_bytes()), (vec![1], 0));
+    unread.sub(BUDGET_BYTES / 2);
+    assert_eq!(write.await, Ok(written()));
 }
 
 /// Writes that a backup holds back may fill the memory budget. And if two backups retried their

@@ -17,6 +17,9 @@ use std::time::Instant;
 /// Reservations share the budget divided by this.
 const SHARED_DIVISOR: u64 = 4;
 
+/// A quarter of the share is kept for reservations of up to this size, so that medium calls pass the longest ones.
+const MEDIUM_BYTES_MAX: u64 = 2 << 20;
+
 /// The reservations of a node, and its requests that expect large replies.
 #[derive(Debug, Default)]
 pub(super) struct CallMemory {
@@ -57,7 +60,9 @@ impl Reservation {
             return true;
         }
         let others = memory.shared_bytes - self.shared_bytes;
-        if others.saturating_add(bytes) <= self.budget.bytes_max() / SHARED_DIVISOR {
+        let share = self.budget.bytes_max() / SHARED_DIVISOR;
+        let room = if bytes <= MEDIUM_BYTES_MAX { share } else { share - share / 4 };
+        if others.saturating_add(bytes) <= room {
             self.shared_bytes = bytes;
         } else if memory.unlimited.is_none() && memory.waiting.range(..self.id).next().is_none() {
             (memory.unlimited, self.shared_bytes) = (Some(self.id), 0);

@@ -105,7 +105,7 @@ impl<S: Source> Collection<S> {
     /// [`Source::removal_pages_max`] are left to chores.
     pub fn remove_range(&mut self, tree: Tree, ranks: Range<u64>) -> Result<(), S::Error> {
         let subtrees = self.unlink(tree, ranks)?;
-        self.discard(subtrees, self.source.removal_pages_max())
+        self.discard(subtrees, self.removal_pages_max())
     }
 
     /// Removes the items with these ranks, and returns the whole subtrees among them, whose pages remain.

@@ -65,15 +65,18 @@ impl<S: Source> Collection<S> {
         Ok(true)
     }
 
-    /// Deletes up to `pages_max` pages of the litter.
-    pub(super) fn delete_litter(&mut self, pages_max: usize) -> Result<(), S::Error> {
+    /// Deletes pages of the litter, until it has read or written `bytes_max`.
+    pub(super) fn delete_litter(&mut self, bytes_max: usize) -> Result<(), S::Error> {
         let mut rest = Vec::new();
-        for _ in 0..pages_max {
+        loop {
             if rest.is_empty() {
                 rest.extend(self.pop_litter()?);
             }
             let Some(subtree) = rest.pop() else { break };
             self.delete_top(subtree, &mut rest)?;
+            if self.written_bytes().max(self.pages.read_bytes()) >= bytes_max {
+                break;
+            }
         }
         self.add_litter(&rest)
     }

@@ -34,7 +34,7 @@ mod stale;
 mod tests;
 mod tree;
 
-pub use chores::Chore;
+pub use chores::{Chore, has_due_chores};
 pub(crate) use head::Head;
 pub use head::{Kind, has_chores};
 pub(crate) use node::{Child, Node};

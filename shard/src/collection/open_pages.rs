@@ -2,7 +2,7 @@
 //!
 //! Invariant: a changed page is never taken from the cache or from the source.
 
-use super::node::Node;
+use super::node::{NODE_BYTES_MAX, Node};
 use super::tree::{Collection, Source, Tree};
 use bytes::Bytes;
 use flotilla_storage::pages::{self, SUFFIX_BYTES};
@@ -150,6 +150,15 @@ impl<S: Source> Collection<S> {
     /// The bytes that the changed pages take in a log entry, where the name of each repeats the key.
     pub(super) fn written_bytes(&self) -> usize {
         self.pages.written_bytes + self.pages.written.len() * (self.key.len() + SUFFIX_BYTES)
+    }
+
+    /// Scales a limit for pages down, if the key in each of their names is longer than a page.
+    pub(super) fn scaled_for_key(&self, limit: u64) -> u64 {
+        limit / (self.key.len() + SUFFIX_BYTES).div_ceil(NODE_BYTES_MAX) as u64
+    }
+
+    pub(super) fn removal_pages_max(&self) -> Option<u64> {
+        self.source.removal_pages_max().map(|max| self.scaled_for_key(max))
     }
 
     pub(super) fn broken(&self) -> S::Error {

@@ -8,7 +8,7 @@
 //! * An item counts if and only if the index has it. Commands add an item to both trees at once, so none revives.
 //! * The index keys of all stale items lie within the head's bounds. Other items need no second lookup.
 
-use super::head::Kind;
+use super::head::{Head, Kind};
 use super::node::{NODE_BYTES_MAX, put_number, take_number};
 use super::tree::{Collection, Source, Tree};
 use bytes::Bytes;
@@ -81,13 +81,49 @@ impl Kind {
     }
 }
 
+impl Head {
+    /// The number and the size of the stale items.
+    pub(super) fn stale(&self, kind: Kind) -> (u64, u64) {
+        let Some(trees) = self.staleness.as_ref().and(kind.indexed_trees()) else { return (0, 0) };
+        let (all, living) = (self.root(trees.0).link(0), self.root(trees.1).link(0));
+        // An item is this much longer than its entry in the index.
+        let extra_bytes = if kind == Kind::SortedSet { 4 } else { 16 };
+        let living_bytes = living.bytes + extra_bytes * living.count;
+        (all.count.saturating_sub(living.count), all.bytes.saturating_sub(living_bytes))
+    }
+
+    /// True if stale items are to be removed now.
+    pub(super) fn is_filter_due(&self, kind: Kind, now_ms: u64) -> bool {
+        let Some(staleness) = &self.staleness else { return false };
+        let ((count, bytes), names) = (self.stale(kind), self.root(Tree(0)).link(0));
+        // Stale pending entries may lie together, and every `XAUTOCLAIM` would pass them all.
+        kind == Kind::Stream
+            || count >= names.count / STALE_SHARE
+            || bytes >= names.bytes / STALE_SHARE
+            || !staleness.cursor.is_empty()
+            || staleness.since_ms > 0 && now_ms.saturating_sub(staleness.since_ms) >= STALE_MS_MAX
+    }
+
+    /// True if a chore has noted since when the stale items wait.
+    pub(super) fn is_filter_postponed(&self) -> bool {
+        self.staleness.as_ref().is_some_and(|staleness| staleness.since_ms > 0)
+    }
+}
+
 impl<S: Source> Collection<S> {
-    /// True if changing `count` scattered items, of the size of those in `tree`, is too much for one removal.
-    pub fn exceeds_removal(&self, tree: Tree, count: u64) -> bool {
-        let pages = || count.max(self.mean_bytes(tree, count) / NODE_BYTES_MAX as u64);
-        self.head.number.is_some()
-            && count > 1
-            && self.source.removal_pages_max().is_some_and(|max| pages() > max)
+    /// True if changing the items at `ranks` of `tree`, each in a page of its own, is too much for one removal.
+    pub fn exceeds_removal(&self, tree: Tree, ranks: Range<u64>) -> Result<bool, S::Error> {
+        let Some(pages_max) = self.head.number.and(self.removal_pages_max()) else {
+            return Ok(false);
+        };
+        let mut pages = ranks.end.saturating_sub(ranks.start);
+        let mut items = self.stored_items(tree, ranks, false);
+        while pages <= pages_max
+            && let Some(item) = items.next()
+        {
+            pages += (item?.key.len() / NODE_BYTES_MAX) as u64;
+        }
+        Ok(pages > pages_max)
     }
 
     /// Removes the items at `ranks` of an index: of a sorted set's scores, or of a stream's pending entries by
@@ -100,7 +136,7 @@ impl<S: Source> Collection<S> {
     ) -> Result<(), S::Error> {
         let (tree, index) = self.kind().indexed_trees().ok_or_else(|| self.broken())?;
         let key_at = |it: &Self, rank| Ok(it.at(index, rank)?.ok_or_else(|| it.broken())?.key);
-        if self.exceeds_removal(index, ranks.end.saturating_sub(ranks.start)) {
+        if ranks.end > ranks.start + 1 && self.exceeds_removal(index, ranks.clone())? {
             let bounds =
                 (prefix(&key_at(self, ranks.start)?), prefix(&key_at(self, ranks.end - 1)?));
             let first = || Box::new(Staleness { bounds, since_ms: 0, cursor: Vec::new() });
@@ -120,11 +156,6 @@ impl<S: Source> Collection<S> {
     /// The tree with stale items, if there may be any.
     pub(super) fn stale_tree(&self) -> Option<Tree> {
         self.head.staleness.as_ref().and(self.kind().indexed_trees()).map(|(tree, _)| tree)
-    }
-
-    pub(super) fn stale_count(&self) -> u64 {
-        let trees = self.head.staleness.as_ref().and(self.kind().indexed_trees());
-        trees.map_or(0, |(tree, index)| self.len(tree).saturating_sub(self.len(index)))
     }
 
     pub(super) fn is_stale(&self, tree: Tree, key: &[u8], value: &[u8]) -> Result<bool, S::Error> {
@@ -148,32 +179,29 @@ impl<S: Source> Collection<S> {
         Ok((!self.is_stale(tree, key, &value)?).then_some(value))
     }
 
-    /// True if stale items are to be removed now. Otherwise notes since when they wait.
-    pub(super) fn is_filter_due(&mut self, now_ms: u64) -> bool {
-        let Some(tree) = self.stale_tree() else { return false };
-        // Stale pending entries may lie together, and every `XAUTOCLAIM` would pass them all.
-        let is_worth =
-            self.kind() == Kind::Stream || self.stale_count() >= self.len(tree) / STALE_SHARE;
-        let Some(staleness) = &mut self.head.staleness else { return false };
-        if staleness.since_ms == 0 {
+    /// Notes since when the stale items wait, unless that is known.
+    pub(super) fn postpone_filter(&mut self, now_ms: u64) {
+        if let Some(staleness) = self.head.staleness.as_mut().filter(|it| it.since_ms == 0) {
             (staleness.since_ms, self.is_changed) = (now_ms.max(1), true);
         }
-        is_worth
-            || !staleness.cursor.is_empty()
-            || now_ms.saturating_sub(staleness.since_ms) >= STALE_MS_MAX
     }
 
-    /// Removes the next stale items, until it has read about `bytes_max` of pages.
+    /// Removes the next stale items, from about `bytes_max` of items.
     pub(super) fn filter(&mut self, bytes_max: usize) -> Result<(), S::Error> {
         let (Some(tree), Some(staleness)) = (self.stale_tree(), &self.head.staleness) else {
             return Ok(());
         };
         let first = self.rank(tree, &staleness.cursor)?;
         let (mut runs, mut cursor) = (Vec::<Range<u64>>::new(), Vec::new());
+        let mut passed_bytes = 0;
         for (rank, item) in (first..).zip(self.stored_items(tree, first..u64::MAX, false)) {
             let item = item?;
             let next = &item.key[..item.key.len().min(CURSOR_BYTES_MAX)];
-            if rank > first && self.pages.read_bytes() >= bytes_max && next > &staleness.cursor[..]
+            passed_bytes += item.key.len() + item.value.len();
+            // Lookups in the index may read more pages than the items themselves have.
+            if rank > first
+                && passed_bytes.max(self.pages.read_bytes() / 4) >= bytes_max
+                && next > &staleness.cursor[..]
             {
                 cursor = next.to_vec();
                 break;

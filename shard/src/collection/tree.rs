@@ -138,21 +138,15 @@ impl<S: Source> Collection<S> {
         roots.all(|(tree, root)| root.is_empty() || Some(Tree(tree)) == stale)
     }
 
-    /// The size of all items, without an estimate for the stale ones.
+    /// The size of all items, without the stale ones.
     pub fn bytes(&self) -> u64 {
         let all: u64 = self.head.item_roots().map(|root| root.link(0).bytes).sum();
-        all - self.stale_tree().map_or(0, |tree| self.mean_bytes(tree, self.stale_count()))
+        all - self.head.stale(self.kind).1
     }
 
     /// The size of the items in a tree.
     pub fn bytes_of(&self, tree: Tree) -> u64 {
         self.head.root(tree).link(0).bytes
-    }
-
-    /// The size of `count` average items of a tree.
-    pub(super) fn mean_bytes(&self, tree: Tree, count: u64) -> u64 {
-        let all = self.head.root(tree).link(0);
-        (u128::from(all.bytes) * u128::from(count) / u128::from(all.count.max(1))) as u64
     }
 
     /// Type-specific metadata that is stored beside the trees.
@@ -264,7 +258,7 @@ impl<S: Source> Collection<S> {
         if !self.is_changed {
             return None;
         }
-        if self.stale_count() == 0 {
+        if self.head.stale(self.kind).0 == 0 {
             self.head.staleness = None;
         }
         let stays = !self.is_empty() || self.kind == Kind::Stream;

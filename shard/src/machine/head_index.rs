@@ -17,7 +17,7 @@
 //! What is absent: the rounds that fill and use it (`replica::sweep`).
 
 use super::locks::hash;
-use crate::collection::{Head, has_chores};
+use crate::collection::{Head, has_chores, has_due_chores};
 use bytes::Bytes;
 use flotilla_storage::pages::{self, OWNER, PageId};
 use flotilla_storage::store::{Row, RowChange};
@@ -86,7 +86,7 @@ pub(crate) struct HeadIndex {
     /// The second in which each head expires, by the hash of its key and the prefix of its id.
     heads: BTreeMap<(u32, u32), u32>,
     suspects: Suspects,
-    /// The keys of heads with chores that were written since the sweep last took them.
+    /// The keys of heads with due chores that were written since the sweep last took them.
     pub(crate) chores: BTreeSet<Bytes>,
     /// While a scan runs: the hashes of the keys that were written since it began.
     written: Option<Vec<u32>>,
@@ -110,19 +110,23 @@ impl HeadIndex {
         self.heads.is_empty()
     }
 
-    /// Notes the changes of the command that follows `version`.
-    pub(super) fn note(&mut self, version: u64, changes: &[RowChange]) {
+    /// Notes the changes of the command that follows `version` and the time `stamp_ms`.
+    pub(super) fn note(&mut self, version: u64, stamp_ms: u64, changes: &[RowChange]) {
         self.has_missed |= self.version != version;
         self.version = version + 1;
         for change in changes {
             match change {
                 RowChange::Put { key, value, flags, expires_at_ms } if *flags != 0 => {
                     let (flags, expires_at_ms, value) = (*flags, *expires_at_ms, value.clone());
-                    self.note_write(key, Some(&Row { version, flags, expires_at_ms, value }));
+                    self.note_write(
+                        key,
+                        Some(&Row { version, flags, expires_at_ms, value }),
+                        stamp_ms,
+                    );
                 }
-                RowChange::Restore { key, row } => self.note_write(key, Some(row)),
+                RowChange::Restore { key, row } => self.note_write(key, Some(row), stamp_ms),
                 RowChange::Put { key, .. } | RowChange::Delete { key } => {
-                    self.note_write(key, None)
+                    self.note_write(key, None, stamp_ms)
                 }
                 RowChange::DeleteRange(_) => self.has_missed = true,
             }
@@ -135,7 +139,7 @@ impl HeadIndex {
     }
 
     /// Notes a write of `key`. `row` is its new row, if that may be a head.
-    fn note_write(&mut self, key: &[u8], row: Option<&Row>) {
+    fn note_write(&mut self, key: &[u8], row: Option<&Row>, stamp_ms: u64) {
         if pages::is_name(key) {
             if let Some(id) = PageId::of(key).filter(|id| id.page == OWNER) {
                 self.suspect(id.collection);
@@ -155,7 +159,7 @@ impl HeadIndex {
         if let Some((prefix, head)) = prefix.zip(row) {
             self.insert((hash, prefix), head.expires_at_ms, || is_large(head));
             if has_chores(head) {
-                if self.chores.len() < CHORES_MAX {
+                if self.chores.len() < CHORES_MAX && has_due_chores(head, stamp_ms) {
                     self.chores.insert(Bytes::copy_from_slice(key));
                 }
                 self.suspect_prefix(prefix);

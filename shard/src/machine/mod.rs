@@ -549,7 +549,7 @@ impl Machine {
     /// Shows the head index the changes of the command that is about to be applied.
     fn note_heads(&mut self, changes: &[RowChange]) {
         if let Some(index) = &mut self.head_index {
-            index.note(self.shard.version(), changes);
+            index.note(self.shard.version(), self.stamp_ms, changes);
         }
     }
 

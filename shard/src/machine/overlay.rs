@@ -30,7 +30,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The most keys that are read from the store at once.
+/// A listing reads this many keys at first, and then twice as many each time, up to the maximum.
+const KEYS_MIN: usize = 8;
 const KEYS_MAX: usize = 1024;
 
 /// The most bytes that a transaction reads with its locks. It keeps all of them in memory.
@@ -38,6 +39,9 @@ pub const READ_BYTES_MAX: usize = 256 << 20;
 
 /// The most pages that one removal from a collection deletes or rewrites itself.
 const REMOVAL_PAGES_MAX: u64 = 1024;
+
+/// Rows without their values, and the start of the keys that are not among them, if there may be any.
+type Listing = (Vec<(Bytes, Row)>, Option<Bytes>);
 
 /// Rows that were written; `None`: deleted.
 type RowWrites = BTreeMap<Bytes, Option<Row>>;
@@ -143,25 +147,32 @@ impl BaseRows {
         }
     }
 
-    /// The first [`KEYS_MAX`] rows of `range`, without their values.
-    fn keys(&self, range: &KeyRange) -> Result<Vec<(Bytes, Row)>, StoreError> {
+    /// Up to `count` rows from the start of `range`.
+    fn keys(&self, range: &KeyRange, count: usize) -> Result<Listing, StoreError> {
+        let listing = |rows: Vec<(Bytes, Row)>, end: Option<Bytes>| {
+            let next = rows.get(count - 1).map(|(last, _)| KeyRange::successor(last));
+            Ok((rows, next.or(end)))
+        };
         let (locked, unlocked) = match self {
-            BaseRows::Pinned(rows, _) => return rows.keys(range.clone(), KEYS_MAX),
+            BaseRows::Pinned(rows, _) => return listing(rows.keys(range.clone(), count)?, None),
             BaseRows::Locked(locked, unlocked) => (locked, unlocked),
         };
         if range.is_empty() {
-            return Ok(Vec::new());
+            return Ok((Vec::new(), None));
         }
-        let Some((_, keys)) = locked.ranges.iter().find(|(known, _)| known.covers(range)) else {
+        let Some((known, keys)) =
+            locked.ranges.iter().find(|(known, _)| known.encloses(&range.start))
+        else {
             let ranges = &mut unlocked.borrow_mut().ranges;
             if !ranges.contains(range) {
                 ranges.push(range.clone());
             }
-            return Ok(Vec::new());
+            return Ok((Vec::new(), None));
         };
         let row = Row { version: 0, flags: 0, expires_at_ms: None, value: Bytes::new() };
-        let keys = keys.range::<[u8], _>(range.bounds()).take(KEYS_MAX);
-        Ok(keys.map(|key| (key.clone(), row.clone())).collect())
+        let keys = keys.range::<[u8], _>(range.bounds()).take(count);
+        let end = known.end.clone().filter(|_| !known.covers(range));
+        listing(keys.map(|key| (key.clone(), row.clone())).collect(), end)
     }
 
     fn check_unlocked(&self, claim: Claim<'_>) -> Result<(), OverlayError> {
@@ -445,19 +456,17 @@ impl Overlay {
         self.rows.check_unlocked(Claim::Range(range))?;
         self.reads_ranges.set(true);
         let now_ms = self.now_ms();
-        let mut left = range.clone();
+        let (mut left, mut count) = (range.clone(), KEYS_MIN);
         loop {
-            let stored = self.rows.keys(&left);
-            let stored = stored.map_err(|error| self.note_failure(&error))?;
+            let stored = self.rows.keys(&left, count);
+            let (stored, next) = stored.map_err(|error| self.note_failure(&error))?;
             let is_unlogged =
                 |row: &Row| row.is_expired(now_ms) && !row.is_expired(self.clock.revealed_ms);
             if stored.iter().any(|(_, row)| is_unlogged(row)) {
                 self.meets_unlogged.set(true);
             }
-            let last =
-                stored.last().filter(|_| stored.len() == KEYS_MAX).map(|(key, _)| key.clone());
-            let end = last.as_ref().map(|last| KeyRange::successor(last)).or(left.end.clone());
-            let piece = KeyRange { start: left.start.clone(), end: end.clone() };
+            let piece =
+                KeyRange { start: left.start.clone(), end: next.clone().or(left.end.clone()) };
             let mut found: BTreeMap<Bytes, bool> =
                 stored.into_iter().map(|(key, row)| (key, !row.is_expired(now_ms))).collect();
             for written in [&self.kept, &self.own] {
@@ -471,9 +480,9 @@ impl Overlay {
                     return Ok(());
                 }
             }
-            match (last, end) {
-                (Some(_), Some(end)) => left.start = end,
-                _ => return Ok(()),
+            match next {
+                Some(next) => (left.start, count) = (next, KEYS_MAX.min(2 * count)),
+                None => return Ok(()),
             }
         }
     }

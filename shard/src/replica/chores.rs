@@ -23,7 +23,7 @@ const KEYS_MAX: usize = 256;
 /// The pause between steps, which leaves most of the time to clients.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// The pause after a step that was refused, for example because the disk is full.
+/// The pause when the steps of all keys were refused, for example because the disk is full.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The longest time for which a step waits, for example for a lock.
@@ -37,6 +37,8 @@ pub(super) struct Chores {
     keys: VecDeque<Bytes>,
     /// The key whose step is under way, and its result.
     step: Option<(Bytes, StepResult)>,
+    /// The steps that were refused since the last success.
+    refusals: usize,
     /// When to look at the step again, or to begin the next.
     pub(super) resume_at: Option<Time>,
 }
@@ -91,16 +93,19 @@ impl Replica {
     }
 
     fn chore_ended(&mut self, now: &Now, key: Bytes, result: Option<Result<Answer, Refusal>>) {
-        let (goes_on, pause) = match result {
+        self.chores.refusals += 1;
+        let goes_on = match result {
             Some(Ok(Answer::Written(WriteOutcome::Called { reply }))) => {
-                (reply == chore::MORE, PAUSE)
+                self.chores.refusals = 0;
+                reply == chore::MORE
             }
             Some(Err(Refusal::Storage(error) | Refusal::Corrupt(error))) => {
                 tracing::warn!(group = self.group.0, %error, "cannot free the space of elements that were removed from a collection");
-                (false, RETRY_PAUSE)
+                false
             }
-            _ => (self.leads() && self.descriptor().range.contains(&key), RETRY_PAUSE),
+            _ => self.leads() && self.descriptor().range.contains(&key),
         };
+        let pause = if self.chores.refusals > self.chores.keys.len() { RETRY_PAUSE } else { PAUSE };
         self.chores.resume_at = Some(now.time + pause);
         if goes_on && !self.chores.keys.contains(&key) {
             self.chores.keys.push_back(key);

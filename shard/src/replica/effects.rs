@@ -354,8 +354,8 @@ pub struct DeadPages {
     pub next: Option<u128>,
     /// The living heads that the scan has read.
     pub(crate) living: Vec<crate::machine::LivingHead>,
-    /// The keys of those that have chores.
-    pub(crate) chores: Vec<Bytes>,
+    /// Those that have chores, with their keys.
+    pub(crate) chores: Vec<(Bytes, flotilla_storage::store::Row)>,
     /// The collections to check again: those that were spared or have chores, and dead ones, whose
     /// removal may fail.
     pub(crate) unsettled: Vec<u128>,

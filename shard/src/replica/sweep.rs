@@ -26,7 +26,7 @@
 //! What is absent: when a replica may search (`lanes`).
 
 use super::Replica;
-use crate::collection::has_chores;
+use crate::collection::{has_chores, has_due_chores};
 use crate::command::{Claim, HandoverStep, Origin, Write};
 use crate::format::{FORMAT_20, Format};
 use crate::machine::{HeadIndex, LivingHead, Suspects};
@@ -271,7 +271,11 @@ impl Replica {
             index.end_scan(living);
             unsettled.into_iter().for_each(|collection| index.suspect(collection));
         }
-        chores.into_iter().for_each(|key| self.note_chores(key));
+        for (key, head) in chores {
+            if has_due_chores(&head, self.machine.stamp_ms()) {
+                self.note_chores(key);
+            }
+        }
         round.has_met_pages |= has_met_pages;
         round.has_met_dead |= !pages.is_empty();
         self.rename_legacy_keys(now, keys, &mut round);
@@ -401,7 +405,7 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
         {
             found.living.push(LivingHead::new(&key, id.collection, &head));
             if has_chores(&head) {
-                found.chores.push(key);
+                found.chores.push((key, head));
                 found.unsettled.push(id.collection);
             }
             continue;

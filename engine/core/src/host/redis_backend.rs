@@ -3,7 +3,9 @@
 use crate::engine::Engine;
 use crate::host::Host;
 use crate::upgrade::UpgradeStatus;
-use flotilla_redis::{NodeAccess, ServedNode, ServerFacts, ServerInfo, Subscriptions, UserScoping};
+use flotilla_redis::{
+    CallCursors, NodeAccess, ServedNode, ServerFacts, ServerInfo, Subscriptions, UserScoping,
+};
 use flotilla_router::cluster::users::Users;
 use flotilla_shard::diagnosis::Diagnosis;
 use flotilla_shard::{FORMAT_10, FORMAT_20, FORMAT_WITH_USERS, Format, Role, ShardStatus};
@@ -31,6 +33,10 @@ impl ServedNode for Engine {
 impl ServerInfo for Engine {
     fn subscriptions(&self) -> Arc<Subscriptions> {
         self.scripts().map(|scripts| scripts.0.redis.subscriptions().clone()).unwrap_or_default()
+    }
+
+    fn call_cursors(&self) -> Arc<CallCursors> {
+        self.scripts().map(|scripts| scripts.0.redis.cursors().clone()).unwrap_or_default()
     }
 
     fn disk_reserve_bytes(&self) -> Option<u64> {

@@ -5,6 +5,7 @@ use super::rows::{Abort, RunError, RunResult};
 use super::run::Effects;
 use crate::acl::User;
 use crate::codec::{Arguments, Protocol, Replies};
+use crate::cursor::CallScans;
 use crate::database::Database;
 use crate::options::RespOptions;
 use crate::pubsub::{Message, Subscriptions};
@@ -42,6 +43,7 @@ pub struct Execution<'a> {
     pub notifier: Notifier,
     /// The keyspace events and the request to block that collection commands have produced.
     pub effects: Effects,
+    pub scans: CallScans<'a>,
     /// True once a command that may write or publish has been executed.
     pub may_have_effect: bool,
     /// True while the commands come from a script.
@@ -72,6 +74,7 @@ impl<'a> Execution<'a> {
             message_bytes: 0,
             notifier: Notifier::default(),
             effects: Effects::default(),
+            scans: CallScans::default(),
             may_have_effect: false,
             is_in_script: false,
             until,

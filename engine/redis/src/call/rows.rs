@@ -1,9 +1,9 @@
-//! A collection command's access to rows, with limits on its run time and on the bytes that it
-//! reads.
+//! A collection command's access to rows, with limits on its run time and its memory.
 
 use crate::error::CommandError;
 use crate::limit::Limit;
 use bytes::Bytes;
+use flotilla_shard::calls::allowance;
 use flotilla_shard::collection::{self, Source};
 use flotilla_shard::machine::{Overlay, OverlayError};
 use std::cell::{Cell, RefCell};
@@ -11,6 +11,11 @@ use std::time::Instant;
 
 /// The deadline is checked once per this many steps.
 const STEPS: u32 = 64;
+
+/// A command reserves this much for each step, up to `WORKING_BYTES_MAX`. That covers its cached pages and small tables,
+/// and limits how many very long commands run at once.
+const BYTES_PER_STEP: usize = 16;
+const WORKING_BYTES_MAX: usize = 4 << 20;
 
 /// Why a command ends early.
 #[derive(Debug)]
@@ -74,18 +79,12 @@ pub struct RowAccess<'a> {
     pub(super) overlay: RefCell<&'a mut Overlay>,
     until: Instant,
     steps: Cell<u32>,
-    read_bytes: Cell<usize>,
 }
 
 impl<'a> RowAccess<'a> {
     /// Creates the row access for one command, with the deadline `until`.
     pub fn new(overlay: &'a mut Overlay, until: Instant) -> RowAccess<'a> {
-        RowAccess {
-            overlay: RefCell::new(overlay),
-            until,
-            steps: Cell::new(0),
-            read_bytes: Cell::new(0),
-        }
+        RowAccess { overlay: RefCell::new(overlay), until, steps: Cell::new(0) }
     }
 
     /// Counts one small unit of work, and checks the deadline every `STEPS` units.
@@ -95,7 +94,13 @@ impl<'a> RowAccess<'a> {
     }
 
     pub(super) fn check_time(&self) -> RunResult {
-        if Instant::now() >= self.until { Err(OverlayError::TooLong.into()) } else { Ok(()) }
+        let bytes =
+            (self.steps.get() as usize).saturating_mul(BYTES_PER_STEP).min(WORKING_BYTES_MAX);
+        if Instant::now() >= self.until || !allowance::allows_work(bytes) {
+            Err(OverlayError::TooLong.into())
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -104,12 +109,7 @@ impl Source for &RowAccess<'_> {
 
     fn page(&self, name: &Bytes) -> Result<Option<Bytes>, RunError> {
         self.step()?;
-        let page = self.overlay.borrow().page(name)?;
-        // Pages that are read again, as by many lookups, take no more memory.
-        if page.as_ref().is_some_and(Bytes::is_unique) {
-            self.read_bytes.set(self.read_bytes.get() + page.as_ref().map_or(0, Bytes::len));
-        }
-        Ok(page)
+        Ok(self.overlay.borrow().page(name)?)
     }
 
     fn draw(&self, key: &[u8]) -> u128 {
@@ -123,6 +123,10 @@ impl Source for &RowAccess<'_> {
     fn check_written(&self, bytes: usize) -> RunResult {
         if bytes > self.overlay.borrow().written_bytes_max() {
             return Err(OverlayError::TooLarge.into());
+        }
+        // The pages exist as open nodes, and then as rows.
+        if !allowance::allows_work(2 * bytes) {
+            return Err(OverlayError::TooLong.into());
         }
         self.step()
     }

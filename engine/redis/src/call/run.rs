@@ -7,6 +7,8 @@ use crate::database::Scope;
 use crate::error::CommandError;
 use crate::limit::Limit;
 use bytes::{Bytes, BytesMut};
+use flotilla_shard::calls::allowance;
+use flotilla_shard::machine::OverlayError;
 use flotilla_shard::{Condition, Expiry, Kind, Step, Write};
 use std::time::Duration;
 
@@ -23,6 +25,8 @@ pub struct Effects {
     pub events: Vec<Event>,
     /// Set if the last command found no data and would block.
     pub blocking: Option<Blocking>,
+    /// True if the commands are those of a transaction.
+    pub is_in_transaction: bool,
 }
 
 /// One execution of a command.
@@ -142,6 +146,9 @@ impl<'a> Run<'a> {
         let bytes_max = self.scope.options.reply_bytes_max;
         if self.out.len() > bytes_max {
             return Err(Limit::Reply { bytes_max }.into());
+        }
+        if !allowance::allows_reply(self.out.len()) {
+            return Err(OverlayError::TooLong.into());
         }
         self.access.step()
     }

@@ -5,6 +5,7 @@
 
 use super::command::{Command, InScripts, Planner};
 use super::plan::{CallAction, KeysForm};
+use super::scan_in_call;
 use super::steps::Steps;
 use super::table;
 use crate::acl::{AclRequest, Violation};
@@ -15,7 +16,7 @@ use crate::error::CommandError;
 use crate::glob::Glob;
 use crate::limit::Limit;
 use crate::lua::limits;
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 
 /// Within a call, `RANDOMKEY` chooses among up to this many keys.
 const RANDOM_KEYS: usize = 128;
@@ -85,8 +86,9 @@ fn perform(
             }
             command.reply(outcomes, execution.options.reply_bytes_max, replies)?;
         }
-        CallAction::Keys { pattern, kind, form } => {
-            return reply_keys(execution, pattern, kind, form, replies);
+        CallAction::Scan(scan) => return scan_in_call::execute(execution, &scan, replies),
+        CallAction::Keys { pattern, form } => {
+            return reply_keys(execution, pattern, form, replies);
         }
         CallAction::Database(database) => {
             execution.database = database;
@@ -116,7 +118,6 @@ fn perform(
 fn reply_keys(
     execution: &mut Execution<'_>,
     pattern: Option<Glob>,
-    kind: Option<Bytes>,
     form: KeysForm,
     replies: &mut Replies<'_>,
 ) -> RunResult {
@@ -125,18 +126,12 @@ fn reply_keys(
     let mut is_over = false;
     let database = execution.database;
     let prefix = pattern.as_ref().map(Glob::literal_prefix).unwrap_or_default();
-    let mut failed = None;
-    let mut has_kind = |key: &Bytes, name: &Bytes| {
-        let found = execution.overlay.value(key).map_err(|error| failed = Some(error));
-        found.is_ok_and(|found| found.is_some_and(|(kind, _)| name == kind.name()))
-    };
     for range in database.keys_with(&prefix) {
         execution.overlay.keys(&range, |key| {
             is_over |= limits::check().is_err();
-            let is_wanted = kind.as_ref().is_none_or(|name| has_kind(key, name));
             let key = database.shown(key.clone());
             let is_visible = execution.user.as_ref().is_none_or(|user| user.may_know(&key));
-            if is_wanted && is_visible && pattern.as_ref().is_none_or(|it| it.matches(&key)) {
+            if is_visible && pattern.as_ref().is_none_or(|it| it.matches(&key)) {
                 count += 1;
                 if form != KeysForm::Count {
                     bytes += key.len();
@@ -147,7 +142,6 @@ fn reply_keys(
             !is_over && !is_enough && bytes <= bytes_max
         })?;
     }
-    failed.map_or(Ok(()), Err)?;
     if bytes > bytes_max {
         return Err(Limit::ListedKeys { bytes_max }.into());
     }
@@ -157,11 +151,7 @@ fn reply_keys(
             Some(key) => replies.bulk(key),
             None => replies.null(),
         },
-        KeysForm::List | KeysForm::Scanned => {
-            if form == KeysForm::Scanned {
-                replies.array(2);
-                replies.bulk(b"0");
-            }
+        KeysForm::List => {
             replies.array(keys.len());
             keys.iter().for_each(|key| replies.bulk(key));
         }

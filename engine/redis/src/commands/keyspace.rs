@@ -10,11 +10,10 @@ use crate::acl::User;
 use crate::backend::Backend;
 use crate::codec::Arguments;
 use crate::context::ServerContext;
-use crate::cursor;
+use crate::cursor::{self, CursorServer as _};
 use crate::database::{Database, KeyRanges, Scope};
 use crate::error::CommandError;
 use crate::glob::Glob;
-use crate::info::UserScoping;
 use bytes::Bytes;
 use flotilla_router::{PageOptions, RouteError};
 use flotilla_shard::KeyRange;
@@ -65,7 +64,7 @@ pub const COMMANDS: &[Command] = commands! {
             .of_all_shards().in_scripts(|_, _| keys_in_script(None, KeysForm::Random))
             "1.0.0" "O(1): a few reads of groups" "Returns some key.";
         "scan"      -2 [readonly] NO_KEYS Stateful(|request| Ok(Plan::Compound(Compound::Scan(scan(request.scope(), request.arguments)?))))
-            .of_all_shards().in_scripts(scan_in_script)
+            .in_scripts(|scope, arguments| scan(scope, arguments).map(CallAction::Scan))
             "2.8.0" "O(COUNT) for each call" "Lists keys, some at a time.";
     }
 };
@@ -138,13 +137,8 @@ fn keys(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> {
     Ok(Plan::Compound(Compound::Keys { database, pattern, viewer }))
 }
 
-fn scan_in_script(scope: Scope<'_>, arguments: &Arguments) -> Result<CallAction, CommandError> {
-    let Scan { pattern, kind, .. } = scan(scope, arguments)?;
-    Ok(CallAction::Keys { pattern, kind, form: KeysForm::Scanned })
-}
-
 fn keys_in_script(pattern: Option<Glob>, form: KeysForm) -> Result<CallAction, CommandError> {
-    Ok(CallAction::Keys { pattern, kind: None, form })
+    Ok(CallAction::Keys { pattern, form })
 }
 
 pub async fn run_scan<B: Backend>(
@@ -154,10 +148,7 @@ pub async fn run_scan<B: Backend>(
 ) -> Result<CompoundAnswer, CommandError> {
     let Scan { database, cursor, pattern, kind, rows_max, viewer } = scan;
     let user = restricted_user(&viewer);
-    // Tag the cursor with its owner only once all nodes are upgraded: earlier releases would read
-    // the tag as part of the position.
-    let owner =
-        user.filter(|_| matches!(context.server.info.user_scoping(), UserScoping::On { .. }));
+    let owner = user.filter(|_| context.has_owners());
     let prefix = pattern.as_ref().map(Glob::literal_prefix).unwrap_or_default();
     let mut ranges = restrict_ranges(database.keys_with(&prefix), database, user);
     if cursor != 0 {
@@ -179,13 +170,8 @@ pub async fn run_scan<B: Backend>(
     if let Some(pattern) = &pattern {
         keys = matching(keys, pattern, deadline).await?;
     }
-    let cursor = match (next, owner) {
-        (None, _) => 0,
-        (Some(next), None) => context.server.cursors.issue(&next),
-        (Some(next), Some(it)) => {
-            context.server.cursors.issue(&cursor::with_owner(&it.name, &next))
-        }
-    };
+    let cursor =
+        next.map_or(0, |next| context.server.cursors.issue(&cursor::position(owner, &next)));
     Ok(CompoundAnswer::ScannedKeys { cursor, keys })
 }
 
@@ -223,13 +209,16 @@ async fn position<B: Backend>(
         (None, Some(issuer)) => context.backend.position(cursor, issuer, deadline).await,
         (here, _) => here,
     };
-    let found = found.filter(|found| owner.is_none_or(|it| cursor::is_owner(&it.name, found)));
-    found.as_ref().map(cursor::without_owner).ok_or_else(|| {
-        CommandError::request(format!(
-            "ERR cursor {cursor} is not known here: the node that issued it cannot be asked, has been \
-             restarted since, or issued it too long ago; begin again with cursor 0"
-        ))
-    })
+    found.and_then(|found| cursor::next_key(owner, &found)).ok_or_else(|| unknown_cursor(cursor))
+}
+
+/// The error for a cursor without a position.
+pub fn unknown_cursor(cursor: u64) -> CommandError {
+    let text = format!(
+        "ERR cursor {cursor} is not known here: the node that issued it cannot be asked, has been \
+         restarted since, or issued it too long ago; begin again with cursor 0"
+    );
+    CommandError::request(text)
 }
 
 /// All matching keys of a database, if they fit into a reply.

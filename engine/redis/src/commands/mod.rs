@@ -11,8 +11,8 @@
 //! | --- | --- |
 //! | `strings` | values: `GET`, `SET` |
 //! | `collections` | hashes, sets, sorted sets, lists, streams and the like, which run as calls |
-//! | `keys`, `expiry`, `object` | keys that the client names: `DEL`, `TTL`, `OBJECT` |
-//! | `keyspace`, `range` | all keys of a database: `SCAN`, `FLOTILLA.RANGE` |
+//! | `keys`, `expiry`, `object`, `memory` | keys that the client names: `DEL`, `TTL`, `OBJECT` |
+//! | `keyspace`, `scan_in_call`, `range` | all keys of a database: `SCAN`, `FLOTILLA.RANGE` |
 //! | `transaction`, `once`, `scripts` | `MULTI`, `FLOTILLA.ONCE`, `EVAL` |
 //! | `pubsub`, `cluster`, `management` | the server and its clients |
 //!
@@ -49,6 +49,7 @@ mod keys;
 mod keyspace;
 mod lcs;
 mod management;
+mod memory;
 mod multi_key;
 mod numbers;
 mod object;
@@ -59,6 +60,7 @@ pub mod pubsub;
 mod range;
 pub mod reply;
 pub mod run;
+mod scan_in_call;
 mod scripts;
 mod steps;
 mod strings;

@@ -237,8 +237,10 @@ pub enum CallAction {
     Reply(Bytes),
     /// Execute this plan on the call's overlay.
     Plan(Plan),
-    /// List the keys that match `pattern` and have the type named `kind`.
-    Keys { pattern: Option<Glob>, kind: Option<Bytes>, form: KeysForm },
+    /// List the keys that match `pattern`.
+    Keys { pattern: Option<Glob>, form: KeysForm },
+    /// Take one step of a scan.
+    Scan(Scan),
     /// Select another database for the rest of the script.
     Database(Database),
     /// Publish a message once the call has taken effect.
@@ -260,8 +262,6 @@ impl CallAction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeysForm {
     List,
-    /// As a `SCAN` reply, whose cursor is always 0.
-    Scanned,
     Count,
     /// One random key.
     Random,

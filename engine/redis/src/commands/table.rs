@@ -38,6 +38,7 @@ const FAMILIES: &[&[Command]] = &[
     keyspace::COMMANDS,
     command_info::COMMANDS,
     login::COMMANDS,
+    super::memory::COMMANDS,
     object::COMMANDS,
     once::COMMANDS,
     pubsub::COMMANDS,

@@ -189,7 +189,9 @@ fn needs_call(server: &ServerState, queued: &[(&Command, Arguments)]) -> Result<
         return Err(Limit::FormatWithoutCollections);
     }
     let classes = server.notifications.setting.classes();
-    Ok(has(&|it| it.is_call() || classes.is_on() && may_cause_events(it, classes)))
+    Ok(has(&|it| {
+        it.is_call() || it.name == "scan" || classes.is_on() && may_cause_events(it, classes)
+    }))
 }
 
 /// True if the transaction should be a call because, as plain steps, it would continue after a
@@ -273,7 +275,7 @@ fn add_to_call(call: &mut CallPlan, planned: Result<Plan, CommandError>, mut req
             call.uses_only_declared_keys &= added.uses_only_declared_keys;
             Some(added.request.parts.remove(0))
         }
-        Ok(Plan::Compound(Compound::Publish(_))) => {
+        Ok(Plan::Compound(Compound::Publish(_) | Compound::Scan(_))) => {
             call.uses_only_declared_keys = false;
             Some(command_part(&request))
         }

@@ -203,6 +203,7 @@ impl RespServer {
             refused: Arc::new(RefusedConnections::new(handles.len())),
         };
         let context = Arc::new(ServerContext { backend, server });
+        context.server.info.call_cursors().attach(context.clone(), handle.clone());
         let (stop, stopping) = watch::channel(Shutdown::Not);
         let (alive, ended) = mpsc::channel(1);
         let acceptor = Arc::new(Acceptor {

@@ -47,6 +47,9 @@ use std::time::{Duration, Instant};
 /// fit into one log entry.
 pub const TRANSACTION_BYTES_MAX: usize = 32 << 20;
 
+/// A further listing of keys has this many times the keys of the earlier ones.
+const LISTING_GROWTH: usize = 8;
+
 /// Initial and maximum timeout of a lock request.
 const LOCK_TIMEOUTS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(2)];
 
@@ -314,12 +317,19 @@ impl Coordinator {
         }
     }
 
-    /// Adds the keys of a locked `range` to the rows.
-    pub(super) async fn list(&mut self, range: KeyRange) -> Result<(), RouteError> {
+    /// Adds the first keys of a locked `range` to the rows. A write that needs more asks for the rest, and gets a multiple
+    /// of what it has, so it runs only a few times.
+    pub(super) async fn list(&mut self, mut range: KeyRange) -> Result<(), RouteError> {
         let options =
             PageOptions { rows_max: 4096, bytes_max: 1 << 20, reverse: false, keys_only: true };
         let (mut keys, mut rest) = (BTreeSet::new(), Some(range.clone()));
+        let listed: usize =
+            self.rows().map_or(0, |rows| rows.ranges.iter().map(|(_, keys)| keys.len()).sum());
         while let Some(left) = rest {
+            if keys.len() >= (listed * LISTING_GROWTH).max(options.rows_max as usize) {
+                range.end = Some(left.start);
+                break;
+            }
             let page = self.page(&left, options).await?;
             let Some(current) = &mut self.current else { return Ok(()) };
             let bytes = |(key, _): &(Bytes, _)| key.len() + size_of::<Bytes>();

@@ -219,7 +219,7 @@ async fn run_call(
             .with_seed(seed)
             .borrowing_above(borrows_above);
         let end = allowance::within(granted, || {
-            // After a refusal the call ends at its first step.
+            // After a refusal the call ends at its first check.
             allowance::allows_work(locked_bytes);
             interpreter.run(&call, &mut overlay, None)
         });

@@ -6,8 +6,10 @@
 //! Once the hash has outgrown Redis's compact encoding, values are written without a sequence
 //! number.
 
+use super::joined::Joined;
 use super::random::{WithValues, random_elements};
 use super::scan::{BY_NAME, in_order, key_of_name, name_of, scan};
+use super::sizes::{check_items, check_strings};
 use crate::call::{Collection, Run, RunError, RunResult};
 use crate::codec::{Replies, parse_integer};
 use crate::commands::command::{Command, ONE_KEY, commands};
@@ -70,14 +72,14 @@ pub fn get(hash: &Collection<'_>, field: &[u8]) -> Result<Option<Bytes>, RunErro
 /// Sets a field; true if it is new.
 fn put(hash: &mut Collection<'_>, field: &[u8], value: &[u8]) -> Result<bool, RunError> {
     let key = key_of_name(field);
-    let mut place = Vec::new();
-    if hash.encoding() == 0 {
-        place = match hash.get(BY_NAME, &key)? {
-            Some(stored) => split(&stored).0.to_vec(),
-            None => next_place(hash),
-        };
-    }
-    let stored = [&[place.len() as u8], place.as_slice(), value].concat();
+    let with_place = |place: &[u8]| Joined::of(&[&[place.len() as u8], place, value]);
+    let stored = match hash.encoding() {
+        0 => match hash.get(BY_NAME, &key)? {
+            Some(before) => with_place(split(&before).0),
+            None => with_place(next_place(hash)),
+        },
+        _ => with_place(&[]),
+    };
     let is_new = hash.put(BY_NAME, &key, &stored)?.is_none();
     // As in Redis, writing the same value counts as a change for `WATCH`.
     hash.touch();
@@ -89,11 +91,11 @@ fn put(hash: &mut Collection<'_>, field: &[u8], value: &[u8]) -> Result<bool, Ru
 }
 
 /// Issues the insertion sequence number of a new field, in big-endian without leading zeros.
-fn next_place(hash: &mut Collection<'_>) -> Vec<u8> {
+fn next_place<'h>(hash: &'h mut Collection<'_>) -> &'h [u8] {
     let next = number(hash.meta()).saturating_add(1);
     let place = next.to_be_bytes()[next.leading_zeros() as usize / 8..].to_vec();
-    hash.set_meta(place.clone());
-    place
+    hash.set_meta(place);
+    hash.meta()
 }
 
 /// Sets the pairs from argument 2 on; returns the number of new fields.
@@ -242,9 +244,11 @@ fn write_all(run: &mut Run<'_>, parts: &[fn(&mut Replies<'_>, &Item)]) -> RunRes
     let hash = run.open(&run.key(1)?, Kind::Hash)?;
     let fields = hash.len(BY_NAME) as usize;
     if parts.len() == 1 {
-        run.replies().array(fields)
+        check_strings(run, fields as u64)?;
+        run.replies().array(fields);
     } else {
-        run.replies().map(fields)
+        check_items(run, &hash, BY_NAME, fields as u64)?;
+        run.replies().map(fields);
     }
     for item in in_order(&hash, in_order_of_insertion)? {
         let item = item?;

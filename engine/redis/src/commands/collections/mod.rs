@@ -8,12 +8,16 @@ pub mod bits;
 pub mod geo;
 pub mod hashes;
 pub mod hyperloglog;
+mod joined;
 pub mod lists;
+mod merge;
 mod random;
 mod scan;
 pub mod sets;
+mod sizes;
 pub mod sort;
 pub mod sorted_sets;
+mod sorter;
 pub mod streams;
 
 /// The hash of a field or member. It determines the stored order and serves as the cursor of scans,

@@ -3,13 +3,19 @@
 //!
 //! The trees count their items, so every element is equally likely, and each choice costs O(log N).
 
-use super::scan::{BY_NAME, ItemOrder, in_order, name_of};
+use super::scan::{BY_NAME, BY_SCORE, ItemOrder, count_of, in_order, key_of_name, name_of};
+use super::sizes::check_strings;
+use super::sorted_sets::ScoredMember;
 use crate::call::{Collection, Run, RunError, RunResult};
 use crate::codec::{Protocol, Replies};
 use crate::error::CommandError;
+use bytes::Bytes;
 use flotilla_shard::collection::{Item, Kind};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
+
+/// Up to this many distinct ranks are drawn at once, and come in random order.
+const DRAWN_MAX: usize = 4096;
 
 /// The option that makes a command return a value after each field or member.
 #[derive(Clone, Copy)]
@@ -29,7 +35,7 @@ pub fn random_elements(
 ) -> RunResult {
     let asked = count_and_option(run, option)?;
     let collection = run.open(&run.key(1)?, kind)?;
-    let length = collection.len(BY_NAME);
+    let length = count_of(&collection);
     let Some((count, values)) = asked else {
         if length == 0 {
             run.replies().null();
@@ -40,6 +46,7 @@ pub fn random_elements(
     };
     let is_distinct = count >= 0 || length == 0;
     let count = if is_distinct { count.unsigned_abs().min(length) } else { count.unsigned_abs() };
+    check_strings(run, count)?;
     let is_flat = values.is_some() && run.protocol == Protocol::Resp2;
     run.replies().array(count as usize * (1 + usize::from(is_flat)));
     if !is_distinct {
@@ -47,28 +54,56 @@ pub fn random_elements(
         for _ in 0..count {
             write(run, &item_at(&collection, generator.random_range(0..length))?, values)?;
         }
-    } else if count == length {
+    } else if count == collection.len(BY_NAME) {
         for item in in_order(&collection, arrange)? {
             write(run, &item?, values)?;
         }
     } else {
-        for rank in distinct_ranks(run, length, count) {
+        for rank in distinct_ranks(run, length, count).flatten() {
             write(run, &item_at(&collection, rank)?, values)?;
         }
     }
     Ok(())
 }
 
-/// `count` different ranks below `length`, or all if there are fewer, in random order.
-pub fn distinct_ranks(run: &Run<'_>, length: u64, count: u64) -> Vec<u64> {
-    let count = count.min(length) as usize;
-    let ranks = rand::seq::index::sample(&mut generator(run), length as usize, count);
-    ranks.into_iter().map(|rank| rank as u64).collect()
+/// `count` different ranks below `length`, which is at least `count`, in batches. All ranks of a batch are below those of
+/// the batches before it.
+pub fn distinct_ranks(
+    run: &Run<'_>,
+    mut length: u64,
+    mut count: u64,
+) -> impl Iterator<Item = Vec<u64>> + use<> {
+    let mut generator = generator(run);
+    std::iter::from_fn(move || {
+        let mut ranks = Vec::new();
+        if count <= DRAWN_MAX as u64 {
+            let drawn = rand::seq::index::sample(&mut generator, length as usize, count as usize);
+            ranks.extend(drawn.into_iter().map(|rank| rank as u64));
+            count = 0;
+        }
+        // Selection sampling needs no table of the ranks that were drawn.
+        while count > 0 && ranks.len() < DRAWN_MAX {
+            length -= 1;
+            if generator.random_range(0..=length) < count {
+                ranks.push(length);
+                count -= 1;
+            }
+        }
+        (!ranks.is_empty()).then_some(ranks)
+    })
 }
 
-/// The item of [`BY_NAME`] at a rank below its length.
+/// The element at a rank below their number, as an item of [`BY_NAME`].
 pub fn item_at(collection: &Collection<'_>, rank: u64) -> Result<Item, RunError> {
-    collection.at(BY_NAME, rank)?.ok_or_else(|| CommandError::unexpected_answer().into())
+    // The ranks of a sorted set's names count stale ones.
+    let tree = if collection.kind() == Kind::SortedSet { BY_SCORE } else { BY_NAME };
+    let item = collection.at(tree, rank)?.ok_or_else(CommandError::unexpected_answer)?;
+    if tree == BY_NAME {
+        return Ok(item);
+    }
+    let ScoredMember { member, score } = ScoredMember::of_order_item(&item);
+    let key = Bytes::copy_from_slice(&key_of_name(&member));
+    Ok(Item { key, value: Bytes::copy_from_slice(&score.to_be_bytes()) })
 }
 
 fn generator(run: &Run<'_>) -> SmallRng {

@@ -10,6 +10,8 @@
 //! * A reply never ends between equal hashes: a name that is there during a whole scan is returned exactly once.
 //! * A collection that Redis would keep in its compact encoding is returned in one reply, in Redis's order.
 
+use super::joined::Joined;
+use super::sizes::reserve;
 use crate::call::{Collection, Run, RunError, RunResult};
 use crate::commands::keyspace::parse_cursor;
 use crate::error::CommandError;
@@ -21,11 +23,20 @@ use flotilla_shard::collection::{Item, Kind, Tree};
 /// The tree in which hashes, sets and sorted sets look up a field or member.
 pub const BY_NAME: Tree = Tree(0);
 
+/// The tree of a sorted set whose keys are a score and then a member.
+pub const BY_SCORE: Tree = Tree(1);
+
 /// The length of the hash with which the keys of [`BY_NAME`] begin.
 const HASH_BYTES: usize = 4;
 
 /// The most items that one request visits, whatever its `COUNT`.
 const ITEMS_MAX: u64 = 100_000;
+
+/// A request ends early once its items take this much memory.
+const BYTES_MAX: usize = 8 << 20;
+
+/// A request passes up to this many stale names of a sorted set for each item that it is to return.
+const STALE_PER_ITEM: u64 = 10;
 
 /// The largest product of the lengths of a pattern and a name: matching may take that many steps, and names, unlike
 /// keys, can be as long as values.
@@ -36,8 +47,13 @@ const MATCH_STEPS_MAX: usize = 1 << 28;
 pub type ItemOrder = fn(&mut [Item]);
 
 /// The key of a field or member in [`BY_NAME`].
-pub fn key_of_name(name: &[u8]) -> Vec<u8> {
-    [&super::hash(name).to_be_bytes(), name].concat()
+pub fn key_of_name(name: &[u8]) -> Joined {
+    Joined::of(&[&super::hash(name).to_be_bytes(), name])
+}
+
+/// The number of elements of a collection. In a sorted set, [`BY_NAME`] may also have stale names.
+pub fn count_of(collection: &Collection<'_>) -> u64 {
+    collection.len(if collection.kind() == Kind::SortedSet { BY_SCORE } else { BY_NAME })
 }
 
 /// The field or member of an item of [`BY_NAME`].
@@ -128,16 +144,26 @@ fn page(
     let mut found: Vec<Item> = Vec::new();
     let Ok(cursor) = u32::try_from(cursor) else { return Ok((found, 0)) };
     let first = collection.rank(BY_NAME, &cursor.to_be_bytes())?;
-    for item in collection.items(BY_NAME, first..collection.len(BY_NAME), false) {
+    let (mut end, mut next, mut bytes) = (collection.len(BY_NAME), 0, 0);
+    if end > count_of(collection)
+        && let Some(last) = collection.at(BY_NAME, first + count * STALE_PER_ITEM)?
+        && let Some(behind) = hash_of(&last).checked_add(1)
+    {
+        (end, next) = (collection.rank(BY_NAME, &behind.to_be_bytes())?, behind);
+    }
+    for item in collection.items(BY_NAME, first..end, false) {
         let item = item?;
+        let is_full = found.len() as u64 >= count || bytes >= BYTES_MAX;
         // The hash returned as the next cursor is larger than an earlier item's, so it is never 0,
         // which would end the scan.
-        if found.len() as u64 >= count && found.last().map(hash_of) != Some(hash_of(&item)) {
+        if is_full && found.last().map(hash_of) != Some(hash_of(&item)) {
             return Ok((found, hash_of(&item)));
         }
+        bytes += size_of::<Item>() + item.key.len() + item.value.len();
+        reserve(bytes)?;
         found.push(item);
     }
-    Ok((found, 0))
+    Ok((found, next))
 }
 
 fn matching(run: &Run<'_>, items: Vec<Item>, pattern: &[u8]) -> Result<Vec<Item>, RunError> {

@@ -8,8 +8,10 @@
 
 use super::hashes;
 use super::lists::ELEMENTS;
-use super::scan::{in_order, name_of};
+use super::scan::{BY_NAME, BY_SCORE, count_of, in_order, name_of};
 use super::sets::ascending;
+use super::sizes::reserve;
+use super::sorter::{Element, Sorter};
 use crate::acl::AclRequest;
 use crate::call::{Collection, Run, RunError, RunResult, StoredValue};
 use crate::commands::command::{Command, ONE_KEY, commands};
@@ -21,9 +23,13 @@ use flotilla_shard::collection::{Item, Kind, Tree};
 use std::cmp::Ordering;
 use std::ops::Range;
 
-/// The tree of a sorted set whose keys are a score and then a member.
-const BY_SCORE: Tree = Tree(1);
+/// The length of the score with which the keys of [`BY_SCORE`] begin.
 const SCORE_BYTES: usize = 8;
+
+/// The memory that a call keeps for each key that it has read, besides the key.
+const GUARD_BYTES: usize = 64;
+
+type Elements<'c> = Box<dyn Iterator<Item = Result<Bytes, RunError>> + 'c>;
 
 /// The rows of the command table for this family. [`commands!`] explains the columns.
 pub const COMMANDS: &[Command] = commands! {
@@ -135,13 +141,19 @@ impl<'a> Pattern<'a> {
     }
 
     /// The value that the pattern names for `element`. Keys of another type count as absent.
-    fn value(self, run: &Run<'_>, element: &Bytes) -> Result<Option<Bytes>, RunError> {
+    fn value(
+        self,
+        run: &Run<'_>,
+        element: &Bytes,
+        budget: &mut MemoryBudget,
+    ) -> Result<Option<Bytes>, RunError> {
         run.check()?;
         let (key, field) = match self {
             Pattern::Element => return Ok(Some(element.clone())),
             Pattern::Nothing => return Ok(None),
             Pattern::Key { before, after, field } => ([before, element, after].concat(), field),
         };
+        budget.take(key.len() + GUARD_BYTES)?;
         // An invalid key, such as an empty one, cannot exist.
         let Ok(key) = run.scope.key(key.into()) else { return Ok(None) };
         match (run.find(&key)?, field) {
@@ -154,21 +166,34 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// Limits the bytes of values that `SORT` keeps in memory. Many elements may refer to the same
-/// large value.
+/// Limits the memory for the keys that `BY` and `GET` read, and for the values that `STORE` writes.
 struct MemoryBudget {
-    bytes_left: usize,
+    bytes: usize,
+    bytes_max: usize,
 }
 
 impl MemoryBudget {
     fn new(run: &Run<'_>) -> MemoryBudget {
-        MemoryBudget { bytes_left: run.scope.options.reply_bytes_max }
+        MemoryBudget { bytes: 0, bytes_max: run.scope.options.reply_bytes_max }
     }
 
-    fn add(&mut self, value: Option<Bytes>) -> Result<Option<Bytes>, CommandError> {
-        let bytes = value.as_ref().map_or(0, Bytes::len);
-        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(Limit::Sort)?;
-        Ok(value)
+    fn take(&mut self, bytes: usize) -> RunResult {
+        self.bytes += bytes;
+        if self.bytes > self.bytes_max { Err(Limit::Sort.into()) } else { reserve(self.bytes) }
+    }
+}
+
+/// An element with what it is sorted by.
+struct Weighted {
+    element: Box<[u8]>,
+    score: f64,
+    /// The value that `BY` names, under `ALPHA`.
+    text: Option<Box<[u8]>>,
+}
+
+impl Element for Weighted {
+    fn heap_bytes(&self) -> usize {
+        self.element.len() + self.text.as_ref().map_or(0, |text| text.len())
     }
 }
 
@@ -187,33 +212,36 @@ fn score(weight: &[u8]) -> Result<f64, CommandError> {
 
 /// The elements at positions `places` in the collection's own order, or in reverse. Sets ignore
 /// `reverse`.
-fn elements(
-    source: &Collection<'_>,
+fn elements<'c>(
+    source: &'c Collection<'_>,
     places: Range<u64>,
     reverse: bool,
-) -> Result<Vec<Bytes>, RunError> {
-    if source.kind() == Kind::Set {
-        let members = in_order(source, ascending)?.take(places.end as usize);
-        let member = |item: Item| item.key.slice_ref(name_of(&item));
-        let mut members = members.map(|item| item.map(member)).collect::<Result<Vec<_>, _>>()?;
-        return Ok(members.split_off(members.len().min(places.start as usize)));
-    }
+) -> Result<Elements<'c>, RunError> {
     let (tree, element): (Tree, fn(Item) -> Bytes) = match source.kind() {
         Kind::List => (ELEMENTS, |item| item.value),
+        Kind::Set => (BY_NAME, |item| item.key.slice_ref(name_of(&item))),
         _ => (BY_SCORE, |item| item.key.slice(SCORE_BYTES.min(item.key.len())..)),
     };
-    let length = source.len(tree);
+    let is_set = source.kind() == Kind::Set;
+    if is_set && source.encoding() == 0 {
+        let members = in_order(source, ascending)?.take(places.end as usize);
+        return Ok(Box::new(
+            members.skip(places.start as usize).map(move |item| item.map(element)),
+        ));
+    }
+    let (length, reverse) = (source.len(tree), reverse && !is_set);
     let ranks = if reverse { length - places.end..length - places.start } else { places };
-    source.items(tree, ranks, reverse).map(|item| item.map(element)).collect()
+    Ok(Box::new(source.items(tree, ranks, reverse).map(move |item| item.map(element))))
 }
 
 /// The elements that `SORT` returns, in result order.
-fn select(
+fn select<'c>(
     run: &Run<'_>,
-    source: &Collection<'_>,
+    source: &'c Collection<'_>,
     options: &Options<'_>,
-) -> Result<Vec<Bytes>, RunError> {
-    let length = source.len(Tree(0));
+    budget: &mut MemoryBudget,
+) -> Result<Elements<'c>, RunError> {
+    let length = count_of(source);
     let window = options.window(length);
     let (mut by, mut is_alpha) = (options.by.unwrap_or(Pattern::Element), options.is_alpha);
     if options.keeps_order {
@@ -224,21 +252,30 @@ fn select(
         // internal order.
         (by, is_alpha) = (Pattern::Element, true);
     }
-    let (mut weighted, mut kept) = (Vec::new(), MemoryBudget::new(run));
-    for element in elements(source, 0..length, false)? {
-        // Ties between numeric weights are broken by the elements; ties under `ALPHA` are not.
-        let weight = match by.value(run, &element)? {
-            text if is_alpha => (0.0, kept.add(text)?),
-            text => (score(&text.unwrap_or_default())?, Some(element.clone())),
-        };
-        weighted.push((weight, element));
+    let reads_keys = matches!(by, Pattern::Key { .. });
+    if reads_keys && length > (budget.bytes_max / GUARD_BYTES) as u64 {
+        return Err(Limit::Sort.into());
     }
-    weighted.sort_by(|(left, _), (right, _)| {
-        let order = left.partial_cmp(right).unwrap_or(Ordering::Equal);
+    let is_by_text = is_alpha && reads_keys;
+    let wanted = if window.is_empty() { 0 } else { window.end as usize };
+    let mut sorter = Sorter::new(run, wanted, |left: &Weighted, right: &Weighted| {
+        // Ties between numeric weights are broken by the elements; ties under `ALPHA` are not.
+        let order = match left.score.partial_cmp(&right.score).unwrap_or(Ordering::Equal) {
+            _ if is_by_text => left.text.cmp(&right.text),
+            order => order.then_with(|| left.element.cmp(&right.element)),
+        };
         if options.is_descending { order.reverse() } else { order }
     });
-    let selected = weighted.into_iter().take(window.end as usize).skip(window.start as usize);
-    Ok(selected.map(|(_, element)| element).collect())
+    sorter.check_count(length)?;
+    for element in elements(source, 0..length, false)? {
+        let element = element?;
+        let weight = by.value(run, &element, budget)?;
+        let score = if is_alpha { 0.0 } else { score(weight.as_deref().unwrap_or_default())? };
+        let text = weight.as_deref().filter(|_| is_by_text).map(Box::from);
+        sorter.add(Weighted { element: Box::from(&element[..]), score, text })?;
+    }
+    let selected = sorter.finish()?.into_iter().skip(window.start as usize);
+    Ok(Box::new(selected.map(|it| Ok(Bytes::from(it.element)))))
 }
 
 fn execute(run: &mut Run<'_>, may_store: bool) -> RunResult {
@@ -250,23 +287,31 @@ fn execute(run: &mut Run<'_>, may_store: bool) -> RunResult {
         }
         _ => run.open(&key, Kind::List)?,
     };
-    let selected = select(run, &source, &options)?;
-    let count = selected.len() * options.gets.len();
-    let wanted = selected.iter().flat_map(|it| options.gets.iter().map(move |get| (it, get)));
+    let (mut budget, window) = (MemoryBudget::new(run), options.window(count_of(&source)));
+    let selected = select(run, &source, &options, &mut budget)?;
+    let count = (window.end - window.start) as usize * options.gets.len();
     let Some(destination) = options.destination else {
         run.replies().array(count);
-        for (element, get) in wanted {
-            match get.value(run, element)? {
-                Some(value) => run.replies().bulk(&value),
-                None => run.replies().null(),
+        for element in selected {
+            let element = element?;
+            for get in &options.gets {
+                match get.value(run, &element, &mut budget)? {
+                    Some(value) => run.replies().bulk(&value),
+                    None => run.replies().null(),
+                }
             }
         }
         return Ok(());
     };
     let key = run.key(destination)?;
-    let (mut list, mut kept) = (run.create(&key, Kind::List), MemoryBudget::new(run));
-    for (rank, (element, get)) in (0..).zip(wanted) {
-        list.insert_at(ELEMENTS, rank, &kept.add(get.value(run, element)?)?.unwrap_or_default())?;
+    let mut list = run.create(&key, Kind::List);
+    for element in selected {
+        let element = element?;
+        for get in &options.gets {
+            let value = get.value(run, &element, &mut budget)?.unwrap_or_default();
+            budget.take(value.len())?;
+            list.insert_at(ELEMENTS, u64::MAX, &value)?;
+        }
     }
     if count > 0 {
         run.notify(b'l', "sortstore", &key);

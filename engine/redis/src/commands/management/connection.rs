@@ -34,12 +34,23 @@ pub const COMMANDS: &[Command] = commands! {
             "1.0.0" "O(1)" "Chooses one of the databases 0 to 15.";
     }
     "server" {
+        "role" 1 [noscript loading stale fast] NO_KEYS Stateful(role) "2.8.12" "O(1)" "Tells that this node accepts writes.";
         "time" 1 [loading stale fast] NO_KEYS Stateful(time).in_scripts(|_, _| Ok(CallAction::Time)) "2.6.0" "O(1)" "Tells the node's wall clock.";
     }
     "generic" {
         "wait" 3 [noscript] NO_KEYS Stateful(wait) "3.0.0" "O(1)" "Tells how many more replicas than one have every acknowledged write.";
     }
 };
+
+/// `ROLE`: a master without Redis replicas, because any node executes any command.
+fn role(request: &mut Request<'_>) -> Result<Plan, CommandError> {
+    let mut replies = request.replies();
+    replies.array(3);
+    replies.bulk(b"master");
+    replies.integer(0);
+    replies.array(0);
+    Ok(Plan::Replied)
+}
 
 /// `HELLO`: selects the protocol version. The options take effect only if all of them are valid.
 fn hello(request: &mut Request<'_>) -> Result<Plan, CommandError> {

@@ -5,6 +5,9 @@ use super::query::{Form, Order, Query};
 use super::texts::{write_distance, write_place};
 use crate::call::{Run, RunError, RunResult};
 use crate::commands::collections::sorted_sets::{ScoredMember, SortedSet};
+use crate::commands::collections::sorter::{Element, Sorter};
+use bytes::Bytes;
+use std::cmp::Ordering;
 
 /// A member in the area.
 struct Hit {
@@ -13,42 +16,50 @@ struct Hit {
     distance: f64,
 }
 
+impl Element for Hit {
+    fn heap_bytes(&self) -> usize {
+        self.scored.heap_bytes()
+    }
+}
+
 pub fn search(run: &mut Run<'_>, form: Form) -> RunResult {
     let set = SortedSet::at_argument(run, form.source())?;
     let query = Query::read(run, form, &set)?;
-    let mut hits = find(run, &set, &query)?;
-    match query.order {
-        Some(Order::NearestFirst) => hits.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
-        Some(Order::FarthestFirst) => hits.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
-        None => {}
-    }
-    hits.truncate(query.count.unwrap_or(usize::MAX));
+    let hits = find(run, &set, &query)?;
     let Some(destination) = query.destination else { return write(run, &query, &hits) };
     let stored = |Hit { scored, distance }| match query.stores_distances {
         true => ScoredMember { score: distance, ..scored },
         false => scored,
     };
-    let (key, members) = (run.key(destination)?, hits.into_iter().map(stored).collect::<Vec<_>>());
+    let (key, members) = (run.key(destination)?, hits.into_iter().map(stored));
     let event = if form.is_search() { "geosearchstore" } else { "georadiusstore" };
-    SortedSet::store(run, &key, &members, event)
+    SortedSet::store(run, &key, members.len() as u64, members.map(Ok), event)
 }
 
+/// The members that the query returns, in their order.
 fn find(run: &Run<'_>, set: &SortedSet<'_>, query: &Query) -> Result<Vec<Hit>, RunError> {
-    let mut hits = Vec::new();
-    let Some(area) = query.area() else { return Ok(hits) };
+    let Some(area) = query.area() else { return Ok(Vec::new()) };
+    let order = |one: &Hit, other: &Hit| match query.order {
+        Some(Order::NearestFirst) => one.distance.total_cmp(&other.distance),
+        Some(Order::FarthestFirst) => other.distance.total_cmp(&one.distance),
+        None => Ordering::Equal,
+    };
+    let (mut hits, mut found) = (Sorter::new(run, query.count.unwrap_or(usize::MAX), order), 0);
     for cell in area.cells() {
         let scores = cell.scores();
         for scored in set.range(set.rank(scores.start, b"")?..set.rank(scores.end, b"")?, false) {
             run.check()?;
             let scored = scored?;
             let Some(meters) = area.meters_to(Place::of_score(scored.score)) else { continue };
-            hits.push(Hit { scored, distance: meters / area.unit });
-            if query.takes_any && query.count == Some(hits.len()) {
-                return Ok(hits);
+            let scored = ScoredMember { member: Bytes::copy_from_slice(&scored.member), ..scored };
+            hits.add(Hit { scored, distance: meters / area.unit })?;
+            found += 1;
+            if query.takes_any && query.count == Some(found) {
+                return hits.finish();
             }
         }
     }
-    Ok(hits)
+    hits.finish()
 }
 
 fn write(run: &mut Run<'_>, query: &Query, hits: &[Hit]) -> RunResult {

@@ -6,6 +6,7 @@
 mod pops;
 mod search;
 
+use super::sizes::check_items;
 use crate::call::{Collection, Run, RunResult};
 use crate::commands::command::{BEFORE_TIMEOUT, Command, NO_KEYS, ONE_KEY, TWO_KEYS, commands};
 use crate::error::CommandError;
@@ -38,7 +39,7 @@ pub const COMMANDS: &[Command] = commands! {
         "lrem"        4 [write]                           ONE_KEY            Call(lrem)       "1.0.0" "O(N)" "Removes matching elements from a list.";
         "lset"        4 [write denyoom]                   ONE_KEY            Call(lset)       "1.0.0" "O(log N)" "Replaces the element at an index.";
         "ltrim"       4 [write]                           ONE_KEY            Call(ltrim)
-            "1.0.0" "O(log N + M) for M removed elements" "Keeps only a range of a list.";
+            "1.0.0" "O(log N)" "Keeps only a range of a list.";
         "rpop"       -2 [write fast]                      ONE_KEY            Call(rpop)       "1.0.0" "O(log N + count)" "Takes the last elements of a list.";
         "rpoplpush"   3 [write denyoom]                   TWO_KEYS           Call(rpoplpush)  "1.2.0" "O(log N)" "Moves the last element to the start of a list.";
         "rpush"      -3 [write denyoom fast]              ONE_KEY            Call(rpush)      "1.0.0" "O(log N) for each element" "Appends elements to a list.";
@@ -66,9 +67,7 @@ fn push(run: &mut Run<'_>, end: End, creates: bool) -> RunResult {
     let key = run.key(1)?;
     let mut list = run.open(&key, Kind::List)?;
     if creates || list.exists() {
-        for element in run.arguments.iter_from(2) {
-            end.push(&mut list, element)?;
-        }
+        list.push(ELEMENTS, end == End::Left, run.arguments.iter_from(2))?;
         run.notify(b'l', end.push_event(), &key);
     }
     run.replies().integer(list.len(ELEMENTS) as i64);
@@ -197,6 +196,7 @@ pub fn write_elements(
     ranks: Range<u64>,
     from: End,
 ) -> RunResult {
+    check_items(run, list, ELEMENTS, ranks.end - ranks.start)?;
     for item in list.items(ELEMENTS, ranks, from == End::Right) {
         run.replies().bulk(&item?.value);
         run.check()?;

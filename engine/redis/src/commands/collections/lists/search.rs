@@ -3,8 +3,12 @@
 use super::{ELEMENTS, End};
 use crate::call::{Collection, Run, RunError, RunResult};
 use crate::commands::collections::arguments::at_least;
+use crate::commands::collections::sizes::Uncounted;
 use crate::error::CommandError;
 use flotilla_shard::collection::Kind;
+
+/// The most matches that are kept in memory.
+const BATCH_MAX: usize = 4096;
 
 /// The parameters of a search for an element in a list.
 #[derive(Clone, Copy)]
@@ -15,18 +19,28 @@ struct Search {
     matches_max: u64,
     /// The most elements to compare.
     compared_max: u64,
+    /// The number of elements, counted from the end `from`, that were compared already.
+    passed: u64,
 }
 
 impl Search {
     const FIRST: Search =
-        Search { from: End::Left, skipped: 0, matches_max: 1, compared_max: u64::MAX };
+        Search { from: End::Left, skipped: 0, matches_max: 1, compared_max: u64::MAX, passed: 0 };
 
-    /// The ranks of the matches, in the order in which they were found.
-    fn ranks(mut self, list: &Collection<'_>, element: &[u8]) -> Result<Vec<u64>, RunError> {
-        let (compared, reverse) =
-            (self.from.ranks(list, self.compared_max), self.from == End::Right);
+    /// The ranks of the next matches, in the order in which they are found; `None` at the end of the search.
+    fn next_ranks(
+        &mut self,
+        list: &Collection<'_>,
+        element: &[u8],
+    ) -> Result<Option<Vec<u64>>, RunError> {
+        if self.matches_max == 0 {
+            return Ok(None);
+        }
+        let (all, reverse) = (self.from.ranks(list, self.compared_max), self.from == End::Right);
+        let left = if reverse { all.start..all.end - self.passed } else { self.passed..all.end };
         let mut ranks = Vec::new();
-        for (passed, item) in (0..).zip(list.items(ELEMENTS, compared.clone(), reverse)) {
+        for item in list.items(ELEMENTS, left, reverse) {
+            self.passed += 1;
             if item?.value != element {
                 continue;
             }
@@ -34,12 +48,13 @@ impl Search {
                 self.skipped -= 1;
                 continue;
             }
-            ranks.push(if reverse { compared.end - 1 - passed } else { passed });
-            if ranks.len() as u64 == self.matches_max {
+            ranks.push(if reverse { all.end - self.passed } else { self.passed - 1 });
+            self.matches_max -= 1;
+            if self.matches_max == 0 || ranks.len() == BATCH_MAX {
                 break;
             }
         }
-        Ok(ranks)
+        Ok((!ranks.is_empty()).then_some(ranks))
     }
 }
 
@@ -60,7 +75,9 @@ pub fn linsert(run: &mut Run<'_>) -> RunResult {
     }
     let key = run.key(1)?;
     let mut list = run.open(&key, Kind::List)?;
-    let Some(pivot) = Search::FIRST.ranks(&list, run.arguments.get(3))?.pop() else {
+    let mut search = Search::FIRST;
+    let Some(pivot) = search.next_ranks(&list, run.arguments.get(3))?.and_then(|mut it| it.pop())
+    else {
         run.replies().integer(if list.exists() { -1 } else { 0 });
         return Ok(());
     };
@@ -75,33 +92,40 @@ pub fn lrem(run: &mut Run<'_>) -> RunResult {
     let key = run.key(1)?;
     let mut list = run.open(&key, Kind::List)?;
     let matches_max = limit(count.unsigned_abs());
-    let search = Search { from: start_of(count), matches_max, ..Search::FIRST };
-    let mut ranks = search.ranks(&list, run.arguments.get(3))?;
-    // Remove adjacent matches together, and from the right, so that the remaining ranks stay valid.
-    ranks.sort_unstable();
-    for adjacent in ranks.chunk_by(|left, right| left + 1 == *right).rev() {
-        list.remove_range(ELEMENTS, adjacent[0]..adjacent[0] + adjacent.len() as u64)?;
-        run.check()?;
+    let mut search = Search { from: start_of(count), matches_max, ..Search::FIRST };
+    let mut removed = 0;
+    while let Some(mut ranks) = search.next_ranks(&list, run.arguments.get(3))? {
+        // Remove adjacent matches together, and from the right, so that the remaining ranks stay valid.
+        ranks.sort_unstable();
+        for adjacent in ranks.chunk_by(|left, right| left + 1 == *right).rev() {
+            list.remove_range(ELEMENTS, adjacent[0]..adjacent[0] + adjacent.len() as u64)?;
+            run.check()?;
+        }
+        search.passed -= ranks.len() as u64;
+        removed += ranks.len() as i64;
     }
-    if !ranks.is_empty() {
+    if removed > 0 {
         run.notify(b'l', "lrem", &key);
     }
-    run.replies().integer(ranks.len() as i64);
+    run.replies().integer(removed);
     run.save(list)
 }
 
 pub fn lpos(run: &mut Run<'_>) -> RunResult {
-    let (search, has_count) = lpos_options(run)?;
+    let (mut search, has_count) = lpos_options(run)?;
     let list = run.open(&run.key(1)?, Kind::List)?;
-    let ranks = search.ranks(&list, run.arguments.get(2))?;
-    let mut replies = run.replies();
-    if has_count {
-        replies.array(ranks.len());
-    } else if ranks.is_empty() {
-        replies.null();
+    let mut reply = Uncounted::begin(run);
+    while let Some(ranks) = search.next_ranks(&list, run.arguments.get(2))? {
+        reply.count += ranks.len();
+        ranks.into_iter().for_each(|rank| run.replies().integer(rank as i64));
+        run.check()?;
     }
-    ranks.into_iter().for_each(|rank| replies.integer(rank as i64));
-    run.check()
+    if has_count {
+        reply.end_array(run)?;
+    } else if reply.count == 0 {
+        run.replies().null();
+    }
+    Ok(())
 }
 
 /// Parses the options of `LPOS`. Returns the search, and whether `COUNT` was given.

@@ -1,163 +1,100 @@
 //! Intersections, unions and differences of sets: returned, counted or stored.
 //!
-//! A member has the same tree key in every set, so an item of one set can be looked up directly in
-//! another. The types of all keys are checked before any member is read, even if an absent key
-//! already decides the result.
+//! The types of all keys are checked before any member is read, even if an absent key already decides the result.
 
 use super::{COMPACT_MEMBERS_MAX, add, ascending};
 use crate::call::{Collection, Run, RunError, RunResult};
 use crate::codec::parse_integer;
 use crate::commands::collections::arguments::{at_least, number_of_keys};
+use crate::commands::collections::merge::{Combined, Operation};
 use crate::commands::collections::scan::{BY_NAME, name_of};
+use crate::commands::collections::sizes::{Uncounted, check_reply, check_stored};
 use crate::error::CommandError;
-use bytes::Bytes;
-use flotilla_shard::collection::{Item, Kind};
-use std::collections::{BTreeSet, HashSet};
+use flotilla_shard::collection::Kind;
+use std::collections::HashSet;
 use std::ops::Range;
 
-/// Computes the members of a set operation's result from the sets named by a range of arguments.
-type Operation = fn(&Run<'_>, Range<usize>) -> Result<Vec<Item>, RunError>;
-
-/// Opens the sets that the arguments at `keys` name, skipping duplicates.
-fn open_all<'a>(run: &Run<'a>, keys: Range<usize>) -> Result<Vec<Collection<'a>>, RunError> {
-    let mut seen = HashSet::new();
-    let distinct = keys.filter(|index| seen.insert(run.arguments.get(*index)));
-    distinct.map(|index| run.open(&run.key(index)?, Kind::Set)).collect()
-}
-
-/// True if each of `sets` has the item, or with `wanted` false, if none has.
-fn is_in_each(
-    run: &Run<'_>,
-    sets: &[Collection<'_>],
-    item: &Item,
-    wanted: bool,
-) -> Result<bool, RunError> {
-    for set in sets {
-        run.check()?;
-        if set.get(BY_NAME, &item.key)?.is_some() != wanted {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// Passes the first `limit` members of the intersection to `found`; returns their number.
-fn intersect(
-    run: &Run<'_>,
+/// Opens the sets that the arguments at `keys` name, without needless duplicates, in the order for `operation`.
+fn open_all<'a>(
+    run: &Run<'a>,
+    operation: Operation,
     keys: Range<usize>,
-    limit: u64,
-    mut found: impl FnMut(Item),
-) -> Result<u64, RunError> {
-    let mut sets = open_all(run, keys)?;
-    sets.sort_by_key(|set| set.len(BY_NAME));
-    let Some((smallest, others)) = sets.split_first() else { return Ok(0) };
-    let mut count = 0;
-    for item in smallest.items(BY_NAME, 0..smallest.len(BY_NAME), false) {
-        let item = item?;
-        if is_in_each(run, others, &item, true)? {
-            found(item);
-            count += 1;
-            if count == limit {
-                break;
-            }
+) -> Result<Vec<Collection<'a>>, RunError> {
+    let (mut seen, mut sets) = (HashSet::new(), Vec::new());
+    for index in keys {
+        let is_minuend = operation == Operation::Difference && sets.is_empty();
+        if is_minuend || seen.insert(run.arguments.get(index)) {
+            sets.push(run.open(&run.key(index)?, Kind::Set)?);
         }
     }
-    Ok(count)
-}
-
-fn intersection(run: &Run<'_>, keys: Range<usize>) -> Result<Vec<Item>, RunError> {
-    let mut items = Vec::new();
-    intersect(run, keys, u64::MAX, |item| items.push(item))?;
-    Ok(items)
-}
-
-fn union(run: &Run<'_>, keys: Range<usize>) -> Result<Vec<Item>, RunError> {
-    let mut all = BTreeSet::new();
-    for set in open_all(run, keys)? {
-        for item in set.items(BY_NAME, 0..set.len(BY_NAME), false) {
-            all.insert(item?.key);
-        }
-        run.check()?;
+    if operation == Operation::Intersection {
+        sets.sort_by_key(|set| set.len(BY_NAME));
     }
-    Ok(all.into_iter().map(|key| Item { key, value: Bytes::new() }).collect())
-}
-
-fn difference(run: &Run<'_>, keys: Range<usize>) -> Result<Vec<Item>, RunError> {
-    let first = run.open(&run.key(keys.start)?, Kind::Set)?;
-    let length = first.len(BY_NAME);
-    // Reading the smaller sets once costs less than a search in each of them for each member.
-    let (smaller, larger): (Vec<_>, Vec<_>) = open_all(run, keys.start + 1..keys.end)?
-        .into_iter()
-        .partition(|set| set.len(BY_NAME) < length);
-    let mut excluded = HashSet::new();
-    for set in &smaller {
-        for item in set.items(BY_NAME, 0..set.len(BY_NAME), false) {
-            excluded.insert(item?.key);
-        }
-        run.check()?;
-    }
-    let mut items = Vec::new();
-    for item in first.items(BY_NAME, 0..length, false) {
-        let item = item?;
-        if !excluded.contains(&item.key) && is_in_each(run, &larger, &item, false)? {
-            items.push(item);
-        }
-    }
-    Ok(items)
+    Ok(sets)
 }
 
 fn reply(run: &mut Run<'_>, operation: Operation) -> RunResult {
-    let mut items = operation(run, 1..run.arguments.len())?;
-    if items.len() as u64 <= COMPACT_MEMBERS_MAX
-        && items.iter().all(|item| parse_integer(name_of(item)).is_some())
-    {
-        ascending(&mut items);
+    let sets = open_all(run, operation, 1..run.arguments.len())?;
+    check_reply(run, operation.size_min(&sets, |set| set.bytes_of(BY_NAME)))?;
+    let mut members = Combined::of(operation, &sets)?;
+    // A small result of integers is sorted, so the first members are held back.
+    let (mut first, mut is_compact) = (Vec::new(), true);
+    while is_compact && let Some((_, item)) = members.next_member(run)? {
+        is_compact =
+            first.len() < COMPACT_MEMBERS_MAX as usize && parse_integer(name_of(&item)).is_some();
+        first.push(item);
     }
-    run.replies().set(items.len());
-    for item in &items {
-        run.replies().bulk(name_of(item));
-        run.check()?;
+    if is_compact {
+        ascending(&mut first);
     }
-    Ok(())
+    let mut reply = Uncounted::begin(run);
+    first.iter().for_each(|item| run.replies().bulk(name_of(item)));
+    reply.count = first.len();
+    while let Some((_, item)) = members.next_member(run)? {
+        run.replies().bulk(name_of(&item));
+        reply.count += 1;
+    }
+    reply.end_set(run)
 }
 
 fn store(run: &mut Run<'_>, operation: Operation, event: &'static str) -> RunResult {
     let key = run.key(1)?;
-    let items = operation(run, 2..run.arguments.len())?;
+    let sets = open_all(run, operation, 2..run.arguments.len())?;
+    check_stored(run, operation.size_min(&sets, |set| set.bytes_of(BY_NAME)))?;
     let mut result = run.create(&key, Kind::Set);
-    for item in &items {
-        add(&mut result, name_of(item))?;
-        run.check()?;
+    let mut members = Combined::of(operation, &sets)?;
+    while let Some((_, item)) = members.next_member(run)? {
+        add(&mut result, name_of(&item))?;
     }
-    if !items.is_empty() {
+    if !result.is_empty() {
         run.notify(b's', event, &key);
     }
-    run.replies().integer(items.len() as i64);
+    run.replies().integer(result.len(BY_NAME) as i64);
     run.save(result)
 }
 
 pub fn sinter(run: &mut Run<'_>) -> RunResult {
-    reply(run, intersection)
+    reply(run, Operation::Intersection)
 }
 
 pub fn sunion(run: &mut Run<'_>) -> RunResult {
-    reply(run, union)
+    reply(run, Operation::Union)
 }
 
 pub fn sdiff(run: &mut Run<'_>) -> RunResult {
-    reply(run, difference)
+    reply(run, Operation::Difference)
 }
 
 pub fn sinterstore(run: &mut Run<'_>) -> RunResult {
-    store(run, intersection, "sinterstore")
+    store(run, Operation::Intersection, "sinterstore")
 }
 
 pub fn sunionstore(run: &mut Run<'_>) -> RunResult {
-    store(run, union, "sunionstore")
+    store(run, Operation::Union, "sunionstore")
 }
 
 pub fn sdiffstore(run: &mut Run<'_>) -> RunResult {
-    store(run, difference, "sdiffstore")
+    store(run, Operation::Difference, "sdiffstore")
 }
 
 pub fn sintercard(run: &mut Run<'_>) -> RunResult {
@@ -174,7 +111,8 @@ pub fn sintercard(run: &mut Run<'_>) -> RunResult {
         }
         limit = at_least(run, index + 1, 0, "ERR LIMIT can't be negative")?;
     }
-    let count = intersect(run, keys, if limit == 0 { u64::MAX } else { limit }, drop)?;
+    let sets = open_all(run, Operation::Intersection, keys)?;
+    let count = Combined::of(Operation::Intersection, &sets)?.count(run, limit)?;
     run.replies().integer(count as i64);
     Ok(())
 }

@@ -8,6 +8,7 @@ mod algebra;
 use super::arguments::count_to_pop;
 use super::random::{distinct_ranks, item_at, random_elements};
 use super::scan::{BY_NAME, in_order, key_of_name, name_of, scan};
+use super::sizes::{check_items, check_strings};
 use crate::call::{Collection, Run, RunError, RunResult};
 use crate::codec::parse_integer;
 use crate::commands::command::{ALL_KEYS, Command, NO_KEYS, ONE_KEY, TWO_KEYS, commands};
@@ -20,8 +21,8 @@ pub const COMMANDS: &[Command] = commands! {
     "set" {
         "sadd"        -3 [write denyoom fast]   ONE_KEY            Call(sadd)        "1.0.0" "O(log N) for each member" "Adds members to a set.";
         "scard"        2 [readonly fast]        ONE_KEY            Call(scard)       "1.0.0" "O(1)" "Returns the number of members of a set.";
-        "sdiff"       -2 [readonly]             ALL_KEYS           Call(sdiff)       "1.0.0" "O(N log N) in the members of all sets" "Returns the difference of sets.";
-        "sdiffstore"  -3 [write denyoom]        ALL_KEYS           Call(sdiffstore)  "1.0.0" "O(N log N) in the members of all sets" "Stores the difference of sets.";
+        "sdiff"       -2 [readonly]             ALL_KEYS           Call(sdiff)       "1.0.0" "O(N log K) for N members of K sets" "Returns the difference of sets.";
+        "sdiffstore"  -3 [write denyoom]        ALL_KEYS           Call(sdiffstore)  "1.0.0" "O(N log K) for N members of K sets" "Stores the difference of sets.";
         "sinter"      -2 [readonly]             ALL_KEYS           Call(sinter)
             "1.0.0" "O(log N) for each set and each member of the smallest" "Returns the intersection of sets.";
         "sintercard"  -3 [readonly movablekeys] NO_KEYS+Counted(1) Call(sintercard)  "7.0.0" "As SINTER" "Counts the members of the intersection of sets.";
@@ -34,8 +35,8 @@ pub const COMMANDS: &[Command] = commands! {
         "srandmember" -2 [readonly]             ONE_KEY            Call(srandmember) "1.0.0" "O(log N) for each member" "Returns random members of a set.";
         "srem"        -3 [write fast]           ONE_KEY            Call(srem)        "1.0.0" "O(log N) for each member" "Removes members from a set.";
         "sscan"       -3 [readonly]             ONE_KEY            Call(sscan)       "2.8.0" "O(log N + COUNT)" "Iterates over the members of a set.";
-        "sunion"      -2 [readonly]             ALL_KEYS           Call(sunion)      "1.0.0" "O(N log N) in the members of all sets" "Returns the union of sets.";
-        "sunionstore" -3 [write denyoom]        ALL_KEYS           Call(sunionstore) "1.0.0" "O(N log N) in the members of all sets" "Stores the union of sets.";
+        "sunion"      -2 [readonly]             ALL_KEYS           Call(sunion)      "1.0.0" "O(N log K) for N members of K sets" "Returns the union of sets.";
+        "sunionstore" -3 [write denyoom]        ALL_KEYS           Call(sunionstore) "1.0.0" "O(N log K) for N members of K sets" "Stores the union of sets.";
     }
 };
 
@@ -112,6 +113,7 @@ fn scard(run: &mut Run<'_>) -> RunResult {
 }
 
 fn write_members(run: &mut Run<'_>, set: &Collection<'_>) -> RunResult {
+    check_items(run, set, BY_NAME, set.len(BY_NAME))?;
     for item in in_order(set, ascending)? {
         run.replies().bulk(name_of(&item?));
         run.check()?;
@@ -146,15 +148,17 @@ fn spop(run: &mut Run<'_>) -> RunResult {
         write_members(run, &set)?;
         set.remove_range(BY_NAME, 0..length)?;
     } else {
-        let mut ranks = distinct_ranks(run, length, count);
-        for rank in &ranks {
-            run.replies().bulk(name_of(&item_at(&set, *rank)?));
-            run.check()?;
-        }
-        // Remove from the end, so that the remaining ranks stay valid.
-        ranks.sort_unstable();
-        for rank in ranks.into_iter().rev() {
-            set.remove_range(BY_NAME, rank..rank + 1)?;
+        check_strings(run, count)?;
+        for mut ranks in distinct_ranks(run, length, count) {
+            for rank in &ranks {
+                run.replies().bulk(name_of(&item_at(&set, *rank)?));
+                run.check()?;
+            }
+            // Remove from the end, so that the remaining ranks stay valid.
+            ranks.sort_unstable();
+            for rank in ranks.into_iter().rev() {
+                set.remove_range(BY_NAME, rank..rank + 1)?;
+            }
         }
     }
     run.notify(b's', "spop", &key);

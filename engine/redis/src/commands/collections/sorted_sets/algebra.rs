@@ -3,25 +3,21 @@
 //! Floating-point sums depend on the order of addition, so scores are added in Redis's order: from
 //! the smallest set to the largest.
 
+use super::STORED_BYTES_MIN;
 use super::layout::{ScoredMember, SortedSet, score_of_value};
 use super::listing::Listing;
 use crate::call::{Collection, Run, RunError, RunResult, StoredValue};
 use crate::commands::collections::arguments::at_least;
-use crate::commands::collections::scan::BY_NAME;
+use crate::commands::collections::merge::{Combined, Operation};
+use crate::commands::collections::scan::{count_of, name_of};
+use crate::commands::collections::sizes::check_stored;
+use crate::commands::collections::sorter::Sorter;
 use crate::commands::numbers::parse_double;
 use crate::error::CommandError;
 use bytes::Bytes;
-use flotilla_shard::collection::{Item, Kind};
-use std::collections::HashMap;
+use flotilla_shard::collection::Kind;
 
 const NOT_A_WEIGHT: CommandError = CommandError::fixed("ERR weight value is not a float");
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Operation {
-    Union,
-    Intersection,
-    Difference,
-}
 
 /// Whether the result is returned, stored or counted.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,44 +40,15 @@ const SUM: Aggregate = |total, score| number_or_zero(total + score);
 const MIN: Aggregate = |total, score| if score < total { score } else { total };
 const MAX: Aggregate = |total, score| if score > total { score } else { total };
 
-/// An input set with its weight. It may be a sorted set or a plain set, whose trees of members
-/// differ only in the values.
-struct Input<'a> {
-    set: Option<Collection<'a>>,
-    weight: f64,
-}
-
-impl<'a> Input<'a> {
-    fn open(run: &Run<'a>, index: usize) -> Result<Input<'a>, RunError> {
-        let set = match run.find(&run.key(index)?)? {
-            StoredValue::Absent => None,
-            StoredValue::Collection(set) if matches!(set.kind(), Kind::Set | Kind::SortedSet) => {
-                Some(set)
-            }
-            _ => return Err(CommandError::WRONG_TYPE.into()),
-        };
-        Ok(Input { set, weight: 1.0 })
-    }
-
-    fn len(&self) -> u64 {
-        self.set.as_ref().map_or(0, |set| set.len(BY_NAME))
-    }
-
-    fn items(&self) -> impl Iterator<Item = Result<Item, RunError>> {
-        self.set.iter().flat_map(|set| set.items(BY_NAME, 0..set.len(BY_NAME), false))
-    }
-
-    /// The member of an item of this input, with its weighted score.
-    fn weighted(&self, item: &Item) -> ScoredMember {
-        let ScoredMember { member, score } = ScoredMember::of_member_item(item);
-        ScoredMember { member, score: number_or_zero(score * self.weight) }
-    }
-
-    /// This input's weighted score for an item of another input, if it has that member. The score
-    /// may be NaN.
-    fn score(&self, item: &Item) -> Result<Option<f64>, RunError> {
-        let Some(set) = &self.set else { return Ok(None) };
-        Ok(set.get(BY_NAME, &item.key)?.map(|value| score_of_value(&value) * self.weight))
+/// Opens a sorted set or a plain set, whose trees of members differ only in the values.
+fn open_input<'a>(run: &Run<'a>, index: usize) -> Result<Collection<'a>, RunError> {
+    let key = run.key(index)?;
+    match run.find(&key)? {
+        StoredValue::Absent => Ok(run.create(&key, Kind::Set)),
+        StoredValue::Collection(set) if matches!(set.kind(), Kind::Set | Kind::SortedSet) => {
+            Ok(set)
+        }
+        _ => Err(CommandError::WRONG_TYPE.into()),
     }
 }
 
@@ -89,7 +56,9 @@ impl<'a> Input<'a> {
 struct Query<'a> {
     operation: Operation,
     /// The input sets; at least one.
-    inputs: Vec<Input<'a>>,
+    inputs: Vec<Collection<'a>>,
+    /// The weight of each input.
+    weights: Vec<f64>,
     aggregate: Aggregate,
     with_scores: bool,
     /// `LIMIT`: an intersection stops after this many members; 0 for no limit.
@@ -109,14 +78,18 @@ impl<'a> Query<'a> {
             return Err(CommandError::SYNTAX.into());
         }
         let keys = first..first + number as usize;
-        let inputs = keys.clone().map(|index| Input::open(run, index)).collect::<Result<_, _>>()?;
-        let mut query = Query { operation, inputs, aggregate: SUM, with_scores: false, limit: 0 };
+        let inputs = keys.clone().map(|index| open_input(run, index)).collect::<Result<_, _>>()?;
+        let weights = vec![1.0; keys.len()];
+        let mut query =
+            Query { operation, inputs, weights, aggregate: SUM, with_scores: false, limit: 0 };
         let mut at = keys.end;
         while at < run.arguments.len() {
             at += 1 + query.read_option(run, at, output)?;
         }
         if operation != Operation::Difference {
-            query.inputs.sort_by_key(Input::len);
+            let mut weighted: Vec<_> = query.inputs.into_iter().zip(query.weights).collect();
+            weighted.sort_by_key(|(set, _)| count_of(set));
+            (query.inputs, query.weights) = weighted.into_iter().unzip();
         }
         Ok(query)
     }
@@ -126,8 +99,8 @@ impl<'a> Query<'a> {
         let values = run.arguments.len() - at - 1;
         let combines = self.operation != Operation::Difference && output != Output::Counted;
         if combines && run.is(at, "weights") && values >= self.inputs.len() {
-            for (input, text) in self.inputs.iter_mut().zip(run.arguments.iter_from(at + 1)) {
-                input.weight = parse_double(text).ok_or(NOT_A_WEIGHT)?;
+            for (weight, text) in self.weights.iter_mut().zip(run.arguments.iter_from(at + 1)) {
+                *weight = parse_double(text).ok_or(NOT_A_WEIGHT)?;
             }
             Ok(self.inputs.len())
         } else if combines && run.is(at, "aggregate") {
@@ -148,55 +121,22 @@ impl<'a> Query<'a> {
 
     /// The members of the set operation's result, in result order.
     fn result(&self, run: &Run<'_>) -> Result<Vec<ScoredMember>, RunError> {
-        let mut members = Vec::new();
-        match self.operation {
-            Operation::Union => members = self.union(run)?,
-            _ => self.filter_first(run, |scored| members.push(scored)).map(drop)?,
-        }
-        members.sort_unstable_by(ScoredMember::order);
-        Ok(members)
-    }
-
-    fn union(&self, run: &Run<'_>) -> Result<Vec<ScoredMember>, RunError> {
-        let mut totals: HashMap<Bytes, f64> = HashMap::new();
-        for input in &self.inputs {
-            for item in input.items() {
-                run.check()?;
-                let ScoredMember { member, score } = input.weighted(&item?);
-                let combine = |total: &mut f64| *total = (self.aggregate)(*total, score);
-                totals.entry(member).and_modify(combine).or_insert(score);
+        let mut sorter = Sorter::new(run, usize::MAX, ScoredMember::order);
+        sorter.check_count(self.operation.size_min(&self.inputs, count_of))?;
+        let weighted = |index: usize, value: &[u8]| score_of_value(value) * self.weights[index];
+        let mut members = Combined::of(self.operation, &self.inputs)?;
+        while let Some((first, item)) = members.next_member(run)? {
+            let mut score = number_or_zero(weighted(first, &item.value));
+            for (index, value) in &members.other_values {
+                // Only in a union does Redis replace NaN before it aggregates.
+                let (other, is_union) =
+                    (weighted(*index, value), self.operation == Operation::Union);
+                score =
+                    (self.aggregate)(score, if is_union { number_or_zero(other) } else { other });
             }
+            sorter.add(ScoredMember { member: Bytes::copy_from_slice(name_of(&item)), score })?;
         }
-        Ok(totals.into_iter().map(|(member, score)| ScoredMember { member, score }).collect())
-    }
-
-    /// Passes on the members of the first input that are in all others, or for a difference in none.
-    /// Returns their number.
-    fn filter_first(
-        &self,
-        run: &Run<'_>,
-        mut keep: impl FnMut(ScoredMember),
-    ) -> Result<u64, RunError> {
-        let (first, others) = (&self.inputs[0], &self.inputs[1..]);
-        let mut kept = 0;
-        'members: for item in first.items() {
-            let item = item?;
-            let mut scored = first.weighted(&item);
-            for other in others {
-                run.check()?;
-                match (other.score(&item)?, self.operation) {
-                    (None, Operation::Difference) => {}
-                    (None, _) | (_, Operation::Difference) => continue 'members,
-                    (Some(score), _) => scored.score = (self.aggregate)(scored.score, score),
-                }
-            }
-            keep(scored);
-            kept += 1;
-            if kept == self.limit {
-                break;
-            }
-        }
-        Ok(kept)
+        sorter.finish()
     }
 }
 
@@ -214,18 +154,20 @@ pub fn list(run: &mut Run<'_>, operation: Operation) -> RunResult {
 /// `ZUNIONSTORE`, `ZINTERSTORE` and `ZDIFFSTORE`.
 pub fn store(run: &mut Run<'_>, operation: Operation) -> RunResult {
     let destination = run.key(1)?;
-    let members = Query::read(run, operation, Output::Stored)?.result(run)?;
+    let query = Query::read(run, operation, Output::Stored)?;
+    check_stored(run, operation.size_min(&query.inputs, count_of) * STORED_BYTES_MIN)?;
+    let members = query.result(run)?;
     let event = match operation {
         Operation::Union => "zunionstore",
         Operation::Intersection => "zinterstore",
         Operation::Difference => "zdiffstore",
     };
-    SortedSet::store(run, &destination, &members, event)
+    SortedSet::store(run, &destination, members.len() as u64, members.into_iter().map(Ok), event)
 }
 
 pub fn zintercard(run: &mut Run<'_>) -> RunResult {
     let query = Query::read(run, Operation::Intersection, Output::Counted)?;
-    let count = query.filter_first(run, drop)?;
+    let count = Combined::of(query.operation, &query.inputs)?.count(run, query.limit)?;
     run.replies().integer(count as i64);
     Ok(())
 }

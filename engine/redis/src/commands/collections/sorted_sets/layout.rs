@@ -8,13 +8,14 @@
 //! Invariant: both trees have the same members with the same scores, and no score is NaN. After a large removal `BY_NAME`
 //! also has stale members, which its reads skip, but which its length and ranks count.
 
+use super::STORED_BYTES_MIN;
 use crate::call::{Collection, Run, RunError, RunResult};
-use crate::commands::collections::scan::{BY_NAME, key_of_name, name_of};
+use crate::commands::collections::joined::Joined;
+use crate::commands::collections::scan::{BY_NAME, BY_SCORE, key_of_name, name_of};
+use crate::commands::collections::sizes::check_stored;
 use bytes::Bytes;
-use flotilla_shard::collection::{Item, Kind, Tree, score_order};
+use flotilla_shard::collection::{Item, Kind, score_order};
 use std::ops::Range;
-
-const BY_SCORE: Tree = Tree(1);
 
 const SCORE_BYTES: usize = 8;
 const SIGN: u64 = 1 << 63;
@@ -42,7 +43,8 @@ impl ScoredMember {
         ScoredMember { member, score: score_of_value(&item.value) }
     }
 
-    fn of_order_item(item: &Item) -> ScoredMember {
+    /// Reads an item of `BY_SCORE`.
+    pub fn of_order_item(item: &Item) -> ScoredMember {
         let place = item.key.first_chunk().map_or(SIGN, |bytes| u64::from_be_bytes(*bytes));
         let score = match place & SIGN {
             0 => f64::from_bits(!place),
@@ -63,8 +65,8 @@ pub fn score_of_value(value: &[u8]) -> f64 {
     value.first_chunk().map_or(1.0, |bytes| f64::from_be_bytes(*bytes))
 }
 
-fn order_key(place: u64, member: &[u8]) -> Vec<u8> {
-    [place.to_be_bytes().as_slice(), member].concat()
+fn order_key(place: u64, member: &[u8]) -> Joined {
+    Joined::of(&[&place.to_be_bytes(), member])
 }
 
 /// A sorted set that a command has opened. Ranks count from the lowest score.
@@ -86,30 +88,45 @@ impl<'a> SortedSet<'a> {
         run.save(self.0)
     }
 
-    /// Replaces any value at `key` by a sorted set of the distinct `members`, and replies with
+    /// Replaces any value at `key` by a sorted set of `count` distinct `members`, and replies with
     /// their number.
     pub fn store(
         run: &mut Run<'a>,
         key: &Bytes,
-        members: &[ScoredMember],
+        count: u64,
+        mut members: impl Iterator<Item = Result<ScoredMember, RunError>>,
         event: &'static str,
     ) -> RunResult {
         let mut set = SortedSet(run.create(key, Kind::SortedSet));
-        let longest = members.iter().map(|it| it.member.len()).max().unwrap_or(0);
-        set.note_size(members.len() as u64, longest);
-        for ScoredMember { member, score } in members {
-            run.check()?;
-            set.put(member, *score, None)?;
+        check_stored(run, count * STORED_BYTES_MIN)?;
+        set.note_size(count, 0);
+        // The encoding decides how -0 is stored, so it is settled first.
+        let mut first = Vec::new();
+        while set.is_listpack()
+            && let Some(scored) = members.next().transpose()?
+        {
+            set.note_size(count, scored.member.len());
+            first.push(scored);
         }
-        if !members.is_empty() {
+        for scored in first.into_iter().map(Ok).chain(members) {
+            run.check()?;
+            let ScoredMember { member, score } = scored?;
+            set.put(&member, score, None)?;
+        }
+        if count > 0 {
             run.notify(b'z', event, key);
         }
-        run.replies().integer(members.len() as i64);
+        run.replies().integer(count as i64);
         set.save(run)
     }
 
     pub fn len(&self) -> u64 {
         self.0.len(BY_SCORE)
+    }
+
+    /// The size of the items of `BY_SCORE`.
+    pub fn ordered_bytes(&self) -> u64 {
+        self.0.bytes_of(BY_SCORE)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -174,8 +191,12 @@ impl<'a> SortedSet<'a> {
     pub fn remove_range(&mut self, run: &Run<'_>, ranks: Range<u64>) -> RunResult {
         let count = ranks.end - ranks.start;
         let rest = self.len() - count;
-        if rest >= count || self.0.exceeds_removal(BY_SCORE, rest) {
-            let name = |key: &[u8]| key_of_name(key.get(SCORE_BYTES..).unwrap_or_default());
+        if rest >= count
+            || self.0.exceeds_removal(BY_SCORE, 0..ranks.start)?
+            || self.0.exceeds_removal(BY_SCORE, ranks.end..rest + count)?
+        {
+            let name =
+                |key: &[u8]| key_of_name(key.get(SCORE_BYTES..).unwrap_or_default()).to_vec();
             return self.0.remove_indexed(ranks, name);
         }
         // It is cheaper to name the few remaining members anew.
@@ -207,7 +228,7 @@ mod tests {
         let tiny = f64::from_bits(1);
         let scores =
             [f64::NEG_INFINITY, f64::MIN, -1.5, -tiny, 0.0, tiny, 1.0, f64::MAX, f64::INFINITY];
-        let keys = scores.map(|score| order_key(score_order(score), b"m"));
+        let keys = scores.map(|score| order_key(score_order(score), b"m").to_vec());
         assert!(keys.is_sorted_by(|one, other| one < other));
         for (score, key) in scores.into_iter().zip(keys) {
             let read = ScoredMember::of_order_item(&Item { key: key.into(), value: Bytes::new() });

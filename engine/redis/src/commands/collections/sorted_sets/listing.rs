@@ -3,6 +3,7 @@
 use super::layout::ScoredMember;
 use crate::call::{Run, RunError, RunResult};
 use crate::codec::Protocol;
+use crate::commands::collections::sizes::check_strings;
 use crate::commands::numbers::double_text;
 
 /// How each member appears in an array.
@@ -32,6 +33,7 @@ impl Listing {
         count: u64,
         members: impl Iterator<Item = Result<ScoredMember, RunError>>,
     ) -> RunResult {
+        check_strings(run, count)?;
         let each = if matches!(self, Listing::Flat) { 2 } else { 1 };
         run.replies().array((count as usize).saturating_mul(each));
         for scored in members {

@@ -17,13 +17,14 @@ mod ranges;
 pub use layout::{ScoredMember, SortedSet};
 pub use members::AddOptions;
 
+use super::merge::Operation::{Difference, Intersection, Union};
 use super::random::{WithValues, random_elements};
 use super::scan::scan;
+use super::sorter::Element;
 use crate::call::{Run, RunResult};
 use crate::codec::Replies;
 use crate::commands::command::{BEFORE_TIMEOUT, Command, NO_KEYS, ONE_KEY, TWO_KEYS, commands};
 use crate::commands::numbers::double_text;
-use algebra::Operation::{Difference, Intersection, Union};
 use bounds::By;
 use bytes::Bytes;
 use flotilla_shard::collection::{Item, Kind};
@@ -93,6 +94,15 @@ pub const COMMANDS: &[Command] = commands! {
         "zscan"            -3 [readonly]                     ONE_KEY            Call(zscan)       "2.8.0" RANGE "Iterates over members and their scores.";
     }
 };
+
+/// The bytes that a member takes in both trees together, besides its name in each.
+const STORED_BYTES_MIN: u64 = 24;
+
+impl Element for ScoredMember {
+    fn heap_bytes(&self) -> usize {
+        self.member.len()
+    }
+}
 
 /// Up to this magnitude a listpack holds whole scores as integers, and `ZSCAN` shows all their
 /// digits.

@@ -3,9 +3,10 @@
 //! Every range becomes two ranks first, so that counts and the offset of `LIMIT` read no members.
 
 use super::bounds::{Bounds, By};
-use super::layout::{ScoredMember, SortedSet};
+use super::layout::SortedSet;
 use super::listing::Listing;
 use crate::call::{Run, RunError, RunResult};
+use crate::commands::collections::sizes::{check_reply, check_stored};
 use crate::error::CommandError;
 use std::ops::Range;
 
@@ -14,6 +15,9 @@ const LIMIT_BY_RANK: CommandError = CommandError::fixed(
 );
 const SCORES_BY_NAME: CommandError =
     CommandError::fixed("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
+
+/// A member is at most this much smaller in a reply than in the tree of scores.
+const UNLISTED_BYTES_MAX: u64 = 5;
 
 /// The arguments of `ZRANGE` and its relatives.
 struct Query {
@@ -80,6 +84,9 @@ pub fn list(run: &mut Run<'_>, form: Option<(By, bool)>) -> RunResult {
     let query = Query::read(run, 1, form)?;
     let set = SortedSet::at_argument(run, 1)?;
     let ranks = query.ranks(&set)?;
+    if ranks == (0..set.len()) {
+        check_reply(run, set.ordered_bytes().saturating_sub(set.len() * UNLISTED_BYTES_MAX))?;
+    }
     let listing = Listing::of(run, query.with_scores);
     listing.write(run, ranks.end - ranks.start, set.range(ranks, query.reverse))
 }
@@ -87,9 +94,18 @@ pub fn list(run: &mut Run<'_>, form: Option<(By, bool)>) -> RunResult {
 pub fn zrangestore(run: &mut Run<'_>) -> RunResult {
     let query = Query::read(run, 2, None)?;
     let (destination, set) = (run.key(1)?, SortedSet::at_argument(run, 2)?);
-    let members: Vec<ScoredMember> =
-        set.range(query.ranks(&set)?, false).collect::<Result<_, _>>()?;
-    SortedSet::store(run, &destination, &members, "zrangestore")
+    let ranks = query.ranks(&set)?;
+    if ranks == (0..set.len()) {
+        // A member is no smaller in the tree of names.
+        check_stored(run, 2 * set.ordered_bytes())?;
+    }
+    SortedSet::store(
+        run,
+        &destination,
+        ranks.end - ranks.start,
+        set.range(ranks, false),
+        "zrangestore",
+    )
 }
 
 pub fn count(run: &mut Run<'_>, by: By) -> RunResult {

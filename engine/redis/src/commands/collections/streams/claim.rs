@@ -5,6 +5,7 @@
 use super::groups::{ConsumerId, Group, PendingEntry};
 use super::id::Id;
 use super::pending::open_group;
+use super::portion::GROUP_ENTRIES_MAX;
 use super::stream::Stream;
 use super::unknown_claim_option;
 use crate::call::{Run, RunError, RunResult};
@@ -165,7 +166,8 @@ fn read_search_options(run: &Run<'_>, claim: &mut Claim) -> Result<i64, CommandE
             return Err(CommandError::SYNTAX);
         }
     }
-    Ok(count)
+    // The cursor in the reply lets the client continue.
+    Ok(count.min(GROUP_ENTRIES_MAX as i64))
 }
 
 pub fn xautoclaim(run: &mut Run<'_>) -> RunResult {

@@ -29,6 +29,7 @@ mod id;
 mod info;
 mod manage;
 mod pending;
+mod portion;
 mod read;
 mod record;
 mod stream;
@@ -69,7 +70,7 @@ pub const COMMANDS: &[Command] = commands! {
             "5.0.0" RANGE "Returns the entries between two ids, the newest first.";
         "xsetid"     -3 [write denyoom fast]            ONE_KEY              Call(add::xsetid)       "5.0.0" "O(log N)" "Sets the last id of a stream.";
         "xtrim"      -4 [write]                         ONE_KEY              Call(trim::xtrim)
-            "5.0.0" "O(log N), and O(1) for each page that goes" "Removes the oldest entries of a stream.";
+            "5.0.0" "O(log N)" "Removes the oldest entries of a stream.";
     }
 };
 

@@ -5,6 +5,7 @@ use super::id::Id;
 use super::no_key_or_group;
 use super::stream::Stream;
 use crate::call::{Run, RunError, RunResult};
+use crate::commands::collections::sizes::Uncounted;
 use crate::error::CommandError;
 use bytes::Bytes;
 
@@ -83,24 +84,20 @@ fn summarize(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group) -> RunResult
             .id
             .write(&mut replies);
     }
-    let mut owners = Vec::new();
+    let mut owners = Uncounted::begin(run);
     for consumer in stream.consumers(group)? {
         let consumer = consumer?;
         let count = stream.pending_count(group, Some(consumer.number))?;
         if count > 0 {
-            owners.push((consumer.name, count));
+            let mut replies = run.replies();
+            replies.array(2);
+            replies.bulk(&consumer.name);
+            replies.bulk(count.to_string().as_bytes());
+            owners.count += 1;
         }
         run.check()?;
     }
-    run.replies().array(owners.len());
-    for (name, count) in owners {
-        let mut replies = run.replies();
-        replies.array(2);
-        replies.bulk(&name);
-        replies.bulk(count.to_string().as_bytes());
-        run.check()?;
-    }
-    Ok(())
+    owners.end_array(run)
 }
 
 fn list(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group, selection: Selection) -> RunResult {
@@ -111,23 +108,23 @@ fn list(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group, selection: Select
     }
     let owner = consumer.flatten().map(|consumer| consumer.number);
     let range = stream.pending_between(group, owner, selection.start, selection.end)?;
-    let (now_ms, mut listed) = (run.now_ms(), Vec::new());
+    let (now_ms, mut listed) = (run.now_ms(), Uncounted::begin(run));
     for pending in stream.pending_in(group, &range) {
-        if listed.len() as u64 == selection.count {
+        if listed.count as u64 == selection.count {
             break;
         }
-        listed.extend(Some(pending?).filter(|it| it.idle_ms(now_ms) >= selection.idle_ms_min));
+        let pending = pending?;
         run.check()?;
-    }
-    run.replies().array(listed.len());
-    for pending in listed {
+        if pending.idle_ms(now_ms) < selection.idle_ms_min {
+            continue;
+        }
         let mut replies = run.replies();
         replies.array(4);
         pending.id.write(&mut replies);
         replies.bulk(&stream.consumer_name(group, pending.owner)?);
         replies.integer(pending.idle_ms(now_ms) as i64);
         replies.integer(pending.deliveries);
-        run.check()?;
+        listed.count += 1;
     }
-    Ok(())
+    listed.end_array(run)
 }

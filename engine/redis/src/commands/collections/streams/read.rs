@@ -1,14 +1,17 @@
 //! `XREAD` and `XREADGROUP`.
 //!
 //! A request that finds nothing changes nothing, so that it can be repeated while its client waits.
+//! A request without `COUNT` returns a backlog in [portions](Portion).
 
 use super::groups::{Group, PendingEntry, advance};
 use super::id::Id;
 use super::no_key_or_group;
+use super::portion::Portion;
 use super::stream::{Stream, first};
 use crate::call::{Blocking, Run, RunError, RunResult, StoredValue};
 use crate::codec::Protocol;
 use crate::commands::collections::arguments::timeout_ms;
+use crate::commands::collections::sizes::{check_reply, check_stored};
 use crate::error::CommandError;
 use bytes::Bytes;
 use flotilla_shard::collection::Kind;
@@ -22,6 +25,12 @@ const WAITED: &str = "flotilla.waited";
 
 /// The most entries of a stream that a client gets after it has waited, unless it gave a `COUNT`.
 const COUNT_AFTER_WAITING: u64 = 1000;
+
+/// An entry takes at least this much of a reply, even if it was deleted.
+const DELIVERED_BYTES_MIN: u64 = 16;
+
+/// A pending entry takes this much of a page, in the order of its group alone.
+const PENDING_BYTES: u64 = 50;
 
 const KEY_GONE: CommandError = CommandError::fixed("UNBLOCKED the stream key no longer exists");
 const GROUP_GONE: CommandError =
@@ -157,12 +166,15 @@ fn read(run: &mut Run<'_>, is_of_group: bool) -> RunResult {
         let id = run.arguments.get(index + options.keys.len());
         stream_reads.push(StreamRead { after: parse_id(id, &streams[&name], is_of_group)?, name });
     }
-    let mut parts = Vec::new();
+    // A script or transaction may go on to delete what its `XREAD` seems to have read in full.
+    let may_cut = options.count.is_none()
+        && (is_of_group || !run.is_in_script() && !run.effects.is_in_transaction);
+    let (mut portion, mut parts) = (may_cut.then(|| Portion::new(run, is_of_group)), Vec::new());
     for StreamRead { name, after } in &stream_reads {
         let stream = streams.get_mut(name).expect("each key was opened");
         let part = match &options.member {
-            Some(member) => deliver(run, &options, member, stream, *after)?,
-            None => Some(behind(stream, *after, &options)?)
+            Some(member) => deliver(run, &options, member, stream, *after, portion.as_mut())?,
+            None => Some(behind(stream, *after, &options, portion.as_mut())?)
                 .filter(|ranks| !ranks.is_empty())
                 .map(Selection::Ranks),
         };
@@ -218,8 +230,17 @@ fn parse_id(text: &[u8], stream: &Stream<'_>, is_of_group: bool) -> Result<Id, C
 }
 
 /// The ranks of the entries after `id`, up to the request's count.
-fn behind(stream: &Stream<'_>, id: Id, options: &Options) -> Result<Range<u64>, RunError> {
-    Ok(first(stream.rank_behind(id)?..stream.length(), options.count()))
+fn behind(
+    stream: &Stream<'_>,
+    id: Id,
+    options: &Options,
+    portion: Option<&mut Portion>,
+) -> Result<Range<u64>, RunError> {
+    let ranks = first(stream.rank_behind(id)?..stream.length(), options.count());
+    match portion {
+        Some(portion) => stream.admitted(ranks, portion),
+        None => Ok(ranks),
+    }
 }
 
 /// Delivers to a consumer the entries that are new to its group, or its own pending entries with
@@ -230,14 +251,20 @@ fn deliver(
     member: &GroupMember,
     stream: &mut Stream<'_>,
     after: Id,
+    portion: Option<&mut Portion>,
 ) -> Result<Option<Selection>, RunError> {
     let mut group = stream.group(member.group.clone())?.ok_or(GROUP_GONE)?;
     if let Some(start) = after.next() {
-        return deliver_again(run, options, member, stream, &group, start).map(Some);
+        return deliver_again(run, options, member, stream, &group, start, portion).map(Some);
     }
-    let ranks = behind(stream, group.last_id, options)?;
+    let ranks = behind(stream, group.last_id, options, portion)?;
     if ranks.is_empty() {
         return Ok(None);
+    }
+    let count = ranks.end - ranks.start;
+    check_reply(run, count * DELIVERED_BYTES_MIN)?;
+    if !options.skips_pending {
+        check_stored(run, count * PENDING_BYTES)?;
     }
     let owner = stream.see_consumer(run, &group, &member.consumer)?;
     let delivered_ms = run.now_ms();
@@ -259,19 +286,35 @@ fn deliver_again(
     stream: &mut Stream<'_>,
     group: &Group,
     start: Id,
+    mut portion: Option<&mut Portion>,
 ) -> Result<Selection, RunError> {
     let owner = stream.see_consumer(run, group, &member.consumer)?;
     let mut range = stream.pending_between(group, Some(owner), start, Id::MAX)?;
     range.ranks = first(range.ranks, options.count());
-    let owned: Vec<PendingEntry> = stream.pending_in(group, &range).collect::<Result<_, _>>()?;
-    for pending in &owned {
-        if stream.fields(pending.id)?.is_some() {
-            let (delivered_ms, deliveries) = (run.now_ms(), pending.deliveries.wrapping_add(1));
-            stream.put_pending(group, PendingEntry { delivered_ms, deliveries, ..*pending })?;
+    match &mut portion {
+        // An empty history would tell the consumer that none of its entries is pending.
+        Some(portion) => portion.admit_next(),
+        None => check_reply(run, range.count() * DELIVERED_BYTES_MIN)?,
+    }
+    let (mut ids, mut existing) = (Vec::new(), Vec::new());
+    for pending in stream.pending_in(group, &range) {
+        let pending = pending?;
+        let fields = stream.fields(pending.id)?;
+        if let Some(portion) = &mut portion
+            && !portion.admits(pending.id, fields.as_deref())?
+        {
+            break;
         }
+        ids.push(pending.id);
+        existing.extend(fields.map(|_| pending));
+        check_stored(run, existing.len() as u64 * PENDING_BYTES)?;
+    }
+    for pending in existing {
+        let (delivered_ms, deliveries) = (run.now_ms(), pending.deliveries.wrapping_add(1));
+        stream.put_pending(group, PendingEntry { delivered_ms, deliveries, ..pending })?;
         run.check()?;
     }
-    Ok(Selection::Listed(owned.iter().map(|pending| pending.id).collect()))
+    Ok(Selection::Listed(ids))
 }
 
 fn write_parts(

@@ -2,8 +2,10 @@
 
 use super::DAMAGED;
 use super::id::Id;
+use super::portion::Portion;
 use super::record::{Record, id_at_end, write_entry};
 use crate::call::{Collection, Run, RunError, RunResult};
+use crate::commands::collections::sizes::check_items;
 use crate::error::CommandError;
 use bytes::Bytes;
 use flotilla_shard::collection::{Kind, Tree};
@@ -134,6 +136,21 @@ impl<'a> Stream<'a> {
         self.trees.items(ENTRIES, ranks, false).map(|item| Ok(id_at_end(&item?.key)?)).collect()
     }
 
+    /// The first of `ranks`, as far as `portion` admits their entries.
+    pub fn admitted(
+        &self,
+        ranks: Range<u64>,
+        portion: &mut Portion,
+    ) -> Result<Range<u64>, RunError> {
+        for (rank, item) in ranks.clone().zip(self.trees.items(ENTRIES, ranks.clone(), false)) {
+            let item = item?;
+            if !portion.admits(id_at_end(&item.key)?, Some(&item.value))? {
+                return Ok(ranks.start..rank);
+            }
+        }
+        Ok(ranks)
+    }
+
     /// Adds an entry, whose id is greater than the last one.
     pub fn append(&mut self, id: Id, fields: &[u8]) -> RunResult {
         self.trees.put(ENTRIES, &id.bytes(), fields)?;
@@ -169,6 +186,7 @@ impl<'a> Stream<'a> {
 
     /// Replies with an array of the entries at `ranks`, all of which exist.
     pub fn write_range(&self, run: &mut Run<'_>, ranks: Range<u64>, reverse: bool) -> RunResult {
+        check_items(run, &self.trees, ENTRIES, ranks.end - ranks.start)?;
         run.replies().array((ranks.end - ranks.start) as usize);
         self.write_each(run, ranks, reverse)
     }

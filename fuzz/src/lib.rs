@@ -12,6 +12,7 @@ use flotilla_storage::pages as page_names;
 mod range {
     pub use flotilla_storage::KeyRange;
 }
+pub mod rdb_values;
 pub mod resp_requests;
 mod rows;
 pub mod seeds;
@@ -20,11 +21,12 @@ pub mod snapshot_chunks;
 mod snapshot_import;
 
 /// All targets by name.
-pub const TARGETS: [(&str, fn(&[u8])); 5] = [
+pub const TARGETS: [(&str, fn(&[u8])); 6] = [
     ("resp_requests", resp_requests::run),
     ("peer_frames", peer_frames::run),
     ("journal_recovery", journal_recovery::run),
     ("snapshot_chunks", snapshot_chunks::run),
+    ("rdb_values", rdb_values::run),
     ("settings", settings::run),
 ];
 

@@ -23,7 +23,7 @@
 //! | `backend` | the interface to the router |
 //! | `lua` | the sandbox for scripts |
 //! | `call` | the bytes of a call, and what its commands can do at the leader |
-//! | the others | `codec` (RESP), `acl` (users), `database`, `pubsub`, `notifications`, `tracking`, errors, limits and metrics |
+//! | the others | `codec` (RESP), `rdb` (dumps), `acl` (users), `database`, `pubsub`, `notifications`, `tracking`, errors, limits and metrics |
 //!
 //! Not implemented: functions (`FCALL`), modules, and Redis's own replication and persistence commands.
 
@@ -53,6 +53,8 @@ mod node_questions;
 mod notifications;
 mod options;
 mod pubsub;
+#[doc(hidden)]
+pub mod rdb;
 mod server;
 mod tracking;
 

@@ -67,6 +67,20 @@ pub enum Limit {
     FormatWithoutCollections,
     #[error("{}", flotilla_shard::until_upgraded!("databases 1 to 15 wait"))]
     FormatWithoutDatabases,
+    #[error("{}", flotilla_shard::until_upgraded!("this command waits"))]
+    FormatWithoutCommand,
+    #[error(
+        "the payload exceeds the limit of {bytes_max} bytes: use `flotilla export`, or read the collection in parts"
+    )]
+    Dump { bytes_max: usize },
+    #[error(
+        "the restored value exceeds the limit of {bytes_max} bytes, and nothing was written: use `flotilla import`"
+    )]
+    Restore { bytes_max: usize },
+    #[error(
+        "the payload has {0}, which Flotilla cannot store: `flotilla import` copies everything else"
+    )]
+    Unrestorable(&'static str),
     #[error("the stream is damaged: restore the key from a backup, or delete it")]
     DamagedStream,
     #[error(

@@ -228,15 +228,15 @@ fn files_for_other_commands_are_refused_with_advice() {
     let new = dir.path().join("new").to_str().unwrap().to_owned();
     let [silent] = free_addresses();
     for (file, advice) in [
-        (&dump, "flotilla import --redis"),
-        (&folder, "flotilla import --redis"),
+        (&dump, "flotilla import dump.rdb"),
+        (&folder, "flotilla import dump.rdb"),
         (&log, "--appendonly yes"),
         (&commands, "redis-cli -p 7001 --pipe"),
         (&packed, "`zcat`"),
         (&backup, "flotilla backup export"),
         (&lines, "use `flotilla import`"),
     ] {
-        if file != &lines {
+        if file != &lines && file != &dump {
             let imported = run_with(&["import", file, "--addr", &silent]);
             assert_eq!(imported.code, Some(2), "{imported:?}");
             assert!(imported.stderr.contains(advice), "{imported:?}");

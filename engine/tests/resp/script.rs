@@ -25,10 +25,11 @@ use std::time::Instant;
 const LEFT_REQUESTS_MAX: usize = 16;
 
 /// All scripts, by name.
-pub const SCRIPTS: [(&str, &str); 24] = [
+pub const SCRIPTS: [(&str, &str); 25] = [
     ("bits", include_str!("scripts/bits.txt")),
     ("connection", include_str!("scripts/connection.txt")),
     ("databases", include_str!("scripts/databases.txt")),
+    ("dump", include_str!("scripts/dump.txt")),
     ("expiry", include_str!("scripts/expiry.txt")),
     ("geo", include_str!("scripts/geo.txt")),
     ("hashes", include_str!("scripts/hashes.txt")),

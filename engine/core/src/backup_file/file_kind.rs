@@ -101,8 +101,7 @@ impl fmt::Display for FileKind {
             ),
             FileKind::Export => f.write_str("it is an export: use `flotilla import`"),
             FileKind::RedisDump => f.write_str(
-                "it is a dump of a Redis. Let a Redis read it, `redis-server --port 6380 --save '' --dir FOLDER \
-                 --dbfilename FILE`, and copy the keys from there: `flotilla import --redis 127.0.0.1:6380`",
+                "it is a dump of a Redis: import the file into a running node, as in `flotilla import dump.rdb`",
             ),
             FileKind::RedisLog => f.write_str(
                 "it is an append-only file of a Redis. Let a Redis read a copy of its data directory, `redis-server \

@@ -9,7 +9,7 @@ use crate::limit::Limit;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::calls::allowance;
 use flotilla_shard::machine::OverlayError;
-use flotilla_shard::{Condition, Expiry, Kind, Step, Write};
+use flotilla_shard::{Condition, ExpireCondition, Expiry, Kind, Step, Write};
 use std::time::Duration;
 
 /// The value of a key.
@@ -121,6 +121,12 @@ impl<'a> Run<'a> {
         }
         let (key, condition) = (key.clone(), Condition::Always);
         self.write(Write::Put { key, value, condition, return_previous: false, expiry })
+    }
+
+    /// Sets the expiry of `key`. A time that has passed deletes it.
+    pub fn expire(&mut self, key: &Bytes, expiry: Expiry) -> RunResult {
+        let (key, condition) = (key.clone(), ExpireCondition::Always);
+        self.write(Write::Expire { key, expiry, condition, return_value: false })
     }
 
     /// Removes `key`. True if it existed.

@@ -290,7 +290,7 @@ impl Decoder {
                     .filter(|length| *length <= self.limits.bulk_bytes_max)
                     .ok_or(ProtocolError::InvalidBulkLength)?;
                 self.position += line + 2;
-                match self.admit(length) {
+                match self.admit(input, length) {
                     Some(length) => length,
                     None => {
                         self.start_dropping(input, length);
@@ -313,11 +313,11 @@ impl Decoder {
     }
 
     /// The length of an argument that is kept, or `None` if it must be dropped.
-    fn admit(&mut self, length: u64) -> Option<usize> {
+    fn admit(&mut self, input: &[u8], length: u64) -> Option<usize> {
         if self.too_large.is_some() {
             return None;
         }
-        if length > self.limits.argument_bytes_max as u64 {
+        if length > self.limits.argument_bytes_max as u64 && !self.is_at_payload(input) {
             let bytes_max = self.limits.argument_bytes_max as u64;
             self.too_large = Some(TooLarge::Argument { bytes: length, bytes_max });
             return None;
@@ -328,6 +328,14 @@ impl Decoder {
             return None;
         }
         Some(length as usize)
+    }
+
+    /// True if the next argument is the payload of `RESTORE`. It holds many values, so only the
+    /// limit of a request applies to it.
+    fn is_at_payload(&self, input: &[u8]) -> bool {
+        let [name, _key, _ttl] = &self.spans[..] else { return false };
+        let name = &input[name.start as usize..name.end as usize];
+        name.eq_ignore_ascii_case(b"restore") || name.eq_ignore_ascii_case(b"restore-asking")
     }
 
     /// Drops the received part of the request, and marks the next argument of `length` bytes to be

@@ -91,6 +91,8 @@ pub struct Command {
     pub in_scripts: InScripts,
     /// Checks the name and the arity of a subcommand.
     pub check_subcommand: Option<fn(&Arguments) -> Result<(), CommandError>>,
+    /// True if leaders of releases before format 20 do not know the command.
+    pub needs_format_20: bool,
     is_limited_by_rows: fn(&ServerState) -> bool,
     is_on_data: bool,
     works_while_loading: bool,
@@ -168,6 +170,7 @@ impl Command {
                 Planner::Stateful(_) => InScripts::Refused,
             },
             check_subcommand: None,
+            needs_format_20: false,
             is_limited_by_rows: |_| false,
             is_on_data: matches!(planner, Planner::Call(_)),
             works_while_loading: false,
@@ -227,6 +230,12 @@ impl Command {
     /// positions say so.
     pub const fn on_data(self) -> Command {
         Command { is_on_data: true, ..self }
+    }
+
+    /// Refuses the command while a leader may not know it. Such a leader would run the rest of a
+    /// transaction without it.
+    pub const fn since_format_20(self) -> Command {
+        Command { needs_format_20: true, ..self }
     }
 
     /// Declares that the command works before the node is ready, although its flags do not say so.

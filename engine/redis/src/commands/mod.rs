@@ -72,9 +72,11 @@ use crate::clients::state::ConnectionState;
 use crate::codec::Arguments;
 use crate::context::ServerState;
 use crate::error::CommandError;
+use crate::limit::Limit;
 use bytes::BytesMut;
 use call::with_events;
 use command::{Command, Request};
+use flotilla_shard::FORMAT_20;
 use management::login;
 use plan::Plan;
 
@@ -139,6 +141,9 @@ fn check(
         && !command.works_while_loading()
     {
         return Err(CommandError::loading(reason));
+    }
+    if command.needs_format_20 && !server.info.leaders_read(FORMAT_20) {
+        return Err(Limit::FormatWithoutCommand.into());
     }
     pubsub::check(connection, command)
 }

@@ -23,6 +23,7 @@ const FAMILIES: &[&[Command]] = &[
     client::COMMANDS,
     cluster::COMMANDS,
     collections::bits::COMMANDS,
+    collections::dump::COMMANDS,
     collections::geo::COMMANDS,
     collections::hashes::COMMANDS,
     collections::hyperloglog::COMMANDS,

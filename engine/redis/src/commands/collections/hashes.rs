@@ -56,11 +56,11 @@ fn number(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-fn client_value(stored: &Bytes) -> Bytes {
+pub fn client_value(stored: &Bytes) -> Bytes {
     stored.slice(stored.len() - split(stored).1.len()..)
 }
 
-fn in_order_of_insertion(items: &mut [Item]) {
+pub fn in_order_of_insertion(items: &mut [Item]) {
     items.sort_by_key(|item| number(split(&item.value).0));
 }
 
@@ -70,7 +70,7 @@ pub fn get(hash: &Collection<'_>, field: &[u8]) -> Result<Option<Bytes>, RunErro
 }
 
 /// Sets a field; true if it is new.
-fn put(hash: &mut Collection<'_>, field: &[u8], value: &[u8]) -> Result<bool, RunError> {
+pub fn put(hash: &mut Collection<'_>, field: &[u8], value: &[u8]) -> Result<bool, RunError> {
     let key = key_of_name(field);
     let with_place = |place: &[u8]| Joined::of(&[&[place.len() as u8], place, value]);
     let stored = match hash.encoding() {

@@ -5,6 +5,7 @@
 
 mod arguments;
 pub mod bits;
+pub mod dump;
 pub mod geo;
 pub mod hashes;
 pub mod hyperloglog;

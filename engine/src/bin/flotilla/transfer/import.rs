@@ -1,5 +1,5 @@
 //! `flotilla import`: stores the [lines](super::line) of a file, or the keys of a
-//! [Redis](super::redis).
+//! [Redis](super::redis) or of its [RDB file](super::rdb).
 //!
 //! An import replaces values and collections, so it is idempotent and can be repeated after an
 //! interruption. Lines for the same key take effect in their order.
@@ -16,6 +16,7 @@ use flotilla::splits::parse_key;
 
 use super::collections::part::PartSequence;
 use super::line::Line;
+use super::rdb::RdbImport;
 use super::redis::{Redis, RedisArgs};
 use super::selection::Selection;
 use super::writer::{RejectedWrite, WriteOptions, Writer};
@@ -34,12 +35,15 @@ const LINE_BYTES_MAX: u64 = 400 << 20;
 /// Maximum number of invalid lines that `--dry-run` reports.
 const BAD_LINES_MAX: u64 = 20;
 
-/// Import the keys of an export, or copy those of a Redis server.
+/// Import the keys of an export or an RDB file, or copy those of a Redis server.
 ///
 /// A line is a JSON object such as {"key":"a","value":"b","expires_at_ms":1893456000000}, as
 /// `flotilla export` writes it, with "db":1 if the key is in database 1. Hashes, sets, sorted sets,
 /// lists and streams have "type" and "items" instead of "value". Existing keys are overwritten.
 /// Expired keys are skipped.
+///
+/// An RDB file of Redis or Valkey, such as dump.rdb, is recognized by its content. All of it is
+/// checked before the first key is stored.
 ///
 /// A Redis server is copied with all its databases, and a Redis cluster with all its members. If
 /// anything is skipped that you have not excluded, the command reports it and exits with code 3.
@@ -109,9 +113,21 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
     } else {
         let selection = Selection::new(&args.prefix, None)?;
         args.secret.apply()?;
-        let (name, lines) = open(args.file.as_deref())?;
+        let (name, content) = open(args.file.as_deref())?;
+        let only_db = args.redis.only_db();
+        if only_db.is_some() && matches!(content, Content::Lines(_)) {
+            return Err(Failure::usage("--redis-db needs --redis or an RDB file"));
+        }
         let mut writer = Writer::connect(target, options)?;
-        import_lines(&name, lines, &selection, &mut writer)?;
+        match content {
+            Content::Lines(lines) => import_lines(&name, lines, &selection, &mut writer)?,
+            Content::Rdb(from, file) => {
+                let keeps_databases = args.db.is_none();
+                let import =
+                    RdbImport { name: &name, selection: &selection, only_db, keeps_databases };
+                import.run(from, file, &mut writer)?;
+            }
+        }
         writer.finish()
     };
     if !totals.is_whole() {
@@ -124,8 +140,16 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
     args.format.print(&totals.json(), || say!("{totals}"))
 }
 
+/// What a file has, by its first bytes.
+enum Content {
+    Lines(Box<dyn BufRead>),
+    /// The bytes of an RDB file, and the file itself if it can be read again.
+    Rdb(Box<dyn Read>, Option<File>),
+}
+
 /// Opens the file, and returns its name for messages.
-fn open(file: Option<&Path>) -> Result<(String, Box<dyn BufRead>), Failure> {
+fn open(file: Option<&Path>) -> Result<(String, Content), Failure> {
+    let mut regular = None;
     let (name, from): (String, Box<dyn Read>) = match file {
         None if io::stdin().is_terminal() => {
             let words = "name the FILE to import, or pipe its lines into this command";
@@ -137,6 +161,10 @@ fn open(file: Option<&Path>) -> Result<(String, Box<dyn BufRead>), Failure> {
                 return Err(Failure::usage(format!("{name}: {kind}")));
             }
             let opened = File::open(file).map_err(|error| unread(&name, &error))?;
+            if opened.metadata().is_ok_and(|found| found.is_file()) {
+                // Redis may replace the file meanwhile, so it is not opened a second time.
+                regular = Some(opened.try_clone().map_err(|error| unread(&name, &error))?);
+            }
             (name, Box::new(opened))
         }
         _ => ("standard input".to_owned(), Box::new(io::stdin())),
@@ -148,11 +176,14 @@ fn open(file: Option<&Path>) -> Result<(String, Box<dyn BufRead>), Failure> {
     match FileKind::of(&first) {
         // An export of no keys is empty.
         None | Some(FileKind::Empty | FileKind::Export) => {}
+        Some(FileKind::RedisDump) => {
+            return Ok((name, Content::Rdb(Box::new(Cursor::new(first).chain(from)), regular)));
+        }
         Some(kind) => return Err(Failure::usage(format!("{name}: {kind}"))),
     }
     let whole = BufReader::new(Cursor::new(first).chain(from));
     let text = typed::utf8(whole).map_err(|error| unread(&name, &error))?;
-    Ok((name, text))
+    Ok((name, Content::Lines(text)))
 }
 
 fn unread(name: &str, error: &io::Error) -> Failure {

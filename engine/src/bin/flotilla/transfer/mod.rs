@@ -1,7 +1,7 @@
 //! `flotilla export` and `flotilla import`: all keys as lines of JSON, and back, also from a Redis.
 //!
 //! * [`line`], [`fields`]: the format.
-//! * [`export`], [`import`], [`redis`]: from a node, into a node, from a Redis.
+//! * [`export`], [`import`], [`redis`], [`rdb`]: from a node, into a node, from a Redis, from its file.
 //! * [`collections`]: the types other than strings.
 //! * [`selection`]: which keys to read.
 //! * [`writer`]: stores rows in batches; [`pipeline`]: pipelines commands, and retries them after
@@ -17,6 +17,7 @@ mod fields;
 mod import;
 mod line;
 mod pipeline;
+mod rdb;
 mod redis;
 mod selection;
 mod writer;

@@ -78,6 +78,11 @@ impl<'a> SortedSet<'a> {
         Ok(SortedSet(run.open(key, Kind::SortedSet)?))
     }
 
+    /// Wraps a collection that is a sorted set.
+    pub fn of(collection: Collection<'a>) -> SortedSet<'a> {
+        SortedSet(collection)
+    }
+
     /// The sorted set that the argument at `index` names.
     pub fn at_argument(run: &Run<'a>, index: usize) -> Result<SortedSet<'a>, RunError> {
         SortedSet::open(run, &run.key(index)?)

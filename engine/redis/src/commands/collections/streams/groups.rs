@@ -171,6 +171,20 @@ impl Stream<'_> {
         }))
     }
 
+    /// Adds a consumer, whose name is not in use, without an event.
+    pub fn create_consumer(
+        &mut self,
+        group: &Group,
+        name: &[u8],
+        seen_ms: u64,
+    ) -> Result<ConsumerId, RunError> {
+        let number = self.draw_number();
+        self.trees.put(NAMES, &group.key(&number.to_be_bytes()), name)?;
+        let value = [number, seen_ms].map(u64::to_be_bytes);
+        self.trees.put(CONSUMERS, &group.key(name), value.as_flattened())?;
+        Ok(ConsumerId(number))
+    }
+
     /// Records that a consumer is active now, and creates it if it is new.
     pub fn see_consumer(
         &mut self,

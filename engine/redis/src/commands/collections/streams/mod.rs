@@ -24,6 +24,7 @@
 
 mod add;
 mod claim;
+pub mod dump;
 mod groups;
 mod id;
 mod info;

@@ -27,7 +27,7 @@ impl<'a> Record<'a> {
         Ok(*first)
     }
 
-    fn length(&mut self) -> Result<usize, CommandError> {
+    pub fn length(&mut self) -> Result<usize, CommandError> {
         let mut length = 0;
         for shift in (0..32).step_by(7) {
             let [byte] = self.array()?;
@@ -39,7 +39,7 @@ impl<'a> Record<'a> {
         Err(DAMAGED.into())
     }
 
-    fn string(&mut self) -> Result<&'a [u8], CommandError> {
+    pub fn string(&mut self) -> Result<&'a [u8], CommandError> {
         let length = self.length()?;
         let (string, rest) = self.0.split_at_checked(length).ok_or(DAMAGED)?;
         self.0 = rest;

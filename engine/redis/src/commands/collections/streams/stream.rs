@@ -11,7 +11,7 @@ use bytes::Bytes;
 use flotilla_shard::collection::{Kind, Tree};
 use std::ops::Range;
 
-const ENTRIES: Tree = Tree(0);
+pub const ENTRIES: Tree = Tree(0);
 
 /// The metadata of a stream, stored in the collection's head.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

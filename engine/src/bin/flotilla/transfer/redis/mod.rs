@@ -46,8 +46,8 @@ pub struct RedisArgs {
     #[arg(long, value_name = "FILE", requires = "redis")]
     redis_password_file: Option<PathBuf>,
 
-    /// Copy only this database of the Redis, instead of all.
-    #[arg(long, value_name = "N", requires = "redis")]
+    /// Copy only this database of the Redis or of its RDB file, instead of all.
+    #[arg(long, value_name = "N")]
     redis_db: Option<u32>,
 
     /// Copy only the keys of this member of a Redis cluster, instead of all members.
@@ -63,6 +63,11 @@ impl RedisArgs {
     /// True if the keys come from a Redis.
     pub fn is_given(&self) -> bool {
         self.redis.is_some()
+    }
+
+    /// The only database to copy, if not all.
+    pub fn only_db(&self) -> Option<u32> {
+        self.redis_db
     }
 }
 

@@ -13,7 +13,7 @@ use std::fmt;
 
 use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
-use indicatif::ProgressBar;
+use indicatif::{ProgressBar, ProgressDrawTarget};
 
 use super::collections::merge::is_mergeable;
 use super::collections::part::Part;
@@ -72,7 +72,10 @@ pub struct Writer<'a> {
     merging: Option<merge::PartialMerge>,
     /// The source databases from which keys have come so far.
     sources: BTreeSet<u8>,
+    /// Counts the keys.
     progress: ProgressBar,
+    /// The bar on the screen: `progress`, unless [`Writer::show`] has replaced it.
+    shown: ProgressBar,
     totals: Totals,
 }
 
@@ -126,6 +129,9 @@ impl Batch<'_> {
                 // A retry after a lost reply also gets a null reply, so a key that this import
                 // stored may be counted as existing.
                 (Reply::Bulk(None), None) => Some(StoreOutcome::Existing),
+                (Reply::Error(error), None) if error.starts_with("BUSYKEY ") => {
+                    Some(StoreOutcome::Existing)
+                }
                 (Reply::List(replies), Some(filling)) => filling.judge(&replies),
                 (Reply::Error(error), _) => match permanent(&error) {
                     Some(reason) => Some(StoreOutcome::Refused(reason.to_owned())),
@@ -193,11 +199,20 @@ impl<'a> Writer<'a> {
             length,
             merging,
             sources,
+            shown: progress.clone(),
             progress,
             totals,
         };
         writer.batch(writer.options.db.unwrap_or(0))?;
         Ok(writer)
+    }
+
+    /// Replaces the progress bar by one that the caller advances.
+    pub fn show(&mut self, bar: ProgressBar) -> &ProgressBar {
+        self.shown.finish_and_clear();
+        self.shown.set_draw_target(ProgressDrawTarget::hidden());
+        self.shown = bar;
+        &self.shown
     }
 
     /// True if nothing is stored.
@@ -297,6 +312,28 @@ impl<'a> Writer<'a> {
         Ok(refused)
     }
 
+    /// As [`Writer::put`], for a whole stream whose items are in a `payload` for `RESTORE`.
+    pub fn put_payload(
+        &mut self,
+        mut stream: Part,
+        payload: &[u8],
+    ) -> Result<Vec<RejectedWrite>, Failure> {
+        stream.key.splice(..0, self.options.under.iter().copied());
+        stream.db = self.destination(stream.db);
+        let time = stream.expires_at_ms.unwrap_or(0).to_string();
+        let mut words: Vec<&[u8]> =
+            vec![b"RESTORE", &stream.key, time.as_bytes(), payload, b"ABSTTL"];
+        if !self.options.if_absent {
+            words.push(b"REPLACE");
+        }
+        let request = Request { bytes: encode(&words), commands: 1 };
+        let refused = self.add(stream.db, request, (0, stream.key.clone(), None))?;
+        if self.options.merges {
+            self.batch(stream.db)?.parts.insert(stream.key.clone(), stream);
+        }
+        Ok(refused)
+    }
+
     /// Starts a multi-part collection by setting its marker key `mark`. Returns false if the
     /// existing key is to be kept.
     fn begin_parts(&mut self, part: &Part, mark: &[u8]) -> Result<bool, Failure> {
@@ -379,7 +416,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Counts keys that are skipped, under the reason `what`.
-    fn leave_out(&mut self, what: &str, count: u64) {
+    pub fn leave_out(&mut self, what: &str, count: u64) {
         if count > 0 {
             *self.totals.left_out.entry(what.to_owned()).or_default() += count;
         }
@@ -387,7 +424,7 @@ impl<'a> Writer<'a> {
 
     /// Writes a line to standard error, above the progress bar.
     pub fn complain(&self, line: impl fmt::Display) {
-        self.progress.suspend(|| complain(line));
+        self.shown.suspend(|| complain(line));
     }
 
     /// Reports and counts rows that were rejected.
@@ -398,7 +435,8 @@ impl<'a> Writer<'a> {
         self.lose("refused (named above)", refused.len() as u64);
     }
 
-    fn name_left_out(&self, key: &[u8], reason: &str) {
+    /// Reports a key that is not stored.
+    pub fn name_left_out(&self, key: &[u8], reason: &str) {
         let (start, more) = key.get(..NAME_BYTES).map_or((key, ""), |start| (start, "…"));
         self.complain(format_args!("left out `{}`{more}: {reason}", escape_key(start)));
     }
@@ -406,7 +444,7 @@ impl<'a> Writer<'a> {
     /// The totals, after the last [`flush`](Writer::flush).
     pub fn finish(self) -> Totals {
         assert!(self.rows == 0, "rows were not flushed");
-        self.progress.finish_and_clear();
+        self.shown.finish_and_clear();
         self.totals
     }
 }

@@ -54,17 +54,19 @@ fn a_cursor_passes_between_scripts_transactions_nodes_and_shards() {
 }
 
 #[test]
-fn a_loop_sees_its_own_writes_and_spares_the_cursors_of_others() {
-    // There are more keys than a node has cursors, and than a transaction lists at first.
-    for (borders, count) in [(&[][..], 1), (&["k0010"][..], 500)] {
+fn a_loop_sees_its_own_writes_and_leaves_few_cursors_behind() {
+    // There are more keys than a transaction lists at first.
+    for borders in [&[][..], &["k0010"][..]] {
         let served = Served::in_memory(borders);
         let mut client = served.client();
         fill(&mut client, 4200);
-        let (cursor, _) = step(&mut client, 0, "0 COUNT 1");
         let code = "redis.call('del', 'k4150', 'k4151') redis.call('set', 'k5', 1) local at, n = 0, 0 repeat \
             local found = redis.call('scan', at, 'count', ARGV[1]) at, n = found[1], n + #found[2] until at == '0' return n";
-        client.await_reply(&format!("EVAL \"{code}\" 0 {count}"), ":4199\r\n");
-        assert_eq!(step(&mut client, 1, &format!("{cursor} COUNT 1")).1, ["k0001"]);
+        client.await_reply(&format!("EVAL \"{code}\" 0 500"), ":4199\r\n");
+        let code = "local at = {0} for i = 1, 20 do at[i + 1] = redis.call('scan', at[i], 'count', 1)[1] end return at[2]";
+        let passed = client.ask(&format!("EVAL \"{code}\" 0"));
+        let reply = client.ask(&format!("SCAN {}", passed.lines().nth(1).unwrap()));
+        assert!(reply.contains("is not known here"), "{reply}");
         served.stop();
     }
 }

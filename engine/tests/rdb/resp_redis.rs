@@ -30,6 +30,10 @@ fn all_types_move_in_by_a_file_and_by_migrate_and_back_by_restore() {
     ask(&mut there, &[&migrate[..], &keys].concat());
     assert_same(&contents::all(&mut here, more), &expected);
 
+    // Servers disagree about the encoding of this one length, and `DUMP` follows Redis 7.0.
+    if !there.ask("INFO server").contains("redis_version:7.0.") {
+        here.check("XDEL stream:wide 16378", ":1\r\n");
+    }
     there.check("CONFIG SET sanitize-dump-payload yes", "+OK\r\n");
     for key in keys.into_iter().filter(|key| !is_redis_6 || !key.starts_with(b"stream")) {
         assert_eq!(

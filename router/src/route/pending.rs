@@ -293,7 +293,15 @@ impl Pending {
         if let Some(format) = format_to_await(&self.operation)
             && let Err(missing) = self.core.cluster.require_format(format)
         {
-            self.await_format(missing, RouteError::older_format());
+            let error = match self.operation {
+                Operation::Write(Write::Restore { .. }) => {
+                    let why =
+                        flotilla_shard::until_upgraded!("the collections of this backup wait");
+                    RouteError::Unfit(why.to_owned())
+                }
+                _ => RouteError::older_format(),
+            };
+            self.await_format(missing, error);
             return None;
         }
         if let Err(missing) = self.core.cluster.require_format(FORMAT_20)

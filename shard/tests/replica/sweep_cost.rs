@@ -107,7 +107,7 @@ fn a_head_that_is_replaced_while_a_scan_reads_it_is_checked_again() {
 }
 
 #[test]
-fn the_sweep_waits_for_memory_but_not_on_a_full_disk_in_a_split_after_a_restart() {
+fn a_restart_loses_no_dead_pages_on_a_full_disk_during_a_split() {
     let mut group = unswept();
     let (giver, range) = (group.member(1).replica.descriptor().clone(), KeyRange::new("m", None));
     let split = Handover { giver, taker: GroupId(98), range, is_downward: true };
@@ -119,12 +119,22 @@ fn the_sweep_waits_for_memory_but_not_on_a_full_disk_in_a_split_after_a_restart(
     write(&mut group, put("k1", "a string"));
     write(&mut group, Write::Delete { keys: vec![key("k2")] });
     group.checkpoint(1);
-    group.conditions.is_memory_full = true;
+    assert!(swept(&mut group).is_empty());
+    group.conditions.is_disk_full = true;
     group.restart(1);
     group.elect();
+    group.pass(ROUND);
+    assert_eq!(swept(&mut group), [1, 2]);
+}
+
+#[test]
+fn the_sweep_waits_for_memory_unless_the_disk_is_full() {
+    let mut group = unswept();
+    write(&mut group, put("k1", "a string"));
+    group.conditions.is_memory_full = true;
     group.pass(ROUND);
     assert!(swept(&mut group).is_empty());
     group.conditions.is_disk_full = true;
     group.pass(ROUND);
-    assert_eq!(swept(&mut group), [1, 2]);
+    assert_eq!(swept(&mut group), [1]);
 }

@@ -4,7 +4,7 @@
 //! The list lies at one of two keys, in one shard or two. A call may first rename or copy it to the
 //! other key. Then it reads all items, appends the next number, and drops the oldest. The counter
 //! judges check the result: a list with a missing or stale page gives [`BROKEN`], a value that no
-//! counter may have.
+//! counter may have. In some runs the counters are sorted sets instead (`sorted_sets`).
 //!
 //! Another kind of call only pushes items, for lists that are large or never change.
 
@@ -14,12 +14,16 @@ use flotilla_shard::machine::{Overlay, OverlayError};
 use flotilla_shard::{Call, Kind, Step, Write};
 
 use super::bank::number;
+use super::sorted_sets;
 
 /// The reply for a list whose content differs from the written items.
 const BROKEN: i64 = -1;
 
 /// The prefix of the body of a call that only pushes items.
 const PUSH: &str = "push ";
+
+/// The bit in the body of a call whose counter is a sorted set.
+const SORTED: u8 = 4;
 
 const ITEMS: Tree = Tree(0);
 const ITEMS_MAX: u64 = 12;
@@ -32,9 +36,10 @@ pub enum ListStep {
     ByCopying,
 }
 
-/// The call for the list at one of `keys`.
-pub fn call(keys: [Bytes; 2], moves: ListStep) -> Call {
-    Call { keys: keys.into(), guards: Vec::new(), body: vec![moves as u8].into() }
+/// The call for the list or sorted set at one of `keys`.
+pub fn call(keys: [Bytes; 2], moves: ListStep, is_sorted: bool) -> Call {
+    let body = moves as u8 | if is_sorted { SORTED } else { 0 };
+    Call { keys: keys.into(), guards: Vec::new(), body: vec![body].into() }
 }
 
 /// A call that pushes `count` items of `bytes` each to the list at `key`.
@@ -67,9 +72,10 @@ pub fn run(call: &Call, overlay: &mut Overlay) -> Result<i64, OverlayError> {
         (None, Some(_)) => std::mem::swap(&mut key, &mut other),
         _ => {}
     }
-    if call.body[0] != ListStep::Not as u8 {
+    let moves = call.body[0] & !SORTED;
+    if moves != ListStep::Not as u8 {
         let (from, to) = (key.clone(), other.clone());
-        overlay.execute(Step::Write(match call.body[0] == ListStep::ByCopying as u8 {
+        overlay.execute(Step::Write(match moves == ListStep::ByCopying as u8 {
             true => Write::Copy { from, to, replace: false },
             false => Write::Rename { from, to, only_if_absent: false },
         }))?;
@@ -79,6 +85,10 @@ pub fn run(call: &Call, overlay: &mut Overlay) -> Result<i64, OverlayError> {
         }
         overlay.execute(Step::Write(Write::Delete { keys: vec![key] }))?;
         key = other;
+    }
+    if call.body[0] & SORTED != 0 {
+        let count = sorted_sets::increment(overlay, key).map(|count| count as i64);
+        return count.or_else(|error| error.map_or(Ok(BROKEN), Err));
     }
     save(append(overlay, key).map(|(count, list)| (count, list.save())), overlay)
 }
@@ -97,10 +107,19 @@ fn save(
     }
 }
 
-fn open(overlay: &Overlay, key: Bytes) -> Result<Collection<Pages<'_>>, Option<OverlayError>> {
+/// The count in the head of a counter.
+pub(super) fn count_in(counter: &Collection<Pages<'_>>) -> u64 {
+    counter.meta().first_chunk().copied().map_or(0, u64::from_le_bytes)
+}
+
+pub(super) fn open(
+    overlay: &Overlay,
+    key: Bytes,
+    kind: Kind,
+) -> Result<Collection<Pages<'_>>, Option<OverlayError>> {
     match overlay.value(&key)? {
         Some((kind, head)) => Collection::open(Pages(overlay), key, kind, &head),
-        None => Ok(Collection::new(Pages(overlay), key, Kind::List)),
+        None => Ok(Collection::new(Pages(overlay), key, kind)),
     }
 }
 
@@ -111,7 +130,7 @@ fn pushed<'a>(
 ) -> Result<(u64, Collection<Pages<'a>>), Option<OverlayError>> {
     let mut numbers = arguments.split(|byte| *byte == b' ').map(number);
     let (count, bytes) = numbers.next().zip(numbers.next()).expect("clients write it so");
-    let mut list = open(overlay, key)?;
+    let mut list = open(overlay, key, Kind::List)?;
     for _ in 0..count {
         list.insert_at(ITEMS, u64::MAX, &vec![b'.'; bytes as usize])?;
     }
@@ -122,8 +141,8 @@ fn append(
     overlay: &Overlay,
     key: Bytes,
 ) -> Result<(u64, Collection<Pages<'_>>), Option<OverlayError>> {
-    let mut list = open(overlay, key)?;
-    let count = list.meta().first_chunk().copied().map_or(0, u64::from_le_bytes);
+    let mut list = open(overlay, key, Kind::List)?;
+    let count = count_in(&list);
     let items: Vec<_> = list.items(ITEMS, 0..u64::MAX, false).collect::<Result<_, _>>()?;
     let expected = (count.saturating_sub(ITEMS_MAX) + 1..=count).map(item);
     if !items.into_iter().map(|item| item.value).eq(expected) {
@@ -136,11 +155,11 @@ fn append(
 }
 
 /// The list item for `number`. It is so long that a page holds only two or three.
-fn item(number: u64) -> Bytes {
+pub(super) fn item(number: u64) -> Bytes {
     format!("{number:0330}").into()
 }
 
-struct Pages<'a>(&'a Overlay);
+pub(super) struct Pages<'a>(&'a Overlay);
 
 impl Source for Pages<'_> {
     /// `None`: the list is broken.
@@ -152,6 +171,11 @@ impl Source for Pages<'_> {
 
     fn draw(&self, key: &[u8]) -> u128 {
         self.0.draw(key)
+    }
+
+    /// Removing two items already leaves chores.
+    fn removal_pages_max(&self) -> Option<u64> {
+        self.0.removal_pages_max().map(|_| 1)
     }
 
     fn broken(&self, _: &[u8]) -> Self::Error {

@@ -9,6 +9,7 @@
 pub mod bank;
 pub mod embedded;
 pub mod lists;
+mod sorted_sets;
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -239,7 +240,7 @@ impl Client {
             }
             55..65 => self.swap(keys, number, options),
             65..72 if keys.keep_time => {
-                let (call, line) = self.append(keys, number % LISTS);
+                let (call, line) = self.append(keys, number % LISTS, options);
                 counter = Some(call.keys[0].clone());
                 (Operation::Write(Write::Call(Box::new(call))), vec![line])
             }
@@ -280,7 +281,7 @@ impl Client {
 
     /// An increment of a counter that is stored as a list. Every second such list moves between two
     /// shards.
-    fn append(&mut self, keys: &Keys, number: u64) -> (Program, Line) {
+    fn append(&mut self, keys: &Keys, number: u64, options: &Options) -> (Program, Line) {
         let places = [keys.key("l", number), keys.key(&format!("m{number}-"), number + number % 2)];
         let line = Line { v: Some(Value::from(1)), ..line("incr", &places[0], self.number) };
         let moves = self.random.pick(&[
@@ -289,7 +290,7 @@ impl Client {
             ListStep::ByRenaming,
             ListStep::ByCopying,
         ]);
-        (lists::call(places, moves), line)
+        (lists::call(places, moves, options.has_sorted_sets), line)
     }
 
     /// A read of `key` after the load; for an account, of all accounts.

@@ -1,9 +1,9 @@
 //! Checks that the head of every existing collection has its pages: page 0 with its key, and all
-//! pages that its trees refer to.
+//! pages that its trees refer to. Any other page must belong to its litter.
 //!
 //! The bytes are read as `docs/internals/collections.md` describes them, without the product's code.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -34,35 +34,59 @@ pub(super) fn must_be_whole(
     Err(Violation::new(Rule::WholeCollections, text))
 }
 
+/// What a node belongs to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Part {
+    Tree,
+    /// The sequence that lists the subtrees of the litter.
+    LitterList,
+    /// One of these subtrees, whose pages may be missing.
+    Litter,
+}
+
 fn walk(Collection { key, head, pages }: &Collection) -> Result<(), String> {
     if pages.get(&0) != Some(key) {
         return Err("lacks a page 0 with its key".to_owned());
     }
     let mut nodes = roots(head).ok_or("has an invalid head")?;
-    let mut links_left = pages.len();
-    while let Some(node) = nodes.pop() {
-        for child in children(node).ok_or("has an invalid page")? {
-            nodes.push(pages.get(&child).ok_or_else(|| format!("lacks page {child}"))?);
-            links_left = links_left.checked_sub(1).ok_or("refers to a page twice")?;
+    let mut reached = BTreeSet::from([0]);
+    while let Some((node, part)) = nodes.pop() {
+        for (child, part) in children(node, part).ok_or("has an invalid page")? {
+            if !reached.insert(child) {
+                return Err(format!("refers to page {child} twice"));
+            }
+            match pages.get(&child) {
+                Some(page) => nodes.push((&page[..], part)),
+                None if part == Part::Litter => {}
+                None => return Err(format!("lacks page {child}")),
+            }
         }
     }
-    Ok(())
+    let stray = pages.keys().find(|page| !reached.contains(*page));
+    stray.map_or(Ok(()), |page| Err(format!("does not refer to its page {page}")))
 }
 
-fn roots(head: &[u8]) -> Option<Vec<&[u8]>> {
+fn roots(head: &[u8]) -> Option<Vec<(&[u8], Part)>> {
     let (mut rest, mut roots) = (head.get(HEAD_PREFIX_BYTES..)?, Vec::new());
     let (_last_page, _of_its_type) = (take_number(&mut rest)?, take_bytes(&mut rest)?);
     while !rest.is_empty() {
-        roots.push(take_bytes(&mut rest)?);
+        let root = take_bytes(&mut rest)?;
+        if root.is_empty() {
+            roots.push((take_bytes(&mut rest)?, Part::LitterList));
+            break;
+        }
+        roots.push((root, Part::Tree));
     }
     Some(roots)
 }
 
-fn children(node: &[u8]) -> Option<Vec<u64>> {
+fn children(node: &[u8], part: Part) -> Option<Vec<(u64, Part)>> {
     let ((level, mut rest), mut children) = (node.split_first()?, Vec::new());
-    while *level > 0 && !rest.is_empty() {
-        let (_key, mut link) = (take_bytes(&mut rest)?, take_bytes(&mut rest)?);
-        children.push(take_number(&mut link)?);
+    while (*level > 0 || part == Part::LitterList) && !rest.is_empty() {
+        let (_key, value) = (take_bytes(&mut rest)?, take_bytes(&mut rest)?);
+        let (mut link, part) =
+            if *level > 0 { (value, part) } else { (value.get(1..)?, Part::Litter) };
+        children.push((take_number(&mut link)?, part));
     }
     Some(children)
 }

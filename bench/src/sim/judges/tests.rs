@@ -743,6 +743,13 @@ fn a_living_head_has_all_its_pages() {
         broken.pages.remove(&page);
         judged(&broken).breaks(Rule::WholeCollections, &format!("page {page}"));
     }
+    let mut cut = whole.clone();
+    cut.pages.insert(7, Bytes::from_static(&[0]));
+    judged(&cut).breaks(Rule::WholeCollections, "page 7");
+    // The litter lists the leaves 7 and 8, of which the second is missing.
+    let litter: &[u8] = &[0, 13, 0, 0, 4, 0, 7, 0, 0, 0, 4, 0, 8, 0, 0, 0];
+    cut.head = [&whole.head[..], litter].concat().into();
+    judged(&cut).well();
     judged(&Collection { key: "renamed".into(), ..whole }).breaks(Rule::WholeCollections, "page 0");
 }
 

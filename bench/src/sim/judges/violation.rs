@@ -43,7 +43,7 @@ pub enum Rule {
     LocksInRange,
     /// A commit that takes effect has the lock of its anchor key.
     AnchorLock,
-    /// The head of every existing collection has all its pages.
+    /// The head of every existing collection has all its pages, and no others.
     WholeCollections,
     /// A key that no client deletes exists for as long as a replica has its row.
     KeysLast,

@@ -13,7 +13,7 @@ use super::scenes::{
     absent_keys, after_handover, cells, comparison, damage, duplicate_node, ended_groups,
     failed_checkpoint, gifts, late_birth, late_lock, later_member, leadership, levels, members,
     old_copy, optimistic, overwritten_entries::while_being_written, procedures, quiescence,
-    quorum_loss, read_points, reads, sessions, snapshot_install, timing, upgrade, votes,
+    quorum_loss, read_points, reads, sessions, snapshot_install, timing, upgrade, votes, watches,
 };
 use crate::sim::judges::Violation;
 use crate::sim::options::combined::{Ballast, CombinedOptions};
@@ -174,17 +174,14 @@ fn of_requests(mutation: Mutation) -> Plan {
             scene(after_handover::a_sweep_ends_after_its_collection_has_returned)
         }
         Mutation::TakePieceAgain => scene(after_handover::a_piece_comes_again_after_a_deletion),
+        Mutation::LitterWithoutOwner | Mutation::ForgetEarlierCuts => lives(sorted_sets),
         Mutation::GiveLockedKeys
         | Mutation::SweepInHandover
         | Mutation::RenameWithoutLastRound
         | Mutation::TakeWithoutLastRound
         | Mutation::RenameWithoutOwner
-        | Mutation::LitterWithoutOwner
-        | Mutation::ForgetEarlierCuts
         | Mutation::TakeWithoutSessions
         | Mutation::KeepGrant
-        | Mutation::TakeWithoutChanges
-        | Mutation::TakeWithoutKeyChanges
         | Mutation::BearWithPresentRange => lives(handovers),
         other => of_embedding(other),
     }
@@ -204,6 +201,10 @@ fn of_embedding(mutation: Mutation) -> Plan {
         Mutation::RenamePassedCall => scene(procedures::a_call_is_repeated_at_another_leader),
         Mutation::TrustFailedCall => scene(procedures::an_error_rests_on_a_lost_batch),
         Mutation::ForgetFailedCall => scene(procedures::a_failed_call_comes_again),
+        Mutation::TakeWithoutChanges => {
+            lives_or(handovers, watches::keys_move_before_they_are_reported)
+        }
+        Mutation::TakeWithoutKeyChanges => scene(watches::keys_move_before_they_are_reported),
         other => unreachable!("{other:?} has no plan"),
     }
 }
@@ -242,6 +243,14 @@ fn handovers(options: &mut Options) {
         losses_max: 0,
         starts_newest: true,
     };
+}
+
+/// Clients cut sorted sets in a short run without faults.
+fn sorted_sets(options: &mut Options) {
+    busy(options);
+    options.changes = Changes { starts_newest: true, ..Changes::default() };
+    (options.has_sorted_sets, options.has_worst_day) = (true, false);
+    options.life = Duration::from_secs(5);
 }
 
 /// Most nodes are lost after a short run.

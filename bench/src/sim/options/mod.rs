@@ -161,6 +161,8 @@ pub struct Options {
     pub adopt_bytes_min: u64,
     /// If true, most nodes are permanently lost at the end of the run.
     pub has_worst_day: bool,
+    /// If true, counters are sorted sets instead of lists, and the run ends only when no garbage is left.
+    pub has_sorted_sets: bool,
     /// The programs that embed a node.
     pub embedding: Embedding,
     /// The options of a combined run, in which all features are in use at once; `None` for other
@@ -171,11 +173,16 @@ pub struct Options {
 impl Options {
     /// The options of `seed`, with `life` as the duration of the faults if given.
     pub fn of(seed: u64, life: Option<Duration>) -> Options {
-        let options = Options::plain(seed, life);
+        let options = Options::plain(seed, life).draw_sorted_sets();
         if CombinedOptions::is_drawn(seed) { options.combine(life) } else { options }
     }
 
-    /// As [`Options::of`], but never the options of a combined run.
+    /// Gives every third seed sorted sets.
+    pub(crate) fn draw_sorted_sets(self) -> Options {
+        Options { has_sorted_sets: self.seed.is_multiple_of(3), ..self }
+    }
+
+    /// As [`Options::of`], but never a combined run, or one with sorted sets.
     pub fn plain(seed: u64, life: Option<Duration>) -> Options {
         let mut random = Random::new(seed);
         let ms = Duration::from_millis;
@@ -230,6 +237,7 @@ impl Options {
             piece_bytes: handing.pick(&[1, 200, 100_000]),
             adopt_bytes_min: if seed.is_multiple_of(2) { 0 } else { u64::MAX },
             has_worst_day: Random::new(seed.rotate_left(16)).permille(500),
+            has_sorted_sets: false,
             embedding: Embedding::of(seed),
             combined: None,
         }
@@ -398,6 +406,9 @@ impl fmt::Display for Options {
         }
         if self.embedding.has_programs() {
             writeln!(f, "{}", self.embedding)?;
+        }
+        if self.has_sorted_sets {
+            writeln!(f, "sorted sets instead of lists")?;
         }
         if self.has_worst_day {
             writeln!(f, "at the end most nodes are lost for good, if their formats allow it")?;

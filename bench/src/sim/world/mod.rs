@@ -8,6 +8,7 @@
 //! that embed a node (`programs`), and scripted runs (`stage`).
 
 mod faults;
+mod garbage;
 mod network;
 mod operator;
 pub mod phases;

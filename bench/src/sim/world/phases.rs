@@ -125,7 +125,12 @@ impl World {
                     self.phase = Phase::Done;
                 }
             }
-            Phase::Reading if self.is_all_read() && is_audited && !self.has_operator_tasks() => {
+            Phase::Reading
+                if self.is_all_read()
+                    && is_audited
+                    && !self.has_operator_tasks()
+                    && self.garbage().is_none() =>
+            {
                 self.sim.judges.must_have_ended();
                 if !self.prepare_quorum_loss() {
                     self.phase = Phase::Done;
@@ -143,7 +148,8 @@ impl World {
                 if self.sim.now - self.healed_at > most {
                     self.sim.judges.must_have_ended();
                     let unread = "the keys could not be read at the end".to_owned();
-                    let text = self.audit.failure.take().unwrap_or(unread);
+                    let text =
+                        self.audit.failure.take().or_else(|| self.garbage()).unwrap_or(unread);
                     self.sim.judges.found(Violation::new(Rule::Liveness, text));
                 }
             }

@@ -188,7 +188,7 @@ impl Listpack {
         self.elements.extend_from_slice(header);
         self.elements.extend_from_slice(body);
         let length = header.len() + body.len();
-        // Beyond the first byte, Redis adds each byte one length earlier than necessary.
+        // Beyond the first byte, Redis before 8.8 adds each byte one length earlier than necessary.
         let highest = if length < 128 { 0 } else { (length + 1).ilog2() / 7 };
         self.elements.push((length >> (7 * highest)) as u8);
         self.elements.extend((0..highest).rev().map(|digit| (length >> (7 * digit)) as u8 | 0x80));

@@ -29,12 +29,12 @@ pub fn read<E: From<Error>>(
     revision: u8,
     sink: Sink<'_, E>,
 ) -> Result<(), E> {
-    let (mut count, mut newest, mut has_skipped) = (0, 0, false);
+    let (mut count, mut oldest, mut newest, mut has_skipped) = (0, u128::MAX, 0, false);
     for _ in 0..input.number()? {
         read_node(input, &mut |item| {
             if let Item::Entry { id, .. } = item {
                 require(id > newest, INVALID)?;
-                (count, newest) = (count + 1, id);
+                (count, oldest, newest) = (count + 1, oldest.min(id), id);
             }
             has_skipped |= matches!(item, Item::TooLarge);
             sink(item)
@@ -49,7 +49,15 @@ pub fn read<E: From<Error>>(
     }
     sink(Item::Last { id, entries_added, max_deleted_id })?;
     for _ in 0..input.number()? {
-        read_group(input, revision, sink)?;
+        let (name, last_id) = (&input.name()?, read_id(input)?);
+        let entries_read = match revision {
+            2.. => input.number()?.try_into().ok(),
+            // Without the counter, it is known only at the ends of the stream.
+            _ if last_id == id => Some(entries_added),
+            _ => (last_id <= oldest).then_some(i64::from(last_id == oldest)),
+        };
+        sink(Item::Group { name, last_id, entries_read })?;
+        read_consumers(input, revision, sink)?;
     }
     if revision >= 4 {
         skip_producers(input)?;
@@ -108,14 +116,12 @@ fn counted_strings<'a>(packed: &mut Packed<'a>, each: i64) -> Result<Option<Stri
     Ok(Some(strings.collect::<Result<_, _>>()?).filter(|_| count <= FIELDS_MAX))
 }
 
-fn read_group<E: From<Error>>(
+/// Reads the pending entries and the consumers of a group.
+fn read_consumers<E: From<Error>>(
     input: &mut Input<impl BufRead>,
     revision: u8,
     sink: Sink<'_, E>,
 ) -> Result<(), E> {
-    let (name, last_id) = (&input.name()?, read_id(input)?);
-    let entries_read = if revision >= 2 { input.number()?.try_into().ok() } else { None };
-    sink(Item::Group { name, last_id, entries_read })?;
     let mut pending = PendingList::read(input)?;
     // The consumer with the empty name comes last, because it also gets the entries without a consumer.
     let (mut unnamed_seen_ms, mut unnamed) = (None, Vec::new());

@@ -91,7 +91,7 @@ impl Holds {
 
 impl Replica {
     /// Ends the hold on `keys`, and requeues all waiting writers ahead of later ones.
-    pub(super) fn end_hold(&mut self, now: &Now, keys: &BTreeSet<Bytes>) {
+    pub(super) fn release_keys(&mut self, now: &Now, keys: &BTreeSet<Bytes>) {
         if keys.is_empty() {
             return;
         }

@@ -221,7 +221,7 @@ impl Replica {
     /// Takes the call back to [`Stage::Queued`], which ends its hold. Returns the stage that it had.
     fn requeue_long_call(&mut self, now: &Now, long: &mut LongCall) -> Stage {
         if !matches!(long.stage, Stage::Queued) {
-            self.end_hold(now, &long.keys);
+            self.release_keys(now, &long.keys);
         }
         std::mem::replace(&mut long.stage, Stage::Queued)
     }

@@ -15,7 +15,7 @@
 //! * `cells`: the planner, with more nodes than simulated runs have.
 //! * `comparison`: the sums of replicas that drop expired rows at different times.
 //! * `optimistic`, `read_points`, `procedures`: embedding programs in a whole cluster (`world::stage`).
-//! * `timing`, `ended_groups`: plain requests and merges in such a cluster.
+//! * `timing`, `ended_groups`, `watches`: plain requests, merges and watches in such a cluster.
 //! * `votes`: two candidates of a trio. `upgrade`: the agreement on a format.
 //! * `duplicate_node`: two nodes over real sockets, and a copy of one of them.
 
@@ -48,3 +48,4 @@ pub mod timing;
 mod trio;
 pub mod upgrade;
 pub mod votes;
+pub mod watches;

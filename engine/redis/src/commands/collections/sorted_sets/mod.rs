@@ -34,6 +34,7 @@ use pops::End;
 const LOG: &str = "O(log N)";
 const EACH: &str = "O(log N) for each member";
 const RANGE: &str = "O(log N + M) for M members that are returned";
+const CUT: &str = "O(log N) for each member up to 1024; more are freed in the background";
 const ALL: &str = "O(N log N) for N members of all sets";
 const SMALLEST: &str = "O(K log N) for each member of the smallest of K sets";
 const FIRST: &str = "O(K log N) for each member of the first of K sets";
@@ -65,9 +66,9 @@ pub const COMMANDS: &[Command] = commands! {
         "zrevrangebylex"   -4 [readonly]                     ONE_KEY            Call(|run| ranges::list(run, Some((By::Name, true))))
             "2.8.9" RANGE "Returns a range of names, descending.";
         "zrangestore"      -5 [write denyoom]                TWO_KEYS           Call(ranges::zrangestore)  "6.2.0" EACH "Stores a range of members in a key.";
-        "zremrangebyrank"   4 [write]                        ONE_KEY            Call(|run| ranges::remove(run, By::Rank)) "2.0.0" EACH "Removes a range of ranks.";
-        "zremrangebyscore"  4 [write]                        ONE_KEY            Call(|run| ranges::remove(run, By::Score)) "1.2.0" EACH "Removes a range of scores.";
-        "zremrangebylex"    4 [write]                        ONE_KEY            Call(|run| ranges::remove(run, By::Name)) "2.8.9" EACH "Removes a range of names.";
+        "zremrangebyrank"   4 [write]                        ONE_KEY            Call(|run| ranges::remove(run, By::Rank)) "2.0.0" CUT "Removes a range of ranks.";
+        "zremrangebyscore"  4 [write]                        ONE_KEY            Call(|run| ranges::remove(run, By::Score)) "1.2.0" CUT "Removes a range of scores.";
+        "zremrangebylex"    4 [write]                        ONE_KEY            Call(|run| ranges::remove(run, By::Name)) "2.8.9" CUT "Removes a range of names.";
         "zpopmin"          -2 [write fast]                   ONE_KEY            Call(|run| pops::pop(run, End::Lowest))
             "5.0.0" EACH "Takes the members with the lowest scores.";
         "zpopmax"          -2 [write fast]                   ONE_KEY            Call(|run| pops::pop(run, End::Highest))

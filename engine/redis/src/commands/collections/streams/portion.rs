@@ -7,7 +7,8 @@ use crate::codec::{Protocol, Replies};
 use crate::commands::collections::sizes::reply_room;
 use bytes::BytesMut;
 
-/// The most entries that a group delivers without `COUNT`, or claims in one search. They take 5 MiB of a log entry as pending entries.
+/// The most entries that a group delivers without `COUNT`, or claims in one search.
+/// They take 5 MiB of a log entry as pending entries.
 pub const GROUP_ENTRIES_MAX: u64 = 65_536;
 
 /// The most bytes of entries that a group delivers without `COUNT`. The reply is part of the log entry too.

@@ -294,7 +294,7 @@ fn deliver_again(
     match &mut portion {
         // An empty history would tell the consumer that none of its entries is pending.
         Some(portion) => portion.admit_next(),
-        None => check_reply(run, range.count() * DELIVERED_BYTES_MIN)?,
+        None => check_reply(run, (range.ranks.end - range.ranks.start) * DELIVERED_BYTES_MIN)?,
     }
     let (mut ids, mut existing) = (Vec::new(), Vec::new());
     for pending in stream.pending_in(group, &range) {

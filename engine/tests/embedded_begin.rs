@@ -228,15 +228,15 @@ async fn a_scan_cannot_get_ahead_of_a_call_that_has_begun() {
     let db = db.connect().await.unwrap();
     for _ in 0..5 {
         let tx = db.begin();
-        let mut get = std::pin::pin!(futures_util::future::maybe_done(tx.get("a")));
-        // Without a budget the task is interrupted at its next lock, as a thread may be at any time.
-        while tokio::task::coop::consume_budget().now_or_never().is_some() {}
-        get.as_mut().now_or_never();
-        tokio::task::yield_now().await;
-        let mut scan = tx.view().scan(..);
-        drop(scan.next().now_or_never());
-        tokio::time::timeout(crate::kit::DEADLINE, get.as_mut()).await.unwrap();
-        assert_eq!(get.take_output(), Some(Ok(None)));
+        let (mut earlier, mut later) = (tx.view().scan(..), tx.view().scan(..));
+        let mut add = std::pin::pin!(futures_util::future::maybe_done(tx.add("a", 1)));
+        let mut row = std::pin::pin!(futures_util::future::maybe_done(later.next()));
+        drop(earlier.next().now_or_never());
+        add.as_mut().now_or_never();
+        row.as_mut().now_or_never();
+        tokio::time::timeout(crate::kit::DEADLINE, add).await.unwrap();
+        row.as_mut().await;
+        assert_eq!(row.take_output().flatten().map(|row| row.unwrap().key), Some("a".into()));
     }
     crate::kit::shut_down([db, node]).await;
 }

@@ -60,6 +60,28 @@ async fn replicas_share_the_bound() {
     }
 }
 
+/// The root page of each shard's table is then as large as its value.
+#[tokio::test]
+async fn shards_with_one_long_value_each_stay_within_the_bound() {
+    if runs_alone("embedded_memory::shards_with_one_long_value_each_stay_within_the_bound", |_| {})
+    {
+        let directory = tempfile::tempdir().unwrap();
+        let builder = builder_in(directory.path()).lanes(2).shards(128);
+        let db = start_engine(builder.memory_bytes(96 << 20)).await;
+        let (keys, value) = ((0..128_u8).map(|shard| [shard * 2 + 1]), vec![7_u8; 530_000]);
+        for key in keys.clone() {
+            db.put(key, &value).await.unwrap();
+        }
+        for key in keys {
+            assert!(db.get(key).await.unwrap().unwrap() == value);
+        }
+        let mut rows = db.scan(..);
+        while rows.next().await.transpose().unwrap().is_some() {}
+        db.shutdown().await.unwrap();
+        assert!(peak_mib() <= 96, "the engine took {} MiB", peak_mib());
+    }
+}
+
 #[tokio::test]
 async fn the_least_bound_serves_the_largest_value_and_a_smaller_one_is_refused() {
     for (builder, advice) in [

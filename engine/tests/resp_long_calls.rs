@@ -8,7 +8,7 @@ fn bulk_and_small_writes_of_one_key_each_take_effect_once() {
     let cluster = ServedCluster::start(&["m"]);
     let mut clients = cluster.clients();
     clients[0].await_reply("RPUSH list first", ":1");
-    let bulk = format!("RPUSH list{}", " x".repeat(300));
+    let bulk = format!("RPUSH list{}", " x".repeat(1000));
     for client in &mut clients {
         for _ in 0..5 {
             [&bulk, "RPUSH list y", "PERSIST list"].into_iter().for_each(|it| client.send(it));
@@ -20,7 +20,7 @@ fn bulk_and_small_writes_of_one_key_each_take_effect_once() {
             assert!(reply.starts_with(':'), "{reply}");
         }
     }
-    clients[0].check("LLEN list", format!(":{}\r\n", 1 + 15 * 301));
+    clients[0].check("LLEN list", format!(":{}\r\n", 1 + 15 * 1001));
     cluster.stop();
 }
 

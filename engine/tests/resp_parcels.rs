@@ -54,6 +54,9 @@ fn step(served: &Served, step: TransactionStep) {
 fn a_locked_key_holds_up_the_parcel_of_its_shard_and_no_other() {
     let served = start();
     let (mut writer, mut reader) = (served.client(), served.client());
+    // A connection has few requests in flight until it has seen that their replies are small.
+    writer.write(sets("b", 7) + &sets("y", 7));
+    writer.expect(oks() + &oks(), "the first writes");
     let name = Origin { session: 7, session_born_ms: 1, sequence: 1, lowest_unacknowledged: 1 };
     let transaction = Transaction { name, anchor: "a3".into(), lifetime_ms: u32::MAX };
     let (keys, reads, guards, ranges) = (vec!["a3".into()], Vec::new(), Vec::new(), Vec::new());

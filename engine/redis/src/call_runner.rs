@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 const SCRIPT_TIME_MAX: Duration = Duration::from_millis(2500);
 
 /// A command with more arguments is not tried in a batch of short calls, whose time limit would waste the work.
-const SHORT_ARGUMENTS_MAX: usize = 256;
+const SHORT_ARGUMENTS_MAX: usize = 1000;
 
 /// The reply after a panic in the Lua bindings, which panic when Rust code holds too many Lua values.
 const LUA_PANICKED: &[u8] =

@@ -850,10 +850,16 @@ impl Pending {
     /// Handles an attempt to which `node` has not replied at all.
     fn unanswered(&mut self, node: NodeId, group: GroupId) {
         let now = self.core.environment.now();
-        // A node that was only tried as a guess may just have been elected.
-        let has_led = !self.tries.is_guess || self.core.lanes.leader(group) == Some(node);
+        // A node that was only tried as a guess may just have been elected. Only a local replica
+        // would know that in time, so without one every guess counts.
+        let lanes = &self.core.lanes;
+        let has_led = || {
+            !self.tries.is_guess
+                || lanes.leader(group) == Some(node)
+                || lanes.descriptors().iter().all(|shard| shard.group != group)
+        };
         if let Operation::Write(Write::Call(call)) = &self.operation
-            && has_led
+            && has_led()
             && now < self.terms.deadline
             && writes::has_script(&self.core, call)
         {
@@ -896,6 +902,9 @@ impl Pending {
             return self.fail(RouteError::Timeout { maybe_committed: true });
         }
         let ticket = match failure {
+            _ if self.deferral.is_some() || self.is_patient && self.was_coordinated => {
+                self.slow_ticket(failure)
+            }
             CommandFailure::SessionExpired { watermark_ms } => {
                 self.core.metrics.sessions_renewed.inc();
                 let environment = &*self.core.environment;
@@ -907,6 +916,22 @@ impl Pending {
         self.terms.origin = ticket.origin();
         self.ticket = Some(ticket);
         self.follow(Cause::Session);
+    }
+
+    /// A new request id, and new time, for a long write that has outlasted its id.
+    fn slow_ticket(&mut self, failure: &CommandFailure) -> Ticket {
+        let RequestParams { entered, deadline, .. } = self.terms;
+        let environment = &*self.core.environment;
+        if self.is_patient {
+            let deferral =
+                self.deferral.get_or_insert_with(|| Box::new(Deferral::new(entered, deadline)));
+            self.terms.deadline = deferral.deadline(environment.now());
+        }
+        let watermark_ms = match failure {
+            CommandFailure::SessionExpired { watermark_ms } => *watermark_ms,
+            _ => 0,
+        };
+        self.core.sessions.begin_slow(watermark_ms, environment)
     }
 
     fn not_leader(&mut self, node: NodeId, group: GroupId, leader: Option<NodeId>) {

@@ -31,6 +31,8 @@ const SESSIONS: usize = 8;
 #[derive(Debug)]
 pub struct Sessions {
     sessions: Vec<ArcSwap<Session>>,
+    /// See [`Sessions::begin_slow`].
+    slow: Mutex<Option<Arc<Session>>>,
 }
 
 impl Sessions {
@@ -47,7 +49,7 @@ impl Sessions {
     fn with_count(count: usize, environment: &dyn Environment) -> Sessions {
         let born_ms = environment.wall_ms();
         let fresh = |_| ArcSwap::from_pointee(Session::fresh(born_ms, environment));
-        Sessions { sessions: (0..count).map(fresh).collect() }
+        Sessions { sessions: (0..count).map(fresh).collect(), slow: Mutex::default() }
     }
 
     /// Allocates a request id for a write of the thread with number `slot`. The write counts as
@@ -76,6 +78,15 @@ impl Sessions {
             };
         };
         self.replace(slot, watermark_ms, environment)
+    }
+
+    /// Allocates a new request id for a long write, in a session that started after `watermark_ms` and has only such
+    /// writes. In a busy session the replies of later writes fill the shard's table, which then refuses the old id.
+    pub(crate) fn begin_slow(&self, watermark_ms: u64, environment: &dyn Environment) -> Ticket {
+        let mut slow = self.slow.lock();
+        slow.take_if(|session| session.born_ms <= watermark_ms);
+        let born_ms = environment.wall_ms().max(watermark_ms.saturating_add(1));
+        Session::begin(slow.get_or_insert_with(|| Arc::new(Session::fresh(born_ms, environment))))
     }
 
     fn replace(

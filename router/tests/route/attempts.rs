@@ -281,6 +281,29 @@ async fn a_deferral_renews_the_deadline_of_a_patient_request_only() {
 }
 
 #[tokio::test]
+async fn a_long_write_that_has_outlasted_its_id_leaves_its_busy_session() {
+    let world = World::new(&[]);
+    [Fault::Refuse(DEFERRED), Fault::Hold, Fault::Hold]
+        .into_iter()
+        .for_each(|it| world.fault(1, it));
+    let (mut write, mut sessions) = (world.router(1).start(put("a", "1"), late()), Vec::new());
+    for _ in 0..2 {
+        eventually_async("the request is sent again", async || {
+            assert!(futures_util::poll!(&mut write).is_pending());
+            !world.shared.lock().held.is_empty()
+        })
+        .await;
+        let request = world.shared.lock().held.remove(0);
+        sessions.push(request.origin.session);
+        let Reply::Oneshot(reply) = request.reply else { panic!("the request is local") };
+        let dropped = WriteOutcome::Failed(flotilla_shard::CommandFailure::Acknowledged);
+        reply.send(Ok(Answer::Written(dropped))).unwrap();
+    }
+    assert_ne!(sessions[0], sessions[1]);
+    assert_eq!(write.await, Ok(written()));
+}
+
+#[tokio::test]
 async fn a_large_reply_is_fetched_only_when_the_client_s_node_has_room() {
     let world = World::new(&[]);
     let unread = world.nodes[0].budget.account(Part::Replies);

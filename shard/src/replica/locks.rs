@@ -21,7 +21,7 @@
 //! What is absent: the effects of the steps (`machine::transactions`), and resolving overdue transactions (the router).
 
 use super::Replica;
-use crate::calls::{COMMAND_TIME_MAX, HELD};
+use crate::calls::{COMMAND_TIME_MAX, DEFERRED, HELD};
 use crate::command::{
     Claim, CommandFailure, Lock, Origin, Transaction, TransactionId, TransactionOutcome,
     TransactionStep, Write, WriteOutcome,
@@ -49,6 +49,9 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Renewals keep a transaction's locks for at most this long in total, because backups and handovers
 /// wait for them. Only a long command asks for a lifetime above this, and gets its own time limit on top.
 const RENEWED_MAX: Duration = Duration::from_secs(8);
+
+/// The requests that wait for a transaction which keeps renewing its locks are deferred at most this often.
+const DEFERRAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most requests that may wait for an overdue transaction. Its anchor may be unavailable for
 /// long, and the waiting requests would use up the admission budget of other keys.
@@ -102,6 +105,8 @@ struct OverdueTimer {
     at: Time,
     /// When this leader first saw the transaction.
     seen_at: Time,
+    /// When the waiting requests were last deferred.
+    deferred_at: Option<Time>,
     was_reported: bool,
 }
 
@@ -146,6 +151,21 @@ impl LeaderLocks {
 
     fn is_overdue(&self, id: TransactionId) -> bool {
         self.overdue_at.get(&id).is_some_and(|due| due.was_reported)
+    }
+
+    /// True for a transaction that takes long, but whose coordinator is at work.
+    fn is_long(&self, id: TransactionId) -> bool {
+        self.overdue_at.get(&id).is_some_and(|due| due.deferred_at.is_some() && !due.was_reported)
+    }
+
+    /// Returns the writes and single reads that wait for `id` to their routers, which may renew their deadlines.
+    fn defer_waiters(&mut self, id: TransactionId, effects: &mut Effects) {
+        let Some(waiters) = self.waiting.get_mut(&id) else { return };
+        let may_defer = |waiter: &mut BlockedRequest| match waiter.operation() {
+            Operation::Write(write) => write.as_lock().is_none(),
+            other => matches!(other, Operation::Get { .. }),
+        };
+        waiters.extract_if(.., may_defer).for_each(|it| refuse_waiter(it, DEFERRED, effects));
     }
 
     /// The transaction that blocks an earlier request which also needs keys of `lock`; `lock` must
@@ -273,7 +293,7 @@ impl Replica {
         request: Request,
         effects: &mut Effects,
     ) {
-        if now.instant >= request.entered + CALL_WAITS_MAX {
+        if now.instant >= request.entered + CALL_WAITS_MAX && !self.locks.is_long(holder) {
             // On `Locked`, the router runs the call as a transaction, under the same request id.
             answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
         } else if self.machine.transactions().locks().has(holder) {
@@ -454,11 +474,16 @@ impl Replica {
         }
         for transaction in self.machine.transactions().unfinished() {
             let at = now.time + Duration::from_millis(transaction.lifetime_ms.into());
-            let first = OverdueTimer { at, seen_at: now.time, was_reported: false };
+            let first =
+                OverdueTimer { at, seen_at: now.time, deferred_at: None, was_reported: false };
             let mut due = known.remove(&transaction.id()).unwrap_or(first);
             if let Some(lifetime) = renewed.get(&transaction.id()).filter(|_| !due.was_reported) {
                 let more = if *lifetime > RENEWED_MAX { COMMAND_TIME_MAX } else { Duration::ZERO };
                 due.at = due.at.max((now.time + *lifetime).min(due.seen_at + RENEWED_MAX + more));
+                if now.time >= due.deferred_at.unwrap_or(due.seen_at) + DEFERRAL_INTERVAL {
+                    due.deferred_at = Some(now.time);
+                    self.locks.defer_waiters(transaction.id(), effects);
+                }
             }
             if due.at <= now.time {
                 due = OverdueTimer { at: now.time + REPORT_INTERVAL, was_reported: true, ..due };

@@ -40,9 +40,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most collections that one scan checks, and the most dead pages that it returns.
+/// The most collections that one scan checks, and the most dead pages that it returns. Other
+/// requests of the lane wait while their removal is applied.
 const COLLECTIONS_MAX: usize = 1024;
-const PAGES_MAX: usize = 8192;
+const PAGES_MAX: usize = 2048;
 
 /// The pause after a round that has found dead pages.
 const PAUSE: Duration = Duration::from_secs(1);

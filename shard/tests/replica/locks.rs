@@ -596,6 +596,18 @@ fn a_long_command_renews_its_locks_for_a_minute_more() {
 }
 
 #[test]
+fn requests_that_wait_for_a_long_command_are_deferred() {
+    let mut shard = Shard::holding_b();
+    shard.group.attach_liveness();
+    let mut read = shard.waiting(get("b"));
+    for _ in 0..4 {
+        granted(shard.write(lock(1, &[])));
+        shard.group.pass(500 * MS);
+    }
+    assert_eq!(read.try_recv(), Ok(Err(flotilla_shard::calls::DEFERRED)));
+}
+
+#[test]
 fn an_overdue_transaction_keeps_no_other_from_its_locks() {
     let mut shard = Shard::holding_b();
     let _count = shard.waiting(count());

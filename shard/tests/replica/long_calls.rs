@@ -29,6 +29,9 @@ impl RunCalls for Runner {
         {
             return CallEnd::TooLong;
         }
+        if call.body == "listing" {
+            overlay.keys(&KeyRange::whole(), |_| true).unwrap();
+        }
         let end = Increment.run(call, overlay, deadline);
         if is_large { CallEnd::Done(vec![0; LARGE_REPLY_BYTES + 1].into()) } else { end }
     }
@@ -123,6 +126,17 @@ fn a_script_holds_its_keys_after_one_conflict() {
     }
     assert!(is_done(&mut script));
     assert_eq!(shard.value("a"), "20");
+}
+
+#[test]
+fn a_slow_write_that_lists_keys_in_a_busy_shard_becomes_a_transaction() {
+    let mut shard = Shard::new();
+    let mut listing = shard.call(1, "listing", &["a"]);
+    assert!(is_done(&mut shard.put("other", "1")));
+    shard.pass(400 * MS);
+    shard.end_run();
+    let locked = Answer::Written(WriteOutcome::Failed(CommandFailure::Locked));
+    assert_eq!(listing.try_recv(), Ok(Ok(locked)));
 }
 
 #[test]

@@ -39,7 +39,8 @@ impl Builder {
     ///
     /// The bound holds for values and batches up to a hundredth of a replica's share. Checkpoints
     /// and scans handle several whole values at once, so a load of larger ones can take about sixty
-    /// times their size; [`value_bytes_max`](Builder::value_bytes_max) can refuse them.
+    /// times their size; [`value_bytes_max`](Builder::value_bytes_max) can refuse them. About half of
+    /// that is freed memory that glibc keeps, unless the environment has `MALLOC_MMAP_THRESHOLD_=1048576`.
     ///
     /// It does not cover what the program holds, such as results, open transactions and state
     /// machines, nor running scripts and backups, nor the state of thousands of shards.

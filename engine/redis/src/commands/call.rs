@@ -168,7 +168,7 @@ pub fn run_call<B: Backend>(
         if started.is_none() {
             find_missing(&context, &mut call, deadline).await?;
         }
-        let mut undeclared = Vec::new();
+        let (mut undeclared, mut deadline) = (Vec::new(), deadline);
         loop {
             let pending = started.take().unwrap_or_else(|| {
                 // A script that needs a key of another shard has written nothing, and is restarted:
@@ -179,6 +179,10 @@ pub fn run_call<B: Backend>(
                 context.backend.start(call.operation([declared, &undeclared].concat()), deadline)
             });
             let result = pending.await;
+            // A call that was deferred beyond its deadline still needs time to restart or to publish.
+            if may_publish && Instant::now() >= deadline {
+                deadline = Instant::now() + context.server.options.request_timeout;
+            }
             if let Err(RouteError::TooLarge { bytes, bytes_max }) = result {
                 return Err(Limit::Call { bytes, bytes_max }.into());
             }

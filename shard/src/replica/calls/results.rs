@@ -203,6 +203,12 @@ impl Replica {
             // Do not hold the whole shard back for a call that would outlast that anyway.
             if contended.is_none() || now.time <= batch.begun + HOLD_MAX[1] / 2 {
                 self.count_conflict(now, contended.is_some());
+            } else if self.machine.format() >= FORMAT_19 {
+                // Its router runs it as a transaction, which locks only the listed ranges.
+                for (request, _) in answers {
+                    answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
+                }
+                return;
             }
             self.retry_calls(ProposedBatch { contended, answers });
         } else if stores && now.conditions.is_disk_full {

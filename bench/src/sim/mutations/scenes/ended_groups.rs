@@ -14,9 +14,9 @@ async fn merge(it: Program) -> Option<()> {
     it.router.merge(SHARDS[1], SHARDS[0], it.deadline).await.ok()
 }
 
-/// Waits until node 2 knows that the source's group has ended.
-fn await_end(stage: &mut Stage) -> Result<(), Violation> {
-    let router = stage.program(2).router;
+/// Waits until the node `at` knows that the source's group has ended.
+fn await_end(stage: &mut Stage, at: usize) -> Result<(), Violation> {
+    let router = stage.program(at).router;
     stage.until("the end of the merged group", |_| router.cluster().has_ended(SHARDS[1]))
 }
 
@@ -31,7 +31,7 @@ pub fn the_survivor_has_missed_a_merge() -> Result<(), Violation> {
     });
     stage.run(0, merge)?;
     stage.put(2, B + 1)?;
-    await_end(&mut stage)?;
+    await_end(&mut stage, 2)?;
     stage.wait(100)?;
     stage.kill(0);
     stage.kill(1);
@@ -47,9 +47,10 @@ pub fn the_survivor_has_missed_a_merge() -> Result<(), Violation> {
     Err(Violation::new(Rule::KeysLast, text))
 }
 
-/// The disk of the meta group's leader is full. Only the end of a merge frees the source's replicas.
+/// The disks fill up just before the end of a merge, which would free the source's replicas.
 pub fn a_merge_ends_on_a_full_disk() -> Result<(), Violation> {
     let mut stage = Stage::new()?;
+    stage.lead(SHARDS[1], 0)?;
     stage.lead(META_GROUP, 2)?;
     stage.hold(|_, _, message| {
         matches!(message, PeerMessage::Request { body, .. }
@@ -59,5 +60,5 @@ pub fn a_merge_ends_on_a_full_disk() -> Result<(), Violation> {
     stage.await_held()?;
     stage.fill_disks();
     stage.release();
-    await_end(&mut stage)
+    await_end(&mut stage, 0)
 }

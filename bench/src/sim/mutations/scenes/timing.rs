@@ -44,12 +44,14 @@ pub fn a_renewal_commits_late() -> Result<(), Violation> {
 /// A client writes to a shard that a backup has pinned, and then to one that it has not pinned yet.
 pub fn writes_fall_between_two_pins() -> Result<(), Violation> {
     let mut stage = Stage::new()?;
+    stage.put(0, A + 1)?;
+    stage.put(0, B + 1)?;
     stage.hold(|_, to, message| {
         to == 1 && matches!(operation(message), Some(Operation::Cut { step: CutStep::Pin, .. }))
     });
     let backup = stage.start(2, |it| async move {
         let (point, mut keys) = (it.router.take_cut(it.deadline).await.ok()?, Vec::new());
-        for at in 0..SHARDS.len() {
+        for at in 0..point.shards().len() {
             let chunk = point.chunk(at, None, 0, 1 << 20).await.ok()?;
             keys.extend(rows_of(&chunk.rows).ok()?.into_iter().map(|(key, _)| key));
         }
@@ -63,7 +65,8 @@ pub fn writes_fall_between_two_pins() -> Result<(), Violation> {
     stage.wait(20)?;
     stage.release();
     stage.finish(&writes)?;
-    if stage.finish(&backup)? == [key_of(B)] {
+    let keys = stage.finish(&backup)?;
+    if keys.contains(&key_of(B)) && !keys.contains(&key_of(A)) {
         let text = "a backup has a client's second write without its first".to_owned();
         return Err(Violation::new(Rule::OneMoment, text));
     }

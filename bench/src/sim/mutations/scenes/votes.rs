@@ -16,6 +16,9 @@ pub fn a_candidate_follows_its_rival() -> Result<(), Violation> {
     trio.step(2, Event::Campaign);
     let before = trio.hard_state(2);
     trio.deliver_all();
+    // A change of members makes each replica store its hard state again.
+    trio.propose_members(1, [&[1, 2], &[1, 2, 3], &[]]);
+    trio.deliver(&[(1, 2)]);
     let after = trio.hard_state(2);
     if after.term == before.term && after.vote != before.vote {
         return Err(Violation::new(

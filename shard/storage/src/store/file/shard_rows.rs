@@ -23,6 +23,13 @@ use crate::store::maintenance::health::Health;
 use crate::store::metrics::StoreMetrics;
 use crate::store::row::{self, Lookup, Row};
 
+/// An open table keeps its root page in memory, outside the cache. With so few rows the root may be
+/// a leaf, and so as large as their values.
+const ROOT_ROWS_MAX: u64 = 8;
+
+/// A table whose root may be larger than this is opened for each use.
+const KEPT_ROOT_BYTES_MAX: u64 = 64 << 10;
+
 /// The rows of one shard as of one read transaction.
 pub(crate) struct ShardRows {
     pub(crate) state: Arc<ShardState>,
@@ -73,7 +80,12 @@ impl ShardRows {
         &self.known
     }
 
-    fn table(&self, position: usize) -> Result<&RowTable, StoreError> {
+    /// The table of an extent. `unkept` holds one that must not stay open.
+    fn table<'a>(
+        &'a self,
+        position: usize,
+        unkept: &'a mut Option<RowTable>,
+    ) -> Result<&'a RowTable, StoreError> {
         if let Some(table) = self.tables[position].get() {
             return Ok(table);
         }
@@ -84,6 +96,10 @@ impl ShardRows {
                 false => error,
             }
         })?;
+        let totals = self.state.extents[position].totals.unwrap_or_else(|| self.state.totals());
+        if totals.rows <= ROOT_ROWS_MAX && totals.bytes > KEPT_ROOT_BYTES_MAX {
+            return Ok(unkept.insert(opened));
+        }
         // Another reader may have opened the table first; both handles are equivalent.
         Ok(self.tables[position].get_or_init(|| opened))
     }
@@ -240,7 +256,8 @@ impl ShardRows {
     /// Looks up `key` in the extent at `position`.
     fn look_up(&self, position: usize, key: &[u8]) -> Result<Lookup, StoreError> {
         self.check_extent(position)?;
-        let table = self.table(position)?;
+        let mut unkept = None;
+        let table = self.table(position, &mut unkept)?;
         let stored = table.get(key).map_err(|error| StoreError::database("read a row", error))?;
         let Some(stored) = stored else {
             return self.check_neighbours(position, key).map(|()| Lookup::Below);
@@ -260,7 +277,7 @@ impl ShardRows {
         stored: &[u8],
     ) -> Result<bool, StoreError> {
         let found = self
-            .table(position)?
+            .table(position, &mut None)?
             .get(key)
             .map_err(|error| StoreError::database("read a row", error))?;
         Ok(found.is_some_and(|found| found.value() == stored))
@@ -272,7 +289,8 @@ impl ShardRows {
     fn check_neighbours(&self, position: usize, key: &[u8]) -> Result<(), StoreError> {
         use std::ops::Bound::{Excluded, Unbounded};
         let reading = |error| StoreError::database("read a row", error);
-        let table = self.table(position)?;
+        let mut unkept = None;
+        let table = self.table(position, &mut unkept)?;
         let mut below = table.range::<&[u8]>((Unbounded, Excluded(key))).map_err(reading)?;
         let mut above = table.range::<&[u8]>((Excluded(key), Unbounded)).map_err(reading)?;
         for neighbour in [below.next_back(), above.next()].into_iter().flatten() {
@@ -323,7 +341,7 @@ impl ShardRows {
         range: &KeyRange,
     ) -> Result<Option<StoredRows>, StoreError> {
         let Some(clip) = self.state.extents[position].clip.clip(range) else { return Ok(None) };
-        let rows = self.table(position)?.range::<&[u8]>(clip.bounds());
+        let rows = self.table(position, &mut None)?.range::<&[u8]>(clip.bounds());
         rows.map(Some).map_err(|error| StoreError::database("walk over rows", error))
     }
 

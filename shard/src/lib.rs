@@ -48,6 +48,7 @@ pub mod lifecycle;
 pub mod machine;
 pub mod members;
 pub mod metrics;
+mod number_map;
 pub mod outbox;
 pub mod process;
 pub mod replica;

@@ -130,6 +130,7 @@ impl<S: Source> Collection<S> {
         locator: Locator<'_>,
         change: Change<'_>,
     ) -> Result<Option<Bytes>, S::Error> {
+        self.scratch.reserve(SHORT_BYTES.saturating_sub(self.scratch.len()));
         let mut root = take(self.head.root_mut(tree));
         let edited = self.edit(&mut root, Edges { is_first: true, is_last: true }, locator, change);
         *self.head.root_mut(tree) = root;

@@ -6,6 +6,7 @@
 //! where its slots begin, and editing it splices its bytes in place.
 
 use bytes::Bytes;
+use std::hint::black_box;
 use std::ops::Range;
 
 /// A node larger than this is split, unless it has too few slots.
@@ -68,19 +69,24 @@ pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn take_number(input: &mut &[u8]) -> Option<u64> {
-    if let [byte @ ..0x80, rest @ ..] = *input {
-        *input = rest;
-        return Some(u64::from(*byte));
-    }
+    let (number, rest) = match *input {
+        [low @ ..0x80, rest @ ..] => (u64::from(*low), rest),
+        [low, high @ ..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
+        long => split_number(long)?,
+    };
+    *input = rest;
+    Some(number)
+}
+
+fn split_number(mut input: &[u8]) -> Option<(u64, &[u8])> {
     let (mut number, mut shift) = (0, 0);
     while shift < 64 {
-        let (byte, rest) = input.split_first()?;
-        *input = rest;
+        let byte = input.split_off_first()?;
         number |= u64::from(byte & 0x7f) << shift;
         if *byte < 0x80 {
-            return Some(number);
+            return Some((number, input));
         }
         shift += 7;
     }
@@ -92,7 +98,7 @@ pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn take_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(take_number(input)?).ok()?;
     let (bytes, rest) = input.split_at_checked(length)?;
@@ -143,6 +149,15 @@ fn index(slots: &[u8], offset: usize, starts: &mut Vec<u32>) -> Option<()> {
     Some(())
 }
 
+/// Most keys differ within their first bytes, where this is faster than a call of `memcmp`.
+#[inline(always)]
+fn is_less(one: &[u8], other: &[u8]) -> bool {
+    match one.iter().zip(other).take(8).find(|(one, other)| one != other) {
+        Some((one, other)) => one < other,
+        None => one < other,
+    }
+}
+
 impl Default for Node {
     fn default() -> Node {
         Node::EMPTY
@@ -157,6 +172,8 @@ impl Node {
     /// Validates an encoded node; `None` if the bytes are invalid.
     pub(crate) fn read(bytes: Bytes) -> Option<Node> {
         let (level, slots) = bytes.split_first()?;
+        // Each slot tells where the next begins, so the cache misses of a cold page would come one after the other.
+        black_box(slots.iter().take(NODE_BYTES_MAX).step_by(64).fold(0, |all, byte| all | byte));
         let mut starts = Vec::with_capacity(slots.len().min(NODE_BYTES_MAX) / 6);
         index(slots, 1, &mut starts)?;
         (*level == 0 || !starts.is_empty()).then_some(Node { body: Body::Shared(bytes), starts })
@@ -222,7 +239,7 @@ impl Node {
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let bytes = self.bytes();
         let key_at = |start: &u32| take_bytes(&mut &bytes[*start as usize..]).unwrap_or_default();
-        let at = self.starts.partition_point(|start| key_at(start) < key);
+        let at = self.starts.partition_point(|start| is_less(key_at(start), key));
         if self.starts.get(at).map(key_at) == Some(key) { Ok(at) } else { Err(at) }
     }
 

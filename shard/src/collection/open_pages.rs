@@ -4,11 +4,11 @@
 
 use super::node::{NODE_BYTES_MAX, Node};
 use super::tree::{Collection, Source, Tree};
+use crate::number_map::NumberMap;
 use bytes::Bytes;
 use flotilla_storage::pages::{self, SUFFIX_BYTES};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::hash_map::Entry;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The cache is emptied at this size. A command may have many collections open.
@@ -17,7 +17,7 @@ const CACHE_BYTES_MAX: usize = 128 << 10;
 #[derive(Default)]
 pub(super) struct OpenPages {
     /// The changed pages by their numbers; `None` if the page was removed, or is being edited.
-    written: BTreeMap<u64, Option<Node>>,
+    written: NumberMap<Option<Node>>,
     written_bytes: usize,
     /// The lock is never contended. It lets threads share a collection for reading.
     cache: Mutex<Cache>,
@@ -25,7 +25,7 @@ pub(super) struct OpenPages {
 
 #[derive(Default)]
 struct Cache {
-    nodes: BTreeMap<u64, Node>,
+    nodes: NumberMap<Node>,
     bytes: usize,
     /// The bytes of all pages that were read from the source.
     read_bytes: usize,
@@ -53,7 +53,10 @@ impl OpenPages {
     }
 
     pub(super) fn into_written(self) -> impl Iterator<Item = (u64, Option<Bytes>)> {
-        self.written.into_iter().map(|(page, node)| (page, node.map(Node::into_bytes)))
+        let row = |(page, node): (u64, Option<Node>)| (page, node.map(Node::into_bytes));
+        let mut rows = Vec::from_iter(self.written.into_iter().map(row));
+        rows.sort_unstable_by_key(|(page, _)| *page);
+        rows.into_iter()
     }
 
     /// The bytes of all pages that were read from the source.
@@ -64,7 +67,7 @@ impl OpenPages {
     fn cache(&self) -> MutexGuard<'_, Cache> {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         if cache.bytes > CACHE_BYTES_MAX {
-            (cache.nodes, cache.bytes) = (BTreeMap::new(), 0);
+            (cache.nodes, cache.bytes) = (NumberMap::default(), 0);
         }
         cache
     }

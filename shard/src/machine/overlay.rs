@@ -508,14 +508,20 @@ impl Overlay {
 
     /// Keeps the current call's writes, for the following calls and for the log.
     pub fn keep(&mut self) {
-        let rows = self.own.keys().filter_map(|key| self.kept.get_key_value(key));
-        let rows = rows.map(|(key, row)| key.len() + row.as_ref().map_or(0, |row| row.value.len()));
-        let pages = self.own_pages.keys().filter_map(|id| self.kept_pages.get(id)).map(page_bytes);
-        let replaced: usize = rows.chain(pages).sum();
-        self.kept_bytes = self.kept_bytes + std::mem::take(&mut self.own_bytes) - replaced;
+        self.kept_bytes += std::mem::take(&mut self.own_bytes);
         // Not `append`, which would rebuild the maps for each call.
-        self.kept.extend(std::mem::take(&mut self.own));
-        self.kept_pages.extend(std::mem::take(&mut self.own_pages));
+        for (key, row) in std::mem::take(&mut self.own) {
+            let length = key.len();
+            if let Some(replaced) = self.kept.insert(key, row) {
+                self.kept_bytes -= length + replaced.map_or(0, |row| row.value.len());
+            }
+        }
+        if self.kept_pages.is_empty() {
+            std::mem::swap(&mut self.kept_pages, &mut self.own_pages);
+        }
+        for (id, page) in std::mem::take(&mut self.own_pages) {
+            self.kept_bytes -= self.kept_pages.insert(id, page).as_ref().map_or(0, page_bytes);
+        }
     }
 
     /// Discards the current call's writes.
@@ -531,7 +537,7 @@ impl Overlay {
             self.own.is_empty() && self.own_pages.is_empty(),
             "the last call is kept or dropped"
         );
-        self.name_pages();
+        let kept = self.take_kept();
         let guard = |(key, version)| Guard { key, version };
         let row = |(key, row): (Bytes, Option<Row>)| match row {
             None => (key, CalledRow::Deleted),
@@ -541,7 +547,7 @@ impl Overlay {
         };
         Called {
             guards: self.read.into_inner().into_iter().map(guard).collect(),
-            rows: self.kept.into_iter().map(row).collect(),
+            rows: kept.map(row).collect(),
             replies: Vec::new(),
         }
     }
@@ -550,7 +556,7 @@ impl Overlay {
     /// including pages to read ahead. Times to live stay relative, because the clocks of its shards
     /// may differ.
     pub fn into_rows(mut self) -> (Vec<NewRow>, UnlockedReads) {
-        self.name_pages();
+        let kept = self.take_kept();
         let now_ms = self.now_ms();
         let expiry = |row: &Row| match row.expires_at_ms {
             None => Expiry::Never,
@@ -571,7 +577,7 @@ impl Overlay {
                 unlocked
             }
         };
-        (self.kept.into_iter().map(new_row).collect(), unlocked)
+        (kept.map(new_row).collect(), unlocked)
     }
 
     /// True if a transaction has read a key or a page that it has not locked. The result of this run
@@ -845,11 +851,14 @@ impl Overlay {
         Row { version: self.version + 1, flags: 0, expires_at_ms: None, value }
     }
 
-    /// Moves the kept pages into the map of kept rows, under their latest names.
-    fn name_pages(&mut self) {
-        for (name, page) in std::mem::take(&mut self.kept_pages).into_values() {
-            self.kept.insert(name, page.map(|value| self.page_row(value)));
-        }
+    /// Takes the kept rows and pages, in the order of their keys and latest names.
+    fn take_kept(&mut self) -> impl Iterator<Item = (Bytes, Option<Row>)> + use<> {
+        let mut rows = Vec::from_iter(std::mem::take(&mut self.kept));
+        let pages = std::mem::take(&mut self.kept_pages).into_values();
+        rows.extend(pages.map(|(name, page)| (name, page.map(|value| self.page_row(value)))));
+        // The pages of each collection are in order already.
+        rows.sort_by(|one, other| one.0.cmp(&other.0));
+        rows.into_iter()
     }
 }
 

@@ -10,12 +10,11 @@ use super::effects::{Effects, Now};
 use crate::admission::Budget;
 use crate::calls::chore;
 use crate::command::{Origin, Write, WriteOutcome};
-use crate::request::{Answer, Consistency, Operation, Refusal, Reply, Request};
+use crate::request::{Answer, Consistency, Operation, OwnResult, Refusal, Request};
 use bytes::Bytes;
 use flotilla_raft::Time;
 use std::collections::VecDeque;
 use std::time::Duration;
-use tokio::sync::oneshot::{self, error::TryRecvError};
 
 /// The most keys that take turns.
 const KEYS_MAX: usize = 256;
@@ -29,14 +28,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The longest time for which a step waits, for example for a lock.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-type StepResult = oneshot::Receiver<Result<Answer, Refusal>>;
-
 /// The chores that a leader knows of.
 #[derive(Default)]
 pub(super) struct Chores {
     keys: VecDeque<Bytes>,
     /// The key whose step is under way, and its result.
-    step: Option<(Bytes, StepResult)>,
+    step: Option<(Bytes, OwnResult)>,
     /// The steps that were refused since the last success.
     refusals: usize,
     /// When to look at the step again, or to begin the next.
@@ -56,16 +53,16 @@ impl Replica {
     /// Takes the result of the last step, and queues the next one when it is due.
     pub(super) fn do_chores(&mut self, now: &Now, effects: &mut Effects) {
         if let Some((key, mut step)) = self.chores.step.take() {
-            match step.try_recv() {
-                Err(TryRecvError::Empty) => self.await_chore(now, key, step),
-                result => self.chore_ended(now, key, result.ok()),
+            match step.take() {
+                None => self.await_chore(now, key, step),
+                Some(result) => self.chore_ended(now, key, result),
             }
         }
         if self.chores.resume_at.is_some_and(|at| now.time < at) {
             return;
         }
         let Some(key) = self.chores.keys.pop_front() else { return };
-        let (reply, step) = oneshot::channel();
+        let (reply, step) = OwnResult::new();
         self.request(
             now,
             Request {
@@ -79,27 +76,27 @@ impl Replica {
                 sent: now.instant,
                 // One small step at a time needs no admission.
                 permit: Budget::new(0).carry_on(None, 0),
-                reply: Reply::Oneshot(reply),
+                reply,
             },
             effects,
         );
         self.await_chore(now, key, step);
     }
 
-    fn await_chore(&mut self, now: &Now, key: Bytes, step: StepResult) {
+    fn await_chore(&mut self, now: &Now, key: Bytes, step: OwnResult) {
         self.chores.step = Some((key, step));
         // A refusal causes no turn by itself.
         self.chores.resume_at = Some(now.time + RETRY_PAUSE);
     }
 
-    fn chore_ended(&mut self, now: &Now, key: Bytes, result: Option<Result<Answer, Refusal>>) {
+    fn chore_ended(&mut self, now: &Now, key: Bytes, result: Result<Answer, Refusal>) {
         self.chores.refusals += 1;
         let goes_on = match result {
-            Some(Ok(Answer::Written(WriteOutcome::Called { reply }))) => {
+            Ok(Answer::Written(WriteOutcome::Called { reply })) => {
                 self.chores.refusals = 0;
                 reply == chore::MORE
             }
-            Some(Err(Refusal::Storage(error) | Refusal::Corrupt(error))) => {
+            Err(Refusal::Storage(error) | Refusal::Corrupt(error)) => {
                 tracing::warn!(group = self.group.0, %error, "cannot free the space of elements that were removed from a collection");
                 false
             }

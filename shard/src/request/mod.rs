@@ -53,6 +53,24 @@ pub enum Reply {
     Shared(SharedReply),
 }
 
+/// The result of a request that a replica has made of itself.
+pub(crate) struct OwnResult(oneshot::Receiver<Result<Answer, Refusal>>);
+
+impl OwnResult {
+    pub(crate) fn new() -> (Reply, OwnResult) {
+        let (sender, receiver) = oneshot::channel();
+        (Reply::Oneshot(sender), OwnResult(receiver))
+    }
+
+    /// The result, once the request has ended.
+    pub(crate) fn take(&mut self) -> Option<Result<Answer, Refusal>> {
+        match self.0.try_recv() {
+            Err(oneshot::error::TryRecvError::Empty) => None,
+            result => Some(result.unwrap_or(Err(Refusal::Timeout { maybe_committed: true }))),
+        }
+    }
+}
+
 /// A reply with two possible senders, of which the first wins: the read pool, or the lane when the
 /// deadline passes.
 #[derive(Clone, Debug)]

@@ -52,11 +52,12 @@ pub fn a_merge_ends_on_a_full_disk() -> Result<(), Violation> {
     let mut stage = Stage::new()?;
     stage.lead(SHARDS[1], 0)?;
     stage.lead(META_GROUP, 2)?;
+    stage.start(0, merge);
+    stage.until("the move of the last keys", |stage| stage.shards() == 1)?;
     stage.hold(|_, _, message| {
         matches!(message, PeerMessage::Request { body, .. }
             if body.group == META_GROUP && body.operation.is_write())
     });
-    stage.start(0, merge);
     stage.await_held()?;
     stage.fill_disks();
     stage.release();

@@ -44,8 +44,6 @@ pub fn a_renewal_commits_late() -> Result<(), Violation> {
 /// A client writes to a shard that a backup has pinned, and then to one that it has not pinned yet.
 pub fn writes_fall_between_two_pins() -> Result<(), Violation> {
     let mut stage = Stage::new()?;
-    stage.put(0, A + 1)?;
-    stage.put(0, B + 1)?;
     stage.hold(|_, to, message| {
         to == 1 && matches!(operation(message), Some(Operation::Cut { step: CutStep::Pin, .. }))
     });
@@ -58,13 +56,10 @@ pub fn writes_fall_between_two_pins() -> Result<(), Violation> {
         Some(keys)
     });
     stage.await_held()?;
-    let writes = stage.start(0, |it| async move {
-        put(it.clone(), A, Condition::Always, Expiry::Never).await?;
-        put(it, B, Condition::Always, Expiry::Never).await
-    });
-    stage.wait(20)?;
+    // The first write should wait until the backup gives up this attempt.
+    stage.put(0, A)?;
+    stage.put(1, B)?;
     stage.release();
-    stage.finish(&writes)?;
     let keys = stage.finish(&backup)?;
     if keys.contains(&key_of(B)) && !keys.contains(&key_of(A)) {
         let text = "a backup has a client's second write without its first".to_owned();

@@ -105,10 +105,13 @@ fn a_backlog_that_exceeds_a_reply_is_delivered_in_portions() {
         let ids = Vec::from_iter(values(client, request).into_iter().skip(1).step_by(3));
         assert_eq!(ids, Vec::from_iter((first..=last).map(|id| format!("{id}-0"))), "{request}");
     }
-    for request in ["MULTI", "XREAD STREAMS s 0", "DEL s"] {
-        values(client, request);
+    values(client, "XGROUP SETID s g 0");
+    for read in ["XREAD STREAMS s 0", "XREADGROUP GROUP g c NOACK STREAMS s >"] {
+        for request in ["MULTI", read, "DEL s"] {
+            values(client, request);
+        }
+        assert!(client.ask("EXEC").contains("the reply exceeds"), "{read}");
     }
-    assert!(client.ask("EXEC").contains("the reply exceeds"));
     client.check("XLEN s", ":22\r\n");
     served.stop();
 }

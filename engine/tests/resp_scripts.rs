@@ -208,7 +208,7 @@ fn a_script_beyond_its_limits_ends_without_effect_and_disturbs_nobody() {
             }
             for ended in ended {
                 let reply = ended.join().expect("a reply");
-                assert!(reply.contains("and has written nothing: "), "{reply}");
+                assert!(reply.contains("and has written nothing"), "{reply}");
             }
         });
     }

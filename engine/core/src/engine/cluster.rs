@@ -291,7 +291,7 @@ impl Engine {
     }
 
     /// Merges two neighbouring shards, and returns the id of the remaining shard: the one that had
-    /// more keys. Otherwise as [`Engine::split`].
+    /// more keys, where a large collection counts as many. Otherwise as [`Engine::split`].
     ///
     /// # Errors
     ///
@@ -299,9 +299,9 @@ impl Engine {
     pub async fn merge(&self, one: GroupId, other: GroupId) -> Result<GroupId, Error> {
         self.node("shard merge")?;
         let (router, soon) = (self.router(), self.deadline(None));
-        let keys_of_one = router.shard_state(one, soon).await.map_err(refused)?.keys_estimate;
-        let keys_of_other = router.shard_state(other, soon).await.map_err(refused)?.keys_estimate;
-        let (taker, giver) = if keys_of_one >= keys_of_other { (one, other) } else { (other, one) };
+        let rows_of_one = router.rows_to_merge(one, soon).await.map_err(refused)?;
+        let rows_of_other = router.rows_to_merge(other, soon).await.map_err(refused)?;
+        let (taker, giver) = if rows_of_one >= rows_of_other { (one, other) } else { (other, one) };
         router.merge(giver, taker, Instant::now() + HANDOVER_TIMEOUT).await.map_err(refused)?;
         Ok(taker)
     }

@@ -6,7 +6,7 @@
 //!
 //! Invariant: a subscription is confirmed only when all connected nodes have dropped their survey,
 //! and have answered the requests that relied on it. A client that subscribes and then reads a key
-//! thus misses no write.
+//! thus misses no write. The wait ends after [`RELIANCE_MAX`].
 
 use super::command::Request;
 use super::plan::{Compound, Plan, Subscription};
@@ -14,6 +14,7 @@ use crate::backend::Backend;
 use crate::context::{ServerContext, ServerState};
 use crate::node_questions::{Question, counts_of, interests_of};
 use crate::pubsub::{EventFilter, Interest, RELIANCE_MAX, may_receive_events};
+use bytes::Bytes;
 use flotilla_router::Router;
 use flotilla_router::cluster::rpc::{RpcError, Topic};
 use flotilla_shard::{Expiry, FORMAT_20, NodeId, Operation, Write};
@@ -86,15 +87,23 @@ pub fn announcement<B: Backend>(
 async fn announce<B: Backend>(context: Arc<ServerContext<B>>) {
     let Some(router) = context.backend.router() else { return };
     let audience = &context.server.subscriptions.audience;
-    // Another node may learn of the upgrade before this one.
-    if !router.cluster().has_format(FORMAT_20) && !audience.is_surveyed.load(Ordering::SeqCst) {
+    let surveys = context.server.notifications.setting.classes().is_on()
+        && router.cluster().has_format(FORMAT_20);
+    // Another node may learn of the setting or the upgrade before this one.
+    if !surveys && !audience.is_surveyed.load(Ordering::SeqCst) {
+        audience.forget();
         return;
     }
+    let is_done = |answer: Result<Bytes, RpcError>| match answer {
+        Ok(answer) => counts_of(&answer) != [1],
+        Err(error) => error != RpcError::Late,
+    };
     let (deadline, mut pause) = (Instant::now() + RELIANCE_MAX, ANNOUNCE_PAUSE);
     while Instant::now() < deadline {
         let is_done_here = audience.forget();
-        let answers = router.ask_others(Question::Subscribed.encode(), deadline).await;
-        if is_done_here && answers.iter().all(|answer| counts_of(answer) != [1]) {
+        let answers =
+            router.broadcast_rpc(Topic::Redis, Question::Subscribed.encode(), deadline).await;
+        if is_done_here && answers.into_iter().all(|(_, answer)| is_done(answer)) {
             return;
         }
         sleep(pause).await;

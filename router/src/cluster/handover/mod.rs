@@ -343,6 +343,26 @@ impl Router {
         Ok(requests::state_of(core, &known, deadline).await?)
     }
 
+    /// About how many rows a merge would copy from a shard: its keys or, if it has large collections,
+    /// their pages of about 1 KiB.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::shard_state`].
+    pub async fn rows_to_merge(
+        &self,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<u64, HandoverError> {
+        let (core, keys) = (&self.core, self.shard_state(group, deadline).await?.keys_estimate);
+        if !core.cluster.has_format(FORMAT_20) {
+            return Ok(keys);
+        }
+        let known = requests::descriptor_of(core, group).ok_or(HandoverError::NoShard(group))?;
+        let stored = requests::summary_of(core, &known, false).await?;
+        Ok(if stored.may_have_pages { keys.max(stored.bytes >> 10) } else { keys })
+    }
+
     /// The present descriptor of a shard that has keys and can take part in a handover.
     async fn idle_shard(
         &self,

@@ -175,8 +175,8 @@ fn restore(run: &mut Run<'_>) -> RunResult {
         ..0 => return refuse("ERR Invalid TTL value, must be >= 0"),
         0 => None,
         ms if options.is_absolute => Some(Expiry::At(ms as u64)),
-        ms if ms.checked_add_unsigned(run.now_ms()).is_some() => Some(Expiry::After(ms as u64)),
-        _ => return refuse("ERR invalid expire time in 'restore' command"),
+        // Redis refuses no time here. The bound keeps the expiry within an `i64`.
+        ms => Some(Expiry::After(ms.min(i64::MAX / 2) as u64)),
     };
     let payload = Payload::open(arguments.get(3))?;
     reserve_for(run, &payload)?;

@@ -21,6 +21,8 @@ use crate::limit::Limit;
 use bytes::Bytes;
 use flotilla_shard::collection::{Item, Kind, Tree};
 use std::cmp::Ordering;
+use std::collections::HashSet;
+use std::hash::BuildHasher as _;
 use std::ops::Range;
 
 /// The length of the score with which the keys of [`BY_SCORE`] begin.
@@ -153,7 +155,9 @@ impl<'a> Pattern<'a> {
             Pattern::Nothing => return Ok(None),
             Pattern::Key { before, after, field } => ([before, element, after].concat(), field),
         };
-        budget.take(key.len() + GUARD_BYTES)?;
+        if budget.keys.insert(budget.keys.hasher().hash_one(&key)) {
+            budget.take(key.len() + GUARD_BYTES)?;
+        }
         // An invalid key, such as an empty one, cannot exist.
         let Ok(key) = run.scope.key(key.into()) else { return Ok(None) };
         match (run.find(&key)?, field) {
@@ -168,13 +172,19 @@ impl<'a> Pattern<'a> {
 
 /// Limits the memory for the keys that `BY` and `GET` read, and for the values that `STORE` writes.
 struct MemoryBudget {
+    /// The hashes of the keys that are counted already.
+    keys: HashSet<u64>,
     bytes: usize,
     bytes_max: usize,
 }
 
 impl MemoryBudget {
     fn new(run: &Run<'_>) -> MemoryBudget {
-        MemoryBudget { bytes: 0, bytes_max: run.scope.options.reply_bytes_max }
+        MemoryBudget {
+            keys: HashSet::new(),
+            bytes: 0,
+            bytes_max: run.scope.options.reply_bytes_max,
+        }
     }
 
     fn take(&mut self, bytes: usize) -> RunResult {
@@ -253,7 +263,8 @@ fn select<'c>(
         (by, is_alpha) = (Pattern::Element, true);
     }
     let reads_keys = matches!(by, Pattern::Key { .. });
-    if reads_keys && length > (budget.bytes_max / GUARD_BYTES) as u64 {
+    let are_distinct = source.kind() != Kind::List;
+    if reads_keys && are_distinct && length > (budget.bytes_max / GUARD_BYTES) as u64 {
         return Err(Limit::Sort.into());
     }
     let is_by_text = is_alpha && reads_keys;

@@ -75,7 +75,7 @@ struct MergeArgs {
     #[arg(value_name = "SHARD", value_parser = shard_number)]
     one: u64,
 
-    /// The shard before or after SHARD. Of the two, the shard with more keys remains.
+    /// The shard before or after SHARD. Of the two, the larger one remains.
     #[arg(value_name = "NEIGHBOUR", value_parser = shard_number)]
     other: u64,
 

@@ -166,9 +166,8 @@ fn read(run: &mut Run<'_>, is_of_group: bool) -> RunResult {
         let id = run.arguments.get(index + options.keys.len());
         stream_reads.push(StreamRead { after: parse_id(id, &streams[&name], is_of_group)?, name });
     }
-    // A script or transaction may go on to delete what its `XREAD` seems to have read in full.
-    let may_cut = options.count.is_none()
-        && (is_of_group || !run.is_in_script() && !run.effects.is_in_transaction);
+    // A script or transaction may go on to delete what it seems to have read in full.
+    let may_cut = options.count.is_none() && !run.is_in_script() && !run.effects.is_in_transaction;
     let (mut portion, mut parts) = (may_cut.then(|| Portion::new(run, is_of_group)), Vec::new());
     for StreamRead { name, after } in &stream_reads {
         let stream = streams.get_mut(name).expect("each key was opened");

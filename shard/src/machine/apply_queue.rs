@@ -310,7 +310,9 @@ impl ApplyQueue {
             self.fetched.extend(rows);
             // A write with steps stops at its first missing row, and would start again for each.
             if let Change::Write(write) = &command.change {
-                write.for_each_read(&mut |key| self.fetched.extend(self.read_before.remove_entry(key)));
+                write.for_each_read(&mut |key| {
+                    self.fetched.extend(self.read_before.remove_entry(key))
+                });
             }
             applied = machine.apply(command, &self.fetched);
         }

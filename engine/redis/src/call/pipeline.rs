@@ -6,7 +6,7 @@
 
 use super::Abort;
 use super::execution::Execution;
-use super::request::{decode_database, decode_command, encode_command};
+use super::request::{decode_command, decode_database, encode_command};
 use crate::codec::{Arguments, Protocol};
 use crate::database::Database;
 use bytes::{Bytes, BytesMut};

@@ -59,7 +59,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             }
             Plan::Call(call) if may_block(&call) => {
                 self.barrier = Barrier::Blocking;
-                self.blocking_request = call.sole_command().map(Arguments::to_vec).unwrap_or_default();
+                self.blocking_request =
+                    call.sole_command().map(Arguments::to_vec).unwrap_or_default();
                 Work::Compound(run_blocking(&self.context, &self.state.client, call))
             }
             Plan::Call(call) => {

@@ -693,9 +693,7 @@ impl Replica {
                     break;
                 }
                 needed.ready += 1;
-            } else if needed.keys.len() >= room
-                || at >= needed.ready + LOOK_AHEAD_WRITES
-            {
+            } else if needed.keys.len() >= room || at >= needed.ready + LOOK_AHEAD_WRITES {
                 break;
             }
         }

@@ -68,7 +68,8 @@ impl CallBatchResult {
         members: impl ExactSizeIterator<Item = BatchMember<'a>>,
         deadline: Instant,
     ) -> CallBatchResult {
-        let (mut requests, mut keys, mut first) = (Vec::with_capacity(members.len()), Vec::new(), None);
+        let (mut requests, mut keys, mut first) =
+            (Vec::with_capacity(members.len()), Vec::new(), None);
         for member in members {
             match member {
                 BatchMember::Operation(operation) => {
@@ -120,7 +121,9 @@ impl State {
             }
             Ok(_) => State::Failed(unexpected),
             // A restore may have closed only some of the keys.
-            Err(error) if error == CommandError::of_route(&RouteError::Restoring, true) => State::Refused,
+            Err(error) if error == CommandError::of_route(&RouteError::Restoring, true) => {
+                State::Refused
+            }
             Err(error) => match error.kind {
                 ErrorKind::InDoubt | ErrorKind::TryAgain | ErrorKind::Busy => State::Failed(error),
                 _ if error == unexpected || error == CommandError::interrupted() => {

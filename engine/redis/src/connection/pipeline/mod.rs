@@ -99,7 +99,8 @@ impl<B: Backend> Pipeline<B> {
             hasher: KeyHasher::default(),
             uses: KeyUses::default(),
             tracking: false,
-            replied: 0, deferred_from: None,
+            replied: 0,
+            deferred_from: None,
         }
     }
 
@@ -131,10 +132,12 @@ impl<B: Backend> Pipeline<B> {
     /// When the request with the next reply began, if it is a single operation in flight. Other requests, such as scripts
     /// and scans, may take any time.
     pub fn next_operation_began(&self) -> Option<Instant> {
-        let next = self
-            .requests
-            .front()
-            .filter(|next| matches!(next.work, Work::Single(..) | Work::InParcel { .. } | Work::InWriteBatch { .. }))?;
+        let next = self.requests.front().filter(|next| {
+            matches!(
+                next.work,
+                Work::Single(..) | Work::InParcel { .. } | Work::InWriteBatch { .. }
+            )
+        })?;
         next.timed.as_ref().map(|(_, began)| *began)
     }
 
@@ -274,9 +277,10 @@ impl<B: Backend> Pipeline<B> {
         // replies.
         let deadline = Instant::now() + server.server.options.request_timeout;
         first.work = match (read_retry, &first.work) {
-            (ReadRetry::One(key), Work::Answered(writer, _)) => {
-                Work::Single(*writer, Box::new(server.backend.start(Operation::Get { key }, deadline)))
-            }
+            (ReadRetry::One(key), Work::Answered(writer, _)) => Work::Single(
+                *writer,
+                Box::new(server.backend.start(Operation::Get { key }, deadline)),
+            ),
             (ReadRetry::One(key), _) => unreachable!("a read of {key:?} has the result of one"),
             (ReadRetry::Many(keys), _) => {
                 Work::Compound(run_compound(server, Compound::GetMany(keys), deadline))
@@ -469,7 +473,12 @@ impl<B: Backend> Pipeline<B> {
                 let (request, result) = (&mut self.requests[member.position], result.clone());
                 // Never repeat a read of a batch: it would see the later writes.
                 request.read_retry = None;
-                request.begin(|writer, operation| Work::InWriteBatch { writer, operation, result, at });
+                request.begin(|writer, operation| Work::InWriteBatch {
+                    writer,
+                    operation,
+                    result,
+                    at,
+                });
             }
         }
         for (at, is_concurrent) in alone {
@@ -481,7 +490,12 @@ impl<B: Backend> Pipeline<B> {
     }
 
     /// Starts a batch that has at least one command on a collection.
-    fn start_commands(&mut self, server: &Arc<ServerContext<B>>, batch: &[Starting], deadline: Instant) {
+    fn start_commands(
+        &mut self,
+        server: &Arc<ServerContext<B>>,
+        batch: &[Starting],
+        deadline: Instant,
+    ) {
         if let [only] = batch {
             let work = &mut self.requests[only.position].work;
             let Work::WaitingCommand { command, .. } = work.take() else {

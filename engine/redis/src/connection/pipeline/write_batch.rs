@@ -99,12 +99,13 @@ impl<P> State<P> {
 pub fn may_succeed_alone(result: &Result<Answer, RouteError>) -> bool {
     matches!(
         result,
-        Ok(Answer::Written(WriteOutcome::Failed(CommandFailure::TooLarge | CommandFailure::RowDamaged)))
-            | Err(RouteError::CrossShard
-                | RouteError::TooLarge { .. }
-                | RouteError::Restoring
-                | RouteError::Corrupt(_)
-                | RouteError::Storage(_)
-                | RouteError::Unfit(_))
+        Ok(Answer::Written(WriteOutcome::Failed(
+            CommandFailure::TooLarge | CommandFailure::RowDamaged
+        ))) | Err(RouteError::CrossShard
+            | RouteError::TooLarge { .. }
+            | RouteError::Restoring
+            | RouteError::Corrupt(_)
+            | RouteError::Storage(_)
+            | RouteError::Unfit(_))
     )
 }

@@ -20,7 +20,13 @@ fn database() -> Database {
 
 fn pipeline() -> Vec<PipelineEntry> {
     let samples = Samples::of([
-        ("command", PipelineEntry::Command { database: database(), arguments: Arguments::of(&words("LLEN list")) }),
+        (
+            "command",
+            PipelineEntry::Command {
+                database: database(),
+                arguments: Arguments::of(&words("LLEN list")),
+            },
+        ),
         ("operation", PipelineEntry::Operation(Operation::Get { key: "key".into() })),
     ]);
     every_variant!(samples, PipelineEntry, [Command, Operation]).values().cloned().collect()
@@ -42,7 +48,10 @@ fn parts() -> Samples<CallPart> {
         })
     };
     let samples = Samples::of([
-        ("command", CallPart::Command { database: database(), arguments: Arguments::of(&words("GET key")) }),
+        (
+            "command",
+            CallPart::Command { database: database(), arguments: Arguments::of(&words("GET key")) },
+        ),
         ("script", script(false)),
         ("script.read_only", script(true)),
         ("reply", CallPart::Reply("+OK\r\n".into())),
@@ -78,7 +87,10 @@ fn headers() -> Samples<CallRequest> {
 /// Pins the encoding of attempt results. The leader encodes a result while it executes the blocking
 /// command, so each sample is a command.
 fn pin_attempts(file: &mut Golden) {
-    let push = CallPart::Command { database: database(), arguments: Arguments::of(&words("RPUSH list x")) };
+    let push = CallPart::Command {
+        database: database(),
+        arguments: Arguments::of(&words("RPUSH list x")),
+    };
     let rows = run(vec![push], &[]).1;
     let nothing = |timeout, arguments| AttemptResult::FoundNothing { timeout, arguments };
     let (timeout, again) =

@@ -119,8 +119,10 @@ fn expand(text: &str) -> String {
 }
 
 fn commands(lines: &str) -> Vec<CallPart> {
-    let command =
-        |line| CallPart::Command { database: Database::default(), arguments: Arguments::of(&words(line)) };
+    let command = |line| CallPart::Command {
+        database: Database::default(),
+        arguments: Arguments::of(&words(line)),
+    };
     expand(lines).split(';').map(command).collect()
 }
 

@@ -17,7 +17,9 @@ fn await_same_report(server: &Node, member: &Engine) {
         let mut health = HealthView::from(&status.health);
         (health.open, health.copies, health.meta_group) = (true, 3, own.meta_group);
         let expected = NodeReport::new(NodeView::of(&status), Some(health));
-        such_that((all, expected), |(all, it)| all.answers.iter().any(|one| one.body == *it))
+        such_that((all, Box::new(expected)), |(all, it)| {
+            all.answers.iter().any(|one| one.body == **it)
+        })
     });
 }
 

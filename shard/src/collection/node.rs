@@ -6,7 +6,6 @@
 //! where its slots begin, and editing it splices its bytes in place.
 
 use bytes::Bytes;
-use std::hint::black_box;
 use std::ops::Range;
 
 /// A node larger than this is split, unless it has too few slots.
@@ -149,15 +148,6 @@ fn index(slots: &[u8], offset: usize, starts: &mut Vec<u32>) -> Option<()> {
     Some(())
 }
 
-/// Most keys differ within their first bytes, where this is faster than a call of `memcmp`.
-#[inline(always)]
-fn is_less(one: &[u8], other: &[u8]) -> bool {
-    match one.iter().zip(other).take(8).find(|(one, other)| one != other) {
-        Some((one, other)) => one < other,
-        None => one < other,
-    }
-}
-
 impl Default for Node {
     fn default() -> Node {
         Node::EMPTY
@@ -172,8 +162,6 @@ impl Node {
     /// Validates an encoded node; `None` if the bytes are invalid.
     pub(crate) fn read(bytes: Bytes) -> Option<Node> {
         let (level, slots) = bytes.split_first()?;
-        // Each slot tells where the next begins, so the cache misses of a cold page would come one after the other.
-        black_box(slots.iter().take(NODE_BYTES_MAX).step_by(64).fold(0, |all, byte| all | byte));
         let mut starts = Vec::with_capacity(slots.len().min(NODE_BYTES_MAX) / 6);
         index(slots, 1, &mut starts)?;
         (*level == 0 || !starts.is_empty()).then_some(Node { body: Body::Shared(bytes), starts })
@@ -239,7 +227,7 @@ impl Node {
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let bytes = self.bytes();
         let key_at = |start: &u32| take_bytes(&mut &bytes[*start as usize..]).unwrap_or_default();
-        let at = self.starts.partition_point(|start| is_less(key_at(start), key));
+        let at = self.starts.partition_point(|start| key_at(start) < key);
         if self.starts.get(at).map(key_at) == Some(key) { Ok(at) } else { Err(at) }
     }
 

@@ -13,6 +13,10 @@ use flotilla_shard::{Condition, ExpireCondition, Expiry, Kind, Step, Write};
 use std::time::Duration;
 
 /// The value of a key.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "it is matched at once; a box would cost each command an allocation"
+)]
 pub enum StoredValue<'a> {
     Absent,
     String(Bytes),

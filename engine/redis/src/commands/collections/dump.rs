@@ -296,9 +296,7 @@ fn add(collection: &mut Collection<'_>, item: Item<'_>) -> Result<bool, RunError
     match item {
         Item::Field { name, value, .. } => hashes::put(collection, name, value),
         Item::Element(member) if collection.kind() == Kind::Set => sets::add(collection, member),
-        Item::Element(element) => {
-            collection.insert_at(ELEMENTS, collection.len(ELEMENTS), element).map(|()| true)
-        }
+        Item::Element(element) => collection.insert_at(ELEMENTS, u64::MAX, element).map(|()| true),
         _ => Ok(false),
     }
 }

@@ -148,7 +148,9 @@ async fn a_hot_range_is_split_where_its_load_is_and_led_by_several_nodes() {
         () = eventually_async("all nodes lead", is_spread) => {}
     }
     let shards = shards(&engine).await;
-    let mut later = shards[1..].iter().filter(|shard| !shard.range.is_empty());
+    // The border of a split that is still under way has not reached its place.
+    let mut later = shards[1..].iter().filter(|it| !it.range.is_empty() && it.takes_from.is_none());
+    assert!(later.clone().count() > 0, "{shards:?}");
     assert!(later.all(|shard| shard.range.start.starts_with(&[200])), "{shards:?}");
     engine.shutdown().await.unwrap();
 }

@@ -166,6 +166,13 @@ fn a_client_that_sends_a_huge_pipeline_before_it_reads_is_answered() {
     for _ in 0..REPEATS {
         client.write(&requests);
     }
+    // Requests that TCP delays until the client has read its replies would count as new ones.
+    let mut observer = served.client();
+    eventually("all requests have arrived", || {
+        let stats = observer.ask_value("INFO stats");
+        let bytes = stats.lines().find_map(|line| line.strip_prefix("total_net_input_bytes:"));
+        such_that(bytes.unwrap().parse::<usize>().unwrap(), |it| *it >= REPEATS * requests.len())
+    });
     let mut executed = 0;
     let mut refused = 0;
     for n in 0..10 * REPEATS {

@@ -101,14 +101,28 @@ impl Inventory {
         }
     }
 
-    /// True if a founding replica of the meta group exists in this data directory. Only founders
-    /// have the id of their `node` as replica id.
-    fn is_founder_alive(&self, node: NodeId) -> bool {
-        self.get(META_GROUP).is_some_and(|it| it.replica.0 == node.0 && !it.is_dead)
+    /// Lets `founder` create its founding replica of the meta group again, if it stopped before the
+    /// creation record was durable. That replica has never voted, and if too many were lost that
+    /// way, the group could never elect a leader. Call this before [`Inventory::compare`].
+    ///
+    /// A founding replica has the id of its node. On a node that joined later, a replica can have
+    /// that id by chance, so this is for the founders of the cluster only.
+    pub fn forget_interrupted_founding(
+        &mut self,
+        founder: NodeId,
+        journal: &Recovery,
+        is_stored: bool,
+    ) {
+        let founding = LatestReplica { replica: ReplicaId(founder.0), is_dead: false };
+        let has_traces = is_stored || journal.groups.contains_key(&META_GROUP);
+        if self.get(META_GROUP) == Some(founding) && journal.corrupt.is_empty() && !has_traces {
+            self.replicas.remove(&META_GROUP);
+        }
     }
 
     /// Keeps `node` from founding the meta group again, after a damaged inventory was rebuilt from
     /// the journal. A replica of that group may have existed here even if the journal knows none.
+    /// This is for founders only: a node that joined later would refuse all replica ids up to its own.
     pub fn distrust(&mut self, node: NodeId) {
         let dead = LatestReplica { replica: ReplicaId(node.0), is_dead: true };
         self.replicas.entry(META_GROUP).or_insert(dead);
@@ -174,13 +188,6 @@ impl Inventory {
                 let founder = LocalReplica { replica, descriptor };
                 described.entry(founder.descriptor.group).or_insert(founder);
             }
-        }
-        let has_traces = |group| journal.groups.contains_key(&group) || stored(group).is_some();
-        if self.is_founder_alive(node) && journal.corrupt.is_empty() && !has_traces(META_GROUP) {
-            // The node stopped before the creation record was durable, so the replica has never
-            // voted. It may be created again: if too many founders were lost that way, the meta
-            // group could never elect a leader.
-            self.replicas.remove(&META_GROUP);
         }
         let mut found = StoredGroups::default();
         for (group, latest) in &mut self.replicas {
@@ -275,6 +282,7 @@ mod tests {
         let mut inventory = Inventory::default();
         inventory.begin(META_GROUP, ReplicaId(NODE.0));
         let alive = inventory.clone();
+        inventory.forget_interrupted_founding(NODE, &journal(&[]), false);
         let found = inventory.compare(NODE, vec![], &journal(&[]), |_| None);
         assert!(found.present.is_empty() && found.ended.is_empty());
         assert_eq!(meta_group(&inventory), None);
@@ -283,10 +291,15 @@ mod tests {
         let mut damaged = journal(&[]);
         damaged.corrupt.push(Corruption { segment: None, batch: 1, group: None, harmful: true });
         let mut inventory = alive.clone();
+        inventory.compare(NODE, vec![], &journal(&[]), |_| None);
+        assert_eq!(meta_group(&inventory), dead, "a joined node has its id by chance");
+        let mut inventory = alive.clone();
+        inventory.forget_interrupted_founding(NODE, &damaged, false);
         inventory.compare(NODE, vec![], &damaged, |_| None);
         assert_eq!(meta_group(&inventory), dead, "it may have voted");
         let mut inventory = alive;
         inventory.end(META_GROUP);
+        inventory.forget_interrupted_founding(NODE, &journal(&[]), false);
         inventory.compare(NODE, vec![], &journal(&[]), |_| None);
         assert_eq!(meta_group(&inventory), dead, "it was removed");
         let mut inventory = Inventory::default();

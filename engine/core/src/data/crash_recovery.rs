@@ -103,8 +103,15 @@ pub(crate) fn recover(
         let meta = ShardMeta::decode(states.get(&group)?.meta.clone()).ok()?;
         Some(meta.descriptor)
     };
+    let is_founder = bootstrap.nodes.contains_key(&options.node_id);
+    if is_founder {
+        let is_stored = stored(META_GROUP).is_some();
+        inventory.forget_interrupted_founding(options.node_id, &recovery, is_stored);
+    }
     let present = inventory.compare(options.node_id, founded, &recovery, stored);
-    correct(options, directory, listed, &mut inventory)?;
+    if is_founder {
+        prevent_second_founding(options, directory, listed, &mut inventory)?;
+    }
     end_groups(&present.ended, &mut journal, &mut recovery).map_err(failed)?;
     mark_old_copies(options, directory, &present.present, &mut journal, &mut recovery)?;
     let mut found = Vec::new();
@@ -208,7 +215,7 @@ fn remove_orphaned_rows<'g>(
 
 /// Flags the inventory as untrusted if its file is damaged or the directory is a stale copy, and
 /// records on disk if the meta group's replica was lost.
-fn correct(
+fn prevent_second_founding(
     options: &NodeOptions,
     directory: &Directory,
     listed: Option<Inventory>,

@@ -38,7 +38,7 @@ fn questions() -> Samples<RecoveryRequest> {
         ("look.with_handovers", inventory(true, true)),
         ("learn", RecoveryRequest::Learn { groups, shards: vec![shard.clone()] }),
         ("set_aside", RecoveryRequest::SetAside { group: GroupId(11), keys: vec![shard.range] }),
-        ("resume_handovers", RecoveryRequest::ResumeHandovers),
+        ("resume_handovers", RecoveryRequest::ResumeHandovers { token: NUMBER }),
         ("go_on", RecoveryRequest::GoOn { token: NUMBER, orders: vec![(GroupId(11), order)] }),
         ("begin", RecoveryRequest::Begin { token: NUMBER, notes: vec![birth] }),
         ("withdraw", RecoveryRequest::Withdraw { token: NUMBER }),

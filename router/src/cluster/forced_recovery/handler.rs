@@ -83,8 +83,8 @@ fn serve(core: &RouterCore, request: Bytes, respond: impl FnOnce(Bytes) + Send +
         Ok(RecoveryRequest::SetAside { group, keys }) => {
             set_aside::serve_set_aside(core, group, keys, respond)
         }
-        Ok(RecoveryRequest::ResumeHandovers) => {
-            core.recovery.resume_handovers();
+        Ok(RecoveryRequest::ResumeHandovers { token }) => {
+            core.recovery.resume_handovers(token);
             respond(done(true));
         }
         Err(_) => respond(Bytes::new()),

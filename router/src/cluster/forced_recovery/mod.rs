@@ -83,6 +83,13 @@ pub struct RecoveryAssessment {
     tokens: BTreeMap<NodeId, u64>,
 }
 
+impl RecoveryAssessment {
+    /// The preparation token of `node`, or 0 if it was not prepared.
+    fn token(&self, node: NodeId) -> u64 {
+        self.tokens.get(&node).copied().unwrap_or(0)
+    }
+}
+
 impl Router {
     /// Asks all nodes except the `lost` ones for an inventory of their replicas. With `prepares`,
     /// they also fence off the lost nodes for a while.
@@ -262,8 +269,7 @@ impl Router {
         if remains.plan.is_older_format() {
             return Err(ForcedRecoveryError::OlderFormat);
         }
-        let token = |node| remains.tokens.get(&node).copied().unwrap_or(0);
-        let request = |node| request(token(node), parts[&node].clone());
+        let request = |node| request(remains.token(node), parts[&node].clone());
         let answers = self.call_each(&parts.keys().copied().collect(), request, deadline).await;
         match answers.into_iter().all(|(_, answer)| answer.is_ok()) {
             true => Ok(()),

@@ -40,10 +40,10 @@ struct State {
 #[derive(Debug, Default)]
 struct Fence {
     nodes: BTreeSet<NodeId>,
-    /// True if handovers are paused. A replica that has missed steps of a handover must not
-    /// continue it or begin another: its range version would overtake that of a newer replica with
-    /// the same keys.
-    holds_handovers: bool,
+    /// The token of the preparation that has paused handovers. A replica that has missed steps of a
+    /// handover must not continue it or begin another: its range version would overtake that of a
+    /// newer replica with the same keys.
+    handovers_held_by: Option<u64>,
     until: Option<Instant>,
 }
 
@@ -95,13 +95,17 @@ impl RecoveryState {
     pub(crate) fn holds_handovers(&self, now: impl Fn() -> Instant) -> bool {
         self.is_fencing.load(Relaxed) && {
             let fence = &self.state.lock().fence;
-            fence.holds_handovers && !fence.is_over(now())
+            fence.handovers_held_by.is_some() && !fence.is_over(now())
         }
     }
 
-    /// Lets handovers continue, once the shard ranges are repaired.
-    pub(super) fn resume_handovers(&self) {
-        self.state.lock().fence.holds_handovers = false;
+    /// Ends the pause of handovers that the preparation with `token` has begun. That of another
+    /// operator stays: the plan made under it counts on replicas that would otherwise be deleted.
+    pub(super) fn resume_handovers(&self, token: u64) {
+        let State { fence, before, .. } = &mut *self.state.lock();
+        for fence in [fence, before] {
+            fence.handovers_held_by.take_if(|holder| *holder == token);
+        }
     }
 
     pub(super) fn prepare(
@@ -112,7 +116,8 @@ impl RecoveryState {
         now: Instant,
     ) {
         assert_ne!(token, 0, "the token 0 means that there is no preparation");
-        let fence = Fence { nodes: lost, holds_handovers, until: Some(now + FENCE_DURATION) };
+        let handovers_held_by = holds_handovers.then_some(token);
+        let fence = Fence { nodes: lost, handovers_held_by, until: Some(now + FENCE_DURATION) };
         let mut state = self.state.lock();
         *state = State { token, fence, before: std::mem::take(&mut state.fence) };
         self.is_fencing.store(true, Relaxed);
@@ -169,7 +174,18 @@ mod tests {
         assert!(state.holds_handovers(|| now) && !state.holds_handovers(|| now + FENCE_DURATION));
         assert!(state.withdraw(1) && !state.holds_handovers(|| now));
         state.prepare(3, [NodeId(2)].into(), true, now);
-        state.resume_handovers();
+        state.resume_handovers(3);
         assert!(!state.holds_handovers(|| now) && state.ignores(NodeId(2), || now));
+    }
+
+    #[test]
+    fn an_operator_who_finishes_does_not_resume_handovers_for_a_later_one() {
+        let now = Instant::now();
+        let state = RecoveryState::new(now);
+        state.prepare(1, [NodeId(2)].into(), true, now);
+        state.prepare(3, [NodeId(2)].into(), true, now);
+        state.resume_handovers(1);
+        assert!(state.holds_handovers(|| now));
+        assert!(state.withdraw(3) && !state.holds_handovers(|| now));
     }
 }

@@ -71,7 +71,8 @@ impl Router {
             repair.repair_ranges(true).await?;
         }
         // A node that misses this request resumes handovers when its fence expires.
-        self.call_each(&plan.left, |_| RecoveryRequest::ResumeHandovers, deadline).await;
+        let resume = |node| RecoveryRequest::ResumeHandovers { token: remains.token(node) };
+        self.call_each(&plan.left, resume, deadline).await;
         Ok(RecoveryOutcome {
             plan: remains.plan.clone().corrected_by(plan),
             set_aside: repair.set_aside,

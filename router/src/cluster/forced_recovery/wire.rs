@@ -80,7 +80,10 @@ pub(super) enum RecoveryRequest {
         keys: Vec<KeyRange>,
     },
     /// Lets handovers continue, because the ranges are repaired.
-    ResumeHandovers,
+    ResumeHandovers {
+        /// The token of the preparation that paused them.
+        token: u64,
+    },
 }
 
 /// A surviving node's replicas, and its metadata about the cluster.
@@ -148,7 +151,10 @@ impl RecoveryRequest {
                 out.u64(group.0);
                 out.ranges(keys);
             }
-            RecoveryRequest::ResumeHandovers => out.u8(RESUME_HANDOVERS),
+            RecoveryRequest::ResumeHandovers { token } => {
+                out.u8(RESUME_HANDOVERS);
+                out.u64(*token);
+            }
         }
         buffer.freeze()
     }
@@ -188,7 +194,7 @@ impl RecoveryRequest {
             SET_ASIDE => {
                 RecoveryRequest::SetAside { group: GroupId(input.u64()?), keys: input.ranges()? }
             }
-            RESUME_HANDOVERS => RecoveryRequest::ResumeHandovers,
+            RESUME_HANDOVERS => RecoveryRequest::ResumeHandovers { token: input.u64()? },
             _ => return Err(DecodeError("unknown question")),
         };
         input.finish()?;

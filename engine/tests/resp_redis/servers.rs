@@ -94,7 +94,8 @@ impl Servers {
             call.push(request.len().to_string().into());
             call.extend_from_slice(request);
         }
-        let replies = self.ask_all(&[call]);
+        let mut replies = self.ask_all(&[call]);
+        replies.iter_mut().for_each(Value::settle_overflows);
         self.agree_on_each(requests, replies)
     }
 

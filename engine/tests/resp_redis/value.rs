@@ -61,6 +61,15 @@ impl Value {
         if let Value::Many(_, parts) = self { parts } else { &mut [] }
     }
 
+    /// Lua rounds the largest integers up to 2⁶³, which Redis casts to the smallest integer on x86,
+    /// and to the largest elsewhere. In the reply of a script, both therefore count as the same.
+    pub fn settle_overflows(&mut self) {
+        if self.integer() == Some(i64::MIN) {
+            *self = Value::Line(b':', i64::MAX.to_string().into());
+        }
+        self.parts_mut().iter_mut().for_each(Value::settle_overflows);
+    }
+
     /// All strings and numbers in the reply, at any depth.
     pub fn leaves(&self) -> Vec<&[u8]> {
         match self {

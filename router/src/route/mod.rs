@@ -2,7 +2,7 @@
 //!
 //! One request:
 //!
-//! * `pending` drives the request from start to result. Its module page has the rules for retries.
+//! * `pending` drives the request from start to result. `pending::replies` has the rules for retries.
 //! * `target` chooses the replica for each attempt, from the `map` of key ranges and the cached
 //!   `leaders`.
 //! * `attempt` reserves memory and builds the attempt. `forwarding` tracks attempts that were sent

@@ -21,7 +21,7 @@
 //! | `adoption` | a new shard that takes over the tables of the shard that it is split off |
 //! | `reservations` | pages that arrive while another shard still serves their collection |
 //! | `history` | the latest changes of watched keys |
-//! | `overlay` | uncommitted writes on top of the rows, for calls and transactions |
+//! | `overlay`, `base_rows` | uncommitted writes on top of the rows, for calls and transactions |
 //! | `borrowed_pages` | large collections that a transaction renames or copies without reading them |
 //! | `read_ahead` | the pages that a transaction locks before its call needs them |
 //! | `meta` | the shard's record in a checkpoint |
@@ -36,6 +36,7 @@
 
 mod adoption;
 pub mod apply_queue;
+mod base_rows;
 mod big_uint;
 mod borrowed_pages;
 mod collections;
@@ -59,6 +60,7 @@ mod strings;
 mod transaction_table;
 mod transactions;
 
+pub use base_rows::{LockedRows, UnlockedReads};
 pub use borrowed_pages::BorrowedPages;
 pub(crate) use damaged_rows::{is_lost, lost_row};
 pub use execution::ATOMIC_BYTES_MAX;
@@ -71,7 +73,7 @@ pub(crate) use locks::hash;
 pub use meta::Handovers;
 pub use meta::ShardMeta;
 pub(crate) use overlay::OverlayContext;
-pub use overlay::{LockedRows, Overlay, OverlayClock, OverlayError, READ_BYTES_MAX, UnlockedReads};
+pub use overlay::{Overlay, OverlayClock, OverlayError, READ_BYTES_MAX};
 pub use strings::parse_integer;
 pub use transaction_table::Transactions;
 

@@ -9,7 +9,8 @@
 //!
 //! What is absent: locking the pages (the router).
 
-use super::overlay::{LockedRows, READ_BYTES_MAX};
+use super::base_rows::LockedRows;
+use super::overlay::READ_BYTES_MAX;
 use crate::collection::{Child, Head, Kind, Node};
 use bytes::Bytes;
 use flotilla_storage::pages;

@@ -122,6 +122,8 @@ fn nothing_of_a_damaged_file_is_stored() {
     let (body, file) = (&sound[..sound.len() - 8], tempfile::NamedTempFile::new().unwrap());
     for (bytes, reason) in [
         (body.to_vec(), "cut short"),
+        (body[..3].to_vec(), "cut short"),
+        ([b"S", &sound[1..]].concat(), "no RDB version"),
         ([body, b"mismatch"].concat(), "checksum is wrong"),
         (sound.repeat(2), "bytes follow its end"),
         (with_checksum(&[b"REDIS0042", &body[9..]]), "version 42"),
@@ -132,6 +134,10 @@ fn nothing_of_a_damaged_file_is_stored() {
         assert_ended(&import_input(&served, &bytes, &[]), 1, &[reason, "Nothing was stored"]);
         served.client().check("DBSIZE", ":0\r\n");
     }
+    let named = tempfile::NamedTempFile::with_suffix(".RDB").unwrap();
+    assert_ended(&run_import(&served, named.path(), &[]), 2, &["it is empty"]);
+    fs::write(&named, [0; 4096]).unwrap();
+    assert_ended(&run_import(&served, named.path(), &[]), 1, &["no RDB version"]);
     let unchecked = import_input(&served, &[body, &[0; 8]].concat(), &[]);
     assert_ended(&unchecked, 0, &["has no checksum", "imported 29 keys"]);
     served.stop();

@@ -57,7 +57,7 @@ impl FileKind {
             [] => FileKind::Empty,
             [b'{', ..] => FileKind::Export,
             _ if first.starts_with(b"FLOTILLA BACKUP\n") => FileKind::Backup,
-            _ if first.starts_with(b"REDIS0") || first.starts_with(b"VALKEY") => {
+            _ if is_redis_dump(first) => {
                 if LOG_MARKS.iter().any(|mark| has(mark)) {
                     FileKind::RedisLog
                 } else {
@@ -85,6 +85,16 @@ impl FileKind {
         }
         has("dump.rdb").then_some(FileKind::RedisDump)
     }
+}
+
+/// True also if the magic bytes are cut short, or damaged while the field after them is not.
+fn is_redis_dump(first: &[u8]) -> bool {
+    let has_magic = |magic: &[u8]| first.starts_with(magic) || magic.starts_with(first);
+    let has_field = |name: &[u8]| first.get(9..).is_some_and(|rest| rest.starts_with(name));
+    has_magic(b"REDIS0")
+        || has_magic(b"VALKEY")
+        || has_field(b"\xfa\x09redis-ver")
+        || has_field(b"\xfa\x0avalkey-ver")
 }
 
 impl fmt::Display for FileKind {

@@ -173,10 +173,13 @@ fn open(file: Option<&Path>) -> Result<(String, Content), Failure> {
     let mut first = Vec::new();
     let read = (&mut from).take(FIRST_BYTES).read_to_end(&mut first);
     read.map_err(|error| unread(&name, &error))?;
+    let is_named_rdb =
+        file.and_then(Path::extension).is_some_and(|it| it.eq_ignore_ascii_case("rdb"));
     match FileKind::of(&first) {
-        // An export of no keys is empty.
-        None | Some(FileKind::Empty | FileKind::Export) => {}
-        Some(FileKind::RedisDump) => {
+        // An export of no keys is empty, but a dump never is.
+        None | Some(FileKind::Empty) if !is_named_rdb => {}
+        Some(FileKind::Export) => {}
+        None | Some(FileKind::RedisDump) => {
             return Ok((name, Content::Rdb(Box::new(Cursor::new(first).chain(from)), regular)));
         }
         Some(kind) => return Err(Failure::usage(format!("{name}: {kind}"))),

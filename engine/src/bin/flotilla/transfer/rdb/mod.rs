@@ -92,8 +92,13 @@ impl RdbImport<'_> {
                     ". Save the file again, or copy from the running server with --redis HOST:PORT"
                 }
             };
+            let place = match error {
+                // The damage can be anywhere.
+                rdb::Error::Checksum => String::new(),
+                _ => format!(" (at byte {position})"),
+            };
             Failure::runtime(format!(
-                "cannot import {}: {error} (at byte {position})\n{consequence}{advice}",
+                "cannot import {}: {error}{place}\n{consequence}{advice}",
                 self.name
             ))
         };

@@ -95,7 +95,7 @@ fn writes_that_need_a_value_fail_and_the_others_work() {
         let file = directory.path().join("keys.backup");
         db.backup_to(&file, BackupOptions::default()).await.unwrap();
         assert!(matches!(read_keys(&file, &mut |_, _| Ok(())), Err(BackupError::Refused(_))));
-        assert_eq!(std::fs::read(&file).unwrap()[16], 4, "earlier releases must refuse it");
+        assert_eq!(std::fs::read(&file).unwrap()[16], 5, "earlier releases must refuse it");
         assert_eq!(db.restore_backup(&file, "old/").await.unwrap().keys, 3);
         db.put("k", "plain").await.unwrap();
         assert_eq!(

@@ -7,12 +7,12 @@
 use super::BackupError;
 use super::file_kind::{FIRST_BYTES, FileKind};
 use bytes::{Bytes, BytesMut};
-use flotilla_shard::{KeyRange, Reader, Writer};
+use flotilla_shard::{FORMAT_19, FORMAT_20, FORMAT_OLDEST, Format, KeyRange, Reader, Writer};
 use std::io::{self, Read};
 use std::time::{Duration, SystemTime};
 
 /// The newest version of the backup file format. Later releases read all earlier versions.
-pub const FORMAT_VERSION: u32 = 4;
+pub const FORMAT_VERSION: u32 = 5;
 
 /// The version of backups without users, which earlier releases read too.
 const WITHOUT_USERS: u32 = 1;
@@ -22,6 +22,9 @@ const WITHOUT_GAPS: u32 = 2;
 
 /// The version of backups that may lack shards, from clusters whose data format has no collections.
 const WITHOUT_COLLECTIONS: u32 = 3;
+
+/// The version of backups from clusters whose collections cannot have chores.
+const WITHOUT_CHORES: u32 = 4;
 
 /// The first bytes of a backup.
 const MAGIC: &[u8; 16] = b"FLOTILLA BACKUP\n";
@@ -112,15 +115,16 @@ pub(crate) struct BackupHeader {
     pub(crate) users: Option<Bytes>,
     /// The ranges of the shards that had no replica left. They have a block of their own.
     pub(crate) missing: Vec<KeyRange>,
-    /// The backup may contain collections, whose rows earlier releases would mistake for plain
-    /// values.
-    pub(crate) has_collections: bool,
+    /// The data format that the rows may need. An earlier release would restore them without an
+    /// error, and then misread collections.
+    pub(crate) rows_format: Format,
 }
 
 impl BackupHeader {
     fn version(&self) -> u32 {
         match (self.missing.is_empty(), &self.users) {
-            _ if self.has_collections => FORMAT_VERSION,
+            _ if self.rows_format >= FORMAT_20 => FORMAT_VERSION,
+            _ if self.rows_format >= FORMAT_19 => WITHOUT_CHORES,
             (false, _) => WITHOUT_COLLECTIONS,
             (true, Some(_)) => WITHOUT_GAPS,
             (true, None) => WITHOUT_USERS,
@@ -285,7 +289,11 @@ impl<R: Read> Decoder<R> {
             };
             begin.missing = missing;
         }
-        begin.has_collections = self.version > WITHOUT_COLLECTIONS;
+        begin.rows_format = match self.version {
+            ..WITHOUT_CHORES => FORMAT_OLDEST,
+            WITHOUT_CHORES => FORMAT_19,
+            _ => FORMAT_20,
+        };
         Ok(begin)
     }
 
@@ -379,7 +387,7 @@ fn decode_body(kind: u8, body: Bytes) -> Result<Part, String> {
                     shards,
                     users,
                     missing,
-                    has_collections: false,
+                    rows_format: FORMAT_OLDEST,
                 })
             }
             2 => Part::Shard { version: input.u64()?, record: input.bytes()? },

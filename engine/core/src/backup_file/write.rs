@@ -11,7 +11,8 @@ use super::legacy_keys::{allows_pages, in_memory};
 use super::source::Source;
 use super::{BackupError, BackupInfo};
 use bytes::Bytes;
-use flotilla_shard::KeyRange;
+use flotilla_shard::machine::ShardMeta;
+use flotilla_shard::{FORMAT_NEWEST, FORMAT_OLDEST, Format, KeyRange};
 use flotilla_storage::pages::{order, unaliased};
 use flotilla_storage::store::{PinnedChunk, RowsCheck, push_row, rows_of};
 use std::collections::VecDeque;
@@ -139,7 +140,7 @@ impl BackupHeader {
         base: Option<u64>,
     ) -> Result<BackupHeader, BackupError> {
         Ok(BackupHeader {
-            has_collections: may_have_collections(source)?,
+            rows_format: newest_format(source)?,
             id: rand::random(),
             base,
             created_ms: milliseconds(created),
@@ -152,16 +153,18 @@ impl BackupHeader {
     }
 }
 
-/// True if the format of any shard allows collections. The rows cannot decide this, because the
-/// backup's version is written before they are read. Earlier releases could not restore the
-/// metadata of such shards anyway.
-fn may_have_collections(source: &mut dyn Source) -> Result<bool, BackupError> {
+/// The newest data format of any shard. The rows cannot decide the backup's version, because it is
+/// written before they are read.
+fn newest_format(source: &mut dyn Source) -> Result<Format, BackupError> {
+    let mut newest = FORMAT_OLDEST;
     for at in 0..source.shards().len() {
-        if allows_pages(&source.record(at)?) {
-            return Ok(true);
+        let meta = ShardMeta::decode(source.record(at)?);
+        newest = newest.max(meta.map_or(FORMAT_NEWEST, |meta| meta.format));
+        if newest >= FORMAT_NEWEST {
+            break;
         }
     }
-    Ok(false)
+    Ok(newest)
 }
 
 /// A chunk of the source, with keys as they are [in memory](in_memory).

@@ -213,6 +213,10 @@ mutations! {
     LitterWithoutOwner "leave litter without an owner page",
     /// A large removal replaces the bounds of stale items instead of widening them.
     ForgetEarlierCuts "forget earlier cuts of a sorted set",
+    /// The entry of a long call has no guards, as if it always held all keys that it has read.
+    TrustHolds "let a long call write without guards",
+    /// A long call that no request joins any more ends without releasing its keys.
+    KeepAbandonedHold "keep the hold of an abandoned long call",
     /// A repeated release of a transaction also stores rows that were released in another shard and
     /// handed over since.
     ReleaseMovedRows "release rows that have moved here",

@@ -175,6 +175,7 @@ fn of_requests(mutation: Mutation) -> Plan {
         }
         Mutation::TakePieceAgain => scene(after_handover::a_piece_comes_again_after_a_deletion),
         Mutation::LitterWithoutOwner | Mutation::ForgetEarlierCuts => lives(sorted_sets),
+        Mutation::TrustHolds | Mutation::KeepAbandonedHold => lives(long_calls),
         Mutation::GiveLockedKeys
         | Mutation::SweepInHandover
         | Mutation::RenameWithoutLastRound
@@ -251,6 +252,12 @@ fn sorted_sets(options: &mut Options) {
     options.changes = Changes { starts_newest: true, ..Changes::default() };
     (options.has_sorted_sets, options.has_worst_day) = (true, false);
     options.life = Duration::from_secs(5);
+}
+
+/// Many calls are long, and some outlast their clients' patience.
+fn long_calls(options: &mut Options) {
+    sorted_sets(options);
+    (options.has_sorted_sets, options.long_calls) = (false, 500);
 }
 
 /// Most nodes are lost after a short run.

@@ -56,7 +56,7 @@ impl Incarnation {
             Outbox::send(&self.mailbox, node, vec![message]);
         }
         for job in jobs {
-            let delay = sim.delay(sim.options.read_max);
+            let delay = job.duration(sim);
             sim.count("disk reads");
             sim.after(delay, SimEvent::Job(at, number, Box::new(job)));
         }

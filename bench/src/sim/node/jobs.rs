@@ -1,7 +1,5 @@
 //! The background jobs of replicas: disk reads, and calls of clients. They take a while, and report
 //! with an event.
-//!
-//! What is absent: how long jobs take (`effects`).
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
@@ -34,6 +32,9 @@ const SLOW: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1
 /// The probability, in thousandths, that the execution after a slow execution is slow too. That
 /// next execution is mostly the same call again, with further keys.
 const SLOW_AGAIN: u64 = 600;
+
+/// A long call takes up to one of these times. The last outlasts several attempts of its request.
+const LONG_MAX_MS: [u64; 5] = [10, 20, 50, 200, 3000];
 
 /// A job in progress.
 pub enum Job {
@@ -74,6 +75,18 @@ impl Job {
             .chain(calls)
     }
 
+    /// Draws the time that the job takes.
+    pub fn duration(&self, sim: &mut SimState) -> Duration {
+        match self {
+            Job::Calls(batch) if batch.is_long && has_long_calls(sim) => {
+                sim.count("long calls");
+                let longest = Duration::from_millis(sim.random.pick(&LONG_MAX_MS));
+                sim.random.duration(Duration::ZERO, longest)
+            }
+            _ => sim.delay(sim.options.read_max),
+        }
+    }
+
     /// Performs the job on the node `at`, and delivers its result.
     pub fn end(self, at: usize, reader: &JournalReader, mailbox: &Mailbox, sim: &mut SimState) {
         let (group, event) = match self {
@@ -83,7 +96,12 @@ impl Job {
             Job::Pages(scan) => (scan.group, scan.perform()),
             Job::Slice(scan) => (scan.group, sum_slice(scan, sim)),
             Job::Calls(batch) => {
-                let runner = CallRunner::of_leader(at, &sim.options);
+                let mut runner = CallRunner::of_leader(at, &sim.options);
+                if !batch.is_long && has_long_calls(sim) {
+                    let is_long = |_: &&Call| sim.random.permille(sim.options.long_calls);
+                    runner.too_long = batch.calls.iter().filter(is_long).cloned().collect();
+                    runner.knows_writes = sim.random.permille(500);
+                }
                 let passed = batch.calls.iter().filter(|call| !runner.can_run(batch.group, call));
                 sim.add("calls passed back", passed.count() as u64);
                 (batch.group, batch.perform(&runner))
@@ -100,6 +118,10 @@ impl Job {
         };
         mailbox.put(group, event);
     }
+}
+
+fn has_long_calls(sim: &SimState) -> bool {
+    sim.options.long_calls > 0 && Duration::from_nanos(sim.now) < sim.options.life
 }
 
 /// Performs `scan`, and shows its sum to the judges.
@@ -120,6 +142,10 @@ fn sum_slice(scan: SliceScan, sim: &mut SimState) -> Event {
 struct CallRunner {
     lacks_procedure: bool,
     lacks_server: bool,
+    /// The calls that exceed the time limit of their batch.
+    too_long: Vec<Call>,
+    /// True if these hold their keys at once, like commands. Scripts wait for a conflict.
+    knows_writes: bool,
 }
 
 impl CallRunner {
@@ -128,6 +154,7 @@ impl CallRunner {
         CallRunner {
             lacks_procedure: is_among(options.embedding.without_procedure),
             lacks_server: is_among(options.embedding.without_server),
+            ..CallRunner::default()
         }
     }
 }
@@ -145,7 +172,14 @@ impl RunCalls for CallRunner {
         *BEGIN
     }
 
+    fn is_write(&self, _: &Call) -> bool {
+        self.knows_writes
+    }
+
     fn run(&self, call: &Call, overlay: &mut Overlay, _: Option<Instant>) -> CallEnd {
+        if self.too_long.contains(call) {
+            return CallEnd::TooLong;
+        }
         if let Some((_, input)) = procedure::parse(call) {
             return embedded::procedure::run(input, overlay);
         }

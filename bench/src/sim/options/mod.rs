@@ -163,6 +163,8 @@ pub struct Options {
     pub has_worst_day: bool,
     /// If true, counters are sorted sets instead of lists, and the run ends only when no garbage is left.
     pub has_sorted_sets: bool,
+    /// The share of calls that are too long for a batch while the faults last, in thousandths.
+    pub long_calls: u64,
     /// The programs that embed a node.
     pub embedding: Embedding,
     /// The options of a combined run, in which all features are in use at once; `None` for other
@@ -173,16 +175,17 @@ pub struct Options {
 impl Options {
     /// The options of `seed`, with `life` as the duration of the faults if given.
     pub fn of(seed: u64, life: Option<Duration>) -> Options {
-        let options = Options::plain(seed, life).draw_sorted_sets();
+        let options = Options::plain(seed, life).draw_calls();
         if CombinedOptions::is_drawn(seed) { options.combine(life) } else { options }
     }
 
-    /// Gives every third seed sorted sets.
-    pub(crate) fn draw_sorted_sets(self) -> Options {
-        Options { has_sorted_sets: self.seed.is_multiple_of(3), ..self }
+    /// Gives every third seed sorted sets, and two of five long calls.
+    pub(crate) fn draw_calls(self) -> Options {
+        let long_calls = [0, 0, 0, 50, 500][(self.seed % 5) as usize];
+        Options { has_sorted_sets: self.seed.is_multiple_of(3), long_calls, ..self }
     }
 
-    /// As [`Options::of`], but never a combined run, or one with sorted sets.
+    /// As [`Options::of`], but never a combined run, or one with sorted sets or long calls.
     pub fn plain(seed: u64, life: Option<Duration>) -> Options {
         let mut random = Random::new(seed);
         let ms = Duration::from_millis;
@@ -238,6 +241,7 @@ impl Options {
             adopt_bytes_min: if seed.is_multiple_of(2) { 0 } else { u64::MAX },
             has_worst_day: Random::new(seed.rotate_left(16)).permille(500),
             has_sorted_sets: false,
+            long_calls: 0,
             embedding: Embedding::of(seed),
             combined: None,
         }
@@ -409,6 +413,9 @@ impl fmt::Display for Options {
         }
         if self.has_sorted_sets {
             writeln!(f, "sorted sets instead of lists")?;
+        }
+        if self.long_calls > 0 {
+            writeln!(f, "of 1000 calls {} long", self.long_calls)?;
         }
         if self.has_worst_day {
             writeln!(f, "at the end most nodes are lost for good, if their formats allow it")?;

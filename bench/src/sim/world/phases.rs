@@ -216,6 +216,9 @@ impl World {
         {
             return Some(format!("group {group} has unfinished transactions"));
         }
+        if hosted.iter().any(|(_, it)| it.replica.has_held_keys()) {
+            return Some(format!("group {group} holds keys for a long call"));
+        }
         let statuses: Vec<_> = hosted
             .iter()
             .map(|(_, hosted)| hosted.status.snapshot(hosted.replica.descriptor()))

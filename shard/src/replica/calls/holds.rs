@@ -90,6 +90,11 @@ impl Holds {
 }
 
 impl Replica {
+    /// True while a long call holds keys of this shard.
+    pub fn has_held_keys(&self) -> bool {
+        !self.calls.holds.keys.is_empty()
+    }
+
     /// Ends the hold on `keys`, and requeues all waiting writers ahead of later ones.
     pub(super) fn release_keys(&mut self, now: &Now, keys: &BTreeSet<Bytes>) {
         if keys.is_empty() {

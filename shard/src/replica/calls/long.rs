@@ -22,6 +22,7 @@ use crate::replica::Replica;
 use crate::replica::effects::{Effects, Now, refuse};
 use crate::request::{Refusal, Reply, Request};
 use bytes::Bytes;
+use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, Time};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -295,7 +296,7 @@ impl Replica {
                 long.refuse(refusal, now.time + UNCLAIMED_MAX, effects);
             }
             let is_kept = long.request.is_some() || now.time < long.kept_until;
-            if !is_kept {
+            if !is_kept && !planted(Mutation::KeepAbandonedHold) {
                 this.requeue_long_call(now, long);
             }
             is_kept

@@ -219,7 +219,9 @@ impl Replica {
             let named = answers.iter().filter(|(request, _)| request.origin.session != 0);
             let replies = named.map(|(request, reply)| (request.origin, reply.clone()));
             called.replies = replies.collect();
-            if planted(Mutation::ForgetCallGuards) {
+            if planted(Mutation::ForgetCallGuards)
+                || contended.is_some() && planted(Mutation::TrustHolds)
+            {
                 called.guards.clear();
             }
             let write = Write::Called(Box::new(called));

@@ -19,7 +19,7 @@ impl RunCalls for Runner {
     }
 
     fn is_write(&self, call: &Call) -> bool {
-        call.body != "script"
+        call.body != "script" && !call.body.ends_with(b"read")
     }
 
     fn run(&self, call: &Call, overlay: &mut Overlay, deadline: Option<Instant>) -> CallEnd {
@@ -28,6 +28,13 @@ impl RunCalls for Runner {
             || is_large && !allowance::allows_work(40 << 20)
         {
             return CallEnd::TooLong;
+        }
+        if call.body.ends_with(b"read") {
+            overlay.value(&call.keys[0]).unwrap();
+            if call.body == "logged read" {
+                overlay.insist_on_log();
+            }
+            return CallEnd::Read(Bytes::new());
         }
         if call.body == "listing" {
             overlay.keys(&KeyRange::whole(), |_| true).unwrap();
@@ -126,6 +133,34 @@ fn a_script_holds_its_keys_after_one_conflict() {
     }
     assert!(is_done(&mut script));
     assert_eq!(shard.value("a"), "20");
+}
+
+#[test]
+fn a_read_is_still_deferred_after_a_conflict() {
+    let mut shard = Shard::new();
+    let mut read = shard.call(1, "logged read", &["a"]);
+    assert!(is_done(&mut shard.put("a", "1")));
+    shard.end_run();
+    shard.pass(1100 * MS);
+    assert_eq!(read.try_recv(), Ok(Err(DEFERRED)));
+    shard.end_run();
+    assert!(is_done(&mut shard.call(1, "logged read", &["a"])));
+}
+
+#[test]
+fn a_read_outlasts_the_pieces_of_a_handover() {
+    let mut shard = Shard::new();
+    shard.pass(500 * MS);
+    assert!(shard.group.leased(shard.leader));
+    let mut read = shard.call(1, "read", &["a"]);
+    let giver = shard.group.member(shard.leader).replica.descriptor().clone();
+    let range = KeyRange::new("m", None);
+    let split = Handover { giver, taker: GroupId(98), range: range.clone(), is_downward: true };
+    let give = Operation::Write(Write::Handover(Box::new(HandoverStep::Give(split, range))));
+    let done = Answer::Written(WriteOutcome::Handover(HandoverOutcome::Done));
+    assert_eq!(shard.group.answer(shard.leader, give), Ok(done));
+    shard.end_run();
+    assert!(is_done(&mut read));
 }
 
 #[test]

@@ -188,6 +188,7 @@ impl RunCalls for CallRunner {
             false => add(call, overlay),
         };
         match reply {
+            Ok(reply) if only_reads(call) => CallEnd::Read(reply.into()),
             Ok(reply) => CallEnd::Done(reply.into()),
             Err(OverlayError::Unread(error)) => CallEnd::Unread(error),
             Err(OverlayError::Elsewhere(key)) => CallEnd::Elsewhere(key),
@@ -250,6 +251,10 @@ impl RunCalls for Interpreter {
     fn run(&self, call: &Call, overlay: &mut Overlay, until: Option<Instant>) -> CallEnd {
         CallRunner::default().run(call, overlay, until)
     }
+}
+
+fn only_reads(call: &Call) -> bool {
+    !lists::is_call(call) && call.body.split(|byte| *byte == b' ').all(|it| it.ends_with(b"=0"))
 }
 
 fn add(call: &Call, overlay: &mut Overlay) -> Result<String, OverlayError> {

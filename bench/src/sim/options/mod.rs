@@ -180,8 +180,10 @@ impl Options {
     }
 
     /// Gives every third seed sorted sets, and two of five long calls.
-    pub(crate) fn draw_calls(self) -> Options {
+    pub(crate) fn draw_calls(mut self) -> Options {
         let long_calls = [0, 0, 0, 50, 500][(self.seed % 5) as usize];
+        // Clients make calls only once all shards can log them.
+        self.changes.starts_newest |= long_calls == 500;
         Options { has_sorted_sets: self.seed.is_multiple_of(3), long_calls, ..self }
     }
 

@@ -126,7 +126,14 @@ struct BatchStart {
 struct ProposedBatch {
     /// For a long call, the keys that it holds in its next run if this one conflicts.
     contended: Option<BTreeSet<Bytes>>,
-    answers: Vec<(Request, Bytes)>,
+    answers: Vec<(Request, CallReply)>,
+}
+
+/// The reply of a call that has succeeded, unless its batch conflicts.
+struct CallReply {
+    bytes: Bytes,
+    /// The call is read-only, so its retries need no record of the reply.
+    is_read: bool,
 }
 
 impl Calls {

@@ -3,9 +3,9 @@
 //! What is absent: starting runs (the parent module, and `long`).
 
 use super::long::LongCall;
-use super::{BatchStart, ProposedBatch, SERIAL_BITS, answer_call, call_of};
+use super::{BatchStart, CallReply, ProposedBatch, SERIAL_BITS, answer_call, call_of};
 use crate::calls::{CallBatchResult, CallEnd, HELD, NEEDS_HOLD, NO_INTERPRETER};
-use crate::command::{CalledRow, CommandFailure, Origin, Write, WriteOutcome};
+use crate::command::{CalledRow, CommandFailure, Write, WriteOutcome};
 use crate::format::FORMAT_19;
 use crate::replica::Replica;
 use crate::replica::effects::{Effects, Now, refuse};
@@ -53,7 +53,12 @@ impl Replica {
         mut ran: CallBatchResult,
         effects: &mut Effects,
     ) {
-        if batch.term != self.raft.term() || batch.range_and_restore != self.range_and_restore() {
+        // Reads under a lease take effect at their start. Otherwise each piece of a handover would restart a long one.
+        let is_final = batch.had_lease
+            && !ran.meets_unlogged
+            && ran.ends.iter().all(|end| matches!(end, CallEnd::Read(_)));
+        let has_other_rows = batch.range_and_restore != self.range_and_restore();
+        if batch.term != self.raft.term() || has_other_rows && !is_final {
             // The result is stale: the term has changed, or rows have moved in.
             requests.into_iter().rev().for_each(|it| self.calls.waiting.push_front(it));
             return;
@@ -85,19 +90,19 @@ impl Replica {
         ends: Vec<CallEnd>,
         is_damaged: bool,
         effects: &mut Effects,
-    ) -> Vec<(Request, Bytes)> {
+    ) -> Vec<(Request, CallReply)> {
         for request in requests.drain(ends.len()..).rev() {
             self.calls.waiting.push_front(request);
         }
         let mut answers = Vec::with_capacity(ends.len());
         for (request, end) in requests.into_iter().zip(ends) {
             let outcome = match end {
-                CallEnd::Done(reply) => {
-                    answers.push((request, reply));
+                CallEnd::Done(bytes) => {
+                    answers.push((request, CallReply { bytes, is_read: false }));
                     continue;
                 }
-                CallEnd::Read(reply) => {
-                    answers.push((Request { origin: Origin::default(), ..request }, reply));
+                CallEnd::Read(bytes) => {
+                    answers.push((request, CallReply { bytes, is_read: true }));
                     continue;
                 }
                 CallEnd::TooLong if is_long => {
@@ -171,7 +176,7 @@ impl Replica {
         batch: &BatchStart,
         held: Option<BTreeSet<Bytes>>,
         ran: CallBatchResult,
-        answers: Vec<(Request, Bytes)>,
+        answers: Vec<(Request, CallReply)>,
         effects: &mut Effects,
     ) {
         let CallBatchResult { mut called, stores, meets_unlogged, reads_ranges, rewritten, .. } =
@@ -180,7 +185,7 @@ impl Replica {
         let stores = stores && called.rows.iter().any(|(_, row)| *row != CalledRow::Deleted);
         // If a call's keys have moved, its retries go to another shard, which could not deduplicate
         // them against an execution in this shard.
-        let has_moved = |(it, _): &(Request, Bytes)| self.out_of_range(&it.operation).is_some();
+        let has_moved = |(it, _): &(Request, CallReply)| self.out_of_range(&it.operation).is_some();
         let contended = held.map(|mut keys| {
             keys.extend(called.guards.iter().map(|guard| guard.key.clone()));
             keys
@@ -188,7 +193,11 @@ impl Replica {
         let writes_held = called.rows.iter().any(|(key, _)| self.calls.holds.has(key));
         if called.rows.is_empty() && batch.had_lease && !meets_unlogged {
             for (request, reply) in answers {
-                self.answer_unlogged(now, request, WriteOutcome::Called { reply }, effects);
+                let outcome = WriteOutcome::Called { reply: reply.bytes };
+                match reply.is_read {
+                    true => answer_call(request, outcome, effects),
+                    false => self.answer_unlogged(now, request, outcome, effects),
+                }
             }
         } else if self.holds_calls(now) || answers.iter().any(has_moved) {
             answers.into_iter().rev().for_each(|(it, _)| self.calls.waiting.push_front(it));
@@ -216,8 +225,10 @@ impl Replica {
                 refuse(request.reply, request.permit, Refusal::DiskFull, effects);
             }
         } else {
-            let named = answers.iter().filter(|(request, _)| request.origin.session != 0);
-            let replies = named.map(|(request, reply)| (request.origin, reply.clone()));
+            let named = answers
+                .iter()
+                .filter(|(request, reply)| request.origin.session != 0 && !reply.is_read);
+            let replies = named.map(|(request, reply)| (request.origin, reply.bytes.clone()));
             called.replies = replies.collect();
             if planted(Mutation::ForgetCallGuards)
                 || contended.is_some() && planted(Mutation::TrustHolds)
@@ -297,7 +308,7 @@ impl Replica {
                     self.calls.conflicts[usize::from(is_long)] = 0;
                     self.calls.held_until.take_if(|(_, of_long)| *of_long == is_long);
                     for (request, reply) in answers {
-                        answer_call(request, WriteOutcome::Called { reply }, effects);
+                        answer_call(request, WriteOutcome::Called { reply: reply.bytes }, effects);
                     }
                 }
                 Some(

@@ -9,7 +9,7 @@ use super::command::{Command, InScripts, Planner, Request};
 use super::plan::{Compound, Plan};
 use super::pubsub::publish;
 use super::reply::atomic_outcome;
-use super::run::detached;
+use super::run::{detached, detached_until};
 use super::scripts::find_missing;
 use crate::acl::{AclRequest, User};
 use crate::backend::Backend;
@@ -149,6 +149,10 @@ pub fn command_part(request: &Request<'_>) -> CallPart {
     CallPart::Command { database: request.connection.database.unwrap_or_default(), arguments }
 }
 
+/// A blocking command whose client is gone has this long from its start to publish its events. Later retries would take an
+/// element that nobody receives.
+const ABANDONED_POP_MAX: Duration = Duration::from_millis(250);
+
 /// Executes a call. It is sent before this returns, unless the source of a script has to be fetched first.
 pub fn run_call<B: Backend>(
     context: &Arc<ServerContext<B>>,
@@ -159,6 +163,7 @@ pub fn run_call<B: Backend>(
     let is_write = !call.is_read_only;
     // Messages must be published even if the client is gone.
     let may_publish = !call.uses_only_declared_keys || call.request.events.is_on() && is_write;
+    let is_blocking = matches!(call.request.parts[..], [CallPart::Attempt(_)]);
     let mut started = call
         .missing_sources
         .is_empty()
@@ -200,7 +205,11 @@ pub fn run_call<B: Backend>(
             }
         }
     };
-    if may_publish { detached(done) } else { Box::pin(done) }
+    match (may_publish, is_blocking) {
+        (false, _) => Box::pin(done),
+        (true, false) => detached(done),
+        (true, true) => detached_until(Instant::now() + ABANDONED_POP_MAX, done),
+    }
 }
 
 /// Counts `reply` against the budget until it is dropped. A large one has waited for room already. A smaller one is

@@ -131,10 +131,58 @@ pub async fn blocking<T: Send + 'static>(
     }
 }
 
+/// As [`detached`], but if the client disconnects, the work goes on only until `limit`.
+pub fn detached_until(
+    limit: Instant,
+    work: impl Future<Output = Result<CompoundAnswer, CommandError>> + Send + 'static,
+) -> CompoundFuture {
+    let (mut sender, done) = tokio::sync::oneshot::channel();
+    tokio::spawn(async move {
+        let abandoned = async {
+            sender.closed().await;
+            tokio::time::sleep_until(limit.into()).await;
+        };
+        tokio::select! {
+            biased;
+            () = abandoned => {}
+            result = work => drop(sender.send(result)),
+        }
+    });
+    Box::pin(async move { done.await.unwrap_or_else(|_| Err(CommandError::interrupted())) })
+}
+
 /// Runs a request to completion in its own task, even if its client disconnects.
 pub fn detached(
     work: impl Future<Output = Result<CompoundAnswer, CommandError>> + Send + 'static,
 ) -> CompoundFuture {
     let done = tokio::spawn(work);
     Box::pin(async move { done.await.unwrap_or_else(|_| Err(CommandError::interrupted())) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+    use tokio::sync::oneshot;
+
+    #[tokio::test]
+    async fn abandoned_work_ends_only_after_its_limit() {
+        for (seconds, is_abandoned, is_finished) in
+            [(3600, true, true), (0, false, true), (0, true, false)]
+        {
+            let (sender, finished) = oneshot::channel();
+            let work = async move {
+                if !is_finished {
+                    std::future::pending::<()>().await;
+                }
+                tokio::time::sleep(Duration::from_millis(5)).await;
+                sender.send(()).unwrap();
+                Err(CommandError::interrupted())
+            };
+            let done = detached_until(Instant::now() + Duration::from_secs(seconds), work);
+            let _awaited = (!is_abandoned).then_some(done);
+            let ended = tokio::time::timeout(Duration::from_secs(60), finished).await.unwrap();
+            assert_eq!(ended.is_ok(), is_finished);
+        }
+    }
 }

@@ -67,7 +67,7 @@ pub enum Limit {
     FormatWithoutCollections,
     #[error("{}", flotilla_shard::until_upgraded!("databases 1 to 15 wait"))]
     FormatWithoutDatabases,
-    #[error("{}", flotilla_shard::until_upgraded!("this command waits"))]
+    #[error("this command needs release 0.2.2 on all nodes: see `flotilla upgrade status`")]
     FormatWithoutCommand,
     #[error(
         "the payload exceeds the limit of {bytes_max} bytes: use `flotilla export`, or read the collection in parts"

@@ -176,6 +176,7 @@ fn collections_are_exported_and_imported_again_and_again() {
         &[],
     );
     assert!(cut.code == Some(1) && cut.stderr.contains("part 1 of `list` is missing"), "{cut:?}");
+    assert!(cut.stderr.contains("`list` is stored only in part"), "{cut:?}");
     let rest = import(&lines, &["--if-absent"]);
     assert_eq!(rest.stdout, "imported 8 keys\nleft out: 2 existing\n", "{rest:?}");
     assert_same(&contents(&to.resp, ""), &expected);

@@ -108,7 +108,7 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
         let prefix = parse_key(&args.prefix).map_err(Failure::usage)?;
         let source = Redis::find(&args.redis, target, &options)?;
         let mut writer = Writer::connect(target, options)?;
-        source.copy(&prefix, &mut writer)?;
+        source.copy(&prefix, &mut writer).inspect_err(|_| writer.report_incomplete())?;
         writer.finish()
     } else {
         let selection = Selection::new(&args.prefix, None)?;
@@ -119,15 +119,16 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
             return Err(Failure::usage("--redis-db needs --redis or an RDB file"));
         }
         let mut writer = Writer::connect(target, options)?;
-        match content {
-            Content::Lines(lines) => import_lines(&name, lines, &selection, &mut writer)?,
+        let imported = match content {
+            Content::Lines(lines) => import_lines(&name, lines, &selection, &mut writer),
             Content::Rdb(from, file) => {
                 let keeps_databases = args.db.is_none();
                 let import =
                     RdbImport { name: &name, selection: &selection, only_db, keeps_databases };
-                import.run(from, file, &mut writer)?;
+                import.run(from, file, &mut writer)
             }
-        }
+        };
+        imported.inspect_err(|_| writer.report_incomplete())?;
         writer.finish()
     };
     if !totals.is_whole() {

@@ -68,6 +68,8 @@ pub struct Writer<'a> {
     /// The [length](ReplyChecks::length) so far of the multi-part collection in progress; `None` if
     /// that collection is skipped.
     length: Option<u64>,
+    /// The key of a collection of which only some parts are stored.
+    incomplete: Option<Vec<u8>>,
     /// The state of the multi-part collection in progress, if it is being merged.
     merging: Option<merge::PartialMerge>,
     /// The source databases from which keys have come so far.
@@ -197,6 +199,7 @@ impl<'a> Writer<'a> {
             rows,
             bytes,
             length,
+            incomplete: None,
             merging,
             sources,
             shown: progress.clone(),
@@ -267,6 +270,16 @@ impl<'a> Writer<'a> {
         self.add(db, request, (number, row.key, None))
     }
 
+    /// Names the collection that a failed import leaves incomplete, if there is one.
+    pub fn report_incomplete(&self) {
+        if let Some(key) = self.incomplete.as_ref().filter(|_| !self.is_dry_run()) {
+            let key = key.escape_ascii();
+            self.complain(format_args!(
+                "`{key}` is stored only in part: repeat the import before clients use it"
+            ));
+        }
+    }
+
     /// As [`Writer::put`], for the next part of a collection.
     pub fn put_part(&mut self, number: u64, mut part: Part) -> Result<Vec<RejectedWrite>, Failure> {
         part.key.splice(..0, self.options.under.iter().copied());
@@ -306,6 +319,7 @@ impl<'a> Writer<'a> {
             batch.ask(&[b"DEL", &mark])?;
         }
         self.length = (!is_refused).then_some(length);
+        self.incomplete = (part.has_more && !is_refused).then(|| part.key.clone());
         let written = if part.has_more { 0 } else { stored.written };
         self.progress.inc(written);
         refused.extend(self.count(part.db, BatchOutcome { written, ..stored }));

@@ -2,16 +2,23 @@
 # Builds target/debian/flotilla_VERSION_ARCH.deb. Needs `cargo install cargo-deb` and Debian's dpkg-dev.
 #
 #   configs/debian/build.sh [PROFILE]     # release, unless another is named
+#   configs/debian/build.sh guided        # the faster release of bench/profile-guided.sh
 set -eu
 cd "$(dirname "$0")/../.."
 
 profile=${1:-release}
 case $profile in
     dev) folder=debug ;;
+    guided) profile=release folder=release ;;
     *) folder=$profile ;;
 esac
-cargo build --locked --profile "$profile"
 flotilla=${CARGO_TARGET_DIR:-target}/$folder/flotilla
+if [ "${1:-}" = guided ]; then
+    bench/profile-guided.sh
+    install -D "${CARGO_TARGET_DIR:-target}/profile-guided/flotilla" "$flotilla"
+else
+    cargo build --locked --profile "$profile"
+fi
 
 # engine/Cargo.toml takes these from there.
 out=$(dirname "$flotilla")/package

@@ -145,6 +145,7 @@ impl BackupHeader {
 /// Encodes parts into blocks.
 #[derive(Debug, Default)]
 pub(crate) struct Encoder {
+    version: u32,
     blocks: u64,
 }
 
@@ -157,16 +158,16 @@ impl Encoder {
         let mut buffer = BytesMut::new();
         if self.blocks == 0 {
             buffer.extend_from_slice(MAGIC);
-            let version = match part {
+            self.version = match part {
                 Part::Begin(begin) => begin.version(),
                 _ => WITHOUT_USERS,
             };
-            buffer.extend_from_slice(&version.to_le_bytes());
+            buffer.extend_from_slice(&self.version.to_le_bytes());
         }
         let length = u32::try_from(body.len()).expect("rows stay far below 4 GiB");
         buffer.extend_from_slice(&[kind]);
         buffer.extend_from_slice(&length.to_le_bytes());
-        buffer.extend_from_slice(&checksum(self.blocks, kind, &body).to_le_bytes());
+        buffer.extend_from_slice(&checksum(self.version, self.blocks, kind, &body).to_le_bytes());
         buffer.extend_from_slice(&body);
         self.blocks += 1;
         buffer.freeze()
@@ -217,9 +218,11 @@ fn encode_body(part: &Part, body: &mut BytesMut) -> u8 {
     }
 }
 
-fn checksum(number: u64, kind: u8, body: &[u8]) -> u32 {
+fn checksum(version: u32, number: u64, kind: u8, body: &[u8]) -> u32 {
     let crc = crc32c::crc32c_append(crc32c::crc32c(&number.to_le_bytes()), &[kind]);
-    crc32c::crc32c_append(crc, body)
+    // Versions 4 and 5 have the same blocks, so nothing else would show a flipped bit in the version.
+    let mask = if version > WITHOUT_CHORES { version } else { 0 };
+    crc32c::crc32c_append(crc, body) ^ mask
 }
 
 /// Decodes the parts of a backup.
@@ -254,7 +257,8 @@ impl<R: Read> Decoder<R> {
         if read < length as usize {
             return Err(BackupError::Cut);
         }
-        if checksum(self.blocks, kind, &body) != u32::from_le_bytes([c0, c1, c2, c3]) {
+        if checksum(self.version, self.blocks, kind, &body) != u32::from_le_bytes([c0, c1, c2, c3])
+        {
             return Err(self.damaged("its checksum differs"));
         }
         let part = decode_body(kind, body.into()).map_err(|what| self.damaged(what))?;

@@ -175,6 +175,7 @@ mod tests {
                 if !is_finished {
                     std::future::pending::<()>().await;
                 }
+                // The timer of a limit that has passed must get its chance to fire.
                 tokio::time::sleep(Duration::from_millis(5)).await;
                 sender.send(()).unwrap();
                 Err(CommandError::interrupted())

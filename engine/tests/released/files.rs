@@ -54,11 +54,26 @@ const FROM_0_2_1: &[&str] = &[
     "transactions.tar.gz",
 ];
 
+const FROM_0_2_2: &[&str] = &[
+    "chores-backup.tar.gz",
+    "chores.rows",
+    "chores.script",
+    "chores.tar.gz",
+    "gifts.rows",
+    "gifts.script",
+    "gifts.tar.gz",
+    "own-logic.count",
+    "own-logic.rows",
+    "own-logic.script",
+    "own-logic.tar.gz",
+];
+
 /// The folder of each release, and its files.
 const RELEASES: &[(&str, &[&[&str]])] = &[
     ("6954a67", &[FROM_0_1]),
     ("f55d1e1", &[FROM_0_1, MARKED_KEYS]),
     ("631e5e29", &[FROM_0_1, FROM_0_2_1]),
+    ("c29d9328", &[FROM_0_1, FROM_0_2_1, FROM_0_2_2]),
 ];
 
 /// The paths of all files in `folder` and below it, each preceded by `prefix`.

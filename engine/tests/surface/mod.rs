@@ -4,7 +4,7 @@
 //! A program written for a release works with every later one: interfaces are added, never removed.
 //! An outdated item stays beside its replacement, marked as deprecated.
 //!
-//! * [`api`], [`embedding`], [`own_logic`] and [`server`] are programs that use every public item of the crate with its types.
+//! * [`api`], [`embedding`], [`operations`], [`own_logic`] and [`server`] are programs that use every public item of the crate with its types.
 //!   The test is that they compile.
 //! * The lists, `*.txt`, contain all other names that a program may use, one per line: flags,
 //!   settings, metrics, fields of JSON, Redis commands, codes of errors, features of the crate. A
@@ -22,6 +22,7 @@
 
 mod api;
 mod embedding;
+mod operations;
 mod own_logic;
 
 #[cfg(feature = "server")]

@@ -15,7 +15,9 @@ use crate::kit::{path_text, run_with};
 use crate::released::archive;
 use crate::released::history::{Write, YEAR_2100, put};
 use crate::released::write::Folder;
-use flotilla::backup::{BackupOptions, RestoreOptions, restore_from, use_secret, verify};
+use flotilla::backup::{
+    BackupOptions, FORMAT_VERSION, RestoreOptions, restore_from, use_secret, verify,
+};
 use std::fs;
 use std::path::Path;
 
@@ -35,7 +37,9 @@ async fn back_up(writer: &Writer, release: &Path, name: &str) {
         let options = BackupOptions::default().encrypted(folder == ENCRYPTED);
         let file = writer.node.db.backup_to(release.join(folder), options).await.unwrap();
         assert_eq!(file.info.unwrap().base.is_some(), name == INCREMENTAL);
-        assert!(fs::read(&file.path).unwrap().starts_with(magic));
+        let bytes = fs::read(&file.path).unwrap();
+        let rest = bytes.strip_prefix(magic).unwrap();
+        assert!(folder == ENCRYPTED || rest.starts_with(&FORMAT_VERSION.to_le_bytes()));
         // Backups refer to their base by its id, not by its name.
         fs::rename(&file.path, file.path.with_file_name(format!("{name}.backup"))).unwrap();
     }

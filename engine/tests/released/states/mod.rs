@@ -6,7 +6,7 @@
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `collections`, `dead_pages`, `transactions`, `handovers`, `meta_group`, `levels`, `backups` | the kinds |
+//! | `collections`, `dead_pages`, `transactions`, `handovers`, `meta_group`, `levels`, `gifts`, `chores`, `own_logic`, `backups` | the kinds |
 //! | `node` | the engine that writes or opens a directory |
 //! | `writer` | writes, and the record of their expected results |
 //! | `model` | the requests that write a collection, and the replies that it must give |
@@ -14,14 +14,17 @@
 //! | `stored` | reads the store of a stopped node |
 
 mod backups;
+mod chores;
 mod collections;
 mod dead_pages;
 mod expected;
+mod gifts;
 mod handovers;
 mod levels;
 mod meta_group;
 mod model;
 mod node;
+mod own_logic;
 mod stored;
 mod transactions;
 mod writer;

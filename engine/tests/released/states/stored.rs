@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 pub struct Stored {
     shards: Vec<StoredShard>,
-    _store: Store,
+    store: Store,
     _copy: TempDir,
 }
 
@@ -34,7 +34,12 @@ impl Stored {
             let view = store.open_shard(&state, meta.descriptor.range.clone()).view();
             StoredShard { state, meta, view }
         });
-        Stored { shards: shards.collect(), _store: store, _copy: copy }
+        Stored { shards: shards.collect(), store, _copy: copy }
+    }
+
+    /// The shards for which the store has a gift.
+    pub fn gifts(&self) -> Vec<GroupId> {
+        self.store.gifts()
     }
 
     /// `None` if the group has had no checkpoint.

@@ -44,8 +44,11 @@ pub const FORMAT_19: Format = 19;
 /// The format of release 0.2.2.
 pub const FORMAT_20: Format = 20;
 
+/// The format of release 0.2.3.
+pub const FORMAT_21: Format = 21;
+
 /// The highest format of logs and stores that this release reads and writes.
-pub const FORMAT_NEWEST: Format = FORMAT_20;
+pub const FORMAT_NEWEST: Format = FORMAT_21;
 
 /// The highest format whose frames this release reads. The upgrade relies on its being the same.
 pub const FRAMES_NEWEST: Format = FORMAT_NEWEST;

@@ -31,9 +31,10 @@ use flotilla_shard::raft::{Leases, Limits, Position};
 use flotilla_shard::snapshot::SnapshotWork;
 use flotilla_shard::status::PublishedStatus;
 use flotilla_shard::{
-    Budget, Descriptor, FORMAT_19, FORMAT_NEWEST, FORMAT_OLDEST, Format, GroupId, Inventory,
-    Lifecycle, Liveness, LivenessOptions, NodeId, Outbox, Replica, ReplicaId, ReplicaOptions,
-    ReplicaStart, SnapshotHandle, SnapshotMetrics, SnapshotOptions, SnapshotSink, Snapshots,
+    Budget, Descriptor, FORMAT_19, FORMAT_20, FORMAT_NEWEST, FORMAT_OLDEST, Format, GroupId,
+    Inventory, Lifecycle, Liveness, LivenessOptions, NodeId, Outbox, Replica, ReplicaId,
+    ReplicaOptions, ReplicaStart, SnapshotHandle, SnapshotMetrics, SnapshotOptions, SnapshotSink,
+    Snapshots,
 };
 use flotilla_storage::journal::{Journal, JournalOptions, JournalReader, Recovery};
 use flotilla_storage::sim::SimFs;
@@ -339,7 +340,7 @@ impl Node {
     fn choose_release(&self, sim: &mut SimState) -> Format {
         let mut earlier = EARLIER_RELEASES.to_vec();
         if let Some(combined) = sim.options.combined {
-            earlier.push(FORMAT_19);
+            earlier.extend([FORMAT_19, FORMAT_20]);
             earlier.retain(|_| sim.now < nanos(combined.upgrade_at));
         }
         earlier.retain(|reads| *reads >= self.marks.marked);

@@ -81,7 +81,7 @@ impl SimArgs {
 
     fn cluster_options(&self, seed: u64) -> Options {
         let life = self.life.map(Duration::from_secs);
-        let mut options = Options::plain(seed, life).draw_calls();
+        let mut options = Options::plain(seed, life).draw_calls().draw_surroundings();
         if self.combined {
             return options.combine(life);
         }

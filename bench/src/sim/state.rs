@@ -49,7 +49,7 @@ pub enum Phase {
 pub enum FaultEnd {
     /// The links in these directions, each a pair of node indexes, deliver messages again.
     Directions(Vec<(usize, usize)>),
-    /// The link in this direction, a pair of node indexes, has its normal latency again.
+    /// The link in this direction, a pair of node indexes, has its normal latency and bandwidth again.
     Speed(usize, usize),
     /// The disk of this node has free space again.
     Space(usize),

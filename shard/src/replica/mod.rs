@@ -318,6 +318,12 @@ impl Replica {
         self.log.bytes()
     }
 
+    /// The end of this leader's lease, if it may use one.
+    #[doc(hidden)]
+    pub fn lease(&self) -> Option<Time> {
+        self.raft.lease()
+    }
+
     /// Bytes of log that the replica keeps in memory.
     pub fn log_cache_bytes(&self) -> u64 {
         self.raft.cached_bytes() as u64

@@ -401,3 +401,61 @@ fn a_delayed_heartbeat_makes_no_rows_current() {
         assert!(answer.is_err(), "three seconds old: {answer:?}");
     }
 }
+
+/// Writes `count` values of 1,000 bytes, and lets the leader compact what it may. Returns the base of its log.
+fn write_and_trim(group: &mut Group, leader: u64, count: u64) -> u64 {
+    for _ in 0..count {
+        assert!(group.answer(leader, Operation::Write(put("load", &"v".repeat(1000)))).is_ok());
+    }
+    group.checkpoint(leader);
+    group.event(leader, Event::Trim);
+    group.settle();
+    group.member(leader).journal.base()
+}
+
+/// A group whose node retains no log. A follower has just installed a snapshot, during which 20 values were written, and
+/// is cut off. Returns the nodes of leader and follower, and the snapshot's index.
+fn after_a_long_snapshot() -> (Group, u64, u64, u64) {
+    let mut group = Group::new(3);
+    let (leader, absent) = beyond_the_log(&mut group);
+    (group.cut, group.orders_held) = (Vec::new(), true);
+    group.pass(Duration::from_millis(500));
+    let Some((_, SnapshotOrder::Send { to: (_, to), term, .. })) = group.orders.pop_front() else {
+        panic!("no snapshot was ordered");
+    };
+    let position = Position { index: Index(applied(&mut group, leader)), term };
+    (group.cut, group.conditions.log_keep_bytes) = (vec![NodeId(absent)], 0);
+    let tell = |group: &mut Group, event| group.event(leader, Event::Snapshot(Box::new(event)));
+    tell(&mut group, SnapshotEvent::Pinned { group: GROUP, position });
+    write_and_trim(&mut group, leader, 20);
+    tell(&mut group, SnapshotEvent::Sent { group: GROUP, to, position });
+    tell(&mut group, SnapshotEvent::Unpinned { group: GROUP });
+    (group, leader, absent, position.index.0)
+}
+
+#[test]
+fn the_log_behind_a_snapshot_stays_until_the_follower_lacks_twice_as_much() {
+    let (mut group, leader, _, index) = after_a_long_snapshot();
+    assert_eq!(write_and_trim(&mut group, leader, 15), index);
+    assert!(write_and_trim(&mut group, leader, 15) >= index + 45);
+}
+
+#[test]
+fn the_log_behind_a_snapshot_yields_to_a_full_disk() {
+    let (mut group, leader, _, index) = after_a_long_snapshot();
+    group.conditions.is_disk_full = true;
+    assert!(write_and_trim(&mut group, leader, 0) > index);
+}
+
+#[test]
+fn a_leader_waits_two_minutes_for_a_follower_that_needs_the_log_behind_its_snapshot() {
+    let (mut group, leader, absent, index) = after_a_long_snapshot();
+    let other = 6 - leader - absent;
+    for (seconds, is_awaited) in [(100, true), (30, false)] {
+        group.pass(Duration::from_secs(seconds));
+        assert_eq!(write_and_trim(&mut group, leader, 0) == index, is_awaited);
+        group.event(leader, Event::TransferIfReady(NodeId(other)));
+        group.pass(Duration::from_millis(500));
+        assert_eq!(group.member(leader).replica.status().role() == Role::Leader, is_awaited);
+    }
+}

@@ -63,6 +63,10 @@ pub enum Rule {
     Serializability,
     /// Every request ends, and every replica catches up.
     Liveness,
+    /// A lease has ended when the next leader is elected.
+    OneLease,
+    /// A replica catches up under load, and is sent little more than it lacked.
+    Progress,
 }
 
 impl Rule {
@@ -93,6 +97,8 @@ impl Rule {
             Rule::Linearizability => "linearizability",
             Rule::Serializability => "serializability",
             Rule::Liveness => "liveness",
+            Rule::OneLease => "one lease",
+            Rule::Progress => "progress",
         }
     }
 }

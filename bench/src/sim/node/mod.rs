@@ -201,8 +201,7 @@ impl Node {
     /// A node that never ran.
     pub fn new(at: usize, sim: &mut SimState) -> Node {
         let mut clock = NodeClock::new(&mut sim.random);
-        let drift = i64::from(sim.options.drift_max_ppm);
-        clock.set_drift(0, sim.random.between(0, 2 * drift as u64) as i64 - drift);
+        clock.set_drift(0, sim.options.drift_ppm(sim.random.number()));
         clock.set_wall(sim.random.between(0, 20) as i64 - 10);
         let fs = SimFs::new(sim.random.number());
         Node {
@@ -303,6 +302,12 @@ impl Node {
         let damaged: BTreeMap<GroupId, String> =
             store.damaged().iter().map(|shard| (shard.group, shard.error.to_string())).collect();
         start.replica.format_newest = self.choose_release(sim);
+        if sim.options.has_slews {
+            // Only one node has the earlier default: two such nodes would form a quorum that no later release protects.
+            let is_earlier = self.at == 0 && start.replica.format_newest <= FORMAT_20;
+            start.leases.clock_drift_max_ppm =
+                if is_earlier { EARLIER_DRIFT_PPM } else { flotilla::ClockDrift::default().ppm() };
+        }
         let mut inventory = disk::load_inventory(&self.fs).map_err(not_opened)?;
         let stored = |group| {
             let meta = ShardMeta::decode(states.get(&group)?.meta.clone()).ok()?;
@@ -449,6 +454,9 @@ fn first_marks(options: &Options) -> Marks {
 /// The newest formats that earlier releases read. Combined runs also use the release that
 /// introduced collections.
 const EARLIER_RELEASES: [Format; 2] = [FORMAT_OLDEST, 10];
+
+/// The clock drift that releases up to 0.2.2 tolerate by default.
+const EARLIER_DRIFT_PPM: u32 = 10_000;
 
 /// How long all nodes must have supported a newer data format before the cluster is upgraded to
 /// that format.

@@ -12,6 +12,9 @@ use self::combined::CombinedOptions;
 use self::embedding::Embedding;
 use super::random::Random;
 
+/// The rate at which chrony corrects a clock by default (`maxslewrate`), in parts per million.
+const SLEW_PPM: u32 = 83_333;
+
 /// The probability of each kind of fault, in thousandths, each time that faults are drawn.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FaultRates {
@@ -41,7 +44,7 @@ pub struct FaultRates {
     pub partition: u64,
     /// One direction of the link between two nodes delivers no messages.
     pub one_way: u64,
-    /// A link becomes slow.
+    /// A link gets a long latency or a low bandwidth.
     pub slow_link: u64,
     /// A clock changes its speed.
     pub drift: u64,
@@ -115,6 +118,12 @@ pub struct Options {
     pub lease_reads: bool,
     /// The largest difference between clock speeds, in parts per million.
     pub drift_max_ppm: u32,
+    /// If true, NTP slews the clocks by `drift_max_ppm`, and the nodes have the product's default bound instead of that.
+    pub has_slews: bool,
+    /// If true, the run ends with a replica that must catch up under load, over a narrow link.
+    pub checks_catch_up: bool,
+    /// Bytes of log that a node retains; `None`: six segments.
+    pub log_retain_bytes: Option<u64>,
     /// The longest delay before a lane handles an event.
     pub lane_delay_max: Duration,
     /// The longest sync.
@@ -175,7 +184,7 @@ pub struct Options {
 impl Options {
     /// The options of `seed`, with `life` as the duration of the faults if given.
     pub fn of(seed: u64, life: Option<Duration>) -> Options {
-        let options = Options::plain(seed, life).draw_calls();
+        let options = Options::plain(seed, life).draw_calls().draw_surroundings();
         if CombinedOptions::is_drawn(seed) { options.combine(life) } else { options }
     }
 
@@ -187,7 +196,30 @@ impl Options {
         Options { has_sorted_sets: self.seed.is_multiple_of(3), long_calls, ..self }
     }
 
-    /// As [`Options::of`], but never a combined run, or one with sorted sets or long calls.
+    /// Gives a quarter of the seeds slewed clocks, and half of them the check of progress.
+    pub(crate) fn draw_surroundings(mut self) -> Options {
+        let mut random = Random::new(self.seed.rotate_left(40));
+        if random.permille(250) {
+            self.slew_clocks();
+        }
+        Options { checks_catch_up: random.permille(500), ..self }
+    }
+
+    /// Lets NTP slew the clocks of nodes that have default settings.
+    pub fn slew_clocks(&mut self) {
+        (self.has_slews, self.lease_reads, self.drift_max_ppm) = (true, true, SLEW_PPM);
+    }
+
+    /// A clock's deviation from true speed, drawn by `random`. NTP slews at its full rate or not at all.
+    pub fn drift_ppm(&self, random: u64) -> i64 {
+        let most = i64::from(self.drift_max_ppm);
+        match self.has_slews {
+            true => ((random % 3) as i64 - 1) * most,
+            false => (random % (2 * most as u64 + 1)) as i64 - most,
+        }
+    }
+
+    /// As [`Options::of`], but never a combined run, or one with sorted sets, long calls, slews or the check of progress.
     pub fn plain(seed: u64, life: Option<Duration>) -> Options {
         let mut random = Random::new(seed);
         let ms = Duration::from_millis;
@@ -243,6 +275,9 @@ impl Options {
             adopt_bytes_min: if seed.is_multiple_of(2) { 0 } else { u64::MAX },
             has_worst_day: Random::new(seed.rotate_left(16)).permille(500),
             has_sorted_sets: false,
+            has_slews: false,
+            checks_catch_up: false,
+            log_retain_bytes: None,
             long_calls: 0,
             embedding: Embedding::of(seed),
             combined: None,
@@ -412,6 +447,9 @@ impl fmt::Display for Options {
         }
         if self.embedding.has_programs() {
             writeln!(f, "{}", self.embedding)?;
+        }
+        if self.has_slews {
+            writeln!(f, "NTP slews the clocks, and leases have their default bound")?;
         }
         if self.has_sorted_sets {
             writeln!(f, "sorted sets instead of lists")?;

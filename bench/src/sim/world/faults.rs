@@ -91,9 +91,7 @@ impl World {
             }
             "bit_rot" => self.rot(random),
             "drift" => {
-                let most = i64::from(self.sim.options.drift_max_ppm);
-                let drift = (random % (2 * most as u64 + 1)) as i64 - most;
-                node.clock.set_drift(now, drift);
+                node.clock.set_drift(now, self.sim.options.drift_ppm(random));
                 true
             }
             "jump" => {
@@ -108,7 +106,10 @@ impl World {
             "isolation" | "partition" | "one_way" => self.cut(kind, at, random, lasts),
             "slow_link" => {
                 let to = (at + 1 + random as usize % (nodes - 1)) % nodes;
-                self.network.slow(at, to, Duration::from_millis(random % 500));
+                match random >> 16 & 1 {
+                    0 => self.network.slow(at, to, Duration::from_millis(random % 500)),
+                    _ => self.network.narrow(at, to, Some(20_000 + random % 100_000)),
+                }
                 self.sim.after(lasts, SimEvent::FaultEnd(FaultEnd::Speed(at, to)));
                 true
             }
@@ -185,7 +186,10 @@ impl World {
                     self.network.review(&mut self.sim, from, to);
                 }
             }
-            FaultEnd::Speed(from, to) => self.network.slow(from, to, Duration::ZERO),
+            FaultEnd::Speed(from, to) => {
+                self.network.slow(from, to, Duration::ZERO);
+                self.network.narrow(from, to, None);
+            }
             FaultEnd::Space(at) => {
                 self.nodes[at].fs.set_capacity_bytes(None);
                 self.nodes[at].is_full = false;

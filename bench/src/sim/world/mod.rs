@@ -7,8 +7,10 @@
 //! What is absent: phases and the end (`phases`), the clients' requests (`requests`), the programs
 //! that embed a node (`programs`), and scripted runs (`stage`).
 
+mod catch_up;
 mod faults;
 mod garbage;
+mod leases;
 mod network;
 mod operator;
 pub mod phases;
@@ -361,6 +363,11 @@ impl World {
     }
 
     fn tick(&mut self, at: usize, number: u64) {
+        if self.phase == Phase::Faults
+            && let Err(violation) = self.check_leases(at)
+        {
+            self.sim.judges.found(violation);
+        }
         let stall = nanos(self.sim.options.disk_stall_max);
         let is_slow = self.nodes[at].stalled_until > self.sim.now + stall;
         let now = self.sim.now;

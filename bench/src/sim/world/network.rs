@@ -1,4 +1,4 @@
-//! The network between the simulated nodes: delays, losses, and the state of connections.
+//! The network between the simulated nodes: delays, bandwidth, losses, and the state of connections.
 //!
 //! A connection silently loses messages only while a direction is dead; Raft messages and snapshots
 //! are also lost at the rate that the options give, and only Raft messages and lane heartbeats are
@@ -17,6 +17,9 @@ use crate::sim::state::{SimEvent, SimState};
 /// The longest time until a connection is established again.
 const RECONNECT_MAX: Duration = Duration::from_millis(200);
 
+/// A narrow link drops Raft messages that would wait longer than this, as a full outbox does.
+const BACKLOG_MAX: Duration = Duration::from_secs(10);
+
 /// One direction of the link between two nodes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Direction {
@@ -24,6 +27,29 @@ struct Direction {
     cuts: u32,
     /// Additional latency.
     slowness: Duration,
+    /// Bytes per second, if limited. The liveness connection does not queue behind the other two.
+    bandwidth: Option<u64>,
+    /// When the queued messages will have left.
+    idle_at: Nanos,
+    /// The bytes of all data and bulk messages so far.
+    sent_bytes: u64,
+}
+
+impl Direction {
+    /// Queues a message, and returns when its last byte leaves; `None` if the queue is full.
+    fn transmit(&mut self, now: Nanos, message: &PeerMessage) -> Option<Nanos> {
+        if message.class() == Class::Liveness {
+            return Some(now);
+        }
+        let bytes = message.wire_bytes() as u64;
+        self.sent_bytes += bytes;
+        let Some(bandwidth) = self.bandwidth else { return Some(now) };
+        if matches!(message, PeerMessage::Raft(_)) && self.idle_at > now + nanos(BACKLOG_MAX) {
+            return None;
+        }
+        self.idle_at = self.idle_at.max(now) + bytes * 1_000_000_000 / bandwidth;
+        Some(self.idle_at)
+    }
 }
 
 /// The links between all nodes.
@@ -78,6 +104,16 @@ impl Network {
         self.direction(from, to).slowness = by;
     }
 
+    /// Limits the bytes per second, or lifts the limit.
+    pub fn narrow(&mut self, from: usize, to: usize, bandwidth: Option<u64>) {
+        self.direction(from, to).bandwidth = bandwidth;
+    }
+
+    /// The bytes of the data and bulk messages that were sent to the node `to`.
+    pub fn bytes_sent_to(&self, to: usize) -> u64 {
+        self.directions.iter().filter(|(ends, _)| ends.1 == to).map(|(_, it)| it.sent_bytes).sum()
+    }
+
     /// Ends all faults.
     pub fn heal_all(&mut self) {
         self.directions.values_mut().for_each(|direction| *direction = Direction::default());
@@ -116,7 +152,7 @@ impl Network {
     /// Sends a message: schedules its arrival, or loses it.
     pub fn send(&mut self, sim: &mut SimState, from: usize, to: usize, message: PeerMessage) {
         sim.count("messages sent");
-        let Direction { cuts, slowness } = *self.direction(from, to);
+        let Direction { cuts, slowness, .. } = *self.direction(from, to);
         let lives = self.connected.get(&pair(from, to)).copied();
         let (Some((low, high)), 0) = (lives, cuts) else {
             return sim.count("messages lost");
@@ -128,6 +164,9 @@ impl Network {
         if may_be_lost && sim.random.permille(lost) {
             return sim.count("messages lost");
         }
+        let Some(left_at) = self.direction(from, to).transmit(sim.now, &message) else {
+            return sim.count("messages lost");
+        };
         let (low, high) = sim.options.latency;
         let mut copies = 1;
         if is_raft && sim.random.permille(sim.options.doubled) {
@@ -135,7 +174,7 @@ impl Network {
             copies = 2;
         }
         for copy in 0..copies {
-            let mut at = sim.now + nanos(sim.random.delay(low, high) + slowness);
+            let mut at = left_at + nanos(sim.random.delay(low, high) + slowness);
             let overtaken = is_raft && sim.random.permille(sim.options.reordered);
             if overtaken || copy > 0 {
                 sim.count("messages overtaken");

@@ -59,6 +59,10 @@ impl World {
             let event = self.sim.take_next().expect("nodes tick");
             self.happen_and_judge(event)?;
         }
+        let has_small_disks = self.sim.options.combined.is_some_and(|it| it.ballast.is_some());
+        if self.sim.options.checks_catch_up && !has_small_disks {
+            self.check_catch_up()?;
+        }
         for node in &self.nodes {
             if let Some(life) = &node.life {
                 self.sim.note_journal(&life.journal.stats());

@@ -65,6 +65,35 @@ fn the_window_bounds_the_chunks_in_flight() {
     network.settle();
 }
 
+/// The sender asks for the receiver's progress after each silent second, and the answers cross its next chunks.
+#[test]
+fn a_slow_link_carries_each_chunk_once() {
+    let is_chunk = |message: &SnapshotMessage| matches!(message, SnapshotMessage::Chunk { .. });
+    // The second chunk size stands for rows of 8 MiB, which take longer than the usual timeout.
+    for (chunk_bytes, seconds) in [(CHUNK, 3), (32 * CHUNK, 100)] {
+        let (mut network, link) = (pair(2, 12), (NodeId(1), NodeId(2)));
+        let content = network.node(1).shards.get_mut(&GroupId(5)).unwrap();
+        content.chunks.fill(vec![7; chunk_bytes].into());
+        network.want(1, 2, 5);
+        let mut in_transit = network.pipes.remove(&link).unwrap();
+        while let Some(message) = in_transit.pop_front() {
+            if is_chunk(&message) {
+                (0..seconds).for_each(|_| network.pass(SECOND));
+            }
+            network.command(link.1, Command::Receive { from: link.0, messages: vec![message] });
+            loop {
+                in_transit.extend(network.pipes.remove(&link).unwrap_or_default());
+                if !network.step() {
+                    break;
+                }
+            }
+            let chunks = network.sent.iter().filter(|(_, _, message)| is_chunk(message)).count();
+            assert!(chunks <= 12, "{chunks} chunks of {chunk_bytes} bytes were sent");
+        }
+        assert_same(&network, 5);
+    }
+}
+
 /// The connection breaks once after each message of a transfer.
 #[test]
 fn a_broken_connection_anywhere_costs_no_new_export() {

@@ -191,6 +191,13 @@ fn a_file_that_sets_nothing_causes_a_warning() {
 }
 
 #[test]
+fn a_drift_bound_that_ntp_exceeds_causes_a_warning() {
+    let notes = |more| from_file(&format!("[raft]\nclock_drift_max = '1%'\n{more}")).unwrap().notes;
+    assert!(notes("")[0].contains("reads can be stale"));
+    assert!(notes("reads = 'read_index'").is_empty());
+}
+
+#[test]
 fn unknown_keys_in_a_file_are_errors_that_name_them_and_the_known_ones() {
     let words = refusal(from_file("node_ids = 1\n"));
     assert!(words.contains("unknown key `node_ids`") && words.contains("node_id,"), "{words}");

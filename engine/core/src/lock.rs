@@ -269,7 +269,7 @@ impl Lock {
         now() >= *until
     }
 
-    /// Waits until the holder should stop its work: no renewal has succeeded for 90 % of the time to live, a renewal
+    /// Waits until the holder should stop its work: no renewal has succeeded for 80 % of the time to live, a renewal
     /// found the row gone, or the engine has ended. A lost lock is no longer renewed.
     ///
     /// This is late if the engine's threads stall. [`Lock::is_lost`] reads the clock itself.
@@ -362,9 +362,9 @@ impl LockRow {
     }
 
     /// Until when a write that was `sent` at this time holds the lock. The shard counts the time to live from a later
-    /// moment; the last tenth allows for clock drift, and for the holder to stop.
+    /// moment.
     fn held_until(&self, sent: Duration) -> Duration {
-        sent + self.ttl * 9 / 10
+        sent + held_for(self.ttl)
     }
 
     /// Renews the row until the lock is lost.
@@ -406,6 +406,12 @@ impl LockRow {
     }
 }
 
+/// How much of a time to live the holder relies on. The rest allows for the holder's clock to be a tenth too slow while the
+/// shard's is a tenth too fast, and for the holder to stop.
+fn held_for(ttl: Duration) -> Duration {
+    ttl * 4 / 5
+}
+
 fn now() -> Duration {
     let now = clock_gettime(CLOCK);
     Duration::new(now.tv_sec.unsigned_abs(), now.tv_nsec as u32)
@@ -414,5 +420,17 @@ fn now() -> Duration {
 async fn sleep_until(time: Duration) {
     while let Some(left) = time.checked_sub(now()) {
         tokio::time::sleep(left.min(CHECK_INTERVAL)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::read_mode::ClockDrift;
+
+    #[test]
+    fn the_slowest_holder_stops_before_the_fastest_shard_frees_its_lock() {
+        let (ttl, drift) = (Duration::from_secs(10), f64::from(ClockDrift::default().ppm()) / 1e6);
+        assert!(held_for(ttl).div_f64(1.0 - drift) < ttl.div_f64(1.0 + drift));
     }
 }

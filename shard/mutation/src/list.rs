@@ -44,6 +44,14 @@ mutations! {
     LeaseWhileTransferring "serve a lease read after a transfer began",
     /// A lease is as long as the promise, as if all clocks ran at the same speed.
     LeaseBeyondDrift "serve a lease read beyond clock drift",
+    /// A voter states its whole promise to a leader of a release that allows for too little drift.
+    TrustEarlierLeases "state the whole promise to an earlier release",
+    /// A leader sends entries again because they have not arrived yet.
+    ResendWhenSlow "take slow appends for lost",
+    /// A sender repeats snapshot chunks that left after the offer which the receiver answers.
+    RepeatChunksInFlight "take slow snapshot chunks for lost",
+    /// A leader compacts the log that was written during a snapshot as soon as that is installed.
+    CompactAfterSnapshot "drop the log behind an installed snapshot",
     /// A lane keeps its generation although one of its followers follows another leader.
     KeepGenerationOnLeave "keep a lane generation when a follower leaves",
     /// When another lane falls silent, a lane does not wake the groups that rely on its heartbeats.

@@ -86,6 +86,8 @@ pub(crate) struct Core {
     pub(crate) answered_rounds: AnsweredRounds,
     /// End of the lease promise: until then this replica votes for no candidate, itself included.
     pub(crate) promised_until: Time,
+    /// The drift for which leaders shorten their leases, if it may be less than this replica's bound.
+    pub(crate) leader_drift_ppm: Option<u32>,
     /// Most bytes of the log's tail kept in memory.
     pub(crate) cache_bytes_max: usize,
 }
@@ -147,6 +149,7 @@ impl Core {
             reads_issued: ReadId(0),
             answered_rounds: AnsweredRounds::default(),
             promised_until: Time(0),
+            leader_drift_ppm: None,
             cache_bytes_max: options.limits.cache_bytes_max,
             options,
         };

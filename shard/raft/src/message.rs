@@ -180,14 +180,10 @@ impl Message {
         }
     }
 
-    /// True if the message must not wait behind large ones: all but appends with entries and append
-    /// responses.
+    /// True if the message must not wait behind large ones: all but appends and their responses. An
+    /// empty append must stay in order with the others, because it asks whether they have arrived.
     pub fn is_urgent(&self) -> bool {
-        match self {
-            Self::Append { entries, .. } => entries.is_empty(),
-            Self::AppendReply { .. } => false,
-            _ => true,
-        }
+        !matches!(self, Self::Append { .. } | Self::AppendReply { .. })
     }
 
     /// Length of the result of [`Message::encode`].

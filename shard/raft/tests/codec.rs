@@ -219,7 +219,7 @@ fn urgent_is_everything_small() {
         entries,
     };
     let entry = Entry { index: Index(1), term: Term(1), payload: Bytes::new() };
-    assert!(append(vec![]).is_urgent());
+    assert!(!append(vec![]).is_urgent());
     assert!(!append(vec![entry]).is_urgent());
     let (term, round, answered) = (Term(1), Round(1), Round(0));
     let heartbeat = Message::Heartbeat { term, commit: Index(0), round, answered };

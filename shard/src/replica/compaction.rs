@@ -12,7 +12,7 @@
 //! * Freezing never delays writes. A shard has at most two frozen memtables, and the second place is reserved for a full
 //!   one: for a snapshot, or because of its age, a memtable is frozen only while no other one is being merged.
 //! * An entry is compacted only when this replica's checkpoint contains it, and never while a snapshot that ends before
-//!   it is being sent.
+//!   it is being sent, or its receiver is catching up (`catch_up`).
 //! * A leader keeps the entries that its followers lack, and a follower keeps the newest ones in case it leads next.
 //!   The node limits the total: beyond it the largest logs are compacted to one size, and a follower that was
 //!   unreachable for that long gets a snapshot.
@@ -29,6 +29,7 @@
 //! (`snapshot`), and which follower needs a snapshot (`flotilla_raft`).
 
 use super::Replica;
+use super::catch_up::CatchUps;
 use crate::descriptor::NodeId;
 use crate::format::{FORMAT_19, FORMAT_20};
 use crate::machine::{Machine, ShardMeta};
@@ -36,6 +37,7 @@ use crate::replica::effects::{Effects, Now, Observed, SnapshotOrder, refuse};
 use crate::request::Refusal;
 use crate::snapshot::{SnapshotEvent, TransferId};
 use bytes::Bytes;
+use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{self as raft, FollowerState, Index, Position, ReplicaId};
 use flotilla_storage::journal::{Change, ReadError, Write as JournalWrite};
 use flotilla_storage::store::Shard;
@@ -66,6 +68,7 @@ pub(super) struct SnapshotTransfers {
     /// Protects the log like `pinned` from the request for an export until the export's position is
     /// known, which is at or after this position.
     ordered_at: Option<Position>,
+    catch_ups: CatchUps,
     incoming: Option<AcceptedSnapshot>,
 }
 
@@ -111,6 +114,7 @@ impl Replica {
 
     /// Cancels all transfers: this replica does not lead (any more).
     pub(super) fn stop_sending(&mut self, effects: &mut Effects) {
+        self.snapshots.catch_ups = CatchUps::default();
         if !self.snapshots.sending.is_empty() {
             self.snapshots.sending.clear();
             self.snapshots.ordered_at = None;
@@ -139,6 +143,9 @@ impl Replica {
                         self.events.snapshot_installed(node, effects);
                     }
                     self.raft.step(now.time, raft::Event::SnapshotSent { to, position });
+                    if !planted(Mutation::CompactAfterSnapshot) {
+                        self.snapshots.catch_ups.begin(now.time, to, position.index, &self.log);
+                    }
                 }
             }
             SnapshotEvent::Failed { to, .. } => {
@@ -430,14 +437,19 @@ impl Replica {
             through = through.max(self.log.through_to_keep(conditions.log_keep_bytes));
         }
         through = through.min(self.checkpointed.0);
-        if let Some(pinned) = self.snapshots.pinned() {
-            through = through.min(pinned.0);
+        for kept in [self.snapshots.pinned(), self.kept_for_catch_ups(now)].into_iter().flatten() {
+            through = through.min(kept.0);
         }
         let worth_it = through >= base + self.options.compact_entries_min
             || self.log.bytes_through(through) >= COMPACTED_BYTES_MIN;
         if through > base && (worth_it || too_much) {
             self.compact_through(now, Index(through), effects);
         }
+    }
+
+    /// The index after which followers that have installed a snapshot need the log.
+    pub(super) fn kept_for_catch_ups(&mut self, now: &Now) -> Option<Index> {
+        self.snapshots.catch_ups.review(now, &self.raft, &self.log)
     }
 
     /// The index through which no other replica needs this log, as far as is known here. On a

@@ -20,6 +20,7 @@ use super::Replica;
 use crate::command::{Write, WriteOutcome};
 use crate::descriptor::NodeId;
 use crate::diagnosis::WriteTiming;
+use crate::format::FORMAT_21;
 use crate::machine::Machine;
 use crate::machine::apply_queue::ApplyStep;
 use crate::outbox::{GroupMessage, OutboundMessage, Piggyback};
@@ -43,6 +44,9 @@ pub trait Inspector {
     /// The write of the last call of [`Inspector::before`] was applied, as a part of the entry at `position`.
     fn after(&mut self, machine: &Machine, position: Position, outcome: &WriteOutcome);
 }
+
+/// The clock drift for which releases up to 0.2.2 shorten their leases by default. NTP slews clocks by more.
+const EARLIER_DRIFT_PPM: u32 = 10_000;
 
 impl Replica {
     /// Handles Raft's output, except for entries to apply, which are queued. True if something was
@@ -226,6 +230,8 @@ impl Replica {
             Message::TimeoutNow { term } => self.events.transfer_requested(term),
             _ => {}
         }
+        let may_be_mixed = self.machine.format() < FORMAT_21;
+        self.raft.set_leader_drift(may_be_mixed.then_some(EARLIER_DRIFT_PPM));
         self.raft.step(now.time, raft::Event::Receive { from, message });
         if let Some(named) = named {
             self.receive_generations(now.time, from, named);
@@ -371,6 +377,10 @@ impl Replica {
     /// Transfers the leadership to the replica on `to`, if this replica leads and the target can
     /// take over at once.
     pub(super) fn transfer_if_ready(&mut self, now: &Now, to: NodeId) {
+        // The next leader has not kept that log, and would have to send another snapshot.
+        if self.kept_for_catch_ups(now).is_some_and(|index| index < self.lag.due()) {
+            return;
+        }
         if let Some(to) = self.member_on(to).filter(|to| *to != self.id) {
             self.raft.step(now.time, raft::Event::TransferIfReady { to });
         }

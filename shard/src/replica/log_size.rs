@@ -53,6 +53,12 @@ impl LogSize {
         self.steps.iter().take_while(|step| step.through <= index).map(|step| step.bytes).sum()
     }
 
+    /// About how many bytes the entries after `index` take.
+    pub(super) fn bytes_after(&self, index: u64) -> u64 {
+        let later = self.steps.iter().rev().take_while(|step| step.through > index);
+        later.map(|step| share(step, step.through - step.after.max(index))).sum()
+    }
+
     /// Adds an entry that was written at `index`; it replaces all entries from there on.
     pub(super) fn append(&mut self, index: u64, payload_bytes: usize) {
         if self.steps.back().is_some_and(|step| step.through >= index) {

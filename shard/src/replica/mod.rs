@@ -18,7 +18,7 @@
 //! | `handovers` | keys that move to or from a neighbour in a split or merge |
 //! | `adoption` | a split that passes tables instead of rows |
 //! | `expiry`, `sweep`, `chores` | the shard's clock and expired rows; garbage collection of pages, and within collections |
-//! | `compaction`, `log_size` | checkpoints, log compaction, snapshots |
+//! | `compaction`, `catch_up`, `log_size` | checkpoints, log compaction, snapshots |
 //! | `membership` | membership changes, including forced recovery |
 //! | `read_clock` | the times by which a read judges expiry |
 //! | `quiescence` | idle groups that leave their heartbeats to the lane |
@@ -45,6 +45,7 @@
 mod adoption;
 mod backup;
 mod calls;
+mod catch_up;
 mod chores;
 mod compaction;
 mod comparison;

@@ -64,6 +64,10 @@ pub fn of(mutation: Mutation) -> Plan {
         Mutation::CountStaleRound => lives_or(read_by_rounds, reads::after_an_earlier_round),
         Mutation::LeaseWhileTransferring => lives_or(transfers, reads::while_handing_over),
         Mutation::LeaseBeyondDrift => lives_or(wild_clocks, reads::with_a_slow_clock),
+        Mutation::TrustEarlierLeases => lives(slews_before_the_upgrade),
+        Mutation::ResendWhenSlow
+        | Mutation::RepeatChunksInFlight
+        | Mutation::CompactAfterSnapshot => lives(narrow_links),
         Mutation::LeaseBeforeCommit => lives_or(read_by_lease, reads::before_the_first_entry),
         Mutation::ForgetPromiseOnRestart => lives_or(long_promises, reads::after_a_restart),
         Mutation::KeepGenerationOnLeave => scene(quiescence::who_has_left_is_not_answered_for),
@@ -466,6 +470,19 @@ fn wild_clocks(options: &mut Options) {
     options.lease_reads = true;
     options.drift_max_ppm = 500_000;
     (options.faults.drift, options.faults.isolation) = (100, 25);
+}
+
+/// Leaders of several releases are cut off while NTP slews the clocks.
+fn slews_before_the_upgrade(options: &mut Options) {
+    wild_clocks(options);
+    options.slew_clocks();
+    (options.groups, options.clients, options.election_timeout) = (8, 2, Duration::from_secs(1));
+}
+
+/// The run goes straight to the check of progress.
+fn narrow_links(options: &mut Options) {
+    busy(options);
+    (options.life, options.checks_catch_up) = (Duration::from_secs(1), true);
 }
 
 /// Leaders are cut off while voters restart, and promises last long.

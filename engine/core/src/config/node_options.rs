@@ -428,7 +428,7 @@ impl Builder {
         self
     }
 
-    /// Sets the maximum deviation of the clocks' speed, on which leases depend. Default: 1 %.
+    /// Sets the maximum deviation of the clocks' speed, on which leases depend. Default: 10 %.
     pub fn clock_drift_max(mut self, drift: ClockDrift) -> Builder {
         self.options.clock_drift_max = drift;
         self

@@ -50,8 +50,8 @@ impl FromStr for ReadMode {
 
 /// Maximum deviation of a clock's speed from true time, in millionths. Written as `1%` or `0.01`.
 ///
-/// Computer clocks deviate by less than 0.05 %. The default of 1 % allows for clocks that are being
-/// adjusted gradually. The time that a clock shows does not matter, nor does setting it.
+/// Computer clocks deviate by less than 0.05 %, but NTP corrects a clock by changing its speed: chrony by up to
+/// 8.33 %. The default of 10 % allows for that. The time that a clock shows does not matter, nor does setting it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClockDrift(u32);
 
@@ -71,9 +71,9 @@ impl ClockDrift {
 }
 
 impl Default for ClockDrift {
-    /// 1 %.
+    /// 10 %.
     fn default() -> Self {
-        ClockDrift(10_000)
+        ClockDrift(100_000)
     }
 }
 

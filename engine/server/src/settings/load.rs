@@ -21,6 +21,7 @@ use super::ports::{ADMIN_PORT, PEER_PORT, RESP_PORT};
 use super::typed::{address, unquoted, visible};
 use super::values::{Given, KEYS, Settings};
 use flotilla_engine::host::Owner;
+use flotilla_engine::{ClockDrift, ReadMode};
 
 /// The one key whose default value means something else when it is written down.
 const SPLIT_BYTES: &str = "placement.split_bytes";
@@ -121,6 +122,7 @@ pub fn load(layers: &Layers) -> Result<Loaded, SettingsError> {
     }
     settings.placement.split_bytes_given = Given(given.values.contains_key(SPLIT_BYTES));
     notes.extend(quoted_keys(&settings.split_at));
+    notes.extend(low_drift(&settings));
     let origin = |key| given.values.get(key).map_or(Origin::Default, |(_, origin)| origin.clone());
     let mut origins: BTreeMap<_, _> = KEYS.iter().map(|key| (*key, origin(*key))).collect();
     // Damage is reported when the directory is opened.
@@ -134,6 +136,18 @@ pub fn load(layers: &Layers) -> Result<Loaded, SettingsError> {
     complete_addresses(&mut settings);
     check(&settings, owner, &origins["node_id"])?;
     Ok(Loaded { settings, origins, ignored_variables, notes })
+}
+
+/// A note if leases allow for less drift than NTP causes. The sample file of releases up to 0.2.2 sets such a bound.
+fn low_drift(settings: &Settings) -> Option<String> {
+    const CHRONY_SLEW: ClockDrift = ClockDrift::from_ppm(83_334);
+    let drift = settings.raft.clock_drift_max;
+    (settings.raft.reads == ReadMode::Lease && drift < CHRONY_SLEW).then(|| {
+        format!(
+            "raft.clock_drift_max is {drift}, but chrony slews a clock by up to 8.33%, and reads can be stale \
+             meanwhile: remove the setting, unless NTP is limited to that rate on all nodes"
+        )
+    })
 }
 
 /// Checks the settings for contradictions, taking the data directory's owner into account: the

@@ -32,6 +32,7 @@ use flotilla_mutation::{Mutation, planted};
 use crate::{
     core::Core,
     options::Recovered,
+    raft::Raft,
     role::leader::Leader,
     role::node::Node,
     types::{Index, Round, Time},
@@ -50,10 +51,39 @@ pub(crate) fn lease_length(promise: Duration, clock_drift_max_ppm: u32) -> Durat
     Duration::from_nanos(u64::try_from(length).unwrap_or(u64::MAX))
 }
 
+/// The drift `r` such that shortening for `r` and then for `part` equals shortening for `whole`,
+/// rounded up: `r = (whole - part) / (1 - whole * part)`.
+fn remaining_drift(whole: u32, part: u32) -> u32 {
+    let (whole, part) = (u128::from(whole).min(PPM), u128::from(part).min(PPM - 1));
+    ((whole - part) * PPM * PPM).div_ceil(PPM * PPM - whole * part) as u32
+}
+
+impl Raft {
+    /// Declares that leaders may allow for a drift of only `ppm`. This replica then states less than
+    /// it promises, so that their leases are safe within its own bound.
+    #[doc(hidden)]
+    pub fn set_leader_drift(&mut self, ppm: Option<u32>) {
+        self.core_mut().leader_drift_ppm = ppm;
+    }
+}
+
 impl Core {
     /// For how long this replica promises to vote for no candidate after a message from its leader.
-    pub(crate) fn promise(&self) -> Duration {
+    fn promise(&self) -> Duration {
         self.options.leases.map_or(Duration::ZERO, |_| self.options.election_timeout)
+    }
+
+    /// The promise that heartbeat responses state: see [`Raft::set_leader_drift`].
+    pub(crate) fn stated_promise(&self) -> Duration {
+        let promise = self.promise();
+        let own = self.options.leases.map_or(0, |leases| leases.clock_drift_max_ppm);
+        match self.leader_drift_ppm {
+            // The leader shortens the promise for its part of the drift, and this replica for the rest.
+            Some(leaders) if leaders < own && !planted(Mutation::TrustEarlierLeases) => {
+                lease_length(promise, remaining_drift(own, leaders))
+            }
+            _ => promise,
+        }
     }
 
     /// Makes or extends the promise: a message from the leader arrived at `now`.
@@ -130,6 +160,16 @@ impl Node<Leader> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn voter_and_leader_together_allow_for_the_whole_drift() {
+        let promise = Duration::from_secs(1);
+        for whole in [10_001, 100_000, 500_000, 2_000_000] {
+            let stated = lease_length(promise, remaining_drift(whole, 10_000));
+            let spare = lease_length(promise, whole).checked_sub(lease_length(stated, 10_000));
+            assert!(spare.is_some_and(|it| it < Duration::from_micros(5)), "{whole}: {spare:?}");
+        }
+    }
 
     /// The arithmetic of the module documentation with the worst permitted clocks: the leader's is
     /// slow, the voter's is fast.

@@ -6,16 +6,20 @@
 //! * Entries up to `matched` agree with the leader's log and are durable on the follower.
 //! * Only appends that were sent while replicating count as in flight, oldest first, all above
 //!   `matched`.
+//! * Entries are sent again only after a rejection or a broken connection, never because time has
+//!   passed: no timeout can tell a slow link from a loss.
 
 use std::{collections::VecDeque, time::Duration};
+
+use flotilla_mutation::{Mutation, planted};
 
 use crate::{
     core::Core,
     types::{Index, ReplicaId, Round, Time},
 };
 
-/// The wait before a resend doubles with each resend, up to this power of two.
-const RESENDS_MAX: u32 = 4;
+/// The wait before a check for lost appends doubles with each check, up to this power of two.
+const CHECKS_MAX: u32 = 4;
 
 pub(crate) struct Progress {
     pub(crate) id: ReplicaId,
@@ -54,9 +58,12 @@ pub(crate) struct Progress {
     /// When a heartbeat response first showed that sent entries are missing, and the index received
     /// by then.
     stalled: Option<(Time, Index)>,
-    /// Number of recent resends, for exponential backoff. On a slow link heartbeats overtake
-    /// appends, and unlimited resends would saturate it.
-    resends: u32,
+    /// Number of recent checks for lost appends, for exponential backoff. A follower without room
+    /// drops appends, and each check makes the leader send them again.
+    checks: u32,
+    /// The current probe follows a rejection. Later appends may still be on their way to be
+    /// rejected too, and only the probe's own response comes after theirs.
+    is_rejected: bool,
     /// The highest index that the follower has reported as received, durable or not.
     received: Index,
     /// Since when the follower has answered heartbeats without receiving any of the entries sent to
@@ -108,7 +115,8 @@ impl Progress {
             needs_snapshot: false,
             snapshot_request: SnapshotRequest::None,
             stalled: None,
-            resends: 0,
+            checks: 0,
+            is_rejected: false,
             received: Index(0),
             undelivered: None,
         }
@@ -177,10 +185,10 @@ impl Progress {
     pub(crate) fn acknowledge(&mut self, matched: Index, base: Index) -> bool {
         let news = matched > self.matched;
         self.matched = self.matched.max(matched);
-        self.resends = self.resends.saturating_sub(u32::from(news));
+        self.checks = self.checks.saturating_sub(u32::from(news));
         let found = match self.state {
             ProgressState::Replicate => true,
-            ProgressState::Probe { .. } => matched.next() >= self.next,
+            ProgressState::Probe { .. } => !self.is_rejected && matched.next() >= self.next,
             ProgressState::Snapshot => self.matched >= base,
         };
         if found && self.state != ProgressState::Replicate {
@@ -216,11 +224,23 @@ impl Progress {
         self.inflight.clear();
         self.inflight_bytes = 0;
         self.stalled = None;
+        self.is_rejected = false;
     }
 
-    /// Resets the resend backoff after the connection to the follower was closed.
+    /// Handles a current rejection: searches for the last common entry, starting right after `prev`.
+    pub(crate) fn rejected(&mut self, prev: Index) {
+        self.probe_after(prev, None);
+        self.is_rejected = true;
+    }
+
+    /// Records that the follower has accepted an append.
+    pub(crate) fn accepted(&mut self) {
+        self.is_rejected = false;
+    }
+
+    /// Resets the backoff of checks after the connection to the follower was closed.
     pub(crate) fn disconnected(&mut self) {
-        self.resends = 0;
+        self.checks = 0;
     }
 
     /// Switches to the snapshot state: the follower needs entries that were compacted up to `base`.
@@ -230,23 +250,30 @@ impl Progress {
     }
 
     /// Handles a heartbeat response of a follower that has received everything up to `received`.
-    /// Appends and probes that have been in flight for `patience` or longer are treated as lost.
-    pub(crate) fn detect_loss(
+    /// True if appends or a probe have been in flight for `patience` or longer, so that the leader
+    /// must check whether they are lost.
+    pub(crate) fn suspects_loss(
         &mut self,
         received: Index,
         base: Index,
         now: Time,
         patience: Duration,
-    ) {
+    ) -> bool {
         match self.state {
             ProgressState::Probe { sent_at: Some(at) } if now.since(at) >= patience => {
                 self.state = ProgressState::Probe { sent_at: None };
+                self.probed(now);
+                return true;
             }
             ProgressState::Replicate if received.next() < self.next => match self.stalled {
                 Some((since, at)) if at == received => {
-                    if now.since(since) >= patience * (1 << self.resends) {
-                        self.probe_after(received, None);
-                        self.resends = (self.resends + 1).min(RESENDS_MAX);
+                    if now.since(since) >= patience * (1 << self.checks) {
+                        self.stalled = Some((now, received));
+                        self.checks = (self.checks + 1).min(CHECKS_MAX);
+                        if planted(Mutation::ResendWhenSlow) {
+                            self.probe_after(received, None);
+                        }
+                        return true;
                     }
                 }
                 _ => self.stalled = Some((now, received)),
@@ -254,6 +281,7 @@ impl Progress {
             ProgressState::Snapshot if received >= base => self.probe_after(received, None),
             _ => self.stalled = None,
         }
+        false
     }
 
     /// Records whether entries arrive, from a heartbeat response: the follower has received

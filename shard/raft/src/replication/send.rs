@@ -47,6 +47,17 @@ impl Node<Leader> {
         }
     }
 
+    /// Sends an empty append behind everything that is in flight to the follower at index `at`. The
+    /// follower rejects it if entries were lost. On a slow link it only waits for its turn.
+    pub(crate) fn check_for_loss(&mut self, at: usize) {
+        let follower = &mut self.role.followers[at];
+        // Below the base, `replicate` probes anyway.
+        if follower.next() > self.core.log.base().index {
+            let prev = position_before(&self.core, follower.next());
+            send_append(&mut self.core, follower, prev, Vec::new());
+        }
+    }
+
     /// Followers that need entries which are not in memory, with the first such index.
     pub(crate) fn fetch_needs(&self) -> impl Iterator<Item = (Need, Index)> + Clone {
         let core = &self.core;

@@ -89,7 +89,7 @@ impl Node<Follower> {
             received,
             needs_snapshot: core.rows.lost && core.rows.installing().is_none(),
             may_lead: core.would_take_over(now),
-            promise: core.promise(),
+            promise: core.stated_promise(),
         };
         core.send(from, reply, Needs::HardState);
     }

@@ -251,7 +251,10 @@ impl Node<Leader> {
         let follower = &mut self.role.followers[at];
         follower.answered(now);
         match outcome {
-            AppendOutcome::Accepted { matched } => self.acknowledged(at, matched),
+            AppendOutcome::Accepted { matched } => {
+                follower.accepted();
+                self.acknowledged(at, matched);
+            }
             AppendOutcome::Rejected { prev, hint, first } => {
                 if first > hint.index || hint.index > prev || prev > self.core.log.last().index {
                     self.core.violations += 1;
@@ -266,7 +269,7 @@ impl Node<Leader> {
                     follower.require_snapshot(base);
                 } else {
                     let agreed = agreement(&self.core, prev, hint, first);
-                    follower.probe_after(agreed.max(base), None);
+                    follower.rejected(agreed.max(base));
                 }
             }
         }
@@ -296,8 +299,11 @@ impl Node<Leader> {
         follower.needs_snapshot = report.needs_snapshot;
         let patience = self.core.options.heartbeat_interval;
         follower.note_delivery(received, self.core.log.last().index, now);
-        follower.detect_loss(received, self.core.log.base().index, now, patience);
         self.acknowledged(at, matched);
+        let base = self.core.log.base().index;
+        if self.role.followers[at].suspects_loss(received, base, now, patience) {
+            self.check_for_loss(at);
+        }
         self.extend_lease(at, round, report.promise);
         self.confirm_reads();
     }

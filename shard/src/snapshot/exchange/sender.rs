@@ -7,6 +7,8 @@
 //! Invariants:
 //!
 //! * Chunks are sent in order, and again in order from the one that the receiver requests.
+//! * A chunk is repeated only if the receiver lacks it when it answers a later offer. On a slow link,
+//!   the answers to earlier offers arrive while the chunk is on its way.
 //! * Unwritten chunks hold at most the window, or one chunk that is larger.
 //! * A transfer ends if its receiver has not replied, or made no progress, for too long.
 //!
@@ -15,11 +17,16 @@
 use super::message::{AbortReason, DeclineReason, Offer, SnapshotMessage, Summary, TransferId};
 use crate::descriptor::NodeId;
 use bytes::Bytes;
+use flotilla_mutation::{Mutation, planted};
 use std::collections::VecDeque;
 use std::time::Duration;
 
 /// A receiver without a reply for this long is asked for its progress.
 pub(crate) const REPEAT_AFTER: Duration = Duration::from_secs(1);
+
+/// Rows that are larger than the window multiply the contact timeout by this, since no
+/// other message crosses the connection while they do.
+pub(super) const LARGE_ROW_TIMEOUTS: u32 = 4;
 
 /// The bounds of one transfer.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +52,8 @@ struct UnwrittenChunk {
     number: u64,
     rows: Bytes,
     crc: u32,
+    /// The number of offers that went before the chunk's latest copy.
+    offers_before: u64,
 }
 
 #[derive(Debug)]
@@ -60,6 +69,12 @@ pub(crate) struct Sender {
     next: u64,
     is_reading: bool,
     summary: Option<Summary>,
+    /// The number of offers that went before the summary's latest copy.
+    offers_before_summary: u64,
+    /// The numbers of repeated offers and of their answers, which come in order. After a loss, an
+    /// answer is taken for that of an earlier offer, which only delays a repetition.
+    offers: u64,
+    answers: u64,
     began_at: Duration,
     offered_at: Duration,
     contact_at: Duration,
@@ -101,6 +116,9 @@ impl Sender {
             next: 0,
             is_reading: false,
             summary: None,
+            offers_before_summary: 0,
+            offers: 0,
+            answers: 0,
             began_at: now,
             offered_at: now,
             contact_at: now,
@@ -154,7 +172,12 @@ impl Sender {
     pub(crate) fn rows(&mut self, rows: Bytes) -> SnapshotMessage {
         assert!(self.is_reading, "rows arrived that were not requested");
         self.is_reading = false;
-        let kept = UnwrittenChunk { number: self.next, crc: crc32c::crc32c(&rows), rows };
+        let kept = UnwrittenChunk {
+            number: self.next,
+            crc: crc32c::crc32c(&rows),
+            rows,
+            offers_before: self.offers,
+        };
         self.next += 1;
         self.kept_bytes += kept.rows.len();
         let message = self.chunk(&kept);
@@ -175,6 +198,7 @@ impl Sender {
         self.is_reading = false;
         let summary = Summary { chunks: self.next, rows, digest, version, meta };
         self.summary = Some(summary.clone());
+        self.offers_before_summary = self.offers;
         SnapshotMessage::End { transfer: self.transfer(), summary }
     }
 
@@ -214,12 +238,22 @@ impl Sender {
         if !self.accepted {
             self.accepted = true;
             self.moved_at = now;
+            // A receiver does not answer offers while its replica decides.
+            self.answers = self.offers;
         }
+        self.answers = self.offers.min(self.answers + 1);
         let written = self.kept.front().map_or(self.next, |kept| kept.number);
         if from_chunk < written {
             // A stale message, sent before the receiver wrote the latest chunks.
             return SenderStep::default();
         }
+        let wanted = self.kept.iter().find(|kept| kept.number == from_chunk);
+        let offers_before = wanted.map_or(self.offers_before_summary, |kept| kept.offers_before);
+        if self.answers <= offers_before && !planted(Mutation::RepeatChunksInFlight) {
+            return SenderStep::default();
+        }
+        self.kept.iter_mut().for_each(|kept| kept.offers_before = self.offers);
+        self.offers_before_summary = self.offers;
         let missing = self.kept.iter().filter(|kept| kept.number >= from_chunk);
         let mut messages: Vec<SnapshotMessage> = missing.map(|kept| self.chunk(kept)).collect();
         if let Some(summary) = &self.summary {
@@ -243,19 +277,34 @@ impl Sender {
 
     /// The connection is up again: requests the receiver's progress.
     pub(crate) fn connected(&mut self, now: Duration) -> SnapshotMessage {
+        // Earlier offers were lost with the connection.
+        self.answers = self.offers;
+        self.repeat_offer(now)
+    }
+
+    fn repeat_offer(&mut self, now: Duration) -> SnapshotMessage {
         self.offered_at = now;
+        self.offers += 1;
         self.offer_message()
     }
 
-    /// Checks the timeouts.
-    pub(crate) fn tick(&mut self, now: Duration) -> SenderStep {
+    /// True if a row that is larger than the window is in flight.
+    pub(crate) fn sends_large_row(&self) -> bool {
+        self.kept
+            .iter()
+            .any(|it| it.rows.len() > self.bounds.chunk_bytes * self.bounds.window_chunks)
+    }
+
+    /// Checks the timeouts. `is_link_busy`: some transfer sends a large row to the same node.
+    pub(crate) fn tick(&mut self, now: Duration, is_link_busy: bool) -> SenderStep {
+        let timeouts = if is_link_busy { LARGE_ROW_TIMEOUTS } else { 1 };
         let silent = now.saturating_sub(self.contact_at);
         let still = now.saturating_sub(self.moved_at);
-        if silent >= self.bounds.contact_timeout || still >= self.bounds.standstill_max {
+        if silent >= self.bounds.contact_timeout * timeouts || still >= self.bounds.standstill_max {
             return self.abort(AbortReason::TimedOut);
         }
         if now.saturating_sub(self.offered_at.max(self.contact_at)) >= REPEAT_AFTER {
-            return SenderStep::send(self.connected(now));
+            return SenderStep::send(self.repeat_offer(now));
         }
         SenderStep::default()
     }

@@ -316,7 +316,7 @@ fn a_transfer_without_its_sender_is_given_up() {
     // The node disappears without sending a message.
     network.nodes.remove(&NodeId(1));
     network.pipes.clear();
-    network.pass(29 * SECOND);
+    network.pass(119 * SECOND);
     assert_eq!(network.node(2).importing(), 1, "it may return within the timeout");
     for _ in 0..3 {
         network.pass(SECOND);

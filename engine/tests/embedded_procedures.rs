@@ -74,7 +74,7 @@ async fn connect(address: &str) -> Engine {
 }
 
 /// A client and its node, in this order: a node learns a procedure by calling it.
-async fn client_and_node(options: impl Fn(Builder) -> Builder) -> [Engine; 2] {
+pub(super) async fn client_and_node(options: impl Fn(Builder) -> Builder) -> [Engine; 2] {
     let node = start_engine(options(temporary_builder())).await;
     let address = node.listen("127.0.0.1:0".parse().unwrap()).unwrap();
     await_upgrade(&node).await;

@@ -21,6 +21,7 @@ mod embedded_client;
 mod embedded_cluster;
 mod embedded_collections;
 mod embedded_ends;
+mod embedded_expiry;
 mod embedded_lifecycle;
 mod embedded_locks;
 mod embedded_members;

@@ -17,21 +17,25 @@
 
 use crate::error::RouteError;
 use crate::route::pending::Pending;
+use crate::route::transaction::expiry::expires_within;
 use crate::router::Router;
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::{
-    Answer, Consistency, Entry, GroupId, KeyRange, Operation, Step, StepOutcome, Write,
+    Answer, Consistency, Entry, FORMAT_19, GroupId, KeyRange, Operation, Step, StepOutcome, Write,
     WriteOutcome,
 };
 use futures_util::future::Either;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Optimistic attempts of a multi-shard read before it takes locks.
 const OPTIMISTIC_READS_MAX: u64 = 3;
+
+/// The clocks of two shards usually differ by less than this, since both follow the same wall clocks.
+const CLOCK_JITTER: Duration = Duration::from_millis(3);
 
 /// Limits and direction of one page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -275,21 +279,37 @@ impl Router {
         deadline: Instant,
     ) -> impl Future<Output = Result<Vec<Option<Entry>>, RouteError>> + Send + 'static {
         let (router, keys): (_, Arc<[Bytes]>) = (self.clone(), keys.into());
+        let mut begun = self.core.environment.now();
         let mut read = self.read_optimistically(keys.clone(), bytes_max, keys_only, deadline);
         async move {
             for attempts in 1.. {
                 if let Some(values) = read.await? {
-                    return Ok(values);
+                    if attempts > OPTIMISTIC_READS_MAX
+                        || !router.may_straddle_expiry(&values, begun)
+                    {
+                        return Ok(values);
+                    }
+                    let expired = router.core.environment.after(CLOCK_JITTER);
+                    expired.await.map_err(|_| RouteError::Shutdown)?;
                 }
                 if attempts == OPTIMISTIC_READS_MAX
                     && let Some(values) = router.read_locked(&keys, deadline).await?
                 {
                     return Ok(values);
                 }
+                begun = router.core.environment.now();
                 read = router.read_optimistically(keys.clone(), bytes_max, keys_only, deadline);
             }
             unreachable!("the deadline ends it")
         }
+    }
+
+    /// True if a key of a read may be absent only because its shard was asked later than that of a key which is present.
+    fn may_straddle_expiry(&self, values: &[Option<Entry>], begun: Instant) -> bool {
+        let spread = self.core.environment.now() - begun + CLOCK_JITTER;
+        values.contains(&None)
+            && values.iter().flatten().any(|entry| expires_within(entry, spread))
+            && self.core.cluster.has_format(FORMAT_19)
     }
 
     /// One optimistic read of `keys`. `None` if the values may include only part of a transaction.

@@ -277,6 +277,10 @@ mutations! {
     IgnoreReadSpans "commit without validating scanned spans",
     /// An optimistic transaction that writes nothing is not validated.
     TrustTornReads "commit a read-only transaction without validation",
+    /// A transaction takes each row as its shard shows it at the time of that read.
+    JudgeExpiryPerRead "judge expiry anew at each read of a transaction",
+    /// A transaction commits while a row that it has counted as expired still lives.
+    CommitBeforeExpiry "commit before hidden rows have expired",
     /// A replica confirms the mark of a read point without proof that it still leads.
     ConfirmWithoutLeading "confirm a read point without proof of leadership",
     /// A leader confirms the mark of a read point although it has applied entries since.

@@ -180,7 +180,7 @@ impl Replica {
                     let committed = self.proposals.committed_at(place.index);
                     if let Some(waiting) = waiting {
                         let mut outcome = outcome.expect("only writes of clients are pending");
-                        let clock = self.read_clock(now, true);
+                        let clock = self.outcome_clock(now, position.index);
                         clock.convert_outcome(&mut outcome);
                         effects.observed.push(observed(&waiting, committed, now));
                         answer(waiting.reply, Ok(Answer::Written(outcome)), effects);

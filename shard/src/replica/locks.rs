@@ -30,6 +30,7 @@ use crate::format::FORMAT_20;
 use crate::machine::Locks;
 use crate::replica::calls::answer_call;
 use crate::replica::effects::{Effects, Now, answer, refuse};
+use crate::replica::read_clock::ReadClock;
 use crate::replica::reads::ReadRequest;
 use crate::replica::reads::queue::LockPolicy;
 use crate::request::{Answer, Operation, Refusal, Request};
@@ -84,6 +85,9 @@ pub(super) struct LeaderLocks {
     /// The transactions that have asked for further locks since the last check, each with the
     /// lifetime that starts anew by that.
     renewed: BTreeMap<TransactionId, Duration>,
+    /// The [shift](ReadClock::shift_ms) in the first reply to each transaction with locks. Its router compares the times
+    /// of several replies, so the later ones keep it, whatever the wall clocks do.
+    shifts_ms: BTreeMap<TransactionId, i64>,
     checked_at: Time,
     /// The transaction with the oldest locks at the last check, and when it was first seen.
     oldest: Option<(Time, TransactionId)>,
@@ -397,6 +401,26 @@ impl Replica {
         }
     }
 
+    /// The clock for the reply to the entry at `index`, which was just applied.
+    pub(super) fn outcome_clock(&mut self, now: &Now, index: Index) -> ReadClock {
+        let mut clock = self.read_clock(now, true);
+        if let Some((_, id)) = self.locks.steps.front().filter(|(at, _)| *at == index) {
+            clock.shift_ms = *self.locks.shifts_ms.entry(*id).or_insert(clock.shift_ms);
+        }
+        clock
+    }
+
+    /// `clock`, with the shift of the transaction whose locked range `read` lists, if it does.
+    pub(super) fn locked_page_clock(&self, read: &ReadRequest, clock: ReadClock) -> ReadClock {
+        let (Operation::Page { range, .. }, LockPolicy::Pass) = (&read.operation, &read.at_locks)
+        else {
+            return clock;
+        };
+        let holder = self.machine.transactions().locks().holder(Claim::Range(range), |_| true);
+        let shift_ms = holder.and_then(|id| self.locks.shifts_ms.get(&id).copied());
+        ReadClock { shift_ms: shift_ms.unwrap_or(clock.shift_ms), ..clock }
+    }
+
     /// Resumes the requests that waited for the entry at `index`, which was just applied. Their
     /// reads are served before the next entry can lock the keys.
     pub(super) fn step_applied(&mut self, now: &Now, index: Index, effects: &mut Effects) {
@@ -406,9 +430,11 @@ impl Replica {
                 self.locks.in_log.remove(&id);
                 self.locks.proposed.remove(id);
             }
-            if !self.machine.transactions().locks().has(id)
-                && let Some(waiters) = self.locks.waiting.remove(&id)
-            {
+            if self.machine.transactions().locks().has(id) {
+                continue;
+            }
+            self.locks.shifts_ms.remove(&id);
+            if let Some(waiters) = self.locks.waiting.remove(&id) {
                 for read in self.resume(waiters) {
                     let clock = self.read_clock(now, read.is_timed);
                     self.serve(now, read, clock, effects);

@@ -302,6 +302,26 @@ fn a_transaction_reads_the_range_that_it_has_locked() {
 }
 
 #[test]
+fn a_transaction_gets_its_times_on_one_scale_although_the_wall_clocks_are_set() {
+    let mut shard = Shard::with(&[]);
+    let rows = ["a", "b"].map(|key| NewRow { expiry: Expiry::After(60_000), ..row(key, "") });
+    shard.write(Write::Conditional { requirements: Vec::new(), rows: rows.into() });
+    let read = |shard: &mut Shard, key| {
+        let locked = granted(shard.write(lock_reading(1, &[key])));
+        (locked.now_ms, locked.rows[0].as_ref().unwrap().expires_at_ms)
+    };
+    let first = read(&mut shard, "a");
+    shard.group.members.iter_mut().for_each(|member| member.behind_ms = 500_000);
+    let second = read(&mut shard, "b");
+    assert!(second.0 >= first.0 && second.1 == first.1, "{first:?}, {second:?}");
+
+    granted(shard.write(lock_range(1, KeyRange::whole())));
+    let page = shard.answer(Operation::locked_page(KeyRange::whole(), 1, 1 << 20, false, true));
+    let Answer::Page { rows, .. } = page else { panic!("{page:?}") };
+    assert_eq!(rows[0].1.expires_at_ms, first.1);
+}
+
+#[test]
 fn a_cold_read_of_many_keys_sees_no_write_that_came_after_it() {
     let many = Operation::GetMany { keys: keys(&["a", "b", "c"]) };
     for operation in [many, marked(&["a", "b", "c"]), page(9, false)] {

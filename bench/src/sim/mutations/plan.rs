@@ -198,6 +198,7 @@ fn of_embedding(mutation: Mutation) -> Plan {
         Mutation::IgnoreReadKeys => lives_or(programs, optimistic::a_key_that_was_read_changes),
         Mutation::IgnoreReadSpans => lives_or(programs, optimistic::two_insert_into_an_empty_span),
         Mutation::TrustTornReads => scene(optimistic::reads_are_torn),
+        Mutation::JudgeExpiryPerRead | Mutation::CommitBeforeExpiry => lives(programs),
         Mutation::ConfirmLapsedMark => scene(read_points::writes_fall_between_two_marks),
         Mutation::ConfirmWithoutLeading => scene(read_points::a_leader_is_deposed),
         Mutation::KeepMarkForever => scene(read_points::two_routers_mark_in_opposite_orders),

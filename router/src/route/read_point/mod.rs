@@ -20,6 +20,8 @@ mod pin;
 mod rows;
 mod take;
 
+pub(crate) use take::by_shard;
+
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metadata::cluster_view::FormatMissing;

@@ -116,7 +116,7 @@ pub(super) fn moment_in(answer: Answer) -> Result<ShardMoment, AttemptError> {
 }
 
 /// For each shard that `ranges` touch, the smallest range that covers its share of them; in key order.
-pub(super) fn by_shard(map: &RangeMap, ranges: &[KeyRange]) -> Vec<KeyRange> {
+pub(crate) fn by_shard(map: &RangeMap, ranges: &[KeyRange]) -> Vec<KeyRange> {
     let mut parts: Vec<KeyRange> = Vec::new();
     for part in KeyRange::joined(ranges).iter().flat_map(|range| map.split(range)) {
         let shard = map.lookup_bound(&part.start);

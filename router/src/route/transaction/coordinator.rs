@@ -15,6 +15,7 @@
 //!
 //! What is absent: computing the new rows (`writes`, and the closures of the engine).
 
+use super::expiry::ExpiryWindow;
 use super::footprint::{Footprint, empty_lock};
 use super::latches::Latch;
 use super::reads::{HeldRows, READS_MAX, ShardRequests};
@@ -31,13 +32,15 @@ use crate::router::Router;
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::machine::{ATOMIC_BYTES_MAX, LockedRows, READ_BYTES_MAX};
+use flotilla_shard::pages::alias;
 use flotilla_shard::{
-    Answer, CommandFailure, Decision, FORMAT_19, KeyRange, Lock, Locked, NewRow, Operation, Origin,
-    Transaction, TransactionOutcome, TransactionStep, WriteOutcome,
+    Answer, CommandFailure, Decision, FORMAT_19, Guard, KeyRange, Lock, Locked, NewRow, Operation,
+    Origin, Transaction, TransactionOutcome, TransactionStep, WriteOutcome,
 };
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -49,6 +52,9 @@ pub const TRANSACTION_BYTES_MAX: usize = 32 << 20;
 
 /// A further listing of keys has this many times the keys of the earlier ones.
 const LISTING_GROWTH: usize = 8;
+
+/// The rows of a page that follows one with only hidden rows.
+const SKIPPING_ROWS: u32 = 1024;
 
 /// Initial and maximum timeout of a lock request.
 const LOCK_TIMEOUTS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(2)];
@@ -88,6 +94,8 @@ pub struct Coordinator {
     lacked_memory: bool,
     /// True once a transaction has outlived its locks.
     has_lapsed: bool,
+    /// How long after its first locks the next transaction judges expiry; `None` until one was torn.
+    expiry_margin: Option<Duration>,
     current: Option<OpenTransaction>,
     /// The latch on the write's keys. It is dropped after the locks are released.
     latch: Option<Latch>,
@@ -108,6 +116,8 @@ struct OpenTransaction {
     /// When the locks were last renewed, or else `begun`.
     renewed_at: Instant,
     rows: Arc<LockedRows>,
+    /// Pages are read concurrently.
+    expiry: Mutex<ExpiryWindow>,
     held: HeldRows,
     guards_hold: bool,
     may_have_committed: bool,
@@ -173,6 +183,7 @@ impl Coordinator {
             conflicts,
             lacked_memory: false,
             has_lapsed: false,
+            expiry_margin: None,
             current,
             latch,
         }
@@ -295,6 +306,40 @@ impl Coordinator {
     ///
     /// [`RouteError`], without effect.
     pub async fn page(&self, range: &KeyRange, options: PageOptions) -> Result<Page, RouteError> {
+        let (mut range, mut asked) = (range.clone(), options);
+        loop {
+            let Page { rows: stored, mut rest } = self.stored_page(&range, asked).await?;
+            let Some(current) = &self.current else { return Ok(Page { rows: stored, rest }) };
+            let (map, mut expiry) = (self.core.map.load(), current.expiry.lock());
+            let (mut rows, has_stored) = (Vec::new(), !stored.is_empty());
+            for (key, entry) in stored {
+                if rows.len() == options.rows_max.max(1) as usize {
+                    rest = Some(match options.reverse {
+                        true => KeyRange::new(range.start.clone(), Some(KeyRange::successor(&key))),
+                        false => KeyRange::new(key, range.end.clone()),
+                    });
+                    break;
+                }
+                if expiry.admit(&map, &alias(key.clone()), &entry) {
+                    rows.push((key, entry));
+                }
+            }
+            match rest {
+                // Short pages could pass the hidden rows more slowly than further ones expire.
+                Some(rest) if has_stored && rows.is_empty() => {
+                    (range, asked.rows_max) = (rest, options.rows_max.max(SKIPPING_ROWS));
+                }
+                rest => return Ok(Page { rows, rest }),
+            }
+        }
+    }
+
+    /// As [`Coordinator::page`], with the hidden rows.
+    async fn stored_page(
+        &self,
+        range: &KeyRange,
+        options: PageOptions,
+    ) -> Result<Page, RouteError> {
         let PageOptions { rows_max, bytes_max, reverse, keys_only } = options;
         if reverse && !read_point::await_format(&self.core, self.deadline).await {
             return Err(read_point::reverse_too_early());
@@ -307,6 +352,9 @@ impl Coordinator {
                 Operation::locked_page(part.clone(), rows_max, bytes_max, reverse, keys_only);
             match Pending::step(self.core.clone(), page, None, self.deadline).await {
                 Ok(Answer::Page { rows, rest }) => {
+                    if let Some(current) = &self.current {
+                        current.expiry.lock().note_page(&map, alias(part.start.clone()));
+                    }
                     return Ok(Page { rows, rest: remaining(range, &part, rest, reverse) });
                 }
                 Ok(other) => unreachable!("{other:?} is no page"),
@@ -371,6 +419,7 @@ impl Coordinator {
         check_size(rows.iter().map(size).sum(), TRANSACTION_BYTES_MAX)?;
         let keys = rows.iter().map(|row| row.key.clone()).collect();
         self.extend(Footprint { keys, ..Footprint::default() }).await?;
+        self.settle_expiry().await?;
         let Some(current) = &mut self.current else { return Ok(None) };
         // Look the anchor's range up again: locked keys stay in their shards, but the shard
         // boundaries may have moved.
@@ -421,6 +470,61 @@ impl Coordinator {
         Ok(Some(outcome))
     }
 
+    /// Aborts the transaction if it is torn, and otherwise waits until its hidden rows have expired. Call it after the last
+    /// read and the last lock.
+    pub(super) async fn settle_expiry(&mut self) -> Result<(), RouteError> {
+        match Box::pin(self.try_to_settle_expiry()).await {
+            Ok(()) => Ok(()),
+            Err(failure) => self.abort_after_lock_failure(failure).map(drop),
+        }
+    }
+
+    async fn try_to_settle_expiry(&mut self) -> Result<(), LockFailure> {
+        let Some(current) = &mut self.current else { return Ok(()) };
+        let (core, patience, deadline) = (&self.core, self.patience, self.deadline);
+        let (now, begun) = (|| core.environment.now(), current.begun);
+        // Locking a key again logs its shard's time. The guard holds if the key is absent then.
+        let probe = |transaction: &Transaction, key: &Bytes| {
+            let guards = vec![Guard { key: key.clone(), version: 0 }];
+            let lock = Lock { guards, ..empty_lock(transaction) };
+            let asked = lock_shard(core, KeyRange::only(key), lock, deadline.min(now() + patience));
+            async { asked.await?.ok_or(LockFailure::Conflict) }
+        };
+        let expiry = current.expiry.get_mut();
+        let paged = expiry.untimed_pages(now() - begun);
+        let probes: Vec<_> = paged.iter().map(|key| probe(&current.transaction, key)).collect();
+        for (locked, key) in try_join_all(probes).await?.into_iter().zip(paged) {
+            expiry.note_lock(&core.map.load(), &key, locked.now_ms, now() - begun);
+        }
+        if expiry.is_torn() {
+            let margin = expiry.next_margin(self.expiry_margin.is_some());
+            self.expiry_margin =
+                Some(margin.min(deadline.saturating_duration_since(now()) * 3 / 4));
+            return Err(LockFailure::Conflict);
+        }
+        let mut hidden = expiry.take_hidden();
+        while !hidden.is_empty() {
+            current.renew(core, patience);
+            let probes: Vec<_> =
+                hidden.iter().map(|it| probe(&current.transaction, &it.1)).collect();
+            let (answers, mut left_ms) = (try_join_all(probes).await?, 0);
+            for ((at_ms, key), locked) in std::mem::take(&mut hidden).into_iter().zip(answers) {
+                if !locked.guards_hold {
+                    left_ms = at_ms.saturating_sub(locked.now_ms).max(left_ms).max(1);
+                    hidden.push((at_ms, key));
+                }
+            }
+            let left = Duration::from_millis(left_ms);
+            if now() + left >= deadline {
+                return Err(LockFailure::Final(core.busy()));
+            }
+            if !left.is_zero() && core.environment.after(left.min(patience)).await.is_err() {
+                return Err(LockFailure::Final(RouteError::Shutdown));
+            }
+        }
+        Ok(())
+    }
+
     fn begin(&mut self) {
         let ticket = self.core.transactions.sessions.begin(0);
         let (lifetime_ms, begun) = (lifetime_ms(self.patience), self.core.environment.now());
@@ -435,6 +539,7 @@ impl Coordinator {
             granted_at: begun,
             renewed_at: begun,
             rows: Arc::default(),
+            expiry: Mutex::new(ExpiryWindow::new(self.expiry_margin.unwrap_or_default())),
             held: HeldRows::new(self.core.clone(), self.deadline),
             guards_hold: true,
             may_have_committed: false,
@@ -573,9 +678,12 @@ impl Coordinator {
                 }
                 asked.push(ask(ShardRequests::new(shard, Lock { waits, stores, ..lock })));
             }
-            let Some((mut requests, answer)) = asked.next().await else { return Ok(()) };
+            let Some((mut requests, answer)) = asked.next().await else {
+                current.hide_expired(&core, wanted);
+                return Ok(());
+            };
             match answer? {
-                Some(locked) => current.add(&mut requests, *locked, core.environment.now())?,
+                Some(locked) => current.add(&mut requests, *locked, &core)?,
                 None if requests.halve() => {}
                 None => {
                     let bytes_max = ATOMIC_BYTES_MAX as usize;
@@ -596,8 +704,17 @@ impl OpenTransaction {
         &mut self,
         requests: &mut ShardRequests,
         locked: Locked,
-        now: Instant,
+        core: &RouterCore,
     ) -> Result<(), LockFailure> {
+        let now = core.environment.now();
+        if let Some(key) = requests.any_key() {
+            self.expiry.get_mut().note_lock(
+                &core.map.load(),
+                &key,
+                locked.now_ms,
+                now - self.begun,
+            );
+        }
         let bytes = locked.rows.iter().flatten().map(|it| it.value.len()).sum();
         self.hold(bytes)?;
         self.guards_hold &= locked.guards_hold;
@@ -612,6 +729,21 @@ impl OpenTransaction {
             (rows.now_ms, rows.value_bytes_max) = (locked.now_ms, locked.value_bytes_max);
         }
         Ok(())
+    }
+
+    /// Ends a round that has `locked` these keys: removes the rows that have expired at the transaction's time.
+    fn hide_expired(&mut self, core: &RouterCore, locked: &Footprint) {
+        let (map, expiry) = (core.map.load(), self.expiry.get_mut());
+        expiry.end_round();
+        let (rows, mut hidden) = (&mut Arc::make_mut(&mut self.rows).rows, BTreeSet::new());
+        for key in &locked.reads {
+            if let Some(row) = rows.get_mut(key)
+                && row.take_if(|entry| !expiry.admit(&map, key, entry)).is_some()
+            {
+                hidden.insert(key);
+            }
+        }
+        self.guards_hold &= !locked.guards.iter().any(|guard| hidden.contains(&guard.key));
     }
 
     /// Accounts for `bytes` more of rows.

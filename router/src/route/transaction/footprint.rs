@@ -34,6 +34,10 @@ impl Footprint {
         }
         footprint.ranges.extend(write.step_ranges().filter(|it| !it.is_empty()).cloned());
         write.for_each_read(&mut |key| _ = footprint.reads.insert(key.clone()));
+        // A guard does not tell when its row expires, and the write must not read a later state.
+        if !footprint.reads.is_empty() {
+            footprint.reads.extend(footprint.guards.iter().map(|guard| guard.key.clone()));
+        }
         write.for_each_key(|key| {
             if !footprint.reads.contains(key) {
                 footprint.keys.insert(key.clone());

@@ -9,6 +9,7 @@
 //! | --- | --- |
 //! | `footprint` | the keys that a write needs, by shard |
 //! | `coordinator` | locking and committing, until one transaction of a write succeeds |
+//! | `expiry` | the one time at which a transaction judges expiry |
 //! | `optimistic` | validating and committing a transaction that has read without locks |
 //! | `reads` | dividing large reads, and the memory that they take |
 //! | `resolution` | releasing the locks after the decision, also if the coordinator has failed |
@@ -28,6 +29,7 @@
 
 mod coordinator;
 mod copies;
+pub(crate) mod expiry;
 mod footprint;
 mod latches;
 mod long_call;

@@ -7,15 +7,17 @@
 //! | only read | comparing with a read point |
 //! | writes, and read single keys | the guards of one atomic write |
 //! | writes, and read ranges | comparing under locks |
+//! | spans shards, and a row that it read may expire meanwhile | comparing under locks, which judges expiry at one time |
 //!
 //! Invariant: a transaction commits only if, at one moment, every key that it read has the version
 //! that it saw, and every span has exactly the rows that it saw. Its writes take effect at that moment.
 //!
 //! What is absent: reading, and buffering the writes (the engine's transactions).
 
+use super::expiry::{CLOCK_SKEW_MAX, expires_within};
 use super::{Coordinator, Footprint};
 use crate::error::RouteError;
-use crate::route::read_point::ReadPointError;
+use crate::route::read_point::{ReadPointError, by_shard};
 use crate::route::scan::{Page, PageOptions, unexpected};
 use crate::router::Router;
 use bytes::Bytes;
@@ -23,12 +25,13 @@ use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::machine::ATOMIC_BYTES_MAX;
 use flotilla_shard::pages::alias;
 use flotilla_shard::{
-    Answer, BatchChange, CommandFailure, Condition, Entry, Expiry, FORMAT_20, Guard, KeyRange,
-    Kind, NewRow, Operation, Step, Write, WriteOutcome,
+    Answer, BatchChange, CommandFailure, Condition, Entry, Expiry, FORMAT_19, FORMAT_20, Guard,
+    KeyRange, Kind, NewRow, Operation, Step, Write, WriteOutcome,
 };
 use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 
 /// How a span is read again.
@@ -43,6 +46,8 @@ const SPANS_AT_ONCE: usize = 16;
 pub struct ReadSet {
     /// The version of each key; 0 if it was absent.
     keys: BTreeMap<Bytes, u64>,
+    /// The earliest expiry among `keys`, and its key.
+    first_expiry: Option<(u64, Bytes)>,
     spans: BTreeSet<Span>,
     /// Keys that must have these values at the commit, whatever their versions are.
     fences: BTreeSet<(Bytes, Bytes)>,
@@ -78,6 +83,11 @@ impl ReadSet {
 
     /// Records that `key` had this entry. The caller must not read the key again.
     pub fn add_key(&mut self, key: Bytes, entry: Option<&Entry>) {
+        if let Some(at_ms) = entry.and_then(|entry| entry.expires_at_ms)
+            && self.first_expiry.as_ref().is_none_or(|(first_ms, _)| at_ms < *first_ms)
+        {
+            self.first_expiry = Some((at_ms, key.clone()));
+        }
         self.keys.entry(key).or_insert(version_of(entry));
     }
 
@@ -192,7 +202,11 @@ impl Router {
         }
         // Only a commit under locks can write the head of a collection, as a change of its expiry does.
         let are_strings = rows.iter().all(|row| row.kind == Kind::String);
-        match reads.spans.is_empty() && reads.fences.is_empty() && are_strings {
+        // Each shard checks its guards at a time of its own.
+        let may_tear = reads.first_expiry.is_some()
+            && self.core.cluster.has_format(FORMAT_19)
+            && !self.is_in_one_shard(reads.aliases().iter().chain(rows.iter().map(|row| &row.key)));
+        match reads.spans.is_empty() && reads.fences.is_empty() && are_strings && !may_tear {
             true => Box::pin(self.commit_guarded(reads, rows, deadline)).await,
             false => Box::pin(self.commit_locked(reads, rows, deadline)).await,
         }
@@ -219,24 +233,39 @@ impl Router {
         // A node that is short of memory or disk space refuses read points, but grants locks.
         let now = self.core.environment.now();
         let halfway = now + deadline.saturating_duration_since(now) / 2;
-        Ok(self.compare_with_read_point(reads, halfway).await.ok())
+        Ok(self.compare_with_read_point(reads, halfway).await.ok().flatten())
     }
 
+    /// `None` if the point has several shards, and a row that is about to expire: another shard may be past that time.
     async fn compare_with_read_point(
         &self,
         reads: &ReadSet,
         deadline: Instant,
-    ) -> Result<bool, ReadPointError> {
+    ) -> Result<Option<bool>, ReadPointError> {
         let mut ranges = reads.ranges();
         ranges.extend(reads.keys.keys().map(KeyRange::only));
-        let point = self.read_point(KeyRange::joined(&ranges), deadline).await?;
+        let (ranges, begun) = (KeyRange::joined(&ranges), self.core.environment.now());
+        let point = &self.read_point(ranges.clone(), deadline).await?;
+        let spread = self.core.environment.now() - begun + CLOCK_SKEW_MAX;
+        let is_expiring = &AtomicBool::new(false);
+        let note =
+            move |entry: &Entry| _ = is_expiring.fetch_or(expires_within(entry, spread), Relaxed);
+        let read = |range: KeyRange| async move {
+            let page = point.page(range, LISTING, deadline).await;
+            page.inspect(|page| page.rows.iter().for_each(|(_, entry)| note(entry)))
+        };
         let spans: Vec<Span> = reads.spans.iter().cloned().collect();
         for spans in spans.chunks(SPANS_AT_ONCE) {
-            if !reads.spans_hold(spans, |range| point.page(range, LISTING, deadline)).await? {
-                return Ok(false);
+            if !reads.spans_hold(spans, read).await? {
+                return Ok(Some(false));
             }
         }
-        Ok(reads.has_versions_of(&point.get_versions(reads.aliases(), deadline).await?))
+        let found = point.get_versions(reads.aliases(), deadline).await?;
+        found.iter().flatten().for_each(note);
+        let hold = reads.has_versions_of(&found);
+        let may_tear =
+            hold && is_expiring.load(Relaxed) && by_shard(&self.map(), &ranges).len() > 1;
+        Ok((!may_tear).then_some(hold))
     }
 
     async fn commit_guarded(
@@ -272,7 +301,9 @@ impl Router {
         deadline: Instant,
     ) -> Result<Commit, RouteError> {
         let (guards, ranges) = (reads.guards(&rows), reads.ranges());
-        let footprint = Footprint { guards, ranges, ..reads.commit_footprint(&rows) };
+        let mut footprint = Footprint { guards, ranges, ..reads.commit_footprint(&rows) };
+        // A guard does not tell when its row expires.
+        footprint.reads.extend(reads.first_expiry.iter().map(|(_, key)| alias(key.clone())));
         let stores = rows.iter().any(|row| row.value.is_some());
         let mut locks = self.coordinate(footprint, stores, deadline).await?;
         let spans: Vec<Span> = reads.spans.iter().cloned().collect();
@@ -310,6 +341,7 @@ impl Coordinator {
         rows: Vec<NewRow>,
     ) -> Result<Option<Commit>, RouteError> {
         self.extend(reads.commit_footprint(&rows)).await?;
+        self.settle_expiry().await?;
         let Some(locked) = self.rows() else { return Ok(None) };
         for (key, value) in &reads.fences {
             let found = locked.rows[&alias(key.clone())].as_ref();

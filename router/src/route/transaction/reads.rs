@@ -57,6 +57,15 @@ impl ShardRequests {
         }
     }
 
+    /// A key that the request locks or reads; `None` if it has only pages of collections, which do not expire.
+    pub(super) fn any_key(&self) -> Option<Bytes> {
+        let Lock { keys, reads, guards, ranges, .. } = &self.rest;
+        let guarded = guards.iter().map(|guard| &guard.key);
+        let mut keys = keys.iter().chain(&reads[..self.next_reads()]).chain(guarded);
+        let key = keys.find(|key| !pages::is_name(key)).cloned();
+        key.or_else(|| Some(pages::alias(ranges.first()?.start.clone())))
+    }
+
     /// Notes that the request was granted with `bytes` of rows. Returns the keys of these rows.
     pub(super) fn granted(&mut self, bytes: usize) -> Vec<Bytes> {
         let count = self.next_reads();

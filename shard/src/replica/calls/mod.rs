@@ -126,6 +126,8 @@ struct BatchStart {
 struct ProposedBatch {
     /// For a long call, the keys that it holds in its next run if this one conflicts.
     contended: Option<BTreeSet<Bytes>>,
+    /// True if a conflict passes the calls back to their routers.
+    is_last_run: bool,
     answers: Vec<(Request, CallReply)>,
 }
 

@@ -183,6 +183,7 @@ impl Replica {
             ran;
         let was_alone = batch.was_all_applied && self.raft.last().index == batch.last;
         let stores = stores && called.rows.iter().any(|(_, row)| *row != CalledRow::Deleted);
+        let is_last_run = self.may_starve_by_expiry(now, batch, held.as_ref());
         // If a call's keys have moved, its retries go to another shard, which could not deduplicate
         // them against an execution in this shard.
         let has_moved = |(it, _): &(Request, CallReply)| self.out_of_range(&it.operation).is_some();
@@ -205,7 +206,7 @@ impl Replica {
             let written = called.rows.into_iter().map(|(key, _)| key);
             let taken = written.filter(|key| self.calls.holds.has(key));
             let contended = contended.map(|keys| keys.into_iter().chain(taken).collect());
-            self.retry_calls(ProposedBatch { contended, answers });
+            self.retry_calls(contended, answers);
         } else if (reads_ranges && !called.rows.is_empty() && !was_alone)
             || rewritten.iter().any(|key| self.may_be_watched(key))
         {
@@ -219,7 +220,7 @@ impl Replica {
                 }
                 return;
             }
-            self.retry_calls(ProposedBatch { contended, answers });
+            self.retry_calls(contended, answers);
         } else if stores && now.conditions.is_disk_full {
             for (request, _) in answers {
                 refuse(request.reply, request.permit, Refusal::DiskFull, effects);
@@ -236,8 +237,27 @@ impl Replica {
                 called.guards.clear();
             }
             let write = Write::Called(Box::new(called));
-            self.propose_call_effects(now, write, ProposedBatch { contended, answers }, effects);
+            let proposed = ProposedBatch { contended, is_last_run, answers };
+            self.propose_call_effects(now, write, proposed, effects);
         }
+    }
+
+    /// True if other writers were held back for a run, and rows may have expired during it. No hold prevents a conflict
+    /// with those, but a transaction does.
+    fn may_starve_by_expiry(
+        &mut self,
+        now: &Now,
+        batch: &BatchStart,
+        held: Option<&BTreeSet<Bytes>>,
+    ) -> bool {
+        let was_protected =
+            held.map_or(self.calls.conflicts[0] >= 2 * CONFLICTS_MAX, |keys| !keys.is_empty());
+        if !was_protected || self.machine.format() < FORMAT_19 {
+            return false;
+        }
+        let took_ms = now.time.since(batch.begun).as_millis() as u64;
+        let begun_ms = self.stamp_ms(now).saturating_sub(took_ms);
+        self.machine.may_expire_after(begun_ms)
     }
 
     fn propose_call_effects(
@@ -263,7 +283,11 @@ impl Replica {
     }
 
     /// Requeues calls after a conflict: a key that they read has changed.
-    fn retry_calls(&mut self, ProposedBatch { mut contended, answers }: ProposedBatch) {
+    fn retry_calls(
+        &mut self,
+        mut contended: Option<BTreeSet<Bytes>>,
+        answers: Vec<(Request, CallReply)>,
+    ) {
         self.needs_turn = true;
         for (request, _) in answers.into_iter().rev() {
             match contended.take() {
@@ -292,7 +316,8 @@ impl Replica {
     ) {
         while let Some(own) = self.calls.proposed.keys().next().copied()
             && own.0 <= position.index
-            && let Some(ProposedBatch { contended, answers }) = self.calls.proposed.remove(&own)
+            && let Some(ProposedBatch { contended, is_last_run, answers }) =
+                self.calls.proposed.remove(&own)
         {
             self.needs_turn = true;
             let is_long = contended.is_some();
@@ -304,11 +329,15 @@ impl Replica {
                         refuse(request.reply, request.permit, refusal.clone(), effects);
                     }
                 }
-                Some(WriteOutcome::Batch { written: true, .. }) => {
+                Some(&WriteOutcome::Batch { written, .. }) if written || is_last_run => {
                     self.calls.conflicts[usize::from(is_long)] = 0;
                     self.calls.held_until.take_if(|(_, of_long)| *of_long == is_long);
                     for (request, reply) in answers {
-                        answer_call(request, WriteOutcome::Called { reply: reply.bytes }, effects);
+                        let outcome = match written {
+                            true => WriteOutcome::Called { reply: reply.bytes },
+                            false => WriteOutcome::Failed(CommandFailure::Locked),
+                        };
+                        answer_call(request, outcome, effects);
                     }
                 }
                 Some(
@@ -318,7 +347,7 @@ impl Replica {
                     if !is_long {
                         self.count_conflict(now, false);
                     }
-                    self.retry_calls(ProposedBatch { contended, answers });
+                    self.retry_calls(contended, answers);
                 }
                 _ => {
                     let failure = match outcome {

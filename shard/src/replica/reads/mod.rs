@@ -243,6 +243,7 @@ impl Replica {
             let (version, written_at) = (self.version(), self.machine.written_at(keys));
             read.marks = Some(Marks { group: self.group, version, written_at });
         }
+        let clock = self.locked_page_clock(&read, clock);
         match serve::serve(&self.machine, self.group, read, clock) {
             ServeOutcome::Now { reply, entered, result } => {
                 let total = now.instant - entered.min(now.instant);

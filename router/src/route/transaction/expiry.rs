@@ -1,0 +1,130 @@
+//! The one time at which a transaction judges expiry.
+//!
+//! Locks stop writers, but not clocks, and a shard cannot show a row once it has expired. So the time lies at the end of
+//! the transaction's reads or after it, and rows that expire by then are *hidden*: they count as absent although their
+//! shards still return them. Times are in milliseconds, as shards report them.
+//!
+//! Invariants:
+//!
+//! * A transaction commits only if every row that it saw outlived its last lock and its last page. Otherwise it is *torn*.
+//! * It commits only when its hidden rows have expired in their shards, so none of them reappears.
+//!
+//! What is absent: the requests, and the retries (`coordinator`).
+
+use crate::route::map::RangeMap;
+use bytes::Bytes;
+use flotilla_mutation::{Mutation, planted};
+use flotilla_shard::{Entry, GroupId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Times of two shards that differ by more than this are not compared. A transaction would otherwise hide rows for as long
+/// as a clock is wrong.
+pub(super) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
+
+/// A row that has this much more time left than the transaction has taken has outlived its pages, without further proof.
+const DISTANT: Duration = Duration::from_secs(10);
+
+/// The times of one transaction.
+#[derive(Debug, Default)]
+pub(super) struct ExpiryWindow {
+    /// How long after `start_ms` expiry is judged.
+    margin_ms: u64,
+    /// The end of the first round of locks.
+    start_ms: Option<u64>,
+    /// The latest time at which a shard has locked keys.
+    locked_ms: u64,
+    /// The earliest expiry of the rows that were not hidden.
+    first_expiry_ms: Option<u64>,
+    has_paged: bool,
+    shards: BTreeMap<Option<GroupId>, ShardTimes>,
+}
+
+#[derive(Debug, Default)]
+struct ShardTimes {
+    /// Added to the shard's times; zero unless they are beyond [`CLOCK_SKEW_MAX`].
+    offset_ms: i64,
+    /// A locked key, if a page was read after the shard's last lock. A page does not tell its time.
+    paged: Option<Bytes>,
+    /// The expiry, without the offset, and the key of the hidden row that expires last.
+    last_hidden: Option<(u64, Bytes)>,
+}
+
+fn group_of(map: &RangeMap, key: &[u8]) -> Option<GroupId> {
+    map.lookup(key).map(|piece| piece.descriptor.group)
+}
+
+/// True if `entry` may expire within `time` after it was read.
+pub(crate) fn expires_within(entry: &Entry, time: Duration) -> bool {
+    entry.expires_at_ms.is_some()
+        && entry.left_ms.is_none_or(|left_ms| Duration::from_millis(left_ms) <= time)
+}
+
+impl ExpiryWindow {
+    pub(super) fn new(margin: Duration) -> ExpiryWindow {
+        ExpiryWindow { margin_ms: margin.as_millis() as u64, ..ExpiryWindow::default() }
+    }
+
+    /// Notes that a shard has locked `key` at `now_ms`, when the transaction had this `age`.
+    pub(super) fn note_lock(&mut self, map: &RangeMap, key: &[u8], now_ms: u64, age: Duration) {
+        let is_comparable = self.shards.is_empty()
+            || Duration::from_millis(self.locked_ms.abs_diff(now_ms)) <= age + CLOCK_SKEW_MAX;
+        let offset_ms =
+            if is_comparable { 0 } else { self.locked_ms.wrapping_sub(now_ms).cast_signed() };
+        let first = ShardTimes { offset_ms, ..ShardTimes::default() };
+        let shard = self.shards.entry(group_of(map, key)).or_insert(first);
+        shard.paged = None;
+        self.locked_ms = self.locked_ms.max(now_ms.saturating_add_signed(shard.offset_ms));
+    }
+
+    /// Notes the end of a round of locks. The first one fixes the time.
+    pub(super) fn end_round(&mut self) {
+        self.start_ms.get_or_insert(self.locked_ms);
+    }
+
+    /// Notes that a page was read of a locked range that has `key`.
+    pub(super) fn note_page(&mut self, map: &RangeMap, key: Bytes) {
+        self.has_paged = true;
+        let shard = self.shards.entry(group_of(map, &key)).or_default();
+        shard.paged = Some(key);
+    }
+
+    /// Notes a row that a shard has returned. False if it is hidden.
+    pub(super) fn admit(&mut self, map: &RangeMap, key: &Bytes, entry: &Entry) -> bool {
+        let expiry = entry.expires_at_ms.filter(|_| !planted(Mutation::JudgeExpiryPerRead));
+        let Some(reported_ms) = expiry else { return true };
+        let shard = self.shards.entry(group_of(map, key)).or_default();
+        let at_ms = reported_ms.saturating_add_signed(shard.offset_ms);
+        let is_there = at_ms > self.start_ms.unwrap_or(0).saturating_add(self.margin_ms);
+        if is_there {
+            self.first_expiry_ms = Some(self.first_expiry_ms.map_or(at_ms, |it| it.min(at_ms)));
+        } else if !planted(Mutation::CommitBeforeExpiry) {
+            shard.last_hidden = shard.last_hidden.take().max(Some((reported_ms, key.clone())));
+        }
+        is_there
+    }
+
+    /// The keys that a transaction of this `age` must lock again to learn how late its pages were.
+    pub(super) fn untimed_pages(&self, age: Duration) -> Vec<Bytes> {
+        let left = |at_ms: u64| Duration::from_millis(at_ms.saturating_sub(self.locked_ms));
+        let is_near = self.first_expiry_ms.is_some_and(|at_ms| left(at_ms) <= age + DISTANT);
+        self.shards.values().filter(|_| is_near).filter_map(|it| it.paged.clone()).collect()
+    }
+
+    /// True if a row that the transaction has seen had expired at its last lock.
+    pub(super) fn is_torn(&self) -> bool {
+        self.first_expiry_ms.is_some_and(|at_ms| at_ms <= self.locked_ms)
+    }
+
+    /// The margin for the successor of a torn transaction. It locks all known keys in its first round, so it needs one only
+    /// for pages, or if that has not helped before.
+    pub(super) fn next_margin(&self, was_torn_before: bool) -> Duration {
+        let took = Duration::from_millis(self.locked_ms - self.start_ms.unwrap_or(self.locked_ms));
+        if self.has_paged || was_torn_before { took * 3 / 2 } else { Duration::ZERO }
+    }
+
+    /// For each shard with hidden rows, the expiry and the key of the last one.
+    pub(super) fn take_hidden(&mut self) -> Vec<(u64, Bytes)> {
+        self.shards.values_mut().filter_map(|shard| shard.last_hidden.take()).collect()
+    }
+}

@@ -76,6 +76,7 @@ fn embedding_programs_break_no_rule() {
         "procedures that wrote",
         "procedures that returned an error",
         "calls passed back",
+        "transactions on expiring rows",
         "transactions of programs judged",
     ] {
         assert!(first.counts.contains_key(what), "no {what} in {first}");

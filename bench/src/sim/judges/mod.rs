@@ -22,7 +22,7 @@
 //! * `quorums` judges who must agree; `lifetimes` judges the creation and removal of replicas.
 //! * `ownership`, `locks` and `collections` judge the state after each entry.
 //! * `commits` judges leaders, commitment and application; `durability` durability;
-//!   `permanent_keys`, `contents`, `counters`, `backups`, `restores` and `liveness` the other
+//!   `permanent_keys`, `contents`, `counters`, `expiry`, `backups`, `restores` and `liveness` the other
 //!   rules.
 //!
 //! What is absent: linearizability, which [`crate::judge::linearizable`] checks, and the time by
@@ -36,6 +36,7 @@ mod configuration;
 mod contents;
 mod counters;
 mod durability;
+pub mod expiry;
 mod group_record;
 mod ids;
 mod lifetimes;

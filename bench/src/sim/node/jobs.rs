@@ -180,8 +180,10 @@ impl RunCalls for CallRunner {
         if self.too_long.contains(call) {
             return CallEnd::TooLong;
         }
-        if let Some((_, input)) = procedure::parse(call) {
-            return embedded::procedure::run(input, overlay);
+        match procedure::parse(call) {
+            Some((embedded::cart::PROCEDURE, cart)) => return embedded::cart::run(cart, overlay),
+            Some((_, input)) => return embedded::procedure::run(input, overlay),
+            None => {}
         }
         let reply = match lists::is_call(call) {
             true => lists::run(call, overlay).map(|count| count.to_string()),

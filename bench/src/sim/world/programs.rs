@@ -11,6 +11,7 @@ use crate::judge::ledger;
 use crate::judge::serializable::{self, Rejection};
 use crate::sim::clients::embedded::table::History;
 use crate::sim::clients::embedded::{Program, workload};
+use crate::sim::judges::expiry::ExpiringRead;
 use crate::sim::judges::{Rule, Violation};
 use crate::sim::state::{Phase, SimEvent};
 
@@ -32,6 +33,8 @@ pub struct Programs {
     pub history: History,
     /// The history up to a loss of acknowledged writes. Later operations are not judged.
     pub before_loss: Option<Vec<serializable::Transaction>>,
+    /// What transactions have seen of expiring rows, likewise up to a loss.
+    expiring: Vec<ExpiringRead>,
 }
 
 impl World {
@@ -84,6 +87,9 @@ impl World {
             }
             Progress::Done(None) | Progress::Lost => {}
         }
+        if self.programs.before_loss.is_none() {
+            self.programs.expiring.extend(self.programs.history.take_expiring());
+        }
         for (time, what) in self.programs.history.take_counts() {
             self.sim.count(what);
             self.sim.trace.note(&[self.sim.now, slot as u64, time]);
@@ -100,7 +106,8 @@ impl World {
 
     /// Checks that the history of the programs is strictly serializable.
     pub(super) fn judge_programs(&mut self) -> Result<(), Violation> {
-        let Programs { history, before_loss, .. } = &mut self.programs;
+        let Programs { history, before_loss, expiring, .. } = &mut self.programs;
+        expiring.iter().try_for_each(ExpiringRead::judge)?;
         let history = before_loss.take().unwrap_or_else(|| history.transactions());
         match serializable::judge(&history) {
             Ok(()) => self.sim.add("transactions of programs judged", history.len() as u64),

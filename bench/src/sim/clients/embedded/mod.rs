@@ -3,12 +3,14 @@
 //!
 //! * `table`: the rows that only these programs use, and the history of that use.
 //! * `transaction`: optimistic transactions. `procedure`: calls.
+//! * `cart`: transactions on rows that expire together.
 //! * `workload`: the random choices of simulated runs. Scenes make their own.
 //!
 //! An operation returns `None` if a fault has ended it.
 //!
 //! What is absent: the rule for the history ([`crate::judge::serializable`]).
 
+pub mod cart;
 pub mod procedure;
 pub mod table;
 pub mod transaction;

@@ -10,6 +10,7 @@ use flotilla_shard::{Entry, Expiry, KeyRange, Kind, NewRow};
 
 use crate::judge::serializable::{Row, Transaction};
 use crate::sim::clients::bank::number;
+use crate::sim::judges::expiry::ExpiringRead;
 
 /// The keys of the rows. They are few, so that transactions conflict.
 pub const KEYS: [&str; 8] =
@@ -70,6 +71,7 @@ struct Recorded {
     clock: u64,
     /// `None` for a transaction that was refused.
     transactions: Vec<Option<Transaction>>,
+    expiring: Vec<ExpiringRead>,
     counts: Vec<(u64, &'static str)>,
 }
 
@@ -102,6 +104,15 @@ impl History {
     /// Removes a transaction, which must then never take effect.
     pub(super) fn remove(&self, number: usize) -> Transaction {
         self.0.borrow_mut().transactions[number].take().expect("a transaction ends once")
+    }
+
+    pub(super) fn add_expiring(&self, read: ExpiringRead) {
+        self.0.borrow_mut().expiring.push(read);
+    }
+
+    /// Removes and returns what transactions have seen of carts.
+    pub fn take_expiring(&self) -> Vec<ExpiringRead> {
+        std::mem::take(&mut self.0.borrow_mut().expiring)
     }
 
     pub(super) fn count(&self, what: &'static str) {

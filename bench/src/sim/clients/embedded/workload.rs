@@ -23,11 +23,12 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 pub async fn use_rows(program: Program, mut random: Random) -> Option<()> {
     for _ in 0..OPERATIONS {
         let (program, random) = (program.clone(), &mut random);
-        match random.below(10) {
+        match random.below(12) {
             0..2 => program.snapshot(reads(random)).await?,
             2 => overlapping_snapshots(program, random).await?,
             3 => _ = program.begin().put(row(random)).commit().await?,
             4..6 => _ = call(program, random).await?,
+            6..8 => program.use_cart(random).await?,
             _ => _ = transact(program, random).await?,
         }
     }

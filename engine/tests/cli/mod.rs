@@ -2,6 +2,7 @@
 #![cfg(feature = "server")]
 
 mod backup;
+mod broken_transfers;
 mod clients;
 mod cluster;
 mod collections;

@@ -7,23 +7,26 @@
 //! What is absent: the format of backups; the client writes the files.
 
 use std::collections::HashMap;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use axum::Json;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
-use flotilla_shard::{DecodeError, KeyRange, Reader, Writer};
+use flotilla_shard::{DecodeError, KeyRange, Reader, Writer, rows_of};
 use parking_lot::Mutex;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::admin_node::AdminNode;
 use super::client;
+use super::digest::{DIGEST_BYTES, PARAMETER, digest, parameter_in};
 use super::refuse;
 use flotilla_engine::backup::{BackupError, PinnedChunk, Source, SourceShard};
 use flotilla_engine::host::{BackupPointSource, Host};
@@ -40,6 +43,10 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Timeout for reporting that a backup is complete.
 const DONE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Attempts to read a record or a chunk over connections that break. `READ_PAUSE` is the time between them.
+const READ_ATTEMPTS: u32 = 6;
+const READ_PAUSE: Duration = Duration::from_millis(200);
 
 /// The body of a POST to `/backup`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +120,10 @@ pub struct BackupView {
     /// The indexes in `shards` of the shards without a quorum, which are empty in this backup.
     #[serde(default)]
     pub missing: Vec<usize>,
+    /// True if the node ends records and rows with their count and checksum when it is asked at `/backup?digest`.
+    /// False from earlier releases.
+    #[serde(default)]
+    pub states_digests: bool,
 }
 
 /// A shard of a backup.
@@ -143,8 +154,16 @@ struct OpenBackup {
 pub(super) async fn order(
     backups: Arc<Backups>,
     node: Arc<dyn AdminNode>,
+    uri: Uri,
     order: BackupOrder,
 ) -> Response {
+    let respond = |body: Bytes, count_rows: RowCounter| {
+        if parameter_in(&uri).is_none() {
+            return Ok(binary(body));
+        }
+        let stated = digest(count_rows(&body).map_err(BackupError::Damaged)?, &body);
+        Ok(binary([&body[..], stated.as_bytes()].concat().into()))
+    };
     let done = match order {
         BackupOrder::Begin => {
             backups.begin(&*node, false).await.map(|view| Json(view).into_response())
@@ -153,7 +172,10 @@ pub(super) async fn order(
             backups.begin(&*node, true).await.map(|view| Json(view).into_response())
         }
         BackupOrder::Record { backup, shard } => match backups.source(&backup, shard) {
-            Ok(source) => source.read_record(shard).await.map(binary).map_err(BackupError::from),
+            Ok(source) => {
+                let record = source.read_record(shard).await.map_err(BackupError::from);
+                record.and_then(|record| respond(record, |_| Ok(0)))
+            }
             Err(error) => Err(error),
         },
         BackupOrder::Rows { backup, shard, after, since } => {
@@ -163,8 +185,9 @@ pub(super) async fn order(
             };
             match backups.source(&backup, shard) {
                 Ok(source) => {
-                    let chunk = source.read_chunk(shard, after, since).await;
-                    chunk.map(|chunk| binary(encode(&chunk))).map_err(BackupError::from)
+                    let chunk =
+                        source.read_chunk(shard, after, since).await.map_err(BackupError::from);
+                    chunk.and_then(|chunk| respond(encode(&chunk), rows_in_chunk))
                 }
                 Err(error) => Err(error),
             }
@@ -227,6 +250,7 @@ impl Backups {
             disk: disk_of(engine.directory()),
             users: source.users().map(|users| STANDARD.encode(users)),
             missing: source.shards().iter().enumerate().filter_map(is_missing).collect(),
+            states_digests: true,
         };
         let open = OpenBackup { source: Arc::new(source), used: Instant::now() };
         self.open.lock().insert(backup.clone(), open);
@@ -304,6 +328,14 @@ fn decode(body: Bytes) -> Result<PinnedChunk, DecodeError> {
     let (older, digest) = (input.u64()?, input.u64()?);
     let last = if input.bool()? { Some(input.bytes()?) } else { None };
     Ok(PinnedChunk { older, digest, last, rows: input.rest() })
+}
+
+/// Counts the rows in the body of a response, or says why they cannot be read.
+type RowCounter = fn(&Bytes) -> Result<usize, String>;
+
+fn rows_in_chunk(body: &Bytes) -> Result<usize, String> {
+    let chunk = decode(body.clone()).map_err(|error| error.to_string())?;
+    Ok(rows_of(&chunk.rows)?.len())
 }
 
 fn milliseconds(time: SystemTime) -> u64 {
@@ -395,6 +427,43 @@ impl RemoteSource {
     pub fn shares_disk_with(&self, path: &Path) -> bool {
         self.view.disk.is_some() && self.view.disk == disk_of(path)
     }
+
+    /// Reads a record or a chunk, and repeats the request until the response is known to be whole.
+    fn read(&self, order: &BackupOrder, count_rows: RowCounter) -> Result<Bytes, BackupError> {
+        let mut unconfirmed = None;
+        for _ in 0..READ_ATTEMPTS {
+            match self.read_once(order, count_rows) {
+                Ok((body, true)) => return Ok(body),
+                // Pinned rows do not change, so a second response shows whether the first was cut.
+                Ok((body, false)) if unconfirmed.as_ref() == Some(&body) => return Ok(body),
+                Ok((body, false)) => unconfirmed = Some(body),
+                Err(RequestError::Broken) => std::thread::sleep(READ_PAUSE),
+                Err(RequestError::Failed(error)) => return Err(error),
+            }
+        }
+        Err(broken(&self.address))
+    }
+
+    /// The body of one response, and whether a digest or a length shows that it is whole.
+    fn read_once(
+        &self,
+        order: &BackupOrder,
+        count_rows: RowCounter,
+    ) -> Result<(Bytes, bool), RequestError> {
+        let has_digest = self.view.states_digests;
+        let path = if has_digest { format!("/backup?{PARAMETER}") } else { "/backup".to_owned() };
+        let response =
+            exchange(&self.address, &path, &client::Body::Json(&json_of(order)), self.timeout)?;
+        let is_proved = has_digest || !response.is_close_delimited();
+        let mut body = Bytes::from(response.body);
+        let stated = has_digest.then(|| body.split_off(body.len().saturating_sub(DIGEST_BYTES)));
+        // A node sends only rows that it has checked, so these were altered on their way.
+        let rows = count_rows(&body).map_err(|_| RequestError::Broken)?;
+        match stated.is_none_or(|stated| stated == digest(rows, &body)) {
+            true => Ok((body, is_proved)),
+            false => Err(RequestError::Broken),
+        }
+    }
 }
 
 impl Source for RemoteSource {
@@ -424,7 +493,7 @@ impl Source for RemoteSource {
 
     fn record(&mut self, at: usize) -> Result<Bytes, BackupError> {
         let backup = self.view.backup.clone();
-        ask_for(&self.address, &BackupOrder::Record { backup, shard: at }, self.timeout)
+        self.read(&BackupOrder::Record { backup, shard: at }, |_| Ok(0))
     }
 
     fn chunk(
@@ -435,7 +504,7 @@ impl Source for RemoteSource {
     ) -> Result<PinnedChunk, BackupError> {
         let (backup, after) = (self.view.backup.clone(), after.map(|after| escape_key(&after)));
         let order = BackupOrder::Rows { backup, shard: at, after, since };
-        let body = ask_for(&self.address, &order, self.timeout)?;
+        let body = self.read(&order, rows_in_chunk)?;
         decode(body).map_err(|error| BackupError::Damaged(error.to_string()))
     }
 }
@@ -462,8 +531,11 @@ fn keep(address: String, backup: String) -> std::io::Result<Sender<()>> {
 }
 
 fn ask_for(address: &str, order: &BackupOrder, timeout: Duration) -> Result<Bytes, BackupError> {
-    let json = serde_json::to_string(order).expect("an order has no maps");
-    ask(address, "/backup", &client::Body::Json(&json), timeout)
+    ask(address, "/backup", &client::Body::Json(&json_of(order)), timeout)
+}
+
+fn json_of(order: &BackupOrder) -> String {
+    serde_json::to_string(order).expect("an order has no maps")
 }
 
 /// Sends a request about backups to the admin port of a node.
@@ -473,18 +545,56 @@ pub(super) fn ask(
     body: &client::Body<'_>,
     timeout: Duration,
 ) -> Result<Bytes, BackupError> {
-    let response = client::send(address, path, body, timeout).map_err(|error| {
-        let text = format!("no answer from {address}: {error}. Is that its admin port?");
-        BackupError::Node(text)
-    })?;
-    match response.code {
-        200 | 204 => Ok(response.body.into()),
-        404 => Err(BackupError::Refused(format!(
-            "the release of the node at {address} cannot do that: install the newer one"
-        ))),
-        503 => Err(BackupError::Node(response.refusal())),
-        _ => Err(BackupError::Refused(response.refusal())),
+    match exchange(address, path, body, timeout) {
+        Ok(response) => Ok(response.body.into()),
+        Err(RequestError::Broken) => Err(broken(address)),
+        Err(RequestError::Failed(error)) => Err(error),
     }
+}
+
+/// Why a request about backups has no usable response.
+enum RequestError {
+    /// The response did not arrive whole. The next connection may do better.
+    Broken,
+    Failed(BackupError),
+}
+
+fn broken(address: &str) -> BackupError {
+    BackupError::Node(format!(
+        "the connection to {address} broke before a whole response had arrived: check that it is an admin port, and \
+         any proxy or tunnel on the way"
+    ))
+}
+
+fn exchange(
+    address: &str,
+    path: &str,
+    body: &client::Body<'_>,
+    timeout: Duration,
+) -> Result<client::Response, RequestError> {
+    let response =
+        client::send(address, path, body, timeout).map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
+                RequestError::Broken
+            }
+            _ => {
+                let text = format!("no answer from {address}: {error}. Is that its admin port?");
+                RequestError::Failed(BackupError::Node(text))
+            }
+        })?;
+    let is_cut_json = response.header("content-type") == Some("application/json")
+        && serde_json::from_slice::<IgnoredAny>(&response.body).is_err_and(|it| it.is_eof());
+    Err(RequestError::Failed(match response.code {
+        200 if is_cut_json => return Err(RequestError::Broken),
+        200 | 204 => return Ok(response),
+        // A proxy has lost its connection to the node.
+        502 | 504 => return Err(RequestError::Broken),
+        404 => BackupError::Refused(format!(
+            "the release of the node at {address} cannot do that: install the newer one"
+        )),
+        503 => BackupError::Node(response.refusal()),
+        _ => BackupError::Refused(response.refusal()),
+    }))
 }
 
 #[cfg(test)]

@@ -5,11 +5,15 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use httparse::Status;
 
 use crate::login::{self, NodeStream};
 
 /// The longest response that is read. `/status` of ten thousand shards is about 3 MB.
-const ANSWER_BYTES_MAX: u64 = 64 << 20;
+const ANSWER_BYTES_MAX: usize = 64 << 20;
+
+/// The most header fields of a response. Proxies add their own.
+const HEADERS_MAX: usize = 128;
 
 /// An HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +33,17 @@ impl Response {
         let reason = body.as_ref().and_then(|body| body["error"].as_str());
         reason.map_or_else(|| format!("responded with HTTP {}", self.code), str::to_owned)
     }
+
+    /// The value of the header field `name`.
+    pub(super) fn header(&self, name: &str) -> Option<&str> {
+        let mut fields = self.head.lines().filter_map(|line| line.split_once(':'));
+        fields.find(|field| field.0.eq_ignore_ascii_case(name)).map(|field| field.1.trim())
+    }
+
+    /// True if only the end of the connection has ended the body, so that HTTP cannot tell whether it is whole.
+    pub(super) fn is_close_delimited(&self) -> bool {
+        self.header("content-length").or(self.header("transfer-encoding")).is_none()
+    }
 }
 
 /// Requests `http://{address}{path}` and waits for the whole response, at most `timeout`.
@@ -36,6 +51,7 @@ impl Response {
 /// # Errors
 ///
 /// If the connection is refused, the response takes too long, or it is not HTTP.
+/// [`io::ErrorKind::UnexpectedEof`] if the connection ends before the response does.
 pub fn get(address: &str, path: &str, timeout: Duration) -> io::Result<Response> {
     ask(address, &format!("GET {path}"), &Body::Json(""), timeout)
 }
@@ -72,7 +88,7 @@ fn ask(address: &str, request: &str, body: &Body<'_>, timeout: Duration) -> io::
     let mut stream = NodeStream::connect(address, timeout)?;
     stream.socket().set_write_timeout(Some(timeout))?;
     stream.socket().set_read_timeout(Some(timeout))?;
-    // HTTP/1.0: the response ends with the connection, and is never chunked.
+    // Nodes tell this client from a browser by HTTP/1.0. A proxy may respond in HTTP/1.1 all the same.
     let mut text = format!("{request} HTTP/1.0\r\nHost: {address}\r\nAccept: */*\r\n");
     if let Some(password) = login::password() {
         let login = [login::user().as_bytes(), b":", password].concat();
@@ -89,34 +105,124 @@ fn ask(address: &str, request: &str, body: &Body<'_>, timeout: Duration) -> io::
     stream.write_all(&[text.as_bytes(), b"\r\n", body].concat())?;
     stream.flush()?;
 
-    let mut answer = Vec::new();
-    let mut chunk = vec![0; 64 << 10];
-    loop {
-        let left = deadline.saturating_duration_since(Instant::now());
+    read_response(TimedStream { stream, deadline })
+}
+
+/// A connection whose reads all end at one deadline.
+struct TimedStream {
+    stream: NodeStream,
+    deadline: Instant,
+}
+
+impl Read for TimedStream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the response takes too long"));
         }
-        stream.socket().set_read_timeout(Some(left))?;
-        match stream.read(&mut chunk) {
-            Ok(0) => break,
-            Ok(count) => answer.extend_from_slice(&chunk[..count]),
+        self.stream.socket().set_read_timeout(Some(left))?;
+        self.stream.read(buffer)
+    }
+}
+
+/// Reads a response, whose body ends as RFC 9112 says in section 6.3.
+fn read_response(stream: impl Read) -> io::Result<Response> {
+    let mut input = ResponseReader { stream, received: Vec::new(), parsed: 0 };
+    let mut response = input.parse(parse_head)?;
+    while response.code < 200 {
+        response = input.parse(parse_head)?;
+    }
+    response.body = match (response.header("transfer-encoding"), response.header("content-length"))
+    {
+        _ if matches!(response.code, 204 | 304) => Vec::new(),
+        (Some(coding), _) if coding.eq_ignore_ascii_case("chunked") => input.chunks()?,
+        (Some(coding), _) => return Err(not_http(format!("unknown transfer coding {coding:?}"))),
+        (None, Some(length)) => input.bytes(length.parse().map_err(not_http)?)?,
+        (None, None) => input.rest()?,
+    };
+    Ok(response)
+}
+
+/// The length and the value of an element of a response, or that more bytes are needed for it.
+type Parsed<T> = io::Result<Status<(usize, T)>>;
+
+fn parse_head(bytes: &[u8]) -> Parsed<Response> {
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut parsed = httparse::Response::new(&mut headers);
+    let Status::Complete(length) = parsed.parse(bytes).map_err(not_http)? else {
+        return Ok(Status::Partial);
+    };
+    let code = parsed.code.expect("a complete head has a status line");
+    let text = String::from_utf8_lossy(&bytes[..length]);
+    let head = text.trim().split_once('\n').map_or("", |(_, fields)| fields).to_owned();
+    Ok(Status::Complete((length, Response { code, head, body: Vec::new() })))
+}
+
+fn not_http(reason: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the response is not HTTP: {reason}"))
+}
+
+/// Receives the bytes of a response as its parsers need them.
+struct ResponseReader<R> {
+    stream: R,
+    received: Vec<u8>,
+    /// How many of the received bytes are consumed.
+    parsed: usize,
+}
+
+impl<R: Read> ResponseReader<R> {
+    /// Waits for more bytes. False at the end of the connection.
+    fn receive(&mut self) -> io::Result<bool> {
+        let mut buffer = [0; 64 << 10];
+        match self.stream.read(&mut buffer) {
+            Ok(0) => return Ok(false),
+            Ok(count) => self.received.extend_from_slice(&buffer[..count]),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
-        if answer.len() as u64 > ANSWER_BYTES_MAX {
+        if self.received.len() > ANSWER_BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the response is too long"));
         }
+        Ok(true)
     }
-    parse(&answer)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the response is not HTTP"))
-}
 
-fn parse(answer: &[u8]) -> Option<Response> {
-    let end = answer.windows(4).position(|window| window == b"\r\n\r\n")?;
-    let head = std::str::from_utf8(&answer[..end]).ok()?;
-    let (line, head) = head.split_once("\r\n").unwrap_or((head, ""));
-    let code = line.strip_prefix("HTTP/1.")?.split(' ').nth(1)?.parse().ok()?;
-    Some(Response { code, head: head.to_owned(), body: answer[end + 4..].to_vec() })
+    fn parse<T>(&mut self, parser: impl Fn(&[u8]) -> Parsed<T>) -> io::Result<T> {
+        loop {
+            if let Status::Complete((length, value)) = parser(&self.received[self.parsed..])? {
+                self.parsed += length;
+                return Ok(value);
+            }
+            if !self.receive()? {
+                let text = "the connection was closed before the end of the response";
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
+            }
+        }
+    }
+
+    fn bytes(&mut self, length: usize) -> io::Result<Vec<u8>> {
+        let complete = |bytes: &[u8]| Status::Complete((length, bytes.to_vec()));
+        self.parse(|bytes| Ok(bytes.get(..length).map_or(Status::Partial, complete)))
+    }
+
+    /// Reads a chunked body. Trailer fields stay unread, because the connection is not used again.
+    fn chunks(&mut self) -> io::Result<Vec<u8>> {
+        let mut body = Vec::new();
+        loop {
+            let size = self.parse(|bytes| httparse::parse_chunk_size(bytes).map_err(not_http))?;
+            if size == 0 {
+                return Ok(body);
+            }
+            body.append(&mut self.bytes(size.try_into().map_err(not_http)?)?);
+            if self.bytes(2)? != b"\r\n" {
+                return Err(not_http("a chunk is longer than announced"));
+            }
+        }
+    }
+
+    fn rest(&mut self) -> io::Result<Vec<u8>> {
+        while self.receive()? {}
+        Ok(self.received.split_off(self.parsed))
+    }
 }
 
 #[cfg(test)]
@@ -125,20 +231,16 @@ mod tests {
 
     #[test]
     fn responses_are_split_into_code_head_and_body() {
-        let response = parse(b"HTTP/1.0 503 Service Unavailable\r\nA: b\r\nC: d\r\n\r\n{}\r\n\r\n");
+        let parse = |text: &str| read_response(text.as_bytes());
+        let response = parse("HTTP/1.0 503 Service Unavailable\r\nA: b\r\nC: d\r\n\r\n{}\r\n\r\n");
         let response = response.unwrap();
         assert_eq!(response.code, 503);
         assert_eq!(response.head, "A: b\r\nC: d");
         assert_eq!(response.body, b"{}\r\n\r\n");
-        assert_eq!(parse(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap().code, 204);
-        for bad in [
-            &b""[..],
-            b"\r\n\r\n",
-            b"SSH-2.0\r\n\r\n",
-            b"HTTP/1.1 x\r\n\r\n",
-            b"HTTP/1.1 200 OK\r\n",
-        ] {
-            assert_eq!(parse(bad), None);
+        assert_eq!(parse("HTTP/1.1 204 No Content\r\n\r\n").unwrap().code, 204);
+        for bad in ["", "\r\n\r\n", "SSH-2.0\r\n\r\n", "HTTP/1.1 x\r\n\r\n", "HTTP/1.1 200 OK\r\n"]
+        {
+            assert!(parse(bad).is_err(), "{bad:?}");
         }
     }
 }

@@ -41,6 +41,7 @@ mod client;
 pub mod cluster;
 mod console;
 pub mod diagnosis;
+mod digest;
 pub mod health;
 pub mod nodes;
 pub mod placement;
@@ -203,7 +204,8 @@ impl AdminServer {
 
 fn routes(node: Arc<dyn AdminNode>) -> Router {
     let backups = Arc::new(Backups::default());
-    let backup = async move |State(node), Json(order)| backup::order(backups, node, order).await;
+    let backup =
+        async move |State(node), uri, Json(order)| backup::order(backups, node, uri, order).await;
     Router::new()
         .route("/healthz", route_get(healthz))
         .route("/readyz", route_get(readyz))

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use axum::Json;
-use axum::body::{Body, to_bytes};
+use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
 use flotilla_router::backup::restore::{Begun, Cancelled};
@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::admin_node::AdminNode;
 use super::backup::{ask, refused};
 use super::client::Body as Sent;
+use super::digest::{PARAMETER, digest, parameter_in};
 use flotilla_engine::Engine;
 use flotilla_engine::backup::{BackupError, RestoreTarget};
 use flotilla_engine::host::{RestoreSteps, VALUE_BYTES_LIMIT};
@@ -121,24 +122,38 @@ async fn carry_out(node: &dyn AdminNode, order: RestoreOrder) -> Result<Response
     })
 }
 
-pub(super) async fn rows(State(node): State<Arc<dyn AdminNode>>, body: Body) -> Response {
-    match add_rows(&*node, body).await {
+pub(super) async fn rows(State(node): State<Arc<dyn AdminNode>>, uri: Uri, body: Body) -> Response {
+    match add_rows(&*node, parameter_in(&uri), body).await {
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
         Err(error) => refused(&error),
     }
 }
 
-async fn add_rows(node: &dyn AdminNode, body: Body) -> Result<(), BackupError> {
+/// Stores the rows in `body`, if they have the digest `stated`. Commands of earlier releases state none.
+async fn add_rows(
+    node: &dyn AdminNode,
+    stated: Option<&str>,
+    body: Body,
+) -> Result<(), BackupError> {
     let engine = engine(node)?;
-    let body = to_bytes(body, VALUE_BYTES_LIMIT as usize + ROWS_BYTES).await;
-    let body = body.map_err(|error| BackupError::Refused(format!("the rows: {error}")))?;
-    let rows = match Write::decode(&mut Reader::new(body)) {
+    let bytes_max = VALUE_BYTES_LIMIT as usize + ROWS_BYTES;
+    let is_too_long = body.size_hint().lower() > bytes_max as u64;
+    let body = to_bytes(body, bytes_max).await.map_err(|error| match is_too_long {
+        true => BackupError::Refused(format!("the rows: {error}")),
+        false => BackupError::Node(format!("the rows did not arrive whole: {error}")),
+    })?;
+    let rows = match Write::decode(&mut Reader::new(body.clone())) {
         Ok(Write::Restore { restore, step, .. }) => match *step {
             RestoreStep::Rows(rows) => Some((restore, rows)),
             _ => None,
         },
         _ => None,
     };
+    let count = rows.as_ref().map_or(0, |(_, rows)| rows.len());
+    if stated.is_some_and(|stated| stated != digest(count, &body)) {
+        let text = "the rows did not arrive as they were sent: check the connection, and any proxy or tunnel";
+        return Err(BackupError::Node(text.to_owned()));
+    }
     let (restore, rows) = rows
         .ok_or_else(|| BackupError::Refused("the request has no rows of a restore".to_owned()))?;
     if !rows.is_sorted_by(|(one, _), (next, _)| pages::order(one, next).is_lt()) {
@@ -229,10 +244,12 @@ impl RestoreTarget for RemoteTarget {
     }
 
     fn add(&mut self, restore: u64, rows: Vec<(Bytes, Row)>) -> Result<(), BackupError> {
+        let count = rows.len();
         let (range, step) = (KeyRange::whole(), Box::new(RestoreStep::Rows(rows)));
         let mut body = BytesMut::new();
         Write::Restore { restore, range, step }.encode(&mut Writer::new(&mut body));
-        self.ask("/restore/rows", &Sent::Binary(&body)).map(drop)
+        let path = format!("/restore/rows?{PARAMETER}={}", digest(count, &body));
+        self.ask(&path, &Sent::Binary(&body)).map(drop)
     }
 
     fn finish(

@@ -35,7 +35,7 @@ use crate::output::backup_messages::{
 };
 use crate::output::tables;
 use crate::output::{Format, print_json};
-use crate::transfer::{Row, Selection, StoredCollection};
+use crate::transfer::{DigestArgs, ExportWriter, Row, Selection, StoredCollection};
 
 /// Maximum attempts of a backup that fails with transient errors, such as the loss of a node or
 /// leader.
@@ -159,6 +159,9 @@ struct ExportArgs {
     below: Option<String>,
 
     #[command(flatten)]
+    digest: DigestArgs,
+
+    #[command(flatten)]
     secret: ReadSecretArgs,
 }
 
@@ -170,7 +173,8 @@ impl ExportArgs {
             start: parse_key(&self.from).map_err(Failure::usage)?,
             end: self.below.as_deref().map(parse_key).transpose().map_err(Failure::usage)?,
         };
-        let mut out = io::BufWriter::with_capacity(256 << 10, io::stdout().lock());
+        let out = streams::output(Path::new("-")).map_err(Failure::runtime)?;
+        let mut out = ExportWriter::new(out, &self.digest);
         let (mut count, mut collection) = (0, None::<StoredCollection>);
         let mut write = |stored: Bytes, row: flotilla_shard::Row| {
             if let Some(page) = PageId::of(&stored).filter(|_| pages::is_name(&stored)) {
@@ -195,7 +199,7 @@ impl ExportArgs {
             false => read_rows(&self.target, &mut write),
         };
         let end =
-            || collection.map_or(Ok(()), |last| last.write(&mut out)).and_then(|()| out.flush());
+            || collection.map_or(Ok(()), |last| last.write(&mut out)).and_then(|()| out.finish());
         match read.and_then(|info| Ok((end()?, info))) {
             // The reader closed the pipe.
             Err(BackupError::Io(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),

@@ -189,7 +189,8 @@ impl<S: Read + Write> Client<S> {
     fn line(&mut self) -> Result<Vec<u8>, ClientError> {
         let mut line = Vec::new();
         (&mut self.stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
-        if line.is_empty() {
+        let may_be_reply = line.first().is_none_or(|kind| b"+-:$*".contains(kind));
+        if may_be_reply && !line.ends_with(b"\n") && (line.len() as u64) < LINE_BYTES_MAX {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         match line.strip_suffix(b"\r\n") {
@@ -278,7 +279,7 @@ mod tests {
         for says in [
             &b"HTTP/1.1 400 Bad Request\r\n"[..],
             b"\r\n",
-            b"+OK",
+            b"+OK\n",
             b"$3\r\nabcd\r\n",
             b"$-2\r\n",
             b"$99999999999\r\n",

@@ -4,7 +4,7 @@
 //! incomplete file whose name ends in `.partial`.
 
 use std::fs::File;
-use std::io::{self, BufWriter, ErrorKind, IsTerminal, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::mem::take;
 use std::path::{Path, PathBuf};
 
@@ -20,6 +20,7 @@ use tempfile::NamedTempFile;
 
 use super::collections::from_server::Collections;
 use super::collections::part::{Part, kind_named};
+use super::completeness::{DigestArgs, ExportWriter};
 use super::line::Row;
 use super::pipeline::Pipeline;
 use super::{keys, progress};
@@ -32,7 +33,6 @@ use crate::output::backup_messages::say_missing;
 
 /// Maximum rows in one reply of `FLOTILLA.RANGE`. The node also limits a reply to 1 MiB.
 const PAGE_ROWS: &[u8] = b"10000";
-const OUT_BYTES: usize = 256 << 10;
 
 /// Export the keys of all databases, with values and expiries, as JSON lines while the cluster
 /// runs.
@@ -67,6 +67,9 @@ pub struct ExportArgs {
 
     #[command(flatten)]
     secret: SecretArgs,
+
+    #[command(flatten)]
+    digest: DigestArgs,
 
     /// The file to create; by default the lines go to standard output.
     #[arg(value_name = "FILE")]
@@ -187,10 +190,9 @@ impl From<io::Error> for ExportError {
 fn write_rows<W: Write>(
     args: &ExportArgs,
     range: &KeyRange,
-    out: W,
+    mut out: W,
     is_visible: bool,
 ) -> Result<(u64, W), ExportError> {
-    let mut out = BufWriter::with_capacity(OUT_BYTES, out);
     let bar = progress(is_visible);
     match args.secret.apply()? {
         true => {
@@ -201,7 +203,6 @@ fn write_rows<W: Write>(
         false => write_databases(args, range, &mut out, &bar)?,
     }
     bar.finish_and_clear();
-    let out = out.into_inner().map_err(io::IntoInnerError::into_error)?;
     Ok((bar.position(), out))
 }
 
@@ -215,18 +216,19 @@ fn write_databases(
         Some(db) => vec![db],
         None => databases(args.target.find()?)?,
     };
-    let mut missing = Vec::new();
+    let (mut out, mut missing) = (ExportWriter::new(out, &args.digest), Vec::new());
     for db in databases {
         let mut pipeline = Pipeline::connect(args.target.find()?, db)?;
         let end = range.end.as_deref().unwrap_or_default();
         let mut next = after(&missing, db, range.start.to_vec());
         while let Some(start) = next {
             let page = read_page(&mut pipeline, &start, end, args.partial)?;
-            write_page(&mut pipeline, db, page.rows, out, bar)?;
+            write_page(&mut pipeline, db, page.rows, &mut out, bar)?;
             missing.extend(page.missing);
             next = (!page.next.is_empty()).then_some(page.next);
         }
     }
+    out.finish()?;
     say_missing(&missing);
     Ok(())
 }

@@ -15,6 +15,7 @@ use flotilla::settings::typed;
 use flotilla::splits::parse_key;
 
 use super::collections::part::PartSequence;
+use super::completeness::{DigestCheck, is_torn};
 use super::line::Line;
 use super::rdb::RdbImport;
 use super::redis::{Redis, RedisArgs};
@@ -79,6 +80,11 @@ pub struct ImportArgs {
     #[arg(long)]
     dry_run: bool,
 
+    /// Accept only an export that was made with --digest, so that empty input fails too. A digest that is there is
+    /// always compared.
+    #[arg(long, conflicts_with = "redis")]
+    digest: bool,
+
     #[command(flatten)]
     secret: ReadSecretArgs,
 
@@ -118,9 +124,14 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
         if only_db.is_some() && matches!(content, Content::Lines(_)) {
             return Err(Failure::usage("--redis-db needs --redis or an RDB file"));
         }
+        if args.digest && matches!(content, Content::Rdb(..)) {
+            return Err(Failure::usage("--digest is for exports, not for RDB files: leave it out"));
+        }
         let mut writer = Writer::connect(target, options)?;
         let imported = match content {
-            Content::Lines(lines) => import_lines(&name, lines, &selection, &mut writer),
+            Content::Lines(lines) => {
+                import_lines(&name, lines, DigestCheck::new(args.digest), &selection, &mut writer)
+            }
             Content::Rdb(from, file) => {
                 let keeps_databases = args.db.is_none();
                 let import =
@@ -199,16 +210,17 @@ fn unread(name: &str, error: &io::Error) -> Failure {
 fn import_lines(
     name: &str,
     mut from: impl BufRead,
+    mut digests: DigestCheck,
     selection: &Selection,
     writer: &mut Writer<'_>,
 ) -> Result<(), Failure> {
     let (mut number, mut bad) = (0, 0);
     let (mut line, mut succession) = (Vec::new(), PartSequence::default());
-    loop {
+    let whole = loop {
         line.clear();
         let read = from.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
         if read.map_err(|error| unread(name, &error))? == 0 {
-            break;
+            break digests.finish();
         }
         number += 1;
         if line.len() as u64 == LINE_BYTES_MAX {
@@ -218,10 +230,18 @@ fn import_lines(
         if line.trim_ascii().is_empty() {
             continue;
         }
+        match digests.add(&line) {
+            Ok(true) => {}
+            Ok(false) => continue,
+            Err(reason) => break Err(reason),
+        }
         match Line::parse(&line).and_then(|line| succession.check(line.part()).map(|()| line)) {
             Ok(line) if !selection.has(line.place().0, line.place().1) => {}
             Ok(Line::String(row)) => stop_at_refusal(name, writer.put(number, row)?)?,
             Ok(Line::Part(part)) => stop_at_refusal(name, writer.put_part(number, part)?)?,
+            Err(_) if is_torn(&line) && from.fill_buf().is_ok_and(|rest| rest.is_empty()) => {
+                break Err("it is cut off inside a line".to_owned());
+            }
             Err(reason) if writer.is_dry_run() => {
                 bad += 1;
                 if bad <= BAD_LINES_MAX {
@@ -230,8 +250,9 @@ fn import_lines(
             }
             Err(reason) => return Err(bad_line(name, number, &reason)),
         }
-    }
+    };
     stop_at_refusal(name, writer.flush()?)?;
+    whole.map_err(|reason| Failure::runtime(format!("line {number} of {name}: {reason}")))?;
     if let Err(reason) = succession.check(None) {
         return Err(Failure::runtime(format!("{name} is cut off: {reason}")));
     }

@@ -1,6 +1,6 @@
 //! `flotilla export` and `flotilla import`: all keys as lines of JSON, and back, also from a Redis.
 //!
-//! * [`line`], [`fields`]: the format.
+//! * [`line`], [`fields`]: the format. [`completeness`]: how a reader knows that it has all lines.
 //! * [`export`], [`import`], [`redis`], [`rdb`]: from a node, into a node, from a Redis, from its file.
 //! * [`collections`]: the types other than strings.
 //! * [`selection`]: which keys to read.
@@ -12,6 +12,7 @@
 //! What is absent: a point-in-time copy. Clients may write meanwhile.
 
 mod collections;
+mod completeness;
 mod export;
 mod fields;
 mod import;
@@ -24,6 +25,7 @@ mod writer;
 
 pub use collections::from_backup::StoredCollection;
 pub use collections::part::kind_named;
+pub use completeness::{DigestArgs, ExportWriter};
 pub use export::{ExportArgs, export};
 pub use fields::write_start;
 pub use import::{ImportArgs, import};

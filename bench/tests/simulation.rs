@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flotilla_bench::sim::{Options, Report, Trace, live, regressions};
+use flotilla_bench::sim::{Options, Report, Trace, live, regressions, restored_backups};
 
 fn lived(seed: u64, seconds: u64) -> Report {
     live(Options::of(seed, Some(Duration::from_secs(seconds))), Trace::new(None))
@@ -86,6 +86,12 @@ fn embedding_programs_break_no_rule() {
 #[test]
 fn a_split_on_slow_disks_is_reported_as_done() {
     assert_eq!(regressions::a_split_ends_before_its_first_reply(), Ok(()));
+}
+
+#[test]
+fn restored_backups_equal_their_source_whatever_wall_clocks_did() {
+    assert_eq!(restored_backups::after_a_correction(), Ok(()));
+    assert_eq!(restored_backups::under_wrong_wall_clocks(), Ok(()));
 }
 
 /// Torn journal tails are too rare in a few general runs, so this test provokes them.

@@ -12,7 +12,7 @@ use crate::route::scan::{Page, PageOptions};
 use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::machine::ShardMeta;
-use flotilla_shard::replica::shift_ms;
+use flotilla_shard::times::{ClockOffset, ShardTime};
 use flotilla_shard::{Descriptor, Entry, KeyRange, pages, row_of, rows_of};
 use futures_util::future::{BoxFuture, try_join_all};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -43,7 +43,7 @@ pub(crate) struct BackupRows {
 struct Clock {
     shown_ms: u64,
     /// How far the shard's clock is ahead of the clients' clocks, if that is significant.
-    shift_ms: i64,
+    offset: ClockOffset,
 }
 
 impl BackupRows {
@@ -155,7 +155,7 @@ impl BackupRows {
                 return Ok(None);
             }
             entry.left_ms = Some(at_ms - clock.shown_ms);
-            entry.expires_at_ms = Some(at_ms.saturating_add_signed(-clock.shift_ms));
+            entry.expires_at_ms = Some(clock.offset.to_wall(ShardTime(at_ms)).0);
         }
         Ok(Some(entry))
     }
@@ -168,7 +168,8 @@ impl BackupRows {
         let meta = ShardMeta::decode(record).map_err(|it| RouteError::Corrupt(it.to_string()))?;
         let now_ms = self.taken_ms.saturating_add_signed(meta.ahead_ms);
         let shown_ms = now_ms.max(meta.stamp_ms).max(meta.ceiling_ms);
-        Ok(*self.clocks[at].get_or_init(|| Clock { shown_ms, shift_ms: shift_ms(meta.ahead_ms) }))
+        Ok(*self.clocks[at]
+            .get_or_init(|| Clock { shown_ms, offset: ClockOffset::measured(meta.ahead_ms) }))
     }
 }
 

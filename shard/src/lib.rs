@@ -23,6 +23,7 @@
 //! | `comparison` | the messages and the job by which replicas are compared |
 //! | `forced_recovery` | the messages of a recovery from the loss of a quorum |
 //! | `descriptor`, `members` | a shard's key range and its replicas |
+//! | `times` | conversion between a shard's clock and wall clocks |
 //! | `codec`, `format` | encoding, and the versions of encodings |
 //! | `diagnosis`, `metrics` | events, slow requests, hot keys and counters, for operators |
 //! | `process` | clocks, supervision of tasks, resource usage |
@@ -56,6 +57,8 @@ pub mod request;
 pub mod snapshot;
 pub mod status;
 mod throttle;
+#[doc(hidden)]
+pub mod times;
 
 pub use admission::queue::{Admission, Waiting};
 pub use admission::{Account, Budget, Pace, Part, Permit, Rule};

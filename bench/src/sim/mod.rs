@@ -18,7 +18,7 @@
 //!
 //! All of these share `state` (the event queue and counters), `clock`, `random` (the only source of randomness) and
 //! `trace` (a hash that makes two runs comparable). `command` is the command line, and [`regressions`] has scripted
-//! runs for single bugs.
+//! runs for single bugs. [`restored_backups`] compares each way to restore a backup with its source.
 
 mod clients;
 mod clock;
@@ -30,6 +30,7 @@ mod observers;
 mod options;
 mod random;
 pub mod regressions;
+pub mod restored_backups;
 mod state;
 mod trace;
 mod world;

@@ -20,7 +20,7 @@ fn create(admin: &str, target: &str, more: &[&str]) -> Ended {
     run_with(&[&["backup", "create", target, "--admin-addr", admin, "--same-disk"], more].concat())
 }
 
-fn restored(target: &str, data: &Path, more: &[&str]) -> Node {
+pub fn restored(target: &str, data: &Path, more: &[&str]) -> Node {
     let data_dir = data.to_str().unwrap();
     let ended = run_with(&[&["backup", "restore", target, "--data-dir", data_dir], more].concat());
     assert_eq!(ended.code, Some(0), "{ended:?}");

@@ -21,6 +21,7 @@ mod transfer;
 
 mod redis;
 mod secrets;
+mod shard_clocks;
 mod shards;
 mod text;
 mod typed;

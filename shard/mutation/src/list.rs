@@ -297,6 +297,10 @@ mutations! {
     TrustFailedCall "answer a call's error without validating its reads",
     /// A call that ends in its own error leaves no record in the log, so a duplicate runs again.
     ForgetFailedCall "keep no record of a call that has failed",
+    /// The expiry times in a backup are taken for times of the wall clocks.
+    RestoreShardTimes "restore expiry times unconverted",
+    /// A backup is converted to wall clocks that were hours behind when it was made.
+    TrustBackupWallClocks "restore by wall clocks that were wrong",
 }
 
 impl Mutation {

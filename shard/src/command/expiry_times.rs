@@ -7,6 +7,7 @@ use super::{
     Entry, Expiry, RestoreStep, Step, StepOutcome, TransactionOutcome, TransactionStep, Write,
     WriteOutcome,
 };
+use crate::times::{ClockOffset, ShardTime, WallTime};
 
 impl Write {
     /// Visits the expiries that the write gives to values.
@@ -41,7 +42,7 @@ impl Write {
 
     /// Shifts the absolute expiry times of a write.
     pub(crate) fn shift_times(&mut self, by_ms: i64) {
-        let shift = |at_ms: &mut u64| *at_ms = at_ms.saturating_add_signed(by_ms);
+        let shift = |at_ms: &mut u64| *at_ms = ClockOffset(by_ms).to_shard(WallTime(*at_ms)).0;
         self.for_each_expiry(&mut |expiry| {
             if let Expiry::At(at_ms) = expiry {
                 shift(at_ms);
@@ -78,7 +79,7 @@ impl Entry {
         let Some(at_ms) = self.expires_at_ms else { return };
         // An existing row has some time left.
         self.left_ms = clock_ms.map(|clock_ms| at_ms.saturating_sub(clock_ms).max(1));
-        self.expires_at_ms = Some(at_ms.saturating_add_signed(-shift_ms));
+        self.expires_at_ms = Some(ClockOffset(shift_ms).to_wall(ShardTime(at_ms)).0);
     }
 }
 

@@ -281,7 +281,9 @@ impl Replica {
         // Leave out transactions: all shards already have the rows that this one still records as
         // owed.
         let (transactions, handovers) = (Transactions::default(), Handovers::default());
-        let record = ShardMeta { transactions, handovers, ..self.machine.meta() }.encode();
+        let ahead_ms = self.current_ahead_ms(now);
+        let record =
+            ShardMeta { transactions, handovers, ahead_ms, ..self.machine.meta() }.encode();
         let pin =
             PinnedPoint { rows, record, pinned: pinned.clone(), asked_at: now.time, is_for_client };
         self.backup_points.pins.insert(point, pin);

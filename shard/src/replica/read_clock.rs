@@ -3,11 +3,8 @@
 //! What is absent: clocks (`log_clock`), and the rows themselves.
 
 use crate::command::{Entry, TransactionOutcome, WriteOutcome};
+use crate::times::ClockOffset;
 use flotilla_storage::store::Row;
-
-/// Clients get expiry times as they set them, unless the log's clock and the wall clocks differ by
-/// more than this.
-const UNSHIFTED_MAX_MS: u64 = 1_000;
 
 /// The times that apply to one read.
 #[derive(Clone, Copy, Debug)]
@@ -69,5 +66,5 @@ impl ReadClock {
 /// The offset to add to times from clients, and to subtract from times for clients, when the log's
 /// clock is `ahead_ms` ahead of the wall clocks.
 pub fn shift_ms(ahead_ms: i64) -> i64 {
-    if ahead_ms.unsigned_abs() > UNSHIFTED_MAX_MS { ahead_ms } else { 0 }
+    ClockOffset::measured(ahead_ms).0
 }

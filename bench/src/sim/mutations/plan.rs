@@ -18,6 +18,7 @@ use super::scenes::{
 use crate::sim::judges::Violation;
 use crate::sim::options::combined::{Ballast, CombinedOptions};
 use crate::sim::options::{Changes, FaultRates, Options};
+use crate::sim::restored_backups;
 
 /// Adjusts the options of a simulated run to make certain events frequent.
 pub type Shape = fn(&mut Options);
@@ -141,6 +142,8 @@ fn of_requests(mutation: Mutation) -> Plan {
         }
         Mutation::WriteInCut => lives_or(backups, timing::writes_fall_between_two_pins),
         Mutation::ReadHalfRestored | Mutation::PinBesideLock => lives(backups),
+        Mutation::RestoreShardTimes => scene(restored_backups::after_a_correction),
+        Mutation::TrustBackupWallClocks => scene(restored_backups::under_wrong_wall_clocks),
         Mutation::TrustLongestLog => scene(quorum_loss::the_newest_log_lacks_what_is_committed),
         Mutation::ReuseVersions => lives(quorum_losses),
         Mutation::TakeWithoutVersions => scene(after_handover::versions_go_on_above_a_deleted_row),

@@ -172,6 +172,21 @@ impl Stage {
         self.world.sim.options.sync_max = most;
     }
 
+    /// Steps the wall clocks of all nodes to `offset_ms` ahead of virtual time.
+    pub fn set_wall_clocks(&mut self, offset_ms: i64) {
+        self.world.nodes.iter_mut().for_each(|node| node.clock.set_wall(offset_ms));
+    }
+
+    /// Kills all nodes at once, and waits until they run again and the shards have leaders.
+    pub fn restart_all(&mut self) -> Result<(), Violation> {
+        for at in 0..self.world.nodes.len() {
+            self.world.die(at, Death::Kill);
+            self.world.sim.after(Duration::ZERO, SimEvent::Reopen(at));
+        }
+        self.lead(SHARDS[0], 0)?;
+        self.lead(SHARDS[1], 1)
+    }
+
     /// The number of shards that have keys and a leader.
     pub fn shards(&self) -> usize {
         self.world.led_shards().len()

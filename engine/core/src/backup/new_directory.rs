@@ -3,6 +3,7 @@
 use super::BackupError;
 use super::restore::RestoreOptions;
 use super::store_order::{CHUNK_BYTES, PageReorderer};
+use crate::backup_file::clock::BackupClock;
 use crate::backup_file::create::sync_folder;
 use crate::backup_file::format::BackupHeader;
 use crate::backup_file::layers::LayerShard;
@@ -15,9 +16,7 @@ use flotilla_router::cluster::upgrade::Marks;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::machine::sessions::SessionTable;
 use flotilla_shard::raft::{HardState, Index, Term};
-use flotilla_shard::{
-    DecodeError, Descriptor, FORMAT_OLDEST, FORMAT_WITH_USERS, Format, KeyRange, NodeId,
-};
+use flotilla_shard::{Descriptor, FORMAT_OLDEST, FORMAT_WITH_USERS, Format, KeyRange, NodeId};
 use flotilla_storage::fs::RealFs;
 use flotilla_storage::journal::{Change, Journal, JournalOptions, Write};
 use flotilla_storage::store::{
@@ -49,6 +48,8 @@ pub(super) struct NewDirectory {
     /// Range, version counter and metadata of the backup's shards that overlap the shard being
     /// filled.
     sources: Vec<(KeyRange, u64, ShardMeta)>,
+    /// Converts the rows of the backup's current shard to wall time; `None` if they keep their clock.
+    converter: Option<BackupClock>,
     /// Any session that may have written before the backup started before this time.
     sessions_ms: u64,
     /// The initial journal records of all shards, written by `finish`.
@@ -100,6 +101,7 @@ impl NewDirectory {
             added_bytes: 0,
             pages: PageReorderer::new(path),
             sources: Vec::new(),
+            converter: None,
             sessions_ms: begin.created_ms,
             births: Vec::new(),
             format,
@@ -108,8 +110,11 @@ impl NewDirectory {
 
     /// Begins a shard of the backup; its rows follow.
     pub(super) fn begin_source(&mut self, shard: &LayerShard) -> Result<(), BackupError> {
-        let damaged = |error: DecodeError| BackupError::Damaged(error.to_string());
-        let meta = ShardMeta::decode(shard.record.clone()).map_err(damaged)?;
+        let (meta, clock) = shard.meta()?;
+        // A shard that stays as it was keeps its clock, by which its sessions and watches are timed too.
+        let keeps_clock = self.shards[0].range == shard.range && clock.can_go_on();
+        self.converter = (!keeps_clock).then_some(clock);
+        let meta = if keeps_clock { meta } else { clock.record(meta) };
         self.sources.push((shard.range.clone(), shard.version, meta));
         Ok(())
     }
@@ -119,6 +124,8 @@ impl NewDirectory {
         while !self.shards[0].range.contains(key) {
             self.end_shard()?;
         }
+        let converted = self.converter.map(|clock| clock.stored(key, stored)).transpose()?;
+        let stored = converted.as_ref().unwrap_or(stored);
         if let Some((key, stored)) = self.pages.place(key, stored)? {
             self.load(&key, &stored)?;
         }
@@ -228,7 +235,6 @@ impl NewDirectory {
             merged.format = merged.format.max(meta.format);
             merged.stamp_ms = merged.stamp_ms.max(meta.stamp_ms);
             merged.ceiling_ms = merged.ceiling_ms.max(meta.ceiling_ms);
-            merged.ahead_ms = merged.ahead_ms.max(meta.ahead_ms);
             merged.expiring_until_ms = merged.expiring_until_ms.max(meta.expiring_until_ms);
             sessions_ms = sessions_ms.max(meta.sessions.latest_ms());
         }

@@ -204,7 +204,9 @@ impl Source for CopySource<'_> {
         let range = self.shards[at].range.clone();
         let meta = ShardMeta::new(Descriptor { range, ..self.copy.descriptor.clone() });
         let PinnedCopy { format, expiring_until_ms, .. } = self.copy;
-        Ok(ShardMeta { format, expiring_until_ms, ..meta }.encode())
+        let (stamp_ms, ahead_ms) =
+            self.copy.parts.first().map_or((0, 0), |(_, rows)| rows.clock_ms());
+        Ok(ShardMeta { format, expiring_until_ms, stamp_ms, ahead_ms, ..meta }.encode())
     }
 
     fn chunk(

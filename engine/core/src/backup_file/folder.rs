@@ -15,7 +15,7 @@ use crate::splits::escape_key;
 use bytes::Bytes;
 use flotilla_shard::Kind;
 use flotilla_storage::pages::into_unaliased;
-use flotilla_storage::store::{Row, row_of};
+use flotilla_storage::store::Row;
 use std::collections::HashSet;
 use std::fs::File;
 use std::io::{BufReader, Read};
@@ -213,10 +213,11 @@ fn read_each(
     mut layers: Layers,
     mut on_row: impl FnMut(Bytes, Row) -> Result<(), BackupError>,
 ) -> Result<BackupInfo, BackupError> {
-    while layers.next_shard()?.is_some() {
+    while let Some(shard) = layers.next_shard()? {
+        let (_, clock) = shard.meta()?;
         let mut renaming = LegacyKeyRenamer::default();
         while let Some((key, stored)) = renaming.next_row(|| layers.next_row())? {
-            let row = row_of(&key, &stored).map_err(BackupError::Damaged)?;
+            let row = clock.row(&key, &stored)?;
             on_row(key, row)?;
         }
     }

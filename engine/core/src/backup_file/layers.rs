@@ -5,17 +5,21 @@
 //! the merged rows is compared with the digest stored in the newest layer, which detects a wrong or
 //! altered base.
 
+use super::clock::BackupClock;
 use super::encryption::decrypted;
-use super::format::{BackupHeader, Decoder, Part, unread};
+use super::format::{BackupHeader, Decoder, Part, milliseconds, unread};
 use super::legacy_keys::{allows_pages, in_memory};
 use super::{BackupError, BackupInfo};
 use bytes::Bytes;
 use flotilla_shard::KeyRange;
+use flotilla_shard::machine::ShardMeta;
+use flotilla_shard::times::WallTime;
 use flotilla_storage::pages;
 use flotilla_storage::store::{RowsCheck, changes_of, rows_of};
 use std::collections::VecDeque;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 /// The bytes of a backup.
 pub(crate) struct Input {
@@ -40,7 +44,19 @@ pub(crate) struct LayerShard {
     pub(crate) range: KeyRange,
     pub(crate) version: u64,
     /// The shard's encoded `ShardMeta`, as a checkpoint stores it.
-    pub(crate) record: Bytes,
+    record: Bytes,
+    created: WallTime,
+}
+
+impl LayerShard {
+    /// Decodes the shard's record, and the clock to which the times in the record and in the rows belong.
+    pub(crate) fn meta(&self) -> Result<(ShardMeta, BackupClock), BackupError> {
+        let meta = ShardMeta::decode(self.record.clone());
+        let meta = meta.map_err(|error| BackupError::Damaged(error.to_string()))?;
+        let clock =
+            BackupClock::new(&meta, self.created, WallTime(milliseconds(SystemTime::now())));
+        Ok((meta, clock))
+    }
 }
 
 /// Reads a backup and its bases as one merged sequence of shards and rows.
@@ -265,7 +281,8 @@ impl Layer {
         };
         (self.range, self.last_key, self.end) = (range.clone(), None, None);
         self.allows_pages = allows_pages(&record);
-        Ok(LayerShard { range: range.clone(), version, record })
+        let created = WallTime(self.begin.created_ms);
+        Ok(LayerShard { range: range.clone(), version, record, created })
     }
 
     /// Reads the backup's last block, and checks its total row count against `rows`, if given.

@@ -12,9 +12,7 @@ use super::{BackupError, BackupInfo};
 use bytes::Bytes;
 use flotilla_router::backup::restore::{Begun, Cancelled};
 use flotilla_shard::Row;
-use flotilla_shard::machine::ShardMeta;
 use flotilla_storage::pages;
-use flotilla_storage::store::row_of;
 use std::io::Read;
 use std::path::Path;
 
@@ -31,6 +29,7 @@ pub trait RestoreTarget {
     fn begin(&mut self, backup: u64, prefix: &Bytes) -> Result<Begun, BackupError>;
 
     /// Adds rows, in key order. The key of a large collection is followed by more rows, whose keys begin with it.
+    /// Expiry times are those of wall clocks.
     ///
     /// # Errors
     ///
@@ -129,14 +128,13 @@ fn fill(
     let (mut progress, mut piece, mut piece_bytes) = (Progress::default(), Vec::new(), 0);
     let mut rows = 0;
     while let Some(shard) = layers.next_shard()? {
-        let meta = ShardMeta::decode(shard.record.clone());
-        let meta = meta.map_err(|error| BackupError::Damaged(error.to_string()))?;
+        let (meta, clock) = shard.meta()?;
         if prefix.is_empty() {
             sessions_ms = sessions_ms.max(meta.sessions.latest_ms());
         }
         let mut renaming = LegacyKeyRenamer::default();
         while let Some((key, stored)) = renaming.next_row(|| layers.next_row())? {
-            let row = row_of(&key, &stored).map_err(BackupError::Damaged)?;
+            let row = clock.row(&key, &stored)?;
             let is_page = pages::is_name(&key);
             rows += 1;
             progress.keys += u64::from(!is_page);

@@ -9,6 +9,7 @@
 //! | `write` | a full or incremental backup from a source |
 //! | `create`, `stream` | such a backup as a file, or as a stream of bytes |
 //! | `layers` | reads a backup together with those that it is based on |
+//! | `clock` | converts the times in a backup to wall time |
 //! | `folder` | the backups in a folder, and which is based on which |
 //! | `live_restore` | feeds the rows of a backup to a running cluster |
 //! | `legacy_keys` | renames keys of early releases that collide with the pages of collections |
@@ -17,6 +18,7 @@
 //! What is absent: nodes and data directories. The engine and its nodes use this folder; [`crate::backup`] uses them in
 //! turn, and is the public path of the items here.
 
+pub(crate) mod clock;
 pub(crate) mod create;
 pub(crate) mod discarded_rows;
 mod encryption;

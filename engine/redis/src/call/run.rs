@@ -163,9 +163,10 @@ impl<'a> Run<'a> {
         self.access.step()
     }
 
-    /// The shard's clock, in milliseconds since the Unix epoch.
+    /// The time by the wall clocks, in milliseconds since the Unix epoch. Times inside a value are never converted when
+    /// the value leaves its shard, so they must not be those of the shard's clock.
     pub fn now_ms(&self) -> u64 {
-        self.access.overlay.borrow().now_ms()
+        self.access.overlay.borrow().client_now_ms()
     }
 
     /// Fails if the deadline has passed. Reads the clock each time, for loops whose single

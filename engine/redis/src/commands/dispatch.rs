@@ -106,7 +106,9 @@ fn perform(
             }
         }
         CallAction::Time => {
-            let now_micros = execution.overlay.now_micros();
+            // Scripts compute absolute expiry times from this, which count as times of the wall clocks.
+            let whole_micros = execution.overlay.client_now_ms().saturating_mul(1000);
+            let now_micros = whole_micros.saturating_add(execution.overlay.now_micros() % 1000);
             replies.array(2);
             replies.bulk((now_micros / 1_000_000).to_string().as_bytes());
             replies.bulk((now_micros % 1_000_000).to_string().as_bytes());

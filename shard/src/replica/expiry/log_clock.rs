@@ -15,6 +15,7 @@
 //! wall clocks (the engine).
 
 use crate::replica::effects::Now;
+use crate::times::AHEAD_MAX_MS;
 use flotilla_raft::Time;
 use std::time::Duration;
 
@@ -29,11 +30,6 @@ const FASTER: u64 = 2_000;
 /// A correction covers at most this much elapsed time: the median was compared now, not during the
 /// whole interval.
 const CORRECTED_MAX: Duration = Duration::from_secs(10);
-
-/// A restart trusts a logged offset of the clock from the median up to this value. Beyond it, the
-/// median was probably wrong then and is right now: computers without a clock battery start in
-/// 1970. Keys then live longer, at most by the time that the shard was down.
-const AHEAD_MAX_MS: i64 = 600_000;
 
 const MILLISECOND: u64 = 1_000_000;
 

@@ -126,6 +126,14 @@ impl Replica {
         now.median_ms().map_or(self.machine.ahead_ms(), difference)
     }
 
+    /// The offset of the shard's clock now, or the logged one if the clock is not known. The log has it only while rows
+    /// can expire, and some time after a step of the wall clocks.
+    pub(super) fn current_ahead_ms(&self, now: &Now) -> i64 {
+        let mut clock = self.expiry.clock;
+        let clock_ms = clock.read(now, self.machine.stamp_ms());
+        clock_ms.map_or(self.machine.ahead_ms(), |clock_ms| self.ahead_ms(now, clock_ms))
+    }
+
     /// The times by which a read judges expiry. With `is_timed` the time was logged for this read,
     /// so the log alone decides.
     pub(super) fn read_clock(&mut self, now: &Now, is_timed: bool) -> ReadClock {

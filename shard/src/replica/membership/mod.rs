@@ -45,6 +45,7 @@ use crate::members::{Members, Placement, ReplicaNews, ReplicaNote, ShardReport};
 use crate::outbox::OutboundMessage;
 use crate::replica::effects::{Effects, Now};
 use crate::request::Refusal;
+use crate::times::{ClockOffset, ShardTime};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, Message, ReplicaId, Time};
@@ -529,6 +530,9 @@ impl Replica {
         let had_all = self.raft.commit() >= self.lag.committed().max(self.raft.known_commit());
         let contact_ms =
             if had_leader && had_all { now.wall_ms.saturating_sub(apart_ms) } else { 0 };
+        let offset = ClockOffset::measured(self.current_ahead_ms(now));
+        let stamp = Some(self.machine.stamp_ms()).filter(|ms| *ms > 0).map(ShardTime);
+        let applied_ms = stamp.map_or(0, |stamp| offset.to_wall(stamp).0);
         Survivor {
             node,
             replica: self.id,
@@ -546,7 +550,7 @@ impl Replica {
             condition,
             leads: self.leads(),
             leaderless_ms: if self.leads() { 0 } else { apart_ms },
-            complete_until_ms: contact_ms.max(self.machine.stamp_ms()),
+            complete_until_ms: contact_ms.max(applied_ms),
         }
     }
 
@@ -554,7 +558,8 @@ impl Replica {
     pub(super) fn pin_copy(&self, keys: Vec<KeyRange>) -> PinnedCopy {
         let shard = self.machine.shard();
         let view = shard.view().at(self.machine.stamp_ms());
-        let pin = |range: KeyRange| (range.clone(), view.pin_rows().within(range));
+        let rows = || view.pin_rows().with_clock_ahead(self.machine.ahead_ms());
+        let pin = |range: KeyRange| (range.clone(), rows().within(range));
         PinnedCopy {
             descriptor: self.descriptor().clone(),
             replica: self.id,

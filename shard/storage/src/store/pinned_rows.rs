@@ -87,6 +87,8 @@ pub struct PinnedRows {
     snapshot: Option<Arc<ReadSnapshot>>,
     /// The time of the view that was pinned, which decides whether a collection has expired.
     now_ms: u64,
+    /// How far the clock of `now_ms` and of the rows' expiry times is ahead of the wall clocks.
+    ahead_ms: i64,
     /// Whether the shard allowed collection pages when the rows were pinned.
     allows_pages: bool,
     gaps: Option<GapFinder>,
@@ -103,12 +105,34 @@ impl PinnedRows {
     ) -> PinnedRows {
         let (range, _pin) = (shard.range.clone(), shard.store.redb().pin());
         let allows_pages = shard.allows_pages();
-        PinnedRows { range, shard, memtables, snapshot, now_ms, allows_pages, gaps, _pin }
+        PinnedRows {
+            range,
+            shard,
+            memtables,
+            snapshot,
+            now_ms,
+            ahead_ms: 0,
+            allows_pages,
+            gaps,
+            _pin,
+        }
     }
 
     /// Restricts the chunks to the keys of `range`.
     pub fn within(self, range: KeyRange) -> PinnedRows {
         PinnedRows { range, ..self }
+    }
+
+    /// Notes how far the shard's clock is ahead of the wall clocks, for a reader that takes the rows out of the shard.
+    #[doc(hidden)]
+    pub fn with_clock_ahead(self, ahead_ms: i64) -> PinnedRows {
+        PinnedRows { ahead_ms, ..self }
+    }
+
+    /// The time of the view that was pinned, and the offset of [`PinnedRows::with_clock_ahead`].
+    #[doc(hidden)]
+    pub fn clock_ms(&self) -> (u64, i64) {
+        (self.now_ms, self.ahead_ms)
     }
 
     /// Reads the rows after the key `after`, or from the first row: as many as fit into

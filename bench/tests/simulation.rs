@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flotilla_bench::sim::{Options, Report, Trace, live, regressions, restored_backups};
+use flotilla_bench::sim::{Options, Report, Trace, disputes, live, regressions, restored_backups};
 
 fn lived(seed: u64, seconds: u64) -> Report {
     live(Options::of(seed, Some(Duration::from_secs(seconds))), Trace::new(None))
@@ -92,6 +92,26 @@ fn a_split_on_slow_disks_is_reported_as_done() {
 fn restored_backups_equal_their_source_whatever_wall_clocks_did() {
     assert_eq!(restored_backups::after_a_correction(), Ok(()));
     assert_eq!(restored_backups::under_wrong_wall_clocks(), Ok(()));
+}
+
+#[test]
+fn a_merge_under_way_copies_no_disputed_row() {
+    assert_eq!(disputes::a_merge_is_under_way(), Ok(()));
+}
+
+#[test]
+fn no_snapshot_replaces_a_disputed_copy() {
+    assert_eq!(disputes::the_other_copy_needs_a_snapshot(), Ok(()));
+}
+
+#[test]
+fn a_copy_of_disputed_rows_decides_nothing() {
+    assert_eq!(disputes::the_absent_voter_needs_a_snapshot(), Ok(()));
+}
+
+#[test]
+fn a_rebuild_does_not_replay_the_disputed_entry() {
+    assert_eq!(disputes::the_log_has_the_wrong_entry(), Ok(()));
 }
 
 /// Torn journal tails are too rare in a few general runs, so this test provokes them.

@@ -4,7 +4,7 @@ use crate::kit::{
     TestCluster, await_three_copies, builder_in, eventually_async, run_with, serve_redis,
     shut_down, such_that,
 };
-use flotilla::{Bytes, Engine, GroupId, KeyRange, NodeId, Repair, Role, VerifyReport};
+use flotilla::{Bytes, Engine, GroupId, KeyRange, NodeId, NodeOrder, Repair, Role, VerifyReport};
 use flotilla_engine::host::Host;
 use flotilla_shard::command::Slice;
 use flotilla_shard::comparison::{ComparisonOrder, Proposal, SumId, Tell};
@@ -187,7 +187,7 @@ async fn without_a_majority_nothing_is_rebuilt_and_new_writes_repair() {
     }
 }
 
-/// The driver cannot tell whether a write or a snapshot has made two replicas agree.
+/// Only a voter that the finding has missed can decide it.
 #[tokio::test]
 async fn a_majority_that_arises_after_a_finding_without_one_rebuilds_nothing() {
     let cluster = filled(3).await;
@@ -204,6 +204,84 @@ async fn a_majority_that_arises_after_a_finding_without_one_rebuilds_nothing() {
     nodes[0].put("k80", "value").await.unwrap();
     assert_clean(&nodes[0].verify().await.unwrap());
     assert_eq!(nodes[0].status().health.differences, []);
+    shut_down(nodes).await;
+}
+
+/// Nodes 1 and 2 of three, after a comparison without node 3. Node 2 leads, and has a wrong value for `k17`.
+async fn disputed() -> (TestCluster, Vec<Engine>) {
+    let cluster = filled(3).await;
+    tamper(&cluster, 2, |_| put("k17"));
+    let mut nodes = cluster.start_all(|it| it.balance_leaders(false)).await;
+    assert_eq!(nodes[0].split("z").await.unwrap(), GroupId(2));
+    shut_down(nodes.pop()).await;
+    lead(&nodes, 2).await;
+    assert_eq!(nodes[0].verify().await.unwrap().differences[0].repair, Repair::NoMajority);
+    (cluster, nodes)
+}
+
+#[track_caller]
+fn assert_held<T: std::fmt::Debug>(result: Result<T, flotilla::Error>) {
+    let refusal = result.unwrap_err().to_string();
+    assert!(refusal.contains("flotilla verify --shard 1 --trust"), "{refusal}");
+}
+
+#[tokio::test]
+async fn an_open_finding_holds_splits_and_merges_until_the_returning_voter_decides_it() {
+    let (cluster, mut nodes) = disputed().await;
+    assert_held(nodes[0].merge(SHARD, GroupId(2)).await);
+    assert_held(nodes[1].split("k10").await);
+    nodes.push(cluster.builder(3).balance_leaders(false).start().await.unwrap());
+    eventually_async("the replica is rebuilt without an order", async || {
+        such_that(
+            nodes[0].status().health.differences,
+            |found| matches!(&found[..], [it] if it.is_repaired() && it.nodes == [NodeId(2)]),
+        )
+    })
+    .await;
+    lead(&nodes, 2).await;
+    eventually_async("the shards merge", async || nodes[0].merge(SHARD, GroupId(2)).await).await;
+    assert_eq!(nodes[0].get("k17").await.unwrap().unwrap(), "value");
+    shut_down(nodes).await;
+}
+
+#[tokio::test]
+async fn a_distrusted_replica_gives_up_its_leadership() {
+    let (_cluster, nodes) = disputed().await;
+    nodes[0].trust_replica(SHARD, NodeId(1)).await.unwrap();
+    eventually_async("node 1 leads", async || nodes[0].status().shards[0].role == Role::Leader)
+        .await;
+    assert_eq!(nodes[0].status().health.differences[0].repair, Repair::NoMajority);
+    shut_down(nodes).await;
+}
+
+#[tokio::test]
+async fn new_writes_end_a_finding_although_the_third_voter_stays_away() {
+    let (_cluster, nodes) = disputed().await;
+    nodes[0].put("k17", "value").await.unwrap();
+    nodes[0].verify().await.unwrap();
+    assert_eq!(nodes[0].status().health.differences, []);
+    shut_down(nodes).await;
+}
+
+#[tokio::test]
+async fn a_lost_voter_of_a_disputed_shard_is_replaced_and_the_operator_decides() {
+    let (cluster, mut nodes) = disputed().await;
+    let replace = NodeOrder::Replace { node: NodeId(3), accept_data_loss: false };
+    eventually_async("node 3 is given up", async || nodes[0].order_node(replace).await).await;
+    nodes.push(cluster.builder(4).balance_leaders(false).start().await.unwrap());
+    let remove = NodeOrder::Remove(NodeId(3));
+    eventually_async("node 3 is empty", async || nodes[0].order_node(remove).await).await;
+    let report = nodes[0].verify().await.unwrap();
+    assert!(matches!(&report.differences[..], [it] if !it.is_repaired()), "{report:?}");
+    assert_held(nodes[0].order_node(NodeOrder::Drain(NodeId(1))).await);
+    assert!(nodes[0].trust_replica(SHARD, NodeId(3)).await.is_err());
+    assert!(nodes[0].trust_replica(GroupId(2), NodeId(1)).await.is_err());
+    nodes[0].trust_replica(SHARD, NodeId(1)).await.unwrap();
+    eventually_async("the shard is equal", async || {
+        such_that(nodes[0].verify().await.unwrap(), VerifyReport::is_clean)
+    })
+    .await;
+    assert_eq!(nodes[0].get("k17").await.unwrap().unwrap(), "value");
     shut_down(nodes).await;
 }
 
@@ -283,7 +361,6 @@ async fn order<T: Send + 'static>(
     answer.await.unwrap()
 }
 
-/// The leader's checkpoint is older than the entry, so the rebuilt replica applies the entry again.
 #[tokio::test]
 async fn a_repeated_order_does_not_discard_the_rebuilt_rows() {
     let cluster = filled(3).await;
@@ -335,4 +412,21 @@ fn the_command_and_the_status_name_the_difference() {
     let ended = run(&["verify", "-o", "json"]);
     let view: serde_json::Value = serde_json::from_str(&ended.stdout).unwrap();
     assert_eq!((ended.code, &view["equal"]), (Some(0), &serde_json::json!([0, 1])), "{ended:?}");
+}
+
+#[test]
+fn the_command_decides_a_finding_while_a_voter_is_away() {
+    let cluster = tokio::runtime::Runtime::new().unwrap().block_on(filled(3));
+    tamper(&cluster, 2, |_| put("k17"));
+    let mut nodes = cluster.serve_all();
+    drop(nodes.pop());
+    let run = |words: &[&str]| run_with(&[words, &["--admin-addr", &nodes[0].admin]].concat());
+    let trust = ["verify", "--shard", "1", "--trust", "1"];
+    let ended = run(&trust);
+    assert!(ended.stderr.contains("shard 1 has no open finding"), "{ended:?}");
+    let ended = run(&["verify"]);
+    assert!(ended.stdout.contains("--trust"), "{ended:?}");
+    let ended = run(&trust);
+    assert!(ended.stdout.contains("shard 1 on node 2 differed"), "{ended:?}");
+    assert!(nodes[1].get("/metrics").text().contains("flotilla_verify_differences 0"));
 }

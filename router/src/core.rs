@@ -219,6 +219,17 @@ impl RouterCore {
         self.learn(self.lanes.descriptors())
     }
 
+    /// True for this node, and for those to which it is connected.
+    pub(crate) fn reaches(&self, node: NodeId) -> bool {
+        node == self.options.node || self.transport.is_connected(node)
+    }
+
+    /// True if `node` was given up or removed, and so never returns.
+    pub(crate) fn has_left(&self, node: NodeId) -> bool {
+        let list = self.cluster.nodes();
+        list.is_some_and(|list| list.nodes.get(&node).is_some_and(|it| it.state.has_left()))
+    }
+
     /// A rate-limited [`RouterCore::refresh`], for requests whose keys have left their shard. Such
     /// requests come in thousands, and each refresh visits all shards.
     pub(crate) fn refresh_throttled(&self) -> bool {

@@ -4,6 +4,7 @@
 //! cluster view, and RPCs to their handlers. The events of connections go to all parts that wait for a peer.
 
 use crate::cluster::rpc;
+use crate::cluster::verify::screen_snapshot;
 use crate::core::{Removal, RouterCore};
 use crate::metadata::user_list::UserList;
 use crate::transport::{Inbound, PeerMessage};
@@ -47,7 +48,9 @@ impl Inbound for RouterInbound {
         for message in messages {
             match message {
                 PeerMessage::Raft(message) => raft.push(message),
-                PeerMessage::Snapshot(message) => snapshots.push(message),
+                PeerMessage::Snapshot(message) => {
+                    snapshots.extend(screen_snapshot(&core, from, message))
+                }
                 PeerMessage::LaneHeartbeat(heartbeat) => heartbeats.push(heartbeat),
                 PeerMessage::Formats(report) => drop(core.reports.lock().insert(from, report)),
                 PeerMessage::Note(note) => events.push((note.group, Event::Note(from, note))),

@@ -6,12 +6,14 @@
 use crate::error::Error;
 use crate::node::NodeChanges;
 use flotilla_router::client::Client;
+use flotilla_router::cluster::handover::HandoverError;
 use flotilla_router::cluster::membership::{
     self, ChangeContext, ChangeRefused, MemberState, NodeList,
 };
 use flotilla_router::cluster::planner::PlanView;
 use flotilla_router::cluster::planner::Progress;
 use flotilla_router::cluster::planner::StatsTable;
+use flotilla_router::cluster::verify::Disputes;
 use flotilla_shard::{GroupId, META_GROUP, NodeId, ShardReport};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -110,6 +112,16 @@ impl NodeOrder {
     }
 }
 
+/// Why `node` cannot be drained, if it has a replica of a disputed shard that may be the right one.
+fn drain_hold(changes: &NodeChanges, disputes: &Disputes, node: NodeId) -> Option<String> {
+    let shards = (!disputes.is_empty()).then(|| changes.shards())?;
+    let (shard, _) = disputes.iter().find(|(shard, dispute)| {
+        let votes = shards.get(shard).is_some_and(|it| it.descriptor.replica_on(node).is_some());
+        votes && !dispute.distrusts(node)
+    })?;
+    Some(HandoverError::Disputed(*shard).to_string())
+}
+
 impl ClusterNodes {
     /// Reads the newest node list, and falls back to the node's own copy if that fails.
     pub(crate) async fn look(
@@ -167,6 +179,11 @@ impl ClusterNodes {
         deadline: Instant,
     ) -> Result<ClusterNodes, Error> {
         changes.await_first_upgrade(deadline).await?;
+        if let NodeOrder::Drain(node) = order
+            && let Some(refusal) = drain_hold(changes, &changes.router.read_disputes().await, node)
+        {
+            return Err(Error::Cluster(refusal));
+        }
         let known = changes.known();
         if let NodeOrder::Replace { node, accept_data_loss: false } = order
             && matches!(order.change(&known, &changes.facts(&known)), Ok(Some(_)))
@@ -182,13 +199,19 @@ impl ClusterNodes {
         list: &NodeList,
         leaders: &BTreeMap<GroupId, NodeId>,
     ) -> ClusterNodes {
-        ClusterNodes::of_reports(
+        let mut all = ClusterNodes::of_reports(
             list,
             changes.shards(),
             &changes.facts(list),
             leaders,
             Some(changes.survey()),
-        )
+        );
+        let disputes = changes.router.verify_status().disputes();
+        for node in all.nodes.iter_mut().filter(|it| it.state == MemberState::Draining) {
+            node.waits_for =
+                node.waits_for.take().or_else(|| drain_hold(changes, &disputes, node.id));
+        }
+        all
     }
 
     /// The cluster's nodes, as known to a client that stores no data.

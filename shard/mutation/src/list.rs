@@ -267,6 +267,14 @@ mutations! {
     SumExpiredRows "compare rows that have expired",
     /// A comparison that continues inside a collection sums its pages although its head has expired.
     SumPagesOfExpiredHead "compare the pages of an expired collection",
+    /// A split or merge copies the leader's rows although the shard has an open finding.
+    HandOverDisputedRows "hand over disputed rows",
+    /// A snapshot replaces one of the copies between which a finding has not decided.
+    OverwriteDisputedCopy "overwrite a disputed copy",
+    /// A replica counts towards the majority that decides a finding, although it has taken a snapshot since.
+    CountCopiedReplica "let a copy of disputed rows decide",
+    /// A replica is rebuilt from an old snapshot, and applies the entry again that made it differ.
+    ReplayAfterRebuild "replay the log of a disputed replica",
     /// Cells are formed anew whenever the nodes change, so the loss of one node moves most shards.
     ForgetCells "form all cells anew",
     /// The planner does not recognize a move to a cell that needs several learners, and removes them.

@@ -190,6 +190,7 @@ impl Replica {
     fn accepts_snapshot(&self, position: Position) -> bool {
         !self.gifts.is_in_store()
             && !self.would_meet_adoption(position.index)
+            && !self.comparisons.would_replay_distrusted(position.index)
             && self.raft.installing().is_none()
             && self.raft.accepts_snapshot_at(position)
     }

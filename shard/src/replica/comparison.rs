@@ -6,7 +6,8 @@
 //! * Rows are pinned right after their entry is applied, before the next one.
 //! * Sums are kept in memory only, and are forgotten when a snapshot replaces the rows. An order to rebuild needs a sum,
 //!   so a late or repeated order never discards rows that were rebuilt.
-//! * A rebuilt replica keeps its log and its vote, like one whose rows are damaged.
+//! * A rebuilt replica keeps its log and its vote, like one whose rows are damaged. The fault may be in that log, so
+//!   its snapshot must cover every entry that it had applied.
 //!
 //! What is absent: judging sums, and writing the rows aside. The router does both.
 
@@ -16,6 +17,7 @@ use crate::comparison::{ComparisonOrder, Proposal, RowsSum, SliceScan, SumId, Su
 use crate::forced_recovery::PinnedCopy;
 use crate::format::FORMAT_20;
 use crate::replica::effects::{Effects, Now, RowsUnread};
+use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, Position, Recovered};
 use std::collections::VecDeque;
 
@@ -33,13 +35,25 @@ pub(super) struct Comparisons {
     /// The end of the log at the start, or at the last snapshot. Entries up to here are replayed, and nobody waits for their sums.
     /// Entries of a later term are new: they have replaced that end.
     replayed_through: Position,
+    /// The last entry that was applied to rows which a majority has contradicted.
+    distrusted_through: Index,
 }
 
 impl Comparisons {
     pub(super) fn new(log: &Recovered) -> Comparisons {
         let term = log.term_starts.last().unwrap_or(&log.base).term;
         let replayed_through = Position { index: log.last_index, term };
-        Comparisons { sums: VecDeque::new(), scans: 0, replayed_through }
+        Comparisons {
+            sums: VecDeque::new(),
+            scans: 0,
+            replayed_through,
+            distrusted_through: Index(0),
+        }
+    }
+
+    /// True if, after a snapshot at `index`, the replica would apply an entry again that may have made it differ.
+    pub(super) fn would_replay_distrusted(&self, index: Index) -> bool {
+        index < self.distrusted_through && !planted(Mutation::ReplayAfterRebuild)
     }
 
     /// Forgets all sums, because a snapshot has replaced the rows. It may be older than entries that were summed, and
@@ -70,6 +84,7 @@ impl Replica {
                     && self.raft.installing().is_none()
                     && self.has_members_of(conf_version);
                 if is_current {
+                    self.comparisons.distrusted_through = self.apply_queue.applied().index;
                     let reason = "a majority of the replicas has other rows";
                     self.rows_damaged(now, generation, reason, effects);
                 }

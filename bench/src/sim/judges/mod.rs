@@ -35,6 +35,7 @@ mod commits;
 mod configuration;
 mod contents;
 mod counters;
+mod disputes;
 mod durability;
 pub mod expiry;
 mod group_record;
@@ -97,6 +98,7 @@ pub struct Judges {
     /// shards may be stale.
     has_stale_ranges: bool,
     ended: BTreeSet<Group>,
+    forgery: Option<disputes::Forgery>,
 }
 
 impl Judges {
@@ -345,7 +347,7 @@ impl Judges {
 
     /// The checksum of the rows of `replica` after it has applied entries up to `applied`.
     pub fn contents(&mut self, group: Group, replica: Replica, applied: u64, checksum: u64) {
-        if !self.has_stale_ranges {
+        if !self.has_stale_ranges && !self.is_forged(group) {
             let outcome = self.contents.contents(group, replica, applied, checksum);
             self.keep(outcome);
         }
@@ -353,7 +355,7 @@ impl Judges {
 
     /// The digest that `replica` has computed for the comparison `id`. Ids grow with time.
     pub fn slice_summed(&mut self, group: Group, replica: Replica, id: u64, digest: u64) {
-        if self.has_stale_ranges {
+        if self.has_stale_ranges || self.is_forged(group) {
             return;
         }
         let outcome = self.slices.contents(group, replica, id, digest).map_err(|violation| {
@@ -498,7 +500,7 @@ impl Judges {
     }
 
     fn note(&mut self, group: Group, tell: impl FnOnce(&mut GroupRecord) -> Result<(), Violation>) {
-        if self.is_worst_day || self.has_ended(group) {
+        if self.is_worst_day || self.has_ended(group) || self.is_forged(group) {
             return;
         }
         let case = self.cases.entry(group).or_insert_with(|| GroupRecord::new(group));

@@ -49,6 +49,9 @@ pub enum Rule {
     KeysLast,
     /// Replicas that applied the same entries have the same rows.
     SameContents,
+    /// A wrong value that a comparison has found reaches no other shard, replaces no compared copy, and does not
+    /// return to a rebuilt replica.
+    DisputeContained,
     /// An increment counts once if it was acknowledged, at most once if its outcome is unknown, and
     /// not at all if it was refused.
     ExactlyOnce,
@@ -91,6 +94,7 @@ impl Rule {
             Rule::WholeCollections => "whole collections",
             Rule::KeysLast => "keys last",
             Rule::SameContents => "same contents",
+            Rule::DisputeContained => "dispute contained",
             Rule::ExactlyOnce => "exactly once",
             Rule::OneMoment => "one moment",
             Rule::WholeRestores => "whole restores",

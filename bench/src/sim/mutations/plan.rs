@@ -15,6 +15,7 @@ use super::scenes::{
     old_copy, optimistic, overwritten_entries::while_being_written, procedures, quiescence,
     quorum_loss, read_points, reads, sessions, snapshot_install, timing, upgrade, votes, watches,
 };
+use crate::sim::disputes;
 use crate::sim::judges::Violation;
 use crate::sim::options::combined::{Ballast, CombinedOptions};
 use crate::sim::options::{Changes, FaultRates, Options};
@@ -132,6 +133,10 @@ fn of_requests(mutation: Mutation) -> Plan {
         Mutation::SumExpiredRows | Mutation::SumPagesOfExpiredHead => {
             scene(comparison::one_replica_has_dropped_expired_rows)
         }
+        Mutation::HandOverDisputedRows => scene(disputes::a_merge_is_under_way),
+        Mutation::OverwriteDisputedCopy => scene(disputes::the_other_copy_needs_a_snapshot),
+        Mutation::CountCopiedReplica => scene(disputes::the_absent_voter_needs_a_snapshot),
+        Mutation::ReplayAfterRebuild => scene(disputes::the_log_has_the_wrong_entry),
         Mutation::LockAfterEnd => scene(late_lock::a_lock_comes_after_the_abort),
         Mutation::UnlockBeforeAnchor => lives_or(lost_routers, optimistic::a_commit_is_dropped),
         Mutation::ForgetOwedRows => {

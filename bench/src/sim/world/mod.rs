@@ -9,6 +9,7 @@
 
 mod catch_up;
 mod faults;
+pub mod forgery;
 mod garbage;
 mod leases;
 mod network;

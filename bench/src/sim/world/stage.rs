@@ -45,9 +45,11 @@ pub struct Started<T>(Rc<RefCell<Option<Option<T>>>>);
 
 /// The cluster of a scene. Its methods fail if a judge objects, or what they wait for does not happen.
 pub struct Stage {
-    world: World,
+    pub(super) world: World,
     filter: Option<Filter>,
-    held: Vec<SimEvent>,
+    pub(super) held: Vec<SimEvent>,
+    /// The nodes whose copies of a forged row are shown to the judges after each event.
+    pub(super) watched: Vec<usize>,
     _runtime: Runtime,
 }
 
@@ -63,7 +65,8 @@ impl Stage {
         let (runtime, mut options) = (runtime.expect("a runtime that runs nothing"), calm());
         adjust(&mut options);
         let world = World::new(options, Trace::new(None), runtime.handle().clone());
-        let mut stage = Stage { world, filter: None, held: Vec::new(), _runtime: runtime };
+        let mut stage =
+            Stage { world, filter: None, held: Vec::new(), watched: Vec::new(), _runtime: runtime };
         stage.until("the upgrade of all shards", |stage| {
             let mut all = stage.world.groups().into_iter().flat_map(|it| stage.world.hosted(it));
             all.all(|(_, hosted)| hosted.replica.format() == FORMAT_NEWEST)
@@ -250,6 +253,7 @@ impl Stage {
                 }
                 _ => self.world.happen_and_judge(event)?,
             }
+            self.judge_forgery()?;
         }
         Ok(())
     }

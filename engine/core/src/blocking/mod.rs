@@ -340,6 +340,11 @@ impl BlockingEngine {
         wait(self.engine.verify())
     }
 
+    /// As [`Engine::trust_replica`].
+    pub fn trust_replica(&self, shard: GroupId, node: crate::NodeId) -> Result<(), Error> {
+        wait(self.engine.trust_replica(shard, node))
+    }
+
     /// As [`Engine::verify_with`].
     pub fn verify_with(
         &self,

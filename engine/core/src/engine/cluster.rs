@@ -360,6 +360,21 @@ impl Engine {
         Ok(report)
     }
 
+    /// Declares the replica of `shard` on `node` right, where [`Engine::verify`] has found a difference that it cannot decide.
+    /// The next comparison sets the rows of all replicas that differ from it aside, and rebuilds them, even if they are the
+    /// majority. The decision ends with the finding.
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::Cluster`] if the shard has no open finding or no voter on `node`, if the meta group cannot be reached, or
+    ///   if the cluster is not yet upgraded to the data format of this release.
+    /// * [`Error::NeedsNode`] on a client without data.
+    pub async fn trust_replica(&self, shard: GroupId, node: NodeId) -> Result<(), Error> {
+        self.node("verify")?;
+        let trusted = self.router().trust_replica(shard, node).await;
+        trusted.map_err(|error| Error::Cluster(error.to_string()))
+    }
+
     /// Says which shards split, merge or move next, and why. Any node can be asked.
     ///
     /// # Errors
@@ -449,6 +464,7 @@ impl PlacementPlan {
         changes.await_first_upgrade(deadline).await?;
         let is_paused = placement_state.is_paused(deadline).await?;
         let stored = placement_state.layout(deadline).await?;
+        let disputes = changes.router.read_disputes().await;
         let (list, situation) = (changes.known(), placement_state.situation());
         let facts = changes.facts(&list);
         let outlook = situation.outlook(&list, &facts.reachable, !placement_state.is_possible());
@@ -466,7 +482,7 @@ impl PlacementPlan {
         };
         let layout =
             stored.map(|it| Layout { cells: outlook.cells(&it.cells), ..it }).unwrap_or_default();
-        let steps = outlook.steps_towards(&layout).into_iter().map(step).collect();
+        let steps = outlook.steps_around(&layout, &disputes).into_iter().map(step).collect();
         let dead = outlook.dead.iter().copied().collect();
         let held = outlook.held().into_iter().map(|(shard, hold)| PlacementStep {
             shard,

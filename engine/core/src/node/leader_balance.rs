@@ -178,9 +178,12 @@ fn look(state: &PlacementState, preference: &LeaderPreference, reports: &Reports
     elsewhere.retain(|group, _| *group != META_GROUP && !voters.contains_key(group));
     let led = tally(elsewhere.into_values().chain(shards.iter().filter_map(|it| it.leader)));
     let stats = changes.survey().nodes();
+    let disputes = changes.router.verify_status().disputes();
     let shard = |shard: &Leadership| {
+        let may_lead =
+            |node: &NodeId| disputes.get(&shard.group).is_none_or(|it| !it.distrusts(*node));
         let voters = voters.get(&shard.group).into_iter().flatten().map(|voter| voter.node);
-        let voters = voters.filter(|node| available.contains(node)).collect();
+        let voters = voters.filter(|node| available.contains(node) && may_lead(node)).collect();
         let candidates = reports.narrow(shard.group, preference.candidates(voters, &stats));
         by_count(shard, candidates, &led, planned.contains(&shard.group))
     };

@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use flotilla_engine::splits::escape_range;
-use flotilla_engine::{Difference, Engine, NodeId, Repair, VerifyProgress, VerifyReport};
+use flotilla_engine::{Difference, Engine, GroupId, NodeId, Repair, VerifyProgress, VerifyReport};
 use serde::{Deserialize, Serialize};
 
 use super::access::guard::SeesKeys;
@@ -84,6 +84,13 @@ pub struct UncomparedView {
 pub enum VerifyOrderView {
     /// [`Engine::verify`], unless the node is running one.
     Start,
+    /// [`Engine::trust_replica`], and then as `Start`.
+    Trust {
+        /// The shard with an open finding.
+        shard: u64,
+        /// The node whose replica is right.
+        node: u64,
+    },
 }
 
 fn ids(nodes: &[NodeId]) -> Vec<u64> {
@@ -132,13 +139,14 @@ impl std::fmt::Display for DifferenceView {
             (Some(reason), false) => write!(
                 f,
                 "The replica of {shard} on node {nodes} differs from the majority{keys}, and is not rebuilt: {reason}. \
-                 Remove the cause, and run `flotilla verify`."
+                 Remove the cause, and run `flotilla verify`. Until then the shard does not split, merge or move."
             ),
             (None, false) => write!(
                 f,
                 "The replicas of {shard} on nodes {nodes} differ{keys}, and no majority agrees, so none is rebuilt. Start \
-                 all nodes, write the right values again or replace the replicas that you distrust with `flotilla node \
-                 drain` while a trusted one leads, and run `flotilla verify`."
+                 all nodes, write the right values again, or choose the right replica with `flotilla verify --shard {} \
+                 --trust NODE`. Until then the shard does not split, merge or move.",
+                self.shard
             ),
         }
     }
@@ -199,12 +207,17 @@ pub(super) async fn show(
 pub(super) async fn order(
     State(node): State<Arc<dyn AdminNode>>,
     Extension(latest): Extension<LatestRun>,
-    Json(VerifyOrderView::Start): Json<VerifyOrderView>,
+    Json(order): Json<VerifyOrderView>,
 ) -> Response {
     let Some(engine) = node.engine() else {
         let reason = "the node has not opened its data yet, or is stopping";
         return refuse(StatusCode::SERVICE_UNAVAILABLE, reason);
     };
+    if let VerifyOrderView::Trust { shard, node } = order
+        && let Err(error) = engine.trust_replica(GroupId(shard), NodeId(node)).await
+    {
+        return refuse(StatusCode::CONFLICT, &error.to_string());
+    }
     let node_id = engine.status().node_id.0;
     let mut view = latest.view();
     if !view.running {

@@ -11,6 +11,7 @@
 //! * A handover that has begun ends at the destination's current boundary when this node's disk
 //!   runs low. Waiting would keep the moved rows on disk twice, and copying a large collection
 //!   would use up the reserve.
+//! * An open finding about either shard ends a handover in the same way, or withdraws it.
 //! * The head of a large collection is read after its pages are copied. The destination adds the age
 //!   of a piece to its expiry times, so an earlier head would expire later by the time of the copy.
 //! * A handover is active for at most half of the time, which leaves the other half to clients. Only
@@ -18,10 +19,11 @@
 
 use super::adoption::AdoptionProgress;
 use super::large::EarlyCopy;
-use super::{group_ids, requests, sizes};
+use super::{check_undisputed, group_ids, requests, sizes};
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::HandoverEnd;
+use crate::router::Router;
 use crate::transport::PeerMessage;
 use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::pages::{self, PageId};
@@ -118,6 +120,7 @@ async fn resume(core: &Arc<RouterCore>, shard: &Descriptor) -> Result<(), RouteE
                 true => GiftState::None,
                 false => requests::summary_of(core, &taker, false).await?.gift,
             };
+            Router { core: core.clone() }.read_disputes().await;
             let (core, giver, begun) =
                 (core.clone(), handover.giver.clone(), core.environment.now());
             let mut driver = HandoverDriver {
@@ -207,11 +210,12 @@ impl HandoverDriver {
         {
             return Ok(Continue(BLOCKED_PAUSE));
         }
-        if has_begun && self.must_stop() {
+        if has_begun && self.must_stop() || self.is_disputed() {
             // Withdrawing shortens the destination's handover. Its leader then continues with that
-            // shortened handover.
+            // shortened handover. One that has not begun is withdrawn at the source.
+            let shard = if has_begun { &self.taker } else { &self.giver };
             let step = HandoverStep::Withdraw(self.handover.clone());
-            requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await?;
+            requests::step(&core, shard, step, requests::step_deadline(&core)).await?;
             return Ok(Continue(WAITING_PAUSE));
         }
         if self.adopts() {
@@ -232,6 +236,10 @@ impl HandoverDriver {
     /// early.
     fn must_stop(&self) -> bool {
         self.core.lanes.lacks_space() && self.core.cluster.has_format(FORMAT_20)
+    }
+
+    fn is_disputed(&self) -> bool {
+        check_undisputed(&self.core, &[self.giver.group, self.taker.group]).is_err()
     }
 
     async fn refresh_taker(&mut self) -> Result<HandoverState, RouteError> {
@@ -326,7 +334,7 @@ impl HandoverDriver {
         let core = self.core.clone();
         // The collection whose pages the destination has, and their reservation, if any.
         let (mut copied, mut reserved) = (None, None);
-        while !given.is_empty() {
+        while !given.is_empty() && !self.is_disputed() {
             let (handover, bytes_max) = (Box::new(self.handover.clone()), core.options.piece_bytes);
             // Allow twice the size, so that a piece that has grown meanwhile needs no second log
             // entry.
@@ -442,7 +450,7 @@ impl HandoverDriver {
             tracing::warn!(
                 giver,
                 taker,
-                "a split or merge ends early, because the disk has no room"
+                "a split or merge ends early, because the disk has no room or replicas differ"
             );
         }
         // Refresh the shard map: requests for the keys that returned to the source wait for that.

@@ -24,10 +24,12 @@ mod replica_cleanup;
 pub(super) mod requests;
 mod sizes;
 
+use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metadata::cluster_view::FormatMissing;
 use crate::router::Router;
 use bytes::Bytes;
+use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::effects::Event;
 use flotilla_shard::{
     Descriptor, Epoch, FORMAT_19, FORMAT_20, GroupId, Handover, HandoverAnswer, HandoverOutcome,
@@ -74,7 +76,7 @@ pub enum SplitAt {
 }
 
 /// Why a split or merge failed. The shards are unchanged, except after
-/// [`HandoverError::Unfinished`] and [`HandoverError::Stopped`].
+/// [`HandoverError::Unfinished`] and [`HandoverError::Stopped`], and if a finding has ended it early.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandoverError {
@@ -87,6 +89,13 @@ pub enum HandoverError {
     /// The shard is in another handover.
     #[error("shard {} is splitting or merging already: try again when that has ended", .0.0)]
     Busy(GroupId),
+    /// A comparison has found that the shard's replicas differ.
+    #[error(
+        "the replicas of shard {shard} differ, so it does not split, merge or move: start all its nodes, and run `flotilla \
+         verify`. If that cannot repair it, choose the right replica with `flotilla verify --shard {shard} --trust NODE`",
+        shard = .0.0
+    )]
+    Disputed(GroupId),
     /// The shard has fewer than two keys.
     #[error("shard {} has fewer than two keys, so it has no middle: name a key", .0.0)]
     TooSmall(GroupId),
@@ -129,6 +138,16 @@ pub enum HandoverError {
     /// A shard or the meta group cannot be reached, or a backup is being restored.
     #[error(transparent)]
     Route(#[from] RouteError),
+}
+
+/// Fails if one of `shards` is known to have an open finding. A handover would copy one replica's rows to all.
+fn check_undisputed(core: &RouterCore, shards: &[GroupId]) -> Result<(), HandoverError> {
+    match shards.iter().find(|shard| core.verify_status.dispute(**shard).is_some()) {
+        Some(shard) if !planted(Mutation::HandOverDisputedRows) => {
+            Err(HandoverError::Disputed(*shard))
+        }
+        _ => Ok(()),
+    }
 }
 
 impl Router {
@@ -213,6 +232,8 @@ impl Router {
             if key == giver.range.start || !giver.range.encloses(&key) {
                 return Err(HandoverError::Outside(group));
             }
+            self.read_disputes().await;
+            check_undisputed(&self.core, &[group])?;
             self.await_nodes(&giver, deadline).await?;
             let adopts = tries < ADOPTION_TRIES && self.can_adopt(&giver).await?;
             match self.split_once(giver, key.clone(), adopts, deadline).await {
@@ -232,9 +253,7 @@ impl Router {
     /// True if `giver` is large, has the format for gifts, and all its voters are connected.
     async fn can_adopt(&self, giver: &Descriptor) -> Result<bool, RouteError> {
         let core = &self.core;
-        let is_connected = |voter: &ReplicaDescriptor| {
-            voter.node == core.options.node || core.transport.is_connected(voter.node)
-        };
+        let is_connected = |voter: &ReplicaDescriptor| core.reaches(voter.node);
         if !core.cluster.has_format(FORMAT_20) || !giver.replicas.iter().all(is_connected) {
             return Ok(false);
         }
@@ -308,6 +327,8 @@ impl Router {
         if !handover.fits(&to.range) {
             return Err(HandoverError::Apart(giver, taker));
         }
+        self.read_disputes().await;
+        check_undisputed(&self.core, &[giver, taker])?;
         // Make the group list cover the source's id before that disappears from all shard maps, so
         // that it is not reused.
         group_ids::reserve_groups(&self.core, 0, requests::step_deadline(&self.core).min(deadline))
@@ -427,6 +448,9 @@ impl Router {
                 }
             }
             self.await_next_poll(giver, deadline).await?;
+        }
+        if !is_whole {
+            check_undisputed(core, &[giver, handover.taker])?;
         }
         if !has_begun {
             return Err(HandoverError::Withdrawn(giver));

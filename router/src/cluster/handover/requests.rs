@@ -39,6 +39,14 @@ pub(crate) fn descriptor_of(core: &RouterCore, group: GroupId) -> Option<Descrip
     known.filter(|_| group != META_GROUP && !core.cluster.has_ended(group))
 }
 
+/// As [`descriptor_of`], but also for the meta group.
+pub(crate) fn known_descriptor(core: &RouterCore, group: GroupId) -> Option<Descriptor> {
+    match group {
+        META_GROUP => core.cluster.meta().map(|it| Descriptor::clone(&it)),
+        _ => descriptor_of(core, group),
+    }
+}
+
 /// True if a newer shard is known to own keys of `shard`, which an interrupted forced recovery has
 /// not yet removed from `shard`. Handover steps would raise its range version above that of the
 /// newer shard.

@@ -16,6 +16,7 @@ use super::voter_sets::voters;
 use super::zones::Zones;
 use super::{Cell, Layout, PlanView, form_cells, leaders, ranges};
 use crate::cluster::planner::policy::Policy;
+use crate::cluster::verify::Disputes;
 use crate::metadata::load_stats::{LoadStats, ShardStats};
 use crate::metadata::node_list::{MemberState, NodeList};
 use bytes::Bytes;
@@ -69,6 +70,12 @@ impl<'v> PlannerInput<'v> {
 
     /// As [`PlannerInput::steps`], but keeps replicas and leaders where `layout` wants them.
     pub fn steps_towards(&self, layout: &Layout) -> Vec<Step> {
+        self.steps_around(layout, &Disputes::new())
+    }
+
+    /// As [`PlannerInput::steps_towards`], but the shards of `disputes` only get back the copies that they lack.
+    #[doc(hidden)]
+    pub fn steps_around(&self, layout: &Layout, disputes: &Disputes) -> Vec<Step> {
         let zones = Zones::new(self.figures);
         let nodes = self.nodes(&zones);
         let mut planner = Planner::new(PlanView { nodes: &nodes, ..self.view });
@@ -80,8 +87,11 @@ impl<'v> PlannerInput<'v> {
         }
         let full = self.figures.nodes.iter().filter(|(_, stats)| !stats.takes_replicas);
         planner.full = full.map(|(node, _)| *node).collect();
+        let mut repairs = planner.hold(disputes);
+        let undisputed =
+            || self.view.shards.values().filter(|it| !disputes.contains_key(&it.descriptor.group));
         let moving: Vec<&ShardReport> = match is_automatic {
-            true => self.view.shards.values().filter(|it| planner.is_moving(it)).collect(),
+            true => undisputed().filter(|it| planner.is_moving(it)).collect(),
             false => Vec::new(),
         };
         planner.placed.extend(moving.iter().map(|report| report.descriptor.group));
@@ -91,13 +101,13 @@ impl<'v> PlannerInput<'v> {
                 place.arriving += usize::from(place.state == MemberState::Joining);
             });
         }
-        let repairs = planner.repairs(REPAIRS_MAX.max(planner.ready.len()));
+        repairs.extend(planner.repairs(REPAIRS_MAX.max(planner.ready.len())));
         let mut steps: Vec<Step> = repairs.into_iter().map(|it| self.explain(it)).collect();
         if !is_automatic {
             return steps;
         }
         let mut steady: Vec<StableShard<'v>> =
-            self.view.shards.values().filter_map(|report| self.steady(&planner, report)).collect();
+            undisputed().filter_map(|report| self.steady(&planner, report)).collect();
         let mut spread = Spread::new(self, &planner, &steps);
         steps.extend(moving.into_iter().map(|report| spread.finish(report)));
         let mut add = |steady: &mut Vec<StableShard<'v>>, new: Vec<Step>| {

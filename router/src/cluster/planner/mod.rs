@@ -12,6 +12,7 @@
 //! | `repairs`, `targets`, `joining` | which repair a shard needs; the nodes for it; the share of joining nodes |
 //! | `state`, `zones`, `voter_sets` | the working state of one plan, and its helpers |
 //! | `balance` | the complete plan: repairs, then the steps of `ranges`, `leaders` and `replicas` |
+//! | `disputed` | the shards that stay as they are, because their replicas differ |
 //! | `step`, `policy` | one step with its reason; the thresholds |
 //! | `layout` | stored inputs: the cells, and the preferred leaders |
 //! | `meter`, `absence` | inputs: the load of each shard; the nodes that have been away for too long |
@@ -28,6 +29,7 @@
 
 mod absence;
 mod balance;
+mod disputed;
 mod joining;
 mod layout;
 mod leaders;

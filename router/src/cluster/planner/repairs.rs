@@ -18,7 +18,7 @@ pub(super) enum Obstacle {
 
 /// The kind of repair that a shard needs, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Urgency {
+pub(super) enum Urgency {
     /// A move whose new replicas already exist.
     Unfinished,
     /// A split waits for the replicas of its new shard, which has no rows yet.
@@ -169,7 +169,7 @@ impl Planner<'_> {
     }
 
     /// The voter that has to be replaced first, if any.
-    fn leaving(&self, voters: &[ReplicaDescriptor]) -> Option<(Urgency, NodeId)> {
+    pub(super) fn leaving(&self, voters: &[ReplicaDescriptor]) -> Option<(Urgency, NodeId)> {
         let unusable = voters.iter().map(|voter| voter.node).filter(|node| !self.is_usable(*node));
         let urgency = |node: &NodeId| match self.places[node].state {
             MemberState::Draining => Urgency::Draining,

@@ -1,12 +1,15 @@
 //! The golden bytes of the requests and responses of a comparison, and of its row in the meta group.
 
-use super::record::{self, Difference, Repair, VerifyRecord};
+use super::dispute::Evidence;
+use super::record::{self, Difference, Repair, VerifyRecord, VerifyRow};
 use super::wire::VerifyRequest;
 use crate::transport::golden::shard_report;
 use flotilla_shard::command::Slice;
 use flotilla_shard::comparison::{Proposal, RowsSum, SumId, SumState};
 use flotilla_shard::raft::Index;
-use flotilla_shard::{Codec, GroupId, KeyRange, NodeId, ReplicaId, codec};
+use flotilla_shard::{
+    Codec, GroupId, KeyRange, NodeId, Reader, ReplicaDescriptor, ReplicaId, codec,
+};
 use flotilla_testkit::golden::{self, Golden, Samples};
 
 fn pin<T: Codec + std::fmt::Debug + PartialEq>(file: &mut Golden, name: &str, all: Samples<T>) {
@@ -46,12 +49,20 @@ fn a_comparison_keeps_its_bytes() {
         ("not_rebuilt", Repair::NotRebuilt { reason: "reason".to_owned() }),
         ("no_majority", Repair::NoMajority),
     ]);
+    let originals = vec![ReplicaDescriptor { node: NodeId(6), replica: ReplicaId(2) }];
+    let evidence = [(group, Evidence { originals, trusted: Some(NodeId(15)) })].into();
+    let stored = Samples::of([
+        ("verify", VerifyRow { record: row.clone(), ..VerifyRow::default() }),
+        ("evidence", VerifyRow { record: row, evidence }),
+    ]);
     golden::check(env!("CARGO_MANIFEST_DIR"), "src/cluster/verify/golden.txt", |file| {
         pin(file, "request", requests);
         pin(file, "proposal", proposals);
         pin(file, "sum", states);
         pin(file, "repair", repairs);
-        pin(file, "row", Samples::of([("verify", row)]));
+        file.codec("row", stored, VerifyRow::encode, |bytes: bytes::Bytes| {
+            VerifyRow::decode(&mut Reader::new(bytes))
+        });
         file.bytes("row.verify.key", record::KEY);
         file.bytes("question.tag", [crate::transport::VERIFY_TAG]);
     });

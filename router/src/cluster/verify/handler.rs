@@ -1,15 +1,17 @@
 //! Serves the requests of a comparison on the node of a replica.
 
-use super::record::Repair;
+use super::record::{self, Repair};
 use super::wire::VerifyRequest;
 use crate::cluster::forced_recovery::SetAsideOutcome;
 use crate::cluster::handover::requests::pause;
 use crate::cluster::rpc::{Responder, RpcHandler};
 use crate::core::RouterCore;
+use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::comparison::{ComparisonOrder, SumId, Tell};
 use flotilla_shard::effects::Event;
 use flotilla_shard::{GroupId, NodeId, codec};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -42,6 +44,10 @@ async fn serve(core: &Arc<RouterCore>, request: VerifyRequest) -> Option<Bytes> 
             codec::to_bytes(&order(core, group, |it| ComparisonOrder::Propose(slice, it)).await?)
         }
         VerifyRequest::Report { group, sum } => {
+            // The driver must learn of a snapshot before it counts this replica's sum.
+            if core.verify_status.copied.lock().contains(&group) {
+                record::update(&Router { core: core.clone() }, |_| {}).await.ok()?;
+            }
             codec::to_bytes(&order(core, group, |it| ComparisonOrder::Report(sum, it)).await?)
         }
         VerifyRequest::Rebuild { group, sum, conf_version, majority } => {
@@ -52,6 +58,8 @@ async fn serve(core: &Arc<RouterCore>, request: VerifyRequest) -> Option<Bytes> 
         }
         VerifyRequest::Learn { record } => {
             core.verify_status.learn(record);
+            // The request lacks the evidence, so the node has to read the row.
+            core.verify_status.is_current.store(false, Relaxed);
             return None;
         }
     })

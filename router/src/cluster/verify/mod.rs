@@ -9,6 +9,8 @@
 //! | `pass` | all slices of a shard: which voters agree, and where the others differ |
 //! | `repair` | rebuilding a replica |
 //! | `record` | the findings and the schedule, in the meta group |
+//! | `dispute` | what open findings forbid, and who may decide them |
+//! | `snapshot_gate`, `follow_up` | snapshots of disputed shards; their leaders, and their next comparison |
 //! | `schedule` | the periodic run |
 //! | `wire`, `handler` | the requests between nodes |
 //!
@@ -19,7 +21,10 @@
 //! * A replica is rebuilt only if all voters were compared, and a majority agrees on the whole shard. A majority for one
 //!   slice is not enough: the snapshot could spread a difference in another slice, and give that one a majority.
 //! * A majority that snapshots of a differing replica may have created rebuilds nothing.
+//! * Only an operator, by trusting one replica, overrides these two rules.
 
+mod dispute;
+mod follow_up;
 #[cfg(test)]
 mod golden;
 mod handler;
@@ -28,17 +33,21 @@ mod record;
 mod repair;
 mod round;
 mod schedule;
+mod snapshot_gate;
 mod wire;
 
+pub use dispute::{Dispute, Disputes, TrustError};
 pub(crate) use handler::VerifyHandler;
 pub use record::{Difference, Repair, VerifyStatus};
+pub(crate) use snapshot_gate::screen_snapshot;
 
 use super::handover::requests::pause;
 use crate::error::RouteError;
 use crate::metadata::cluster_view::FormatMissing;
 use crate::router::Router;
-use flotilla_shard::{FORMAT_20, GroupId, KeyRange, META_GROUP, NodeId};
+use flotilla_shard::{FORMAT_20, FORMAT_21, GroupId, KeyRange, META_GROUP, NodeId};
 use pass::{Pass, PassError};
+use record::VerifyRow;
 use std::time::{Duration, Instant};
 
 /// The most passes over one shard: one more after each rebuilt replica, and after each change of the members.
@@ -114,6 +123,8 @@ struct Run<'a> {
     report: VerifyReport,
     /// The findings at the start of the run. It clears no others.
     earlier: Vec<Difference>,
+    /// True if the run only clears the findings of equal shards, and rebuilds nothing.
+    only_clears: bool,
 }
 
 impl Router {
@@ -167,6 +178,7 @@ impl<'a> Run<'a> {
             on_progress,
             report,
             earlier,
+            only_clears: false,
         }
     }
 
@@ -184,7 +196,7 @@ impl<'a> Run<'a> {
     /// Compares and repairs one shard, and adds the result to the report and to the cluster's findings.
     async fn verify_shard(&mut self, group: GroupId) -> Result<(), RouteError> {
         let mut found: Vec<Difference> = Vec::new();
-        let (mut uncompared, mut differs) = (Some(Vec::new()), false);
+        let (mut uncompared, mut is_equal) = (Some(Vec::new()), false);
         for _ in 0..PASSES_MAX {
             let pass = match self.pass(group).await {
                 Ok(pass) => pass,
@@ -192,25 +204,25 @@ impl<'a> Run<'a> {
                 Err(PassError::MembersChanged) => continue,
                 Err(PassError::NoLeader) => break,
                 Err(PassError::NoKeys) => {
+                    // The findings stay, because a shard that has given all its keys may get them back.
                     uncompared = None;
                     break;
                 }
                 Err(PassError::Single) => {
                     self.report.single.push(group);
-                    uncompared = None;
+                    (uncompared, is_equal) = (None, found.is_empty());
                     break;
                 }
             };
             uncompared = Some(pass.absent.clone()).filter(|nodes| !nodes.is_empty());
-            differs = pass.differing.is_some();
-            if !self.conclude(&pass, &mut found).await? {
+            is_equal = self.settles(&pass);
+            if self.only_clears || !self.conclude(&pass, &mut found).await? {
                 break;
             }
             uncompared = Some(Vec::new());
         }
-        // An unrepaired finding stands until a complete comparison finds the shard equal.
-        if uncompared.is_none() || !found.is_empty() {
-            let is_equal = uncompared.is_none() && !differs;
+        // An unrepaired finding stands until a comparison finds the shard equal.
+        if is_equal || !found.is_empty() {
             let ended = self
                 .earlier
                 .iter()
@@ -222,6 +234,18 @@ impl<'a> Run<'a> {
         self.report.differences.extend(found);
         self.progress.shards_done += 1;
         Ok(())
+    }
+
+    /// True if `pass` ends the shard's findings: it found no difference, and no replica that they name can still return.
+    fn settles(&self, pass: &Pass) -> bool {
+        let core = &self.router.core;
+        let covers = |dispute: Dispute| {
+            pass.compared_nodes().len() > pass.voters.len() / 2
+                && pass.absent.iter().all(|it| !dispute.named.contains(it) || core.has_left(*it))
+        };
+        pass.differing.is_none()
+            && (pass.absent.is_empty()
+                || core.verify_status.dispute(pass.group).is_some_and(covers))
     }
 
     /// Acts on the result of a pass. Returns true if another pass has to check a repair.
@@ -238,9 +262,8 @@ impl<'a> Run<'a> {
         };
         let (shard, contradicted) = (pass.group, pass.contradicted());
         let Some(contradicted) = contradicted else {
-            let nodes = pass.classes.iter().flatten().map(|voter| voter.node).collect();
             tracing::error!(group = shard.0, "replicas differ, and no majority agrees");
-            found.push(Difference::new(shard, range, nodes, Repair::NoMajority));
+            found.push(self.record_undecided(pass, range).await);
             return Ok(false);
         };
         let not_rebuilt = |reason: &str| Repair::NotRebuilt { reason: reason.to_owned() };
@@ -253,42 +276,76 @@ impl<'a> Run<'a> {
         };
         tracing::error!(group = shard.0, node = voter.node.0, "a majority contradicts a replica");
         let difference = |node, repair| Difference::new(shard, range.clone(), vec![node], repair);
-        let begun = difference(voter.node, not_rebuilt(record::REPAIR_UNENDED));
-        let repair = match self.begin_repair(pass, found, begun).await {
-            Ok(()) => repair::rebuild(&self.router.core, pass, voter).await?,
-            Err(reason) => not_rebuilt(reason),
-        };
-        let is_rebuilt = matches!(repair, Repair::Rebuilt { .. });
-        found.push(difference(voter.node, repair));
-        for other in contradicted.iter().filter(|it| !is_rebuilt && **it != voter) {
-            found.push(difference(
+        let mut begun = vec![difference(voter.node, not_rebuilt(record::REPAIR_UNENDED))];
+        for other in contradicted.iter().filter(|it| **it != voter) {
+            begun.push(difference(
                 other.node,
                 not_rebuilt("another replica has to be rebuilt first"),
             ));
         }
+        begun[0].repair = match self.begin_repair(pass, found, &begun).await {
+            Ok(()) => repair::rebuild(&self.router.core, pass, voter).await?,
+            Err(reason) => not_rebuilt(&reason),
+        };
+        let is_rebuilt = begun[0].is_repaired();
+        if is_rebuilt {
+            begun.truncate(1);
+        }
+        found.extend(begun);
         Ok(is_rebuilt)
     }
 
-    /// Records `begun`, so that the finding survives a stop of this node. An error says why the repair must not begin.
+    /// Records and returns a finding without a majority. With a shard's first finding, its voters become the originals.
+    async fn record_undecided(&mut self, pass: &Pass, range: KeyRange) -> Difference {
+        let finding = Difference::new(pass.group, range, pass.compared_nodes(), Repair::NoMajority);
+        // A node of an earlier release would not report its snapshots.
+        let tracks_snapshots = self.router.core.cluster.has_format(FORMAT_21);
+        let change = |row: &mut VerifyRow| {
+            if tracks_snapshots && row.dispute(pass.group).is_none() {
+                row.evidence.entry(pass.group).or_default().originals.clone_from(&pass.voters);
+            }
+            record::add(&mut row.record.findings, std::slice::from_ref(&finding));
+        };
+        // After a failure, the result of the shard is recorded without originals.
+        let _ = record::publish(self.router, change).await;
+        finding
+    }
+
+    /// Records `begun`, so that the findings survive a stop of this node. The first is about the replica to rebuild. An error
+    /// says why the repair must not begin.
     async fn begin_repair(
         &mut self,
         pass: &Pass,
         found: &[Difference],
-        begun: Difference,
-    ) -> Result<(), &'static str> {
+        begun: &[Difference],
+    ) -> Result<(), String> {
         const UNRECORDED: &str = "the finding cannot be recorded";
-        if found.iter().any(|earlier| earlier.nodes == begun.nodes) {
-            return Err("it differs again after it was rebuilt");
+        if found.iter().any(|earlier| earlier.nodes == begun[0].nodes) {
+            return Err("it differs again after it was rebuilt".to_owned());
         }
-        let stored = record::change_findings(self.router, &[], found).await.ok_or(UNRECORDED)?;
-        let majority = pass.majority_nodes();
-        if stored.iter().any(|it| it.shard == pass.group && it.discredits(&majority)) {
-            return Err(
+        let row = record::change_findings(self.router, &[], found).await.ok_or(UNRECORDED)?;
+        if !row.credits(pass.group, pass.majority().unwrap_or_default(), pass.voters.len()) {
+            // Without such a finding, the contradicted replica would count as wrong, and accept a snapshot.
+            if row.dispute(pass.group).is_some_and(|it| !it.lacks_majority) {
+                self.record_undecided(pass, begun[0].range.clone()).await;
+            }
+            return Err(format!(
                 "the majority may have copied wrong rows since an earlier finding, so write the right values \
-                 again, or replace the replicas that you distrust with `flotilla node drain` while a trusted one leads",
-            );
+                 again, or choose the right replica with `flotilla verify --shard {} --trust NODE`",
+                pass.group.0
+            ));
         }
-        record::change_findings(self.router, &[], &[begun]).await.ok_or(UNRECORDED)?;
+        let (majority, mut decided) = (pass.majority_nodes(), row.record.findings);
+        decided.retain(|it| it.shard == pass.group && it.discredits(&majority));
+        // A disputed replica that was not compared keeps a finding, so that it is compared when it returns.
+        let mut begun = begun.to_vec();
+        for node in
+            pass.absent.iter().filter(|node| decided.iter().any(|it| it.nodes.contains(node)))
+        {
+            let repair = Repair::NotRebuilt { reason: "it could not be compared".to_owned() };
+            begun.push(Difference { nodes: vec![*node], repair, ..begun[0].clone() });
+        }
+        record::change_findings(self.router, &decided, &begun).await.ok_or(UNRECORDED)?;
         Ok(())
     }
 }

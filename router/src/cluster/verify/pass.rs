@@ -21,7 +21,9 @@ pub(super) struct Pass {
     pub(super) group: GroupId,
     /// The version of the members, which was the same for all slices.
     pub(super) conf_version: u64,
-    voters: usize,
+    pub(super) voters: Vec<ReplicaDescriptor>,
+    /// The node whose replica an operator has declared right.
+    pub(super) trusted: Option<NodeId>,
     /// The node that led at the last slice.
     pub(super) leader: NodeId,
     /// The voters that have summed every slice. Those in one class had the same sums.
@@ -40,7 +42,8 @@ impl Pass {
         Pass {
             group,
             conf_version: first.shard.descriptor.epoch.conf_version,
-            voters: voters.len(),
+            voters: voters.clone(),
+            trusted: None,
             leader: first.leader,
             classes: vec![voters],
             absent: Vec::new(),
@@ -49,14 +52,22 @@ impl Pass {
         }
     }
 
-    /// The class that has more than half of all voters.
+    /// The class that has more than half of all voters. If a replica is trusted, its class takes that place.
     pub(super) fn majority(&self) -> Option<&[ReplicaDescriptor]> {
-        self.classes.iter().find(|class| class.len() > self.voters / 2).map(Vec::as_slice)
+        self.classes.iter().map(Vec::as_slice).find(|class| match self.trusted {
+            Some(trusted) => class.iter().any(|voter| voter.node == trusted),
+            None => class.len() > self.voters.len() / 2,
+        })
     }
 
     /// The nodes of the majority; empty without one.
     pub(super) fn majority_nodes(&self) -> Vec<NodeId> {
         self.majority().unwrap_or_default().iter().map(|voter| voter.node).collect()
+    }
+
+    /// The nodes of the voters that have summed every slice.
+    pub(super) fn compared_nodes(&self) -> Vec<NodeId> {
+        self.classes.iter().flatten().map(|voter| voter.node).collect()
     }
 
     /// The compared voters outside the majority; `None` without a majority.
@@ -101,6 +112,7 @@ impl Run<'_> {
         let (mut after, mut begun) = (None, core.environment.now());
         let mut round = round::compare(core, group, (&after, SLICE_BYTES_MAX), &|_| false).await?;
         let (mut pass, mut narrowed, mut rows) = (Pass::new(group, &round), 0, 0);
+        pass.trusted = core.verify_status.dispute(group).and_then(|it| it.trusted);
         loop {
             if round.differs() {
                 round = self.round(&pass, &after, SLICE_BYTES_MAX).await?;

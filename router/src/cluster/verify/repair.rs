@@ -25,8 +25,8 @@ pub(super) async fn rebuild(
     voter: ReplicaDescriptor,
 ) -> Result<Repair, RouteError> {
     let not_rebuilt = |reason: String| Ok(Repair::NotRebuilt { reason });
-    // A voter without sums may be in a rebuild itself.
-    if let Some(node) = pass.absent.first() {
+    // A voter without sums may be in a rebuild itself. An operator's decision must not wait for a voter that is lost.
+    if let Some(node) = pass.absent.first().filter(|_| pass.trusted.is_none()) {
         return not_rebuilt(format!("the replica on node {node} could not be compared"));
     }
     let Some(sum) = contradicted_sum(core, pass, voter).await? else {
@@ -60,8 +60,9 @@ async fn contradicted_sum(
     voter: ReplicaDescriptor,
 ) -> Result<Option<SumId>, RouteError> {
     let Some(majority) = pass.majority() else { return Ok(None) };
+    let is_absent = |voter: &ReplicaDescriptor| pass.absent.contains(&voter.node);
     for after in &pass.divided_after {
-        let compared = round::compare(core, pass.group, (after, SLICE_BYTES_MAX), &|_| false);
+        let compared = round::compare(core, pass.group, (after, SLICE_BYTES_MAX), &is_absent);
         let round = match compared.await {
             Ok(round) => round,
             Err(PassError::Stopping(error)) => return Err(error),
@@ -69,7 +70,7 @@ async fn contradicted_sum(
         };
         let agreed = round.sum_of(majority[0]);
         if round.shard.descriptor.epoch.conf_version == pass.conf_version
-            && round.sums.len() == round.shard.members.voters.len()
+            && round.sums.len() + pass.absent.len() == round.shard.members.voters.len()
             && majority.iter().all(|it| round.sum_of(*it) == agreed)
             && round.sum_of(voter) != agreed
         {

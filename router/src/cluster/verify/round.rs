@@ -1,7 +1,7 @@
 //! One round of a comparison: the leader proposes an entry, and the voters report their sums for it.
 
 use super::wire::{VerifyRequest, ask};
-use crate::cluster::handover::requests::{descriptor_of, pause};
+use crate::cluster::handover::requests::{known_descriptor, pause};
 use crate::cluster::rpc::RpcError;
 use crate::core::RouterCore;
 use crate::error::RouteError;
@@ -9,9 +9,7 @@ use bytes::Bytes;
 use flotilla_shard::command::Slice;
 use flotilla_shard::comparison::{Proposal, RowsSum, SumId, SumState};
 use flotilla_shard::raft::Index;
-use flotilla_shard::{
-    Descriptor, GroupId, META_GROUP, NodeId, ReplicaDescriptor, ShardReport, pages,
-};
+use flotilla_shard::{GroupId, NodeId, ReplicaDescriptor, ShardReport, pages};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,11 +127,7 @@ async fn propose(
     let until = core.environment.now() + WAIT_MAX;
     let (mut hint, mut wait, mut turn) = (core.known_leader(group), PAUSES[0], 0);
     while !core.cluster.has_ended(group) {
-        let known = match group {
-            META_GROUP => core.cluster.meta().map(|it| Descriptor::clone(&it)),
-            _ => descriptor_of(core, group),
-        };
-        let voters = known.map(|it| it.replicas).unwrap_or_default();
+        let voters = known_descriptor(core, group).map(|it| it.replicas).unwrap_or_default();
         turn += 1;
         let in_turn = voters.get(turn % voters.len().max(1)).map(|voter| voter.node);
         let node = hint.take().or(in_turn).unwrap_or(core.options.node);

@@ -2,37 +2,72 @@
 //! next leader continues there.
 
 use super::Run;
+use super::follow_up::{self, Rechecks};
 use super::record::{self, VerifyRecord};
 use crate::cluster::meta_row::MetaRowError;
+use crate::core::RouterCore;
 use crate::router::Router;
 use flotilla_shard::{FORMAT_20, GroupId, META_GROUP};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// The shortest and the longest pause between two reads of the record.
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(30)];
 
 impl Router {
-    /// Starts the task that keeps this node's findings current, and compares all replicas every `interval`. With an
-    /// interval of zero this node starts no comparison.
+    /// Starts the tasks that keep this node's findings current, and compare all replicas every `interval`. With an
+    /// interval of zero this node compares only shards with open findings.
     pub fn verify_periodically(&self, interval: Duration, bytes_per_second: u64) {
         let [shortest, longest] = POLL_INTERVALS;
         let poll = if interval.is_zero() { longest } else { interval.clamp(shortest, longest) };
-        let (weak, environment) = (Arc::downgrade(&self.core), self.core.environment.clone());
+        let ticker = Ticker::new(self, poll);
         self.core.spawn(async move {
-            while environment.after(poll).await.is_ok()
-                && let Some(core) = weak.upgrade()
-                && !core.closed.load(Ordering::Acquire)
-            {
-                if core.cluster.has_format(FORMAT_20)
-                    && let Err(error) =
-                        run_if_due(&Router { core }, interval, bytes_per_second).await
-                {
+            while let Some(router) = ticker.next().await {
+                if let Err(error) = run_if_due(&router, interval, bytes_per_second).await {
                     tracing::debug!(%error, "the periodic comparison of replicas waits");
                 }
             }
         });
+        // A comparison may take hours, so each of these jobs has its own task.
+        let (ticker, mut rechecks) = (Ticker::new(self, follow_up::INTERVAL), Rechecks::default());
+        self.core.spawn(async move {
+            while let Some(router) = ticker.next().await {
+                if let Err(error) = rechecks.run(&router, bytes_per_second).await {
+                    tracing::debug!(%error, "the comparison of a disputed shard waits");
+                }
+            }
+        });
+        let ticker = Ticker::new(self, follow_up::INTERVAL);
+        self.core.spawn(async move {
+            while let Some(router) = ticker.next().await {
+                follow_up::yield_distrusted(&router).await;
+            }
+        });
+    }
+}
+
+/// Paces a background task without keeping its router alive.
+struct Ticker {
+    core: Weak<RouterCore>,
+    interval: Duration,
+}
+
+impl Ticker {
+    fn new(router: &Router, interval: Duration) -> Ticker {
+        Ticker { core: Arc::downgrade(&router.core), interval }
+    }
+
+    /// Waits for the next tick at which the cluster can compare replicas. `None` once the router is closed.
+    async fn next(&self) -> Option<Router> {
+        loop {
+            let environment = self.core.upgrade()?.environment.clone();
+            environment.after(self.interval).await.ok()?;
+            let core = self.core.upgrade().filter(|it| !it.closed.load(Ordering::Acquire))?;
+            if core.cluster.has_format(FORMAT_20) {
+                return Some(Router { core });
+            }
+        }
     }
 }
 

@@ -207,7 +207,8 @@ impl World {
 }
 
 /// Records the keys of the rows that a forced recovery sets aside.
-struct SetAsideKeys(Arc<Mutex<BTreeSet<Bytes>>>);
+#[derive(Default)]
+pub(crate) struct SetAsideKeys(Arc<Mutex<BTreeSet<Bytes>>>);
 
 impl SetAsideWriter for SetAsideKeys {
     fn write(&self, copy: PinnedCopy) -> oneshot::Receiver<SetAsideOutcome> {

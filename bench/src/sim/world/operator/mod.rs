@@ -15,7 +15,7 @@ mod backups;
 mod comparisons;
 mod disk_filler;
 mod handovers;
-mod loss_during_faults;
+pub(super) mod loss_during_faults;
 mod quorum_loss;
 mod restores;
 mod watcher;

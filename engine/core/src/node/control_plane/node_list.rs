@@ -37,7 +37,7 @@ pub(crate) struct NodeChanges {
     pub(in crate::node) record: Arc<BootstrapRecord>,
     /// The number of replicas per shard in the cluster's initial node list.
     pub(in crate::node) copies: Option<u8>,
-    pub(in crate::node) router: Router,
+    pub(crate) router: Router,
     pub(in crate::node) transport: TransportSlot,
     pub(in crate::node) others: OtherNodes,
     /// The data format to which the cluster is upgraded.

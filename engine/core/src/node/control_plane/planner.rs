@@ -17,6 +17,7 @@ use flotilla_router::cluster::planner::Order;
 use flotilla_router::cluster::planner::OrderKind;
 use flotilla_router::cluster::planner::Reason;
 use flotilla_router::cluster::planner::{Action, Layout, Step};
+use flotilla_router::cluster::verify::Disputes;
 use flotilla_router::transport::{PeerMessage, Transport};
 use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::effects::Event;
@@ -67,6 +68,7 @@ struct InputVersions {
     reachable: BTreeSet<NodeId>,
     dead: BTreeSet<NodeId>,
     is_paused: bool,
+    disputes: Disputes,
 }
 
 impl Planner {
@@ -101,8 +103,14 @@ impl Planner {
         self.is_automatic = !is_paused;
         let versions = (stored, changes.known().version);
         let (cluster, counted) = (changes.router.cluster(), changes.router.cluster().changes());
-        let inputs =
-            InputVersions { versions, reachable, dead: cluster.survey().dead(), is_paused };
+        let disputes = wait(changes.router.read_disputes());
+        let inputs = InputVersions {
+            versions,
+            reachable,
+            dead: cluster.survey().dead(),
+            is_paused,
+            disputes,
+        };
         if self.idle.as_ref().is_some_and(|idle| idle.stands(&inputs, counted)) {
             return Ok(());
         }
@@ -129,7 +137,7 @@ impl Planner {
                 tracing::debug!(%error, "the cells cannot be stored now");
             }
         }
-        let steps = outlook.steps_towards(&layout);
+        let steps = outlook.steps_around(&layout, &inputs.disputes);
         let (at, rest) = (Instant::now(), REST_PER_SHARD * situation.shards.len() as u32);
         self.idle = steps.is_empty().then_some(EmptyPlan { inputs, changes: counted, at, rest });
         self.planned = announce(placement_state, &situation, &steps, &self.planned);

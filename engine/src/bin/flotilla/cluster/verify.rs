@@ -20,6 +20,15 @@ const LACK: &str = "cannot compare replicas";
 /// Arguments of `flotilla verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
+    /// With --trust: the shard whose replicas differ. All shards are still compared.
+    #[arg(long, value_name = "SHARD", requires = "trust")]
+    shard: Option<u64>,
+
+    /// Declare this node's replica of --shard right, and rebuild those that differ from it, even
+    /// if they are the majority.
+    #[arg(long, value_name = "NODE", requires = "shard")]
+    trust: Option<u64>,
+
     #[command(flatten)]
     asked: AdminTarget,
 
@@ -32,7 +41,7 @@ pub fn run(args: &VerifyArgs) -> Result<(), Failure> {
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
     let style = ProgressStyle::with_template("{wide_bar} {msg}  {eta}");
     bar.set_style(style.expect("a constant template is valid"));
-    let ended = follow(&args.asked, &bar);
+    let ended = follow(args, &bar);
     bar.finish_and_clear();
     let view = ended?;
     if let Some(error) = &view.error {
@@ -50,8 +59,13 @@ pub fn run(args: &VerifyArgs) -> Result<(), Failure> {
 }
 
 /// Starts a comparison, or joins the one that is running, and waits for its end.
-fn follow(asked: &AdminTarget, bar: &ProgressBar) -> Result<VerifyView, Failure> {
-    let mut view: VerifyView = asked.call("/verify", Some(VerifyOrderView::Start), LACK)?;
+fn follow(args: &VerifyArgs, bar: &ProgressBar) -> Result<VerifyView, Failure> {
+    let order = match args.shard.zip(args.trust) {
+        Some((shard, node)) => VerifyOrderView::Trust { shard, node },
+        None => VerifyOrderView::Start,
+    };
+    let asked = &args.asked;
+    let mut view: VerifyView = asked.call("/verify", Some(order), LACK)?;
     let driver = view.node_id;
     while view.running {
         let VerifyView { shards, shards_done, shard_permille, bytes, .. } = view;

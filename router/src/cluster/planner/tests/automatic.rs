@@ -173,6 +173,25 @@ fn large_shards_that_do_not_split_say_why() {
 }
 
 #[test]
+fn a_disputed_shard_only_gets_back_lost_copies() {
+    let disputes = [(GroupId(1), Default::default())].into();
+    let plan = |measured: &Measured| -> Vec<String> {
+        let steps = measured.look(|it| it.steps_around(&Layout::default(), &disputes));
+        let own = steps.iter().filter(|step| step.group == GroupId(1));
+        own.map(|step| step.action.describe(&measured.cluster.shards[&step.group])).collect()
+    };
+    let mut measured = Measured::new(4, 4);
+    measured.shard(1).bytes = 100_000 * MIB;
+    assert!(measured.plan().iter().any(|it| it.starts_with("1: ")) && plan(&measured).is_empty());
+    measured.cluster.state(3, MemberState::Draining);
+    assert!(plan(&measured).is_empty());
+    measured.cluster.set(1, &[1, 2, 3], &[4]);
+    assert_eq!(plan(&measured), ["remove from node 4"]);
+    measured.cluster.state(3, MemberState::Lost);
+    assert_eq!(plan(&measured), ["move a replica from node 3 to node 4"]);
+}
+
+#[test]
 fn one_hot_key_moves_no_replica() {
     let mut measured = Measured::new(5, 100);
     (1..=100).for_each(|shard| measured.shard(shard).writes = 700);

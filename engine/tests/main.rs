@@ -1,5 +1,6 @@
 //! The engine from the outside: embedded in programs, as a server, and as a command.
 
+mod abandoned_shards;
 mod across_shards;
 mod admin;
 #[cfg(feature = "server")]

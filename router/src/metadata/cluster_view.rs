@@ -3,6 +3,7 @@
 //!
 //! Invariant: only newer values replace older ones, so late and repeated messages do no harm.
 
+use super::abandoned::abandoned_shards;
 use super::load_stats::StatsTable;
 use super::node_list::NodeList;
 use crate::metadata::group_list::GroupList;
@@ -10,7 +11,7 @@ use crate::metadata::user_list::Users;
 use arc_swap::ArcSwapOption;
 use flotilla_shard::{Descriptor, Epoch, Format, GroupId, NodeId, ReplicaId, ShardReport};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 
@@ -193,6 +194,11 @@ impl ClusterView {
     /// The descriptor in the newest report of `group`.
     pub(crate) fn descriptor_of(&self, group: GroupId) -> Option<Descriptor> {
         self.shards.lock().get(&group).map(|report| report.descriptor.clone())
+    }
+
+    /// The [`abandoned_shards`] among those that have reported. `counts` must not read the reports.
+    pub(crate) fn abandoned_shards(&self, counts: impl Fn(NodeId) -> bool) -> BTreeSet<GroupId> {
+        abandoned_shards(&self.shards.lock(), counts)
     }
 
     /// The groups that have reported.

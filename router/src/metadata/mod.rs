@@ -12,10 +12,12 @@
 //! | `load_stats` | sizes and load of shards and nodes | the node that measures them |
 //! | `order` | what the planner asks of a shard's leader | none: the planner repeats them |
 //! | `format_report` | a node's state in an upgrade | that node |
+//! | `abandoned` | the shards without keys and without a quorum | none: they follow from the members of all shards |
 //! | `cluster_view` | this node's cache of the lists, the statistics and the members of all shards | |
 //!
 //! What is absent: IO, and all decisions except how cells are formed.
 
+pub(crate) mod abandoned;
 pub(crate) mod bootstrap_record;
 pub(crate) mod cells;
 pub(crate) mod cluster_view;

@@ -12,6 +12,7 @@
 //! | `node_state` | which nodes this node has fenced off, and which coordinator it obeys |
 //! | `key_ownership`, `range_repair` | replicas may have missed splits and merges: who owns each key, and the steps to get there |
 //! | `set_aside` | saving the rows that the repair of the ranges deletes |
+//! | `abandoned` | ending shards without keys, which needs only an inventory |
 //!
 //! Invariants:
 //!
@@ -24,6 +25,7 @@
 //!
 //! What is absent: excluding the lost nodes permanently, which is a change of the node list.
 
+mod abandoned;
 mod error;
 #[cfg(test)]
 mod golden;

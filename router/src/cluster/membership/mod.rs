@@ -18,6 +18,7 @@ mod tests;
 pub use crate::metadata::node_list::{ListedNode, META_GROUP, MemberState, NodeList};
 pub use error::{COPIES_MAX, ChangeRefused};
 
+use crate::metadata::abandoned::abandoned_shards;
 use crate::metadata::bootstrap_record::BootstrapRecord;
 use flotilla_shard::{GroupId, NodeId, ReplicaDescriptor, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,7 +67,8 @@ impl ChangeContext {
             is_complete: covers_all_keys(shards),
             ..ChangeContext::default()
         };
-        for (group, report) in shards {
+        let abandoned = abandoned_shards(shards, |node| facts.reachable.contains(&node));
+        for (group, report) in shards.iter().filter(|(group, _)| !abandoned.contains(group)) {
             let members = &report.members;
             let all: BTreeSet<NodeId> = members.all().iter().map(|member| member.node).collect();
             if *group == META_GROUP {

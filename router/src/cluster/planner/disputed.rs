@@ -15,7 +15,7 @@ impl Planner<'_> {
                 continue;
             };
             self.placed.insert(*group);
-            if !report.members.learners.is_empty() {
+            if !report.members.learners.is_empty() && self.has_majority(report) {
                 placements.push(self.placement(report, voters(report).collect(), Vec::new()));
             }
         }

@@ -79,7 +79,7 @@ impl Progress {
             }
         }
         let down = unreachable(view);
-        for report in view.shards.values() {
+        for report in &planner.counted {
             let members = report.members.all().into_iter().map(|member| member.node);
             for node in members.collect::<BTreeSet<_>>() {
                 let Some(progress) = nodes.get_mut(&node) else { continue };

@@ -6,6 +6,7 @@ use super::voter_sets::{added, mix, odd_up_to};
 use super::zones::Zones;
 use super::{Cell, PlanView};
 use crate::cluster::membership::covers_all_keys;
+use crate::metadata::abandoned::{abandoned_shards, has_quorum};
 use crate::metadata::node_list::{META_GROUP, MemberState};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::{GroupId, NodeId, Placement, ShardReport};
@@ -41,6 +42,8 @@ pub(super) struct ReplicaTarget {
 pub(super) struct Planner<'v> {
     pub(super) view: PlanView<'v>,
     pub(super) places: BTreeMap<NodeId, NodeSlot>,
+    /// The shards whose replicas count, which are all except the abandoned ones.
+    pub(super) counted: Vec<&'v ShardReport>,
     /// The nodes to which replicas can move now.
     pub(super) ready: Vec<NodeId>,
     wanted: ReplicaTarget,
@@ -68,7 +71,11 @@ impl<'v> Planner<'v> {
             let place = NodeSlot { state: listed.state, is_reachable, replicas: 0, arriving: 0 };
             places.insert(*node, place);
         }
-        for report in view.shards.values() {
+        let responds = |node| places.get(&node).is_some_and(|place| place.is_reachable);
+        let abandoned = abandoned_shards(view.shards, responds);
+        let mut counted: Vec<&ShardReport> = view.shards.values().collect();
+        counted.retain(|report| !abandoned.contains(&report.descriptor.group));
+        for report in &counted {
             for member in report.members.voters.iter().chain(&report.members.learners) {
                 if let Some(place) = places.get_mut(&member.node) {
                     place.replicas += 1;
@@ -87,6 +94,7 @@ impl<'v> Planner<'v> {
         let mut planner = Planner {
             view,
             places,
+            counted,
             ready,
             wanted,
             wanted_of_meta,
@@ -102,7 +110,8 @@ impl<'v> Planner<'v> {
             && covers_all_keys(view.shards)
         {
             let copies = |group| planner.wanted(group).copies.min(usable);
-            planner.share = Some(view.shards.keys().map(|g| copies(*g)).sum::<usize>() / usable);
+            let all: usize = planner.counted.iter().map(|it| copies(it.descriptor.group)).sum();
+            planner.share = Some(all / usable);
         }
         planner
     }
@@ -164,7 +173,7 @@ impl<'v> Planner<'v> {
     /// The number of replicas on each node, without the learners that are on their way to become voters.
     pub(super) fn replicas_in_place(&self) -> BTreeMap<NodeId, usize> {
         let mut replicas: BTreeMap<NodeId, usize> = BTreeMap::new();
-        for report in self.view.shards.values() {
+        for report in &self.counted {
             let members = &report.members;
             let stay = self.room(report, members.voters.iter().map(|voter| voter.node)) > 0;
             let learners = members.learners.iter().filter(|_| stay);
@@ -183,10 +192,7 @@ impl<'v> Planner<'v> {
 
     /// True if a majority of the shard's voters responds, so that it can change its members.
     pub(super) fn has_majority(&self, report: &ShardReport) -> bool {
-        [&report.members.voters, &report.members.outgoing].into_iter().all(|voters| {
-            let reachable = voters.iter().filter(|voter| self.is_reachable(voter.node)).count();
-            voters.is_empty() || reachable > voters.len() / 2
-        })
+        has_quorum(&report.members, |node| self.is_reachable(node))
     }
 
     /// The number of learners that a shard with these voters keeps.

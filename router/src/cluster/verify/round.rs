@@ -149,6 +149,11 @@ async fn propose(
             Ok(Proposal::Refused { leader }) => hint = leader,
             Err(_) => {}
         }
+        if known_descriptor(core, group).is_some_and(|it| it.range.is_empty())
+            && core.cluster.abandoned_shards(|node| core.reaches(node)).contains(&group)
+        {
+            break;
+        }
         if core.environment.now() >= until {
             return Err(PassError::NoLeader);
         }

@@ -301,6 +301,7 @@ impl ControlLoop {
                 self.questioned_at = Instant::now();
                 self.announced = None;
                 self.question();
+                self.end_abandoned_shards();
             }
             self.announce();
         }
@@ -465,6 +466,11 @@ impl ControlLoop {
                 let _ = self.parts.changes.transport.send(voter.node, vec![message]);
             }
         }
+    }
+
+    /// Every node does this, since the leader of the meta group may never have heard of such a shard.
+    fn end_abandoned_shards(&self) {
+        wait(self.parts.changes.router.end_abandoned_shards(Instant::now() + QUERY_TIMEOUT));
     }
 
     /// This node's address, if it differs from the one in `list`.

@@ -224,6 +224,14 @@ groups:
           summary: "{{ $labels.instance }} has no disk space for its journal"
           description: "Pending writes wait for space, and new data is refused. Free space on the disk of its data directory; no restart is needed."
 
+      - alert: FlotillaFilesLost
+        expr: max by (instance) (flotilla_disk_files_lost) > 0
+        labels:
+          severity: page
+        annotations:
+          summary: "files of {{ $labels.instance }} were deleted or replaced"
+          description: "It stores no more writes, and may lose its data when it stops. Make a backup before any restart."
+
       - alert: FlotillaDiskFull
         expr: max by (instance) (flotilla_disk_full) > 0
         labels:

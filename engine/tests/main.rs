@@ -42,6 +42,7 @@ mod journal_flips;
 mod key_estimates;
 mod kit;
 mod leases;
+mod lost_files;
 mod meeting;
 mod nodes;
 mod old_copies;

@@ -41,6 +41,8 @@ pub mod comparison;
 mod compat;
 pub mod descriptor;
 pub mod diagnosis;
+#[doc(hidden)]
+pub mod file_losses;
 pub mod forced_recovery;
 pub mod format;
 pub mod heartbeats;

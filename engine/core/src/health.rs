@@ -8,6 +8,7 @@
 //!
 //! What is absent: the evaluation over several nodes (`flotilla status`).
 
+use crate::data::directory::LostFile;
 use crate::data::disk_speed::DiskSpeed;
 use crate::error::Error;
 use crate::identity::lost_directory::LOST_DIRECTORY;
@@ -17,6 +18,7 @@ use flotilla_shard::{GroupId, Lanes, NodeId, ShardLag};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGauge, Registry};
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -52,6 +54,9 @@ pub struct Health {
     /// True if the disk is so slow that it delays the writes which need this node. False while
     /// nothing is written, since the speed is then unknown.
     pub is_disk_slow: bool,
+    /// A file of the data directory that was deleted or replaced while the node ran. The node stores no more writes, and
+    /// may lose its data when it stops: call [`Engine::backup_to`](crate::Engine::backup_to) first.
+    pub lost_file: Option<PathBuf>,
     /// Reasons why the node leads no shard.
     pub leads_nothing: Vec<String>,
     /// Reasons why the node transfers its leaderships where it can.
@@ -116,6 +121,7 @@ impl Health {
             && self.has_stuck_lock() == other.has_stuck_lock()
             && self.is_disk_full == other.is_disk_full
             && self.is_disk_slow == other.is_disk_slow
+            && self.lost_file == other.lost_file
             && self.leads_nothing == other.leads_nothing
             && self.rather_follows == other.rather_follows
             && self.claimed == other.claimed
@@ -142,6 +148,7 @@ impl Health {
             oldest_lock: lanes.oldest_lock().filter(|(_, age)| age.as_secs() > 0),
             is_disk_full: lanes.is_disk_full(),
             is_disk_slow: speed.is_slow(),
+            lost_file: None,
             leads_nothing: lanes.forbidden(),
             rather_follows: lanes.reluctant(),
             differences: Vec::new(),
@@ -171,6 +178,7 @@ pub(crate) struct HealthSource {
     /// Weak, since metrics may outlive the node.
     port: Weak<OnceLock<Arc<TcpTransport>>>,
     speed: DiskSpeed,
+    lost: LostFile,
     verified: VerifyStatus,
 }
 
@@ -179,9 +187,10 @@ impl HealthSource {
         lanes: Lanes,
         port: &Arc<OnceLock<Arc<TcpTransport>>>,
         speed: DiskSpeed,
+        lost: LostFile,
         verified: VerifyStatus,
     ) -> HealthSource {
-        HealthSource { lanes, port: Arc::downgrade(port), speed, verified }
+        HealthSource { lanes, port: Arc::downgrade(port), speed, lost, verified }
     }
 
     /// Reads the present health.
@@ -190,8 +199,8 @@ impl HealthSource {
         let transport = port.as_ref().and_then(|port| port.get());
         let peers = transport.map_or_else(Vec::new, |transport| transport.peers());
         let claim = transport.and_then(|transport| transport.claim());
-        let differences = self.verified.findings();
-        Health { differences, ..Health::of(&self.lanes, &self.speed, &peers, claim) }
+        let (differences, lost_file) = (self.verified.findings(), self.lost.get().cloned());
+        Health { differences, lost_file, ..Health::of(&self.lanes, &self.speed, &peers, claim) }
     }
 
     /// Registers metrics that read the health.
@@ -207,6 +216,7 @@ struct Gauges {
     behind: IntGauge,
     restoring: IntGauge,
     links: IntGauge,
+    files_lost: IntGauge,
     oldest_lock: IntGauge,
     unrepaired: IntGauge,
     rebuilt: IntGauge,
@@ -234,6 +244,10 @@ impl Gauges {
                 "flotilla_peers_unlinked",
                 "Other nodes that are not connected in both directions.",
             )?,
+            files_lost: IntGauge::new(
+                "flotilla_disk_files_lost",
+                "1 once a file that the node needs was deleted or replaced while it ran.",
+            )?,
             unrepaired: IntGauge::new(
                 "flotilla_verify_differences",
                 "Differences between replicas in the cluster that are not repaired.",
@@ -255,7 +269,9 @@ impl Gauges {
 
     fn all(&self) -> impl Iterator<Item = &IntGauge> {
         let verify = [&self.unrepaired, &self.rebuilt, &self.uncompared, &self.verified_at];
-        [&self.behind, &self.restoring, &self.links, &self.oldest_lock].into_iter().chain(verify)
+        [&self.behind, &self.restoring, &self.links, &self.oldest_lock, &self.files_lost]
+            .into_iter()
+            .chain(verify)
     }
 }
 
@@ -271,6 +287,7 @@ impl Collector for Gauges {
         self.restoring.set(gauge(health.restoring.len()));
         self.oldest_lock.set(health.oldest_lock.map_or(0, |(_, age)| age.as_secs().cast_signed()));
         self.links.set(gauge(health.links.len()));
+        self.files_lost.set(i64::from(health.lost_file.is_some()));
         let rebuilt = health.differences.iter().filter(|it| it.is_repaired()).count();
         self.rebuilt.set(gauge(rebuilt));
         self.unrepaired.set(gauge(health.differences.len() - rebuilt));

@@ -39,6 +39,7 @@ mod lock;
 pub mod metrics;
 mod node;
 mod options;
+mod poller;
 mod procedure;
 mod replicated;
 mod restore_steps;

@@ -14,10 +14,10 @@
 
 use crate::core::RouterCore;
 use crate::router::Router;
-use crate::transport::{ADMIN_TAG, CALLS_TAG, PeerMessage, RECOVERY_TAGS, VERIFY_TAG};
+use crate::transport::{ADMIN_TAG, CALLS_TAG, FILES_TAG, PeerMessage, RECOVERY_TAGS, VERIFY_TAG};
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use flotilla_shard::{FORMAT_10, FORMAT_19, FORMAT_20, Format, NodeId};
+use flotilla_shard::{FORMAT_10, FORMAT_19, FORMAT_20, FORMAT_21, Format, NodeId};
 use futures_util::future::{Either, FutureExt, join_all};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -43,6 +43,9 @@ pub enum Topic {
     Verify,
     /// Which calls a node can run, and which it has passed back. The request is empty.
     Calls,
+    /// Which nodes have lost files of their data directories.
+    #[doc(hidden)]
+    Files,
 }
 
 /// How the calls of one topic are made.
@@ -73,8 +76,15 @@ enum Framing {
 }
 
 impl Topic {
-    const ALL: [Topic; 6] =
-        [Topic::Redis, Topic::Cursor, Topic::Admin, Topic::Recovery, Topic::Verify, Topic::Calls];
+    const ALL: [Topic; 7] = [
+        Topic::Redis,
+        Topic::Cursor,
+        Topic::Admin,
+        Topic::Recovery,
+        Topic::Verify,
+        Topic::Calls,
+        Topic::Files,
+    ];
 
     fn rules(self) -> TopicRules {
         match self {
@@ -110,6 +120,13 @@ impl Topic {
             Topic::Calls => TopicRules {
                 framing: Framing::Prefix(CALLS_TAG),
                 format_min: Some(FORMAT_20),
+                needs_connection: true,
+                timeout: None,
+                retry_pause: None,
+            },
+            Topic::Files => TopicRules {
+                framing: Framing::Prefix(FILES_TAG),
+                format_min: Some(FORMAT_21),
                 needs_connection: true,
                 timeout: None,
                 retry_pause: None,

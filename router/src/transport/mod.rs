@@ -77,7 +77,7 @@ pub(crate) use wire::handshake::{
 };
 pub(crate) use wire::message::node_name;
 pub use wire::message::{Class, ForwardedRequest, PeerMessage};
-pub(crate) use wire::{ADMIN_TAG, CALLS_TAG, RECOVERY_TAGS, VERIFY_TAG};
+pub(crate) use wire::{ADMIN_TAG, CALLS_TAG, FILES_TAG, RECOVERY_TAGS, VERIFY_TAG};
 
 use flotilla_shard::{Format, NodeId, Refusal};
 use std::collections::BTreeMap;

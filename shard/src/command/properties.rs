@@ -48,6 +48,21 @@ impl Write {
         matches!(self, Write::Transaction { .. }) && self.as_lock().is_none()
     }
 
+    /// False for the writes that a read-only shard still needs: those of reads, and those that
+    /// complete a decided transaction or a handover, for which reads and backups wait.
+    pub(crate) fn changes_keys(&self) -> bool {
+        match self {
+            Write::Watch { .. } => false,
+            Write::Atomic { steps, .. } => steps.iter().any(|step| matches!(step, Step::Write(_))),
+            Write::Handover(_) => !self.is_delete_only(),
+            Write::Transaction { step, .. } => matches!(
+                &**step,
+                TransactionStep::Commit { rows, owed, .. } if !rows.is_empty() || !owed.rows.is_empty()
+            ),
+            _ => true,
+        }
+    }
+
     /// The format to which a shard must be upgraded before it accepts this write; `FORMAT_OLDEST`
     /// for writes that do not wait for an upgrade.
     pub fn format(&self) -> Format {

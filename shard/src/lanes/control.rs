@@ -3,6 +3,7 @@
 use super::Lanes;
 use crate::descriptor::{META_GROUP, NodeId};
 use crate::diagnosis::EventKind;
+use crate::file_losses::FileLosses;
 use crate::format::Format;
 use crate::lanes::lane::{Inbox, LaneEvent};
 use crate::lanes::shared::LanesShared;
@@ -179,6 +180,12 @@ impl Lanes {
     /// True while this node refuses new data because its disk is full.
     pub fn is_disk_full(&self) -> bool {
         self.inner.shared.is_disk_full.load(Relaxed)
+    }
+
+    /// The reports of lost files, by which the replicas of this node refuse writes.
+    #[doc(hidden)]
+    pub fn file_losses(&self) -> &Arc<FileLosses> {
+        &self.inner.shared.file_losses
     }
 
     /// Declares that this node runs on an old copy of its data directory, so its replicas have lost

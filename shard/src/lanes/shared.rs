@@ -13,6 +13,7 @@ use super::load::LaneLoad;
 use super::stalls::WriteStalls;
 use crate::admission::{Account, Budget, Part};
 use crate::diagnosis::Diagnosis;
+use crate::file_losses::FileLosses;
 use crate::lanes::lane::lifecycle::LifecycleEvents;
 use crate::metrics::ShardMetrics;
 use crate::process::clock;
@@ -116,6 +117,7 @@ pub(crate) struct LanesShared {
     accounts: OnceLock<Accounts>,
     stalls: Mutex<WriteStalls>,
     pub(super) is_disk_full: AtomicBool,
+    pub(super) file_losses: Arc<FileLosses>,
     pub(super) is_disk_scarce: AtomicBool,
     is_memory_full: AtomicBool,
     /// The write allowance that all replicas share; `write_rate` determines its refills.
@@ -175,6 +177,7 @@ impl LanesShared {
             accounts: OnceLock::new(),
             stalls: Mutex::default(),
             is_disk_full: AtomicBool::new(false),
+            file_losses: Arc::default(),
             is_disk_scarce: AtomicBool::new(false),
             is_memory_full: AtomicBool::new(false),
             write_account: Arc::default(),

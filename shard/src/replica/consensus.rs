@@ -209,7 +209,9 @@ impl Replica {
         if message.group != self.group || message.to != self.id {
             return;
         }
-        if self.lacks_room_for(now, &message.message) {
+        if self.lacks_room_for(now, &message.message)
+            || self.lacks_files_for(message.from, &message.message)
+        {
             return;
         }
         if let Message::Append { prev, .. } = &message.message

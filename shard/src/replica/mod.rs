@@ -58,6 +58,7 @@ mod jobs;
 mod lag;
 mod locks;
 mod log_size;
+mod lost_files;
 mod membership;
 mod quiescence;
 mod read_clock;
@@ -73,6 +74,7 @@ pub mod writes;
 pub use crate::compat::in_replica::*;
 
 use crate::descriptor::Descriptor;
+use crate::file_losses::FileLosses;
 use crate::machine::apply_queue::ApplyQueue;
 use crate::machine::{Fetched, Machine};
 use crate::replica::effects::{Effects, Event, Now, RowsUnread, answer, refuse};
@@ -177,6 +179,7 @@ pub struct Replica {
     watchers: Watchers,
     waiters: Waiters,
     inspector: Option<Box<dyn Inspector>>,
+    file_losses: Option<Arc<FileLosses>>,
     /// Other threads may read the rows directly until this time.
     granted_until: Option<Time>,
     /// The node may lead, as last reported: a sole voter leads in any case.
@@ -248,6 +251,7 @@ impl Replica {
             watchers: Watchers::default(),
             waiters: Waiters::default(),
             inspector: None,
+            file_losses: None,
             granted_until: None,
             may_lead: true,
             suspect,
@@ -457,8 +461,8 @@ impl Replica {
             }
             Event::Reluctant(reluctant) => {
                 self.end_quiescence();
-                // A full disk is not slow: it still writes votes in time.
-                let is_slow = reluctant && !now.conditions.is_disk_full;
+                // A full disk and lost files are not slow: votes are still written in time.
+                let is_slow = reluctant && !now.conditions.is_disk_full && !self.has_lost_files();
                 self.raft.step(now.time, raft::Event::SlowDisk(is_slow));
                 self.raft.step(now.time, raft::Event::Reluctant(reluctant));
             }

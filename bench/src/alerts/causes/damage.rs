@@ -1,4 +1,4 @@
-//! Alert scenes that corrupt bytes in the files of stopped nodes.
+//! Alert scenes that corrupt bytes in the files of stopped nodes, or delete a file of a running one.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -20,6 +20,7 @@ pub(super) static DAMAGE: Scene = Scene {
         "FlotillaShardsSuspect",
         "FlotillaCorruption",
         "FlotillaRowsLost",
+        "FlotillaFilesLost",
     ],
     steps: |setup| Box::pin(damage(setup)),
 };
@@ -33,6 +34,9 @@ async fn damage(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
     let mut testbed = Testbed::start(setup, 3, "storage.checkpoint_age = '1h'").await?;
     journal(&mut testbed).await?;
     rows(&mut testbed).await?;
+    testbed.expect("a store is deleted", &[("FlotillaFilesLost", "node-1")]).await?;
+    fs::remove_file(testbed.cluster.data_directory(1).join("store/store.redb"))?;
+    testbed.await_alerts().await?;
     Ok(testbed.fired)
 }
 

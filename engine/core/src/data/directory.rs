@@ -36,7 +36,7 @@ use flotilla_storage::fs::{DirectoryLock, FileSystem, LockError, RealFs, read_ex
 use flotilla_storage::journal;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The journal's folder in a data directory.
 pub const JOURNAL: &str = "journal";
@@ -60,6 +60,9 @@ pub(crate) const COPY_MARK: &str = "copy-that-can-be-deleted";
 /// Marks a directory that a restore is still filling.
 pub(crate) const RESTORING_FILE: &str = "restoring";
 
+/// The first file that was found deleted or replaced. It stays set until the node stops.
+pub(crate) type LostFile = Arc<OnceLock<PathBuf>>;
+
 /// An open data directory. Dropping it releases the lock.
 pub(crate) struct Directory {
     fs: Arc<dyn FileSystem>,
@@ -69,6 +72,7 @@ pub(crate) struct Directory {
     /// True if `NEW_FILE` marks the directory: no older release has used it, so it may be upgraded
     /// at once.
     is_new: bool,
+    lost: LostFile,
     _lock: DirectoryLock,
 }
 
@@ -135,8 +139,15 @@ impl Directory {
         record.boot += 1;
         let is_new = names.iter().any(|name| name == NEW_FILE);
         let start_history = next_start(&*fs, path, record.boot);
-        let directory =
-            Directory { fs, path: path.to_owned(), record, start_history, is_new, _lock: lock };
+        let directory = Directory {
+            fs,
+            path: path.to_owned(),
+            record,
+            start_history,
+            is_new,
+            lost: LostFile::default(),
+            _lock: lock,
+        };
         directory.save_first()?;
         Ok(directory)
     }
@@ -162,7 +173,15 @@ impl Directory {
             marks,
         };
         let (path, start_history) = (path.to_owned(), StartHistory::default());
-        let directory = Directory { fs, path, record, start_history, is_new: true, _lock: lock };
+        let directory = Directory {
+            fs,
+            path,
+            record,
+            start_history,
+            is_new: true,
+            lost: LostFile::default(),
+            _lock: lock,
+        };
         directory.save_first()
     }
 
@@ -208,6 +227,10 @@ impl Directory {
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    pub(crate) fn lost_file(&self) -> LostFile {
+        self.lost.clone()
     }
 
     /// A random number that was chosen when the directory was created.

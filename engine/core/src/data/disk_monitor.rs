@@ -22,15 +22,13 @@
 //! journal and store handle it.
 
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::thread;
 use std::time::Duration;
 
 use super::disk_speed::{DiskSpeed, SpeedJudge, SyncTotals};
+use crate::poller::Poller;
 use flotilla_shard::Lanes;
 use flotilla_storage::journal::{JournalHealth, JournalMetrics};
 use flotilla_storage::store::{CheckpointCompletion, Checkpointed, Store, StoreError};
@@ -290,8 +288,7 @@ pub(crate) type EventSink = Box<dyn FnMut(DiskEvent) + Send>;
 /// The monitoring thread. Stops when dropped.
 pub(crate) struct DiskMonitor {
     speed: DiskSpeed,
-    stop: Option<Sender<()>>,
-    thread: Option<thread::JoinHandle<()>>,
+    _poller: Poller,
 }
 
 impl DiskMonitor {
@@ -308,7 +305,6 @@ impl DiskMonitor {
         metrics: DiskMetrics,
         panicked: impl FnOnce() + Send + 'static,
     ) -> io::Result<DiskMonitor> {
-        let (stop, stopped) = channel();
         let mut judge = DiskJudge::new(options);
         let mut speed_judge = SpeedJudge::new(options.slow_after / STALL_SYNCS);
         let speed = DiskSpeed::default();
@@ -340,32 +336,13 @@ impl DiskMonitor {
             }
         };
         watch();
-        let thread = thread::Builder::new().name("disk-monitor".to_owned()).spawn(move || {
-            let watching = AssertUnwindSafe(|| {
-                while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(options.interval) {
-                    watch();
-                }
-            });
-            if catch_unwind(watching).is_err() {
-                panicked();
-            }
-        })?;
-        Ok(DiskMonitor { speed, stop: Some(stop), thread: Some(thread) })
+        let poller = Poller::start("disk-monitor", options.interval, watch, panicked)?;
+        Ok(DiskMonitor { speed, _poller: poller })
     }
 
     /// A shared flag that shows whether the disk is currently slow.
     pub(crate) fn speed(&self) -> DiskSpeed {
         self.speed.clone()
-    }
-}
-
-impl Drop for DiskMonitor {
-    fn drop(&mut self) {
-        drop(self.stop.take());
-        if let Some(thread) = self.thread.take() {
-            // The thread returns nothing, and a panic was reported.
-            let _ = thread.join();
-        }
     }
 }
 
@@ -457,7 +434,7 @@ pub(crate) fn event_sink(
 mod tests {
     use super::*;
     use flotilla_testkit::eventually;
-    use std::sync::mpsc::sync_channel;
+    use std::sync::mpsc::{channel, sync_channel};
 
     fn free(bytes: u64) -> DiskReading {
         DiskReading { free_bytes: Some(bytes), ..DiskReading::default() }

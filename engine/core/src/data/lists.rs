@@ -16,9 +16,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-const REPLICAS: &str = "replicas";
-const NODES: &str = "nodes";
-const USERS: &str = "users";
+pub(super) const REPLICAS: &str = "replicas";
+pub(super) const NODES: &str = "nodes";
+pub(super) const USERS: &str = "users";
 
 /// Serializes writes of the user list, which come from two threads.
 static WRITING_USERS: Mutex<()> = Mutex::new(());

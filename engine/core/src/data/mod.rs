@@ -6,6 +6,7 @@
 //! * [`crash_recovery`] opens journal and store and rebuilds the replicas; [`losses`] records accepted data loss.
 //! * [`disk_monitor`] measures free space and write latency, [`disk_speed`] judges the syncs, and [`disk_forecast`]
 //!   predicts when the disk will be full.
+//! * [`needed_files`] finds files that were deleted or replaced while the node runs.
 //!
 //! What is absent: the detection of copied and stale directories (`identity`).
 
@@ -15,6 +16,7 @@ pub(crate) mod disk_forecast;
 pub(crate) mod disk_monitor;
 pub(crate) mod disk_speed;
 pub(crate) mod lists;
-mod losses;
+pub(crate) mod losses;
+pub(crate) mod needed_files;
 mod node_file;
 pub(crate) mod owner;

@@ -134,6 +134,7 @@ fn health(status: &Status, node: &Node) -> String {
         })),
         disk_full: health.is_disk_full,
         disk_slow: health.is_disk_slow,
+        lost_file: optional(health.lost_file.as_ref().map(|it| text(it.display().to_string()))),
         leads_nothing: list(health.leads_nothing.iter().map(text)),
         rather_follows: list(health.rather_follows.iter().map(text)),
         copies: status.copies,

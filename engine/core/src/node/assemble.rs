@@ -11,6 +11,7 @@ use super::calls::{Interpreter, PassedBack};
 use super::clock_skew::ClockWatch;
 use super::control_plane::node_list::NodeChanges;
 use super::control_plane::{ControlPlane, ControlPlaneContext, NodeTraits, PeerPort};
+use super::file_watch;
 use super::leader_balance::LeaderBalance;
 use super::other_nodes::OtherNodes;
 use super::peer_port::PortOpener;
@@ -26,8 +27,8 @@ use crate::data::directory::Directory;
 use crate::data::directory::JOURNAL;
 use crate::data::disk_forecast::with_forecast;
 use crate::data::disk_monitor::{self, DiskMetrics, DiskMonitor, DiskOptions, StoreRoom};
-use crate::data::disk_speed::DiskSpeed;
 use crate::data::lists;
+use crate::data::needed_files::NeededFiles;
 use crate::error::Error;
 use crate::health::HealthSource;
 use crate::identity::stale_directory::StaleDirectoryCheck;
@@ -41,7 +42,7 @@ use flotilla_shard::{
     Budget, Inventory, LaneOptions, Lanes, LifecycleOptions, LifecycleService, NodeId, Pace,
     ShardMetrics, SnapshotHandle, SnapshotMetrics, SnapshotOptions, Snapshots, Wiring,
 };
-use flotilla_storage::fs::{RealFs, free_bytes};
+use flotilla_storage::fs::{WatchedFolder, free_bytes};
 use flotilla_storage::journal::{
     Completion, Journal, JournalError, JournalHealth, JournalMetrics, JournalOptions, JournalThread,
 };
@@ -91,7 +92,8 @@ pub(super) async fn assemble(
     lanes: Lanes,
     registry: Registry,
 ) -> Result<Node, Error> {
-    let (opened, metrics) = match open_disk(&options, &mut directory, &bootstrap, &registry) {
+    let opened = open_disk(&options, &mut directory, &bootstrap, &registry);
+    let (OpenStorage { journal, store, replicas, inventory }, files, metrics) = match opened {
         Ok(opened) => opened,
         Err(error) => {
             stop_lanes(lanes).await;
@@ -99,7 +101,6 @@ pub(super) async fn assemble(
         }
     };
     let (fatal_sender, fatal) = fatal_errors(&lanes);
-    let OpenStorage { journal, store, replicas, inventory } = opened;
     let room = StoreRoom::new();
     let (to_journal, to_store) = completions(&lanes, &room);
     let (reader, syncs) = (journal.reader(), metrics.journal.clone());
@@ -112,8 +113,7 @@ pub(super) async fn assemble(
     let router = new_router(&options, &lanes, &slot, &budget, &registry)?;
     let aside = DiscardedRowsFolder::new(directory.path(), &bootstrap, options.disk_reserve_bytes);
     router.set_aside_with(Arc::new(aside));
-    let outbox = Arc::new(slot.clone());
-    let counters = metrics.snapshots;
+    let (outbox, counters) = (Arc::new(slot.clone()), metrics.snapshots);
     let (snapshot_handle, snapshots) =
         start_snapshots(&options, &directory, &store, &checkpointer, &outbox, &lanes, counters)?;
     let opener = port_opener(&options, &directory, &bootstrap, &router, &slot, &lanes, &registry);
@@ -123,6 +123,7 @@ pub(super) async fn assemble(
     let lifecycle = start_lifecycle(&options, &directory, inventory, &store, &outbox, &lanes)?;
     let to_watch = DiskUsers { journal: handle.health(), syncs, store, room };
     let disk = watch_disk(&options, &directory, &lanes, to_watch, &registry)?;
+    let files = file_watch::start(options.node_id, files, &router, &lanes).map_err(failed)?;
     let calls = start_interpreter(&options, &router, &lanes, &registry)?;
     let wiring = Wiring {
         journal: handle,
@@ -139,7 +140,7 @@ pub(super) async fn assemble(
     lanes.open(wiring, replicas).await;
     opener.stale_check.opened();
     router.learn(lanes.descriptors());
-    let health = report_health(&lanes, &router, &opener.port, disk.speed(), &registry)?;
+    let health = report_health(&lanes, &router, &opener.port, &disk, &directory, &registry)?;
     announce(&options, &bootstrap, &directory, &lanes);
     let balance =
         LeaderBalance::start(&options, opener.placement_state(), calls.clone(), &registry)
@@ -170,6 +171,7 @@ pub(super) async fn assemble(
             clock,
             balance,
             disk,
+            files,
             port,
             local,
             snapshots,
@@ -241,13 +243,15 @@ fn report_health(
     lanes: &Lanes,
     router: &Router,
     port: &PeerPort,
-    speed: DiskSpeed,
+    disk: &DiskMonitor,
+    directory: &Directory,
     registry: &Registry,
 ) -> Result<HealthSource, Error> {
     let watched = lanes.clone();
     crate::metrics::register(registry, move || watched.statuses()).map_err(failed)?;
     lanes.diagnosis().register(registry).map_err(failed)?;
-    let health = HealthSource::new(lanes.clone(), port, speed, router.verify_status());
+    let lost = directory.lost_file();
+    let health = HealthSource::new(lanes.clone(), port, disk.speed(), lost, router.verify_status());
     health.clone().register(registry)?;
     Ok(health)
 }
@@ -276,10 +280,15 @@ fn start_lifecycle(
     outbox: &Arc<TransportSlot>,
     lanes: &Lanes,
 ) -> Result<LifecycleService, Error> {
+    let (lost, mut save) = (directory.lost_file(), lists::save_replicas(directory.path()));
     let lifecycle = LifecycleOptions {
         start: crash_recovery::start_options(options),
         inventory,
-        save: lists::save_replicas(directory.path()),
+        // No replica begins or ends on a node that has lost files.
+        save: Box::new(move |inventory| match lost.get() {
+            Some(_) => Err(std::io::Error::other("files of this node were deleted or replaced")),
+            None => save(inventory),
+        }),
         store: store.clone(),
         outbox: outbox.clone(),
     };
@@ -449,7 +458,10 @@ fn failed(error: impl std::error::Error) -> Error {
 /// a full disk.
 fn snapshot_options(options: &NodeOptions, directory: &Directory) -> SnapshotOptions {
     let (path, reserve) = (directory.path().to_owned(), options.disk_reserve_bytes);
+    let lost = directory.lost_file();
     let free = move |path: &Path| match free_bytes(path) {
+        // Installing a snapshot would acknowledge its entries.
+        _ if lost.get().is_some() => 0,
         Ok(free) => free.saturating_sub(reserve),
         // Unknown free space counts as enough while nothing fails.
         Err(_) => u64::MAX,
@@ -510,7 +522,7 @@ fn open_disk(
     directory: &mut Directory,
     bootstrap: &BootstrapRecord,
     registry: &Registry,
-) -> Result<(OpenStorage, Metrics), Error> {
+) -> Result<(OpenStorage, NeededFiles, Metrics), Error> {
     let metrics = Metrics {
         journal: JournalMetrics::new(),
         store: StoreMetrics::new(),
@@ -529,9 +541,10 @@ fn open_disk(
         lift_marks: options.accept_old_copies,
         ..JournalOptions::default()
     };
+    let path = directory.path().join(JOURNAL);
+    let folder = Arc::new(WatchedFolder::new(&path).map_err(failed)?);
     let (journal, recovery) =
-        Journal::open(Arc::new(RealFs), directory.path().join(JOURNAL), journal_options)
-            .map_err(journal_failed)?;
+        Journal::open(folder.clone(), path, journal_options).map_err(journal_failed)?;
     let usual = StoreOptions::default();
     let store_options = StoreOptions {
         cache_bytes: options.cache_bytes,
@@ -550,7 +563,8 @@ fn open_disk(
     )?;
     let opened =
         crash_recovery::recover(options, directory, bootstrap, journal, recovery, store, states)?;
-    Ok((opened, metrics))
+    let files = NeededFiles::new(directory, folder, opened.store.clone()).map_err(failed)?;
+    Ok((opened, files, metrics))
 }
 
 /// Converts a journal error, with advice if the disk is full: a first start on a small disk fails

@@ -26,6 +26,7 @@ pub(crate) mod calls;
 mod client_admission;
 mod clock_skew;
 mod control_plane;
+mod file_watch;
 mod founders;
 mod join;
 mod leader_balance;

@@ -31,6 +31,7 @@ use crate::data::directory::Directory;
 use crate::data::disk_monitor::DiskMonitor;
 use crate::error::Error;
 use crate::identity::takeover::ShutdownNotice;
+use crate::poller::Poller;
 use flotilla_router::Router;
 use flotilla_router::transport::LocalNetwork;
 use flotilla_shard::{Lanes, LifecycleService, NodeId, Snapshots};
@@ -58,6 +59,7 @@ pub(super) struct NodeServices {
     pub(super) clock: ClockWatch,
     pub(super) balance: LeaderBalance,
     pub(super) disk: DiskMonitor,
+    pub(super) files: Poller,
     pub(super) port: PeerPort,
     pub(super) local: Option<(LocalNetwork, NodeId)>,
     pub(super) snapshots: Snapshots,
@@ -183,6 +185,7 @@ impl NodeServices {
         drop(self.clock);
         drop(self.balance);
         drop(self.disk);
+        drop(self.files);
         if let Some((network, node)) = &self.local {
             network.leave(*node);
         }

@@ -125,6 +125,9 @@ pub struct HealthView {
     pub disk_full: bool,
     /// The node's disk is so slow that it delays the writes which need this node.
     pub disk_slow: bool,
+    /// A file that was deleted or replaced while the node ran. The node stores no more writes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_file: Option<String>,
     /// Why the node leads no shard.
     pub leads_nothing: Vec<String>,
     /// Why the node leaves leadership to other nodes where possible.
@@ -275,6 +278,7 @@ impl From<&Health> for HealthView {
             }),
             disk_full: health.is_disk_full,
             disk_slow: health.is_disk_slow,
+            lost_file: health.lost_file.as_ref().map(|path| path.display().to_string()),
             leads_nothing: health.leads_nothing.clone(),
             rather_follows: health.rather_follows.clone(),
             claimed: health.claimed.clone(),
@@ -341,6 +345,11 @@ impl Readiness {
             reasons.push(
                 "the disk is full: new data is refused, reads and deletes are served".to_owned(),
             );
+        }
+        if let Some(file) = &health.lost_file {
+            reasons.push(format!(
+                "{file} was deleted or replaced: make a backup before the node stops"
+            ));
         }
         let ready = failure.is_none() && waiting.is_empty() && reasons.is_empty();
         let reason = (!reasons.is_empty()).then(|| reasons.join("; "));

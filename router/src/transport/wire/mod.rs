@@ -25,5 +25,8 @@ pub(crate) const VERIFY_TAG: u8 = 97;
 /// The first byte of a `Question` message about the calls that a node can run.
 pub(crate) const CALLS_TAG: u8 = 98;
 
+/// The first byte of a `Question` message about the nodes that have lost files.
+pub(crate) const FILES_TAG: u8 = 99;
+
 /// The first bytes of the `Question` messages of a forced recovery. All other bytes are for the Redis server.
 pub(crate) const RECOVERY_TAGS: RangeInclusive<u8> = 64..=71;

@@ -232,7 +232,8 @@ impl Replica {
         }
         // With a full disk, run calls singly: those that store data are refused, and must not take
         // along calls that only read or delete.
-        let count_max = if now.conditions.is_disk_full { 1 } else { BATCH_CALLS_MAX };
+        let may_refuse = now.conditions.is_disk_full || self.refusal_for_lost_files().is_some();
+        let count_max = if may_refuse { 1 } else { BATCH_CALLS_MAX };
         let (mut names, mut requests, mut repeated) = (BTreeSet::new(), Vec::new(), Vec::new());
         while requests.len() < count_max
             && let Some(request) = self.calls.waiting.pop_front()

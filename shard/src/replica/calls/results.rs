@@ -5,7 +5,7 @@
 use super::long::LongCall;
 use super::{BatchStart, CallReply, ProposedBatch, SERIAL_BITS, answer_call, call_of};
 use crate::calls::{CallBatchResult, CallEnd, HELD, NEEDS_HOLD, NO_INTERPRETER};
-use crate::command::{CalledRow, CommandFailure, Write, WriteOutcome};
+use crate::command::{Called, CalledRow, CommandFailure, Write, WriteOutcome};
 use crate::format::FORMAT_19;
 use crate::replica::Replica;
 use crate::replica::effects::{Effects, Now, refuse};
@@ -23,6 +23,12 @@ const CONFLICTS_MAX: u32 = 2;
 const HOLD_MAX: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(500)];
 
 impl Replica {
+    /// Why the disk cannot take the rows that calls have written. `stores`: they do more than delete.
+    fn refusal_of_rows(&self, now: &Now, called: &Called, stores: bool) -> Option<Refusal> {
+        let refusal = self.refusal_for_lost_files().filter(|_| !called.rows.is_empty());
+        refusal.or((stores && now.conditions.is_disk_full).then_some(Refusal::DiskFull))
+    }
+
     /// Handles the result of a batch; `None`: this node runs no calls.
     pub(in crate::replica) fn calls_ran(
         &mut self,
@@ -221,9 +227,9 @@ impl Replica {
                 return;
             }
             self.retry_calls(contended, answers);
-        } else if stores && now.conditions.is_disk_full {
+        } else if let Some(refusal) = self.refusal_of_rows(now, &called, stores) {
             for (request, _) in answers {
-                refuse(request.reply, request.permit, Refusal::DiskFull, effects);
+                refuse(request.reply, request.permit, refusal.clone(), effects);
             }
         } else {
             let named = answers

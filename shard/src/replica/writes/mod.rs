@@ -339,6 +339,10 @@ impl Replica {
             refuse(reply, permit, Refusal::Busy { retry_after: self.options.retry_after }, effects);
             return false;
         }
+        if let Some(refusal) = self.refusal_for_lost_files().filter(|_| write.changes_keys()) {
+            refuse(reply, permit, refusal, effects);
+            return false;
+        }
         if now.conditions.is_disk_full && self.needs_room(&write) && self.leads() {
             refuse(reply, permit, Refusal::DiskFull, effects);
             return false;
@@ -538,7 +542,10 @@ impl Replica {
 
     /// How many of the next queued writes can share an entry.
     fn bundled(&self, now: &Now) -> usize {
-        if self.machine.format() < FORMAT_10 || now.conditions.is_disk_full {
+        if self.machine.format() < FORMAT_10
+            || now.conditions.is_disk_full
+            || self.refusal_for_lost_files().is_some()
+        {
             return 1;
         }
         let mut bytes = 0;

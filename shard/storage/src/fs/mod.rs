@@ -14,6 +14,7 @@
 //! | --- | --- |
 //! | `real`, `lock` | the operating system's files; locking directories |
 //! | `sectors` | reading around bad sectors |
+//! | `watched` | open files that another program has deleted or replaced |
 //! | `database`, `overlay` | redb's access to a file; changes that stay in memory |
 //!
 //! What is absent: caching, retries, formats.
@@ -23,6 +24,7 @@ mod lock;
 mod overlay;
 mod real;
 mod sectors;
+mod watched;
 
 use std::io;
 use std::path::Path;
@@ -33,8 +35,12 @@ pub use database::OpenBackend;
 pub use lock::{DirectoryLock, LOCK_FILE, LockError};
 pub(crate) use overlay::Overlay;
 pub use overlay::read_only;
+#[doc(hidden)]
+pub use real::lock_to_read;
 pub use real::{RealFs, free_bytes};
 pub(crate) use sectors::forget_start;
+#[doc(hidden)]
+pub use watched::{WatchedFolder, is_displaced};
 
 /// A file system, real or simulated.
 pub trait FileSystem: Send + Sync + 'static {

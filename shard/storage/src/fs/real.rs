@@ -22,12 +22,12 @@ pub struct RealFs;
 impl FileSystem for RealFs {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let file = fs::OpenOptions::new().read(true).write(true).open(path)?;
-        Ok(Arc::new(RealFile { file }))
+        Ok(Arc::new(RealFile { file, is_sparse: false }))
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let file = fs::OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
-        Ok(Arc::new(RealFile { file }))
+        Ok(Arc::new(RealFile { file, is_sparse: false }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -87,19 +87,37 @@ impl FileSystem for RealFs {
     }
 
     fn try_lock(&self, dir: &Path) -> Result<DirectoryLock, LockError> {
-        let io_error = |source| LockError::Io { dir: dir.to_path_buf(), source };
         let file = fs::OpenOptions::new()
             .read(true)
             .write(true)
             .create(true)
             .truncate(false)
-            .open(dir.join(LOCK_FILE))
-            .map_err(io_error)?;
-        match file.try_lock() {
-            Ok(()) => Ok(DirectoryLock::new(LockedFile(file))),
-            Err(fs::TryLockError::WouldBlock) => Err(LockError::Held { dir: dir.to_path_buf() }),
-            Err(fs::TryLockError::Error(source)) => Err(io_error(source)),
-        }
+            .open(dir.join(LOCK_FILE));
+        lock(dir, file)
+    }
+}
+
+/// Locks a directory that this process may be unable to write. Its node can run all the same: as
+/// another user, or through another mount.
+///
+/// # Errors
+///
+/// As [`FileSystem::try_lock`].
+pub fn lock_to_read(dir: &Path) -> Result<DirectoryLock, LockError> {
+    // NFS locks only files that are open for writing, so that is tried first.
+    RealFs.try_lock(dir).or_else(|error| match error {
+        LockError::Io { .. } => lock(dir, fs::File::open(dir.join(LOCK_FILE))),
+        LockError::Held { .. } => Err(error),
+    })
+}
+
+fn lock(dir: &Path, file: io::Result<fs::File>) -> Result<DirectoryLock, LockError> {
+    let io_error = |source| LockError::Io { dir: dir.to_path_buf(), source };
+    let file = file.map_err(io_error)?;
+    match file.try_lock() {
+        Ok(()) => Ok(DirectoryLock::new(LockedFile(file))),
+        Err(fs::TryLockError::WouldBlock) => Err(LockError::Held { dir: dir.to_path_buf() }),
+        Err(fs::TryLockError::Error(source)) => Err(io_error(source)),
     }
 }
 
@@ -126,8 +144,10 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
 }
 
 /// An open file of the operating system.
-struct RealFile {
-    file: fs::File,
+pub(super) struct RealFile {
+    pub(super) file: fs::File,
+    /// The file is in memory, where no space is allocated in advance.
+    pub(super) is_sparse: bool,
 }
 
 impl File for RealFile {
@@ -146,6 +166,9 @@ impl File for RealFile {
     fn allocate(&self, len: u64) -> io::Result<()> {
         if self.file.metadata()?.len() >= len {
             return Ok(());
+        }
+        if self.is_sparse {
+            return self.file.set_len(len);
         }
         match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len) {
             Ok(()) => Ok(()),

@@ -48,7 +48,7 @@
 //! * `read_pool`: threads for reads that may wait for the disk.
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -293,6 +293,13 @@ impl Store {
         let Some((before, memory)) = *self.redb().writing.lock() else { return unmerged };
         let grown = self.redb().file.space().map_or(0, |space| space.taken.saturating_sub(before));
         unmerged.saturating_sub(grown.min(memory))
+    }
+
+    /// The path of the store's file, if another program has deleted or replaced it. The store goes
+    /// on working, but its rows end with it.
+    #[doc(hidden)]
+    pub fn lost_file(&self) -> Option<PathBuf> {
+        self.redb().file.lost_file()
     }
 
     /// Length of the redb file.

@@ -11,3 +11,4 @@ mod space;
 mod support;
 mod thread;
 mod unreadable;
+mod watched;

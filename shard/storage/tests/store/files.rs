@@ -107,3 +107,19 @@ fn files_of_others_are_refused() {
     std::fs::create_dir(&file).unwrap();
     assert!(open(dir.path()).is_err(), "a directory in its place");
 }
+
+#[test]
+fn a_store_keeps_its_rows_when_another_file_takes_its_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, path) = (open(dir.path()).unwrap(), dir.path().join("store.redb"));
+    let mut shard = store.create_shard(GroupId(1), KeyRange::whole(), Bytes::new());
+    shard.apply(vec![put("key", "kept")]);
+    store.checkpoint(&[shard.freeze((1, 1), Bytes::new(), 0)]).unwrap();
+    store.release_merged_memtables();
+    std::fs::remove_file(&path).unwrap();
+    std::fs::write(&path, "foreign").unwrap();
+    store.reopen().unwrap();
+    assert_eq!(shard.view().get(b"key").unwrap().unwrap().value, "kept");
+    assert_eq!(std::fs::read(&path).unwrap(), b"foreign");
+    assert_eq!(store.lost_file(), Some(path));
+}

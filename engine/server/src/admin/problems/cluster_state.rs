@@ -44,6 +44,8 @@ pub(super) struct ClusterState {
     answered: BTreeSet<u64>,
     missing: BTreeSet<u64>,
     full: BTreeSet<u64>,
+    /// Nodes whose files were deleted or replaced. They vote, but acknowledge no writes.
+    without_files: BTreeSet<u64>,
     slow: BTreeSet<u64>,
     stopping: BTreeSet<u64>,
     joining: BTreeSet<u64>,
@@ -171,6 +173,7 @@ impl ClusterState {
     fn add_problem(&mut self, problem: &Problem) {
         match problem {
             Problem::DiskFull { node, .. } => _ = self.full.insert(*node),
+            Problem::FileLost { node, .. } => _ = self.without_files.insert(*node),
             Problem::DiskSlow { node } => _ = self.slow.insert(*node),
             Problem::Stopping { node } => _ = self.stopping.insert(*node),
             Problem::LeadsNothing { node, .. } => _ = self.leads_nothing.insert(*node),
@@ -244,6 +247,7 @@ impl ClusterState {
         self.works(shard, node)
             && !unlinked.contains(&node)
             && !self.stopping.contains(&node)
+            && !self.without_files.contains(&node)
             && !shard.behind.contains(&node)
     }
 
@@ -323,10 +327,11 @@ impl ClusterState {
         }
     }
 
-    /// True if no working replica has both its rows and free disk space.
+    /// True if no working replica has both its rows and free disk space, or those with files are no quorum.
     fn is_read_only(&self, shard: &ShardState) -> bool {
         let mut working = shard.nodes.iter().filter(|node| self.works(shard, **node));
         working.all(|node| self.full.contains(node) || shard.without_rows.contains(node))
+            || shard.nodes.difference(&self.without_files).count() < shard.quorum()
     }
 
     /// The problems that follow from all reports together.

@@ -50,6 +50,8 @@ pub(super) enum Problem {
     Stopping { node: u64 },
     /// The node is alone, and another cluster takes it for a member: it has probably lost its data directory.
     Claimed { node: u64 },
+    /// A file of the running node was deleted or replaced.
+    FileLost { node: u64, file: String },
     /// The node refuses new data. The sizes are known only in a diagnosis.
     DiskFull { node: u64, free_bytes: Option<u64>, reserve_bytes: Option<u64> },
     /// The node reports that its disk is so slow that it delays writes.

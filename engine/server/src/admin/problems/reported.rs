@@ -18,6 +18,7 @@ pub(super) fn detect(report: &NodeReport) -> Vec<Problem> {
         (health.open && view.shards.is_empty()).then_some(Problem::NoReplicas { node }),
         health.stopping.then_some(Problem::Stopping { node }),
         health.claimed.is_some().then_some(Problem::Claimed { node }),
+        health.lost_file.clone().map(|file| Problem::FileLost { node, file }),
         health.disk_full.then_some(Problem::DiskFull {
             node,
             free_bytes: None,

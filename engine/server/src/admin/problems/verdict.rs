@@ -37,7 +37,7 @@ pub struct Verdict {
     /// Groups with fewer working replicas than they should have, or with replicas that lack rows or
     /// have lagged behind the other replicas' logs for a while.
     pub degraded: Vec<u64>,
-    /// Groups whose replicas are all on full disks.
+    /// Groups whose replicas are all on full disks, or have no quorum without nodes that have lost files.
     pub read_only: Vec<u64>,
     /// Nodes that do not respond, are not connected, or have not opened their data yet.
     pub missing_nodes: Vec<u64>,
@@ -51,6 +51,8 @@ pub struct Verdict {
     pub behind_nodes: Vec<u64>,
     /// Nodes whose disks are full.
     pub full_nodes: Vec<u64>,
+    /// Running nodes whose files were deleted or replaced.
+    pub lost_file_nodes: Vec<u64>,
     /// Nodes whose disks are so slow that writes which need them wait.
     pub slow_nodes: Vec<u64>,
     /// Nodes that were started and are still opening their data.
@@ -118,6 +120,7 @@ impl Verdict {
             &self.unlinked_nodes,
             &self.behind_nodes,
             &self.full_nodes,
+            &self.lost_file_nodes,
             &self.slow_nodes,
             &self.claimed_nodes,
         ];
@@ -157,6 +160,7 @@ impl Verdict {
             fetching_nodes: Vec::new(),
             behind_nodes: Vec::new(),
             full_nodes: Vec::new(),
+            lost_file_nodes: Vec::new(),
             slow_nodes: Vec::new(),
             opening_nodes: Vec::new(),
             joining_nodes: Vec::new(),
@@ -196,6 +200,7 @@ impl Verdict {
             }
             Problem::Behind { node } => insert(&mut self.behind_nodes, *node),
             Problem::DiskFull { node, .. } => insert(&mut self.full_nodes, *node),
+            Problem::FileLost { node, .. } => insert(&mut self.lost_file_nodes, *node),
             Problem::DiskSlow { node } => insert(&mut self.slow_nodes, *node),
             Problem::Opening { node } => insert(&mut self.opening_nodes, *node),
             Problem::Joining { node } => insert(&mut self.joining_nodes, *node),
@@ -293,6 +298,7 @@ impl Verdict {
             write!(f, "; zone {} is down", zone.name)?;
         }
         for (nodes, words) in [
+            (&self.lost_file_nodes, "files deleted or replaced"),
             (&self.missing_nodes, "not reached"),
             (&self.stopping_nodes, "stopping"),
             (&self.unlinked_nodes, "connected in one direction only"),

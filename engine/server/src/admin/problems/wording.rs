@@ -21,6 +21,7 @@ use super::{Outage, Problem, SnapshotProgress};
 fn order(problem: &Problem) -> (u8, Option<u64>) {
     match problem {
         Problem::NoMajority { .. } => (0, None),
+        Problem::FileLost { node, .. } => (0, Some(*node)),
         Problem::Leaderless { .. } => (1, None),
         Problem::Outage(_) | Problem::Unreplaced { .. } | Problem::Vacated { .. } => (2, None),
         Problem::ZoneNeeded(_) | Problem::Difference(_) => (3, None),
@@ -151,6 +152,7 @@ fn node_finding(problem: &Problem) -> Option<String> {
                  (storage.disk_reserve), or delete keys."
             )
         }
+        Problem::FileLost { node, file } => format!("Node {node} {}.", without_file(file)),
         Problem::DiskFillsUp { node, free_bytes, left } => {
             let minutes = left.as_secs().div_ceil(60).max(1);
             let left = humantime::format_duration(Duration::from_secs(minutes * 60));
@@ -254,6 +256,7 @@ pub(super) fn note(problem: &Problem) -> Option<String> {
             with_reasons(format!("node {node} is not connected with node {peers}"), reasons)
         }
         Problem::Difference(difference) => difference.to_string(),
+        Problem::FileLost { node, file } => format!("node {node} {}", without_file(file)),
         Problem::Unapplied { node, entries } => {
             format!("node {node} has not applied {entries} committed entries yet")
         }
@@ -276,6 +279,7 @@ pub(in crate::admin) fn node_labels(problems: &[Problem]) -> BTreeMap<u64, Vec<S
         let (node, label) = match problem {
             Problem::NoStatistics { node, reason, .. } => (node, reason.clone()),
             Problem::DiskFull { node, .. } => (node, "disk full".to_owned()),
+            Problem::FileLost { node, .. } => (node, "files deleted or replaced".to_owned()),
             Problem::DiskSlow { node } => (node, "disk slow".to_owned()),
             Problem::Stalled { node, .. } => (node, "writes wait for the store".to_owned()),
             Problem::Lag { node, entries: Some(_), .. } => (node, "behind".to_owned()),
@@ -315,6 +319,13 @@ pub(in crate::admin) fn shard_labels(problems: &[Problem]) -> BTreeMap<u64, Vec<
         }
     }
     labels
+}
+
+fn without_file(file: &str) -> String {
+    format!(
+        "stores no writes: {file} was deleted or replaced. It may lose its data when it stops, so run \
+         `flotilla backup create` first (docs/operate/repair.md#deleted-files)"
+    )
 }
 
 /// "Shard 3 has" or "5 shards have".

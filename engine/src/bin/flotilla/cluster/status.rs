@@ -77,7 +77,10 @@ pub fn run(args: &StatusArgs) -> Result<(), Failure> {
         return Err(Failure::runtime(advice(verdict)));
     }
     if !verdict.read_only.is_empty() {
-        return Err(Failure::runtime("some shards accept no new data: free disk space"));
+        return Err(Failure::runtime(match verdict.lost_file_nodes.is_empty() {
+            true => "some shards accept no new data: free disk space",
+            false => "some shards accept no writes: make a backup before stopping any node",
+        }));
     }
     if let Some(wait) = args.wait
         && !reports.is_healthy()

@@ -113,7 +113,11 @@ impl Reserve {
         );
         let (from, to) = (dir.join(FILE), dir.join(segment_name(number)));
         let failed = |operation, error: &io::Error| JournalError::io(operation, &from, error);
-        fs.rename(&from, &to).map_err(|error| failed("recycling", &error))?;
+        match fs.rename(&from, &to) {
+            // An operator may have deleted the reserve to make room.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(full),
+            renamed => renamed.map_err(|error| failed("recycling", &error))?,
+        }
         let file = fs.open(&to).map_err(|error| failed("opening", &error))?;
         if self.bytes_wanted > bytes {
             file.set_len(bytes).map_err(|error| failed("cutting", &error))?;

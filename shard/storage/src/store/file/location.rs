@@ -6,6 +6,8 @@
 //!   and that file is complete.
 //! * The directory entry of the file is durable when [`StoreFile::open`] returns.
 //! * A replaced file that contains data missing from the new file is kept under another name.
+//! * A file that another program has deleted or replaced stays in use, and what has its name now is
+//!   left alone.
 //!
 //! What is absent: the content of the file, and when to replace it (`rewrite_file`).
 
@@ -15,10 +17,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use redb::StorageBackend;
 
 use super::backend::OpenBackend;
-use crate::fs::{DatabaseFile, FileSystem, RealFs, forget_start, free_bytes, naming};
+use crate::fs::{DatabaseFile, FileSystem, RealFs, forget_start, free_bytes, is_displaced, naming};
 use crate::store::error::StoreError;
 
 /// The redb file inside the store's directory.
@@ -67,6 +70,12 @@ pub trait StoreFile: Send + Sync {
 
     /// Disk space of the file; `None`: unknown.
     fn space(&self) -> Option<Space> {
+        None
+    }
+
+    /// The path of the open file, if another program has deleted or replaced it.
+    #[doc(hidden)]
+    fn lost_file(&self) -> Option<PathBuf> {
         None
     }
 
@@ -123,13 +132,16 @@ impl StoreFile for UnreplaceableFile {
 /// The store's file in a directory.
 pub(crate) struct DirectoryFile {
     dir: PathBuf,
+    /// The file in use. This handle keeps a deleted file alive while the store reopens it. The store
+    /// replaces its file under this lock, so that never looks like a loss.
+    current: Mutex<Option<File>>,
 }
 
 impl DirectoryFile {
     /// Creates the directory if there is none.
     pub(crate) fn new(dir: &Path) -> Result<DirectoryFile, StoreError> {
         fs::create_dir_all(dir).map_err(file_error(dir))?;
-        Ok(DirectoryFile { dir: dir.to_owned() })
+        Ok(DirectoryFile { dir: dir.to_owned(), current: Mutex::default() })
     }
 
     /// Path of the store's file with symbolic links resolved, so that replacing the file does not
@@ -142,7 +154,19 @@ impl DirectoryFile {
         }
     }
 
+    /// Opens the file in use again if its name no longer leads to it.
+    fn open_lost(&self) -> io::Result<Option<Box<dyn StorageBackend>>> {
+        let path = self.dir.join(FILE_NAME);
+        match self.current.lock().as_ref().filter(|file| is_displaced(file, &path)) {
+            Some(file) => Ok(Some(Box::new(DatabaseFile::new(file.try_clone()?, &path)?))),
+            None => Ok(None),
+        }
+    }
+
     fn beside(&self) -> io::Result<PathBuf> {
+        if let Some(path) = self.lost_file() {
+            return Err(naming(&path)(io::Error::other("it was deleted or replaced")));
+        }
         Ok(with_added(&self.path()?, BESIDE))
     }
 }
@@ -159,9 +183,14 @@ impl StoreFile for DirectoryFile {
     }
 
     fn open(&self) -> io::Result<Box<dyn StorageBackend>> {
+        if let Some(lost) = self.open_lost()? {
+            return Ok(lost);
+        }
         let mut options = OpenOptions::new();
         let path = self.dir.join(FILE_NAME);
         let file = options.read(true).write(true).open(&path).map_err(naming(&path))?;
+        // A clone of the handle would keep the locks of redb.
+        *self.current.lock() = Some(options.open(&path).map_err(naming(&path))?);
         file.sync_all().map_err(naming(&path))?;
         // Without its directory entry the whole file is lost. Syncing the entry is cheap enough for
         // every opening.
@@ -172,6 +201,9 @@ impl StoreFile for DirectoryFile {
     }
 
     fn open_to_read(&self) -> io::Result<Box<dyn StorageBackend>> {
+        if let Some(lost) = self.open_lost()? {
+            return Ok(lost);
+        }
         // A file system may become read-only after errors, and syncs fail on a full or broken disk.
         let path = self.dir.join(FILE_NAME);
         let file = File::open(&path).map_err(naming(&path))?;
@@ -179,6 +211,11 @@ impl StoreFile for DirectoryFile {
         // commit syncs all other pages before the header refers to them.
         forget_start(&file);
         Ok(Box::new(DatabaseFile::new(file, &path)?))
+    }
+
+    fn lost_file(&self) -> Option<PathBuf> {
+        let path = self.dir.join(FILE_NAME);
+        is_displaced(self.current.lock().as_ref()?, &path).then_some(path)
     }
 
     fn space(&self) -> Option<Space> {
@@ -200,7 +237,8 @@ impl StoreFile for DirectoryFile {
     fn replace(&self, keep: bool) -> io::Result<()> {
         let path = self.path()?;
         let beside = self.beside()?;
-        File::open(&beside).and_then(|file| file.sync_all()).map_err(naming(&beside))?;
+        let new = File::options().read(true).write(true).open(&beside).map_err(naming(&beside))?;
+        new.sync_all().map_err(naming(&beside))?;
         if keep && path.try_exists().map_err(naming(&path))? {
             // Use a hard link instead of a rename, so that the store's file name always refers to a
             // file.
@@ -208,7 +246,10 @@ impl StoreFile for DirectoryFile {
             fs::hard_link(&path, &aside).map_err(naming(&aside))?;
             tracing::error!(file = %aside.display(), "the damaged store file was kept under another name");
         }
+        let mut current = self.current.lock();
         fs::rename(beside, &path).map_err(naming(&path))?;
+        *current = Some(new);
+        drop(current);
         RealFs.sync_name(&path).map_err(naming(&path))
     }
 
@@ -277,6 +318,7 @@ mod tests {
             place.create_sibling().unwrap().write(0, new).unwrap();
             assert_eq!(content(dir, FILE_NAME).unwrap(), old, "replaced too early");
             place.replace(keep).unwrap();
+            assert_eq!(place.lost_file(), None, "a compaction is no loss");
             assert_eq!(content(dir, FILE_NAME).unwrap(), new);
             assert_eq!(content(dir, "store.redb.new"), None);
         }

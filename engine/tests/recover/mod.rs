@@ -1,5 +1,6 @@
 //! Recovery from the loss of most nodes: the tests and their shared helpers.
 
+mod copies;
 mod handovers;
 mod in_place;
 mod new_cluster;

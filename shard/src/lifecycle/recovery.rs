@@ -346,12 +346,40 @@ impl StoredReplica {
                 Some("the journal has no record of it".to_owned())
             }
             None if self.suspect => Some(
-                "its part of the journal is damaged, or was marked as that of an old copy, which \
+                "its part of the journal is damaged, older than the store, or was marked as that of an old copy, which \
                  --accept-old-copies lifts"
                     .to_owned(),
             ),
             None => None,
         }
+    }
+
+    /// Forced recovery: replaces a log that does not continue the stored rows by an empty one that
+    /// does. The rows are the shard's state at a checkpoint, and no other replica is left that has
+    /// more. Entries behind a gap are dropped, since they would make a state that never existed.
+    fn restart_log_at_rows(&mut self, journal: &mut Journal) -> Result<(), RecoveryError> {
+        let has_rows = self.knows_members && !self.is_damaged;
+        let is_needed = if self.restored.needs_snapshot { has_rows } else { self.suspect };
+        if !is_needed {
+            return Ok(());
+        }
+        let (index, term) = self.state.as_ref().map_or((0, 0), |state| state.applied);
+        let birth = Change::Birth { meta: self.group.birth.clone() };
+        let changes = [Change::Death, birth, Change::Compact { index, term }];
+        let group = self.bootstrap.group;
+        journal_now(journal, &changes.map(|change| Write { group, ticket: 0, change }))?;
+        let base = position((index, term));
+        // The rows may be of a later term than any that the journal remembers.
+        let term = self.restored.hard_state.term.max(base.term);
+        self.restored = Recovered {
+            hard_state: HardState { term, commit: base.index, ..HardState::default() },
+            base,
+            last_index: base.index,
+            applied: base.index,
+            ..Recovered::default()
+        };
+        (self.rows_lost, self.suspect, self.group.log_bytes) = (None, false, 0);
+        Ok(())
     }
 
     /// Opens the shard's rows and assembles the start state of its replica. `seed` is for its
@@ -361,13 +389,16 @@ impl StoredReplica {
     ///
     /// [`RecoveryError`] if the disk fails, or its data belongs to another node.
     pub fn open(
-        self,
+        mut self,
         options: &StartOptions,
         seed: u64,
         is_lost: bool,
         store: &Store,
         journal: &mut Journal,
     ) -> Result<ReplicaStart, RecoveryError> {
+        if options.goes_on_alone {
+            self.restart_log_at_rows(journal)?;
+        }
         let id = self.bootstrap.group;
         let StoredReplica { meta, state, rows_lost, mut restored, mut suspect, .. } = self;
         if self.is_damaged && rows_lost.is_none() {
@@ -395,11 +426,6 @@ impl StoredReplica {
             RecoveryError::Corrupt { group: id, problem }
         })?;
         let mut later_members = Vec::new();
-        let mut is_lost = is_lost;
-        if options.goes_on_alone && !restored.needs_snapshot && rows_lost.is_none() {
-            // No other replica is left that has more.
-            (suspect, is_lost) = (false, false);
-        }
         if !suspect && !planted(Mutation::ForgetLoggedMembers) {
             match members_in_log(id, &restored, journal) {
                 Ok(found) => later_members = found,
@@ -428,7 +454,7 @@ impl StoredReplica {
         }
         // A permanently lost shard replies like one that waits for a snapshot, and reports the
         // loss.
-        restored.needs_snapshot |= is_lost;
+        restored.needs_snapshot |= is_lost && !options.goes_on_alone;
         let applied = if rows_lost.is_some() {
             Position::default()
         } else {

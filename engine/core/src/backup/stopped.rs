@@ -8,6 +8,7 @@ use flotilla_router::cluster::bootstrap::BootstrapState;
 use std::path::Path;
 
 /// Opens the data directory of a stopped node, under the name of its cluster and without any ports.
+/// This writes to the directory; [`Survivor::open`](super::Survivor::open) only reads it.
 ///
 /// # Errors
 ///

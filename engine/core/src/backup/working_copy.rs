@@ -3,7 +3,8 @@
 use super::BackupError;
 use crate::backup_file::discarded_rows;
 use crate::data::directory::{BACKUP_COPY, COPY_MARK as MARK, JOURNAL, STORE, is_copy};
-use flotilla_storage::fs::{DirectoryLock, FileSystem, LOCK_FILE, LockError, RealFs, free_bytes};
+use crate::data::losses;
+use flotilla_storage::fs::{DirectoryLock, LOCK_FILE, LockError, free_bytes, lock_to_read};
 use std::ffi::OsString;
 use std::fs;
 use std::io;
@@ -136,13 +137,13 @@ fn lock(directory: &Path) -> Result<Option<DirectoryLock>, BackupError> {
     if !directory.join(LOCK_FILE).exists() {
         return Ok(None);
     }
-    match RealFs.try_lock(directory) {
+    match lock_to_read(directory) {
         Ok(lock) => Ok(Some(lock)),
         Err(LockError::Held { .. }) => {
             let text = "a process uses it, its node or a command like this one: stop that first";
             Err(BackupError::Refused(text.to_owned()).at(directory))
         }
-        // The disk may be read-only.
+        // The file system may have no locks.
         Err(LockError::Io { .. }) => Ok(None),
     }
 }
@@ -166,6 +167,8 @@ fn content(directory: &Path) -> io::Result<Vec<(OsString, fs::Metadata)>> {
         if name == LOCK_FILE
             || name == discarded_rows::FOLDER
             || name == BACKUP_COPY
+            // Losses that the node has accepted must be reported again to whoever reads its rows.
+            || name == losses::FILE
             || name.to_string_lossy().starts_with(MOVED_ASIDE)
         {
             continue;
@@ -216,6 +219,7 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_storage::fs::{FileSystem, RealFs};
 
     #[test]
     fn only_its_own_copies_are_replaced_and_deleted() {

@@ -16,7 +16,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 /// The file in the data directory: one shard number per line.
-const FILE: &str = "losses";
+pub(crate) const FILE: &str = "losses";
 
 /// Losses of shards that have no other replica.
 pub(crate) struct LossReport {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use flotilla::splits::escape_key;
 use flotilla_shard::machine::ShardMeta;
-use flotilla_storage::fs::{DirectoryLock, FileSystem, LOCK_FILE, LockError, RealFs, read_only};
+use flotilla_storage::fs::{DirectoryLock, LOCK_FILE, LockError, lock_to_read, read_only};
 use flotilla_storage::journal::{Inspection, PlaceKind, inspect};
 use flotilla_storage::pages::PageId;
 use flotilla_storage::store::{PageOptions, ShardState, Store, StoreMetrics, StoreOptions};
@@ -95,7 +95,7 @@ fn find(dir: &Path, part: &str) -> Result<(PathBuf, Option<DirectoryLock>), Fail
     if !node.join(LOCK_FILE).exists() {
         return Ok((folder, None));
     }
-    match RealFs.try_lock(&node) {
+    match lock_to_read(&node) {
         Ok(lock) => Ok((folder, Some(lock))),
         Err(LockError::Held { .. }) => {
             let holder = match holder(&node.join(LOCK_FILE)) {
@@ -109,7 +109,7 @@ fn find(dir: &Path, part: &str) -> Result<(PathBuf, Option<DirectoryLock>), Fail
                 node.display()
             )))
         }
-        // A read-only file system cannot have a running node either.
+        // The file system may have no locks.
         Err(LockError::Io { .. }) => Ok((folder, None)),
     }
 }

@@ -22,6 +22,7 @@ use flotilla::settings::{Size, typed};
 use flotilla::splits::parse_key;
 use flotilla_shard::pages::{self, PageId};
 use indicatif::{HumanBytes, HumanCount};
+use rustix::fs::{Access, access};
 use serde_json::json;
 
 use self::restore::RestoreArgs;
@@ -222,6 +223,15 @@ fn rate(text: &str) -> Result<Size, String> {
     Ok(rate)
 }
 
+/// False if this process may not write `path`, or something in it that a node writes.
+fn is_writable(path: &Path) -> bool {
+    let folders = ["", "journal", "store"].map(|name| path.join(name));
+    let entries = folders.iter().flat_map(|folder| folder.read_dir()).flatten().flatten();
+    let files = entries.map(|entry| entry.path()).filter(|path| path.is_file());
+    let mut all = files.chain(folders.iter().cloned());
+    all.all(|path| access(path, Access::WRITE_OK).is_ok())
+}
+
 /// Runs `flotilla backup`.
 pub fn run(args: &BackupArgs) -> Result<(), Failure> {
     match &args.action {
@@ -247,7 +257,8 @@ impl CreateArgs {
             refuse_plain();
         }
         if let Some(directory) = &self.data_dir {
-            let _owner = KeptOwner::of(directory);
+            let _owner =
+                access(directory, Access::WRITE_OK).is_ok().then(|| KeptOwner::of(directory));
             return self.run_stopped(directory, is_encrypted);
         }
         let mut attempt = 1;
@@ -309,7 +320,9 @@ impl CreateArgs {
         self.check_disk(
             disk_of(directory).is_some_and(|disk| Some(disk) == disk_of(&self.target)),
         )?;
-        if has_others(directory).map_err(Failure::usage)? {
+        // Opening a directory in place needs no space, but writes to it, and accepts no loss.
+        let needs_copy = self.partial || self.copy_dir.is_some() || !is_writable(directory);
+        if has_others(directory).map_err(Failure::usage)? || needs_copy {
             return self.run_survivor(directory, is_encrypted);
         }
         let engine = open_stopped(directory).map_err(Failure::usage)?;
@@ -325,7 +338,7 @@ impl CreateArgs {
         stopped
     }
 
-    /// Backs up a stopped node of a multi-node cluster, from a working copy of its data directory.
+    /// Backs up a stopped node from a working copy of its data directory.
     fn run_survivor(&self, directory: &Path, is_encrypted: bool) -> Result<(), Failure> {
         let place = match is_output(&self.target) {
             true => std::env::temp_dir().join("flotilla"),

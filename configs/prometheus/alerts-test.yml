@@ -67,7 +67,7 @@ tests:
           - exp_labels: { severity: page, instance: a }
             exp_annotations:
               summary: "a refuses new data: its disk is full"
-              description: "Reads and deletes work. Free space on the disk of its data directory; no restart is needed."
+              description: "Reads work, and deletes unless a snapshot holds their space. Free space on the disk of its data directory; no restart is needed."
       - eval_time: 3m
         alertname: FlotillaNodeDown
         exp_alerts:

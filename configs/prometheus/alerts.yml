@@ -238,7 +238,7 @@ groups:
           severity: page
         annotations:
           summary: "{{ $labels.instance }} refuses new data: its disk is full"
-          description: "Reads and deletes work. Free space on the disk of its data directory; no restart is needed."
+          description: "Reads work, and deletes unless a snapshot holds their space. Free space on the disk of its data directory; no restart is needed."
 
       - alert: FlotillaDiskFilling
         # No trend in a node's first hour: the data that it receives on joining would look like steady growth.

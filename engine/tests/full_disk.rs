@@ -88,6 +88,22 @@ async fn nodes_whose_disks_are_all_full_lead_and_refuse_only_what_needs_room() {
     shut_down(nodes).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_disk_refuses_deletes_while_a_snapshot_holds_their_space() {
+    let directory = tempfile::tempdir().unwrap();
+    let db = start_engine(builder_in(&directory).disk_reserve_bytes(RESERVE)).await;
+    let lanes = db.lanes().unwrap();
+    lanes.set_disk_shared(true);
+    db.put("key", "value").await.unwrap();
+    lanes.set_disk_full(true);
+    assert_eq!(db.delete("key").await.err(), Some(Error::DiskFull));
+    assert_eq!(db.get("key").await, Ok(Some(Bytes::from("value"))));
+    assert!(db.status().health.is_disk_shared);
+    lanes.set_disk_shared(false);
+    db.delete("key").await.unwrap();
+    db.shutdown().await.unwrap();
+}
+
 /// Makes the source shard of a handover give up `keys`, as the destination shard's leader does
 /// while it has free space.
 async fn give(db: &Engine, handover: Handover, keys: KeyRange) {

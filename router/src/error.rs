@@ -84,8 +84,9 @@ pub enum RouteError {
     /// The disk of the shard's leader is full, so it serves only reads and deletions. The request
     /// had no effect.
     #[error(
-        "the disk of the shard's leader is full, or has less free than its reserve: only reads and deletes are served; \
-         free some space, or lower the setting storage.disk_reserve"
+        "the disk of the shard's leader is full, or has less free than its reserve: only reads and deletes are served \
+         (no deletes while a snapshot of the file system holds their space); free some space, or lower the setting \
+         storage.disk_reserve"
     )]
     DiskFull,
     /// A backup is being restored into the requested keys. The request had no effect.

@@ -154,7 +154,7 @@ pub enum Error {
     /// Stored bytes fail their checksum.
     Corrupt(String),
     /// The disk of the shard's leader is full. Without effect. Reads and deletions still work, and other writes do
-    /// again once there is free space.
+    /// again once there is free space. See also [`Health::is_disk_shared`](crate::Health::is_disk_shared).
     DiskFull,
     /// A backup is being restored into these keys. Without effect. If the restore was interrupted,
     /// repeat or cancel it.
@@ -323,7 +323,8 @@ impl std::error::Error for Error {
 /// The text of `Error::DiskFull`. It mentions the reserve, because most disks that count as full
 /// still have some space.
 const DISK_FULL: &str = "the disk of the shard's leader is full, or has less free than its reserve: only reads and \
-    deletes are served; free some space, or lower the reserve (256 MiB by default) with \
+    deletes are served (no deletes while a snapshot of the file system holds their space); \
+    free some space, or lower the reserve (256 MiB by default) with \
     Builder::disk_reserve_bytes or the setting storage.disk_reserve";
 
 impl fmt::Display for Error {

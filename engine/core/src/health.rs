@@ -51,6 +51,9 @@ pub struct Health {
     pub oldest_lock: Option<(GroupId, Duration)>,
     /// True if the node refuses new data because its disk is full.
     pub is_disk_full: bool,
+    /// True if the disk is nearly full, and a snapshot of the file system holds the space of the store. Deletes then
+    /// free nothing, and are refused while the disk is full.
+    pub is_disk_shared: bool,
     /// True if the disk is so slow that it delays the writes which need this node. False while
     /// nothing is written, since the speed is then unknown.
     pub is_disk_slow: bool,
@@ -120,6 +123,7 @@ impl Health {
             && self.stalled.is_empty() == other.stalled.is_empty()
             && self.has_stuck_lock() == other.has_stuck_lock()
             && self.is_disk_full == other.is_disk_full
+            && self.is_disk_shared == other.is_disk_shared
             && self.is_disk_slow == other.is_disk_slow
             && self.lost_file == other.lost_file
             && self.leads_nothing == other.leads_nothing
@@ -147,6 +151,7 @@ impl Health {
             stalled: lanes.stalled(),
             oldest_lock: lanes.oldest_lock().filter(|(_, age)| age.as_secs() > 0),
             is_disk_full: lanes.is_disk_full(),
+            is_disk_shared: lanes.is_disk_shared(),
             is_disk_slow: speed.is_slow(),
             lost_file: None,
             leads_nothing: lanes.forbidden(),

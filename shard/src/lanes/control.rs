@@ -182,6 +182,24 @@ impl Lanes {
         self.inner.shared.is_disk_full.load(Relaxed)
     }
 
+    /// Sets whether a snapshot of the file system holds blocks of the store. Deletes then take space
+    /// and free none, so a full disk refuses them too.
+    #[doc(hidden)]
+    pub fn set_disk_shared(&self, is_shared: bool) {
+        if !self.inner.shared.is_disk_shared.swap(is_shared, Relaxed) && is_shared {
+            tracing::warn!(
+                "the disk is nearly full, and a snapshot of the file system holds the store's space: remove the \
+                 snapshot. Deletes free nothing, and are refused too while the disk is full"
+            );
+        }
+    }
+
+    /// The last value of [`Lanes::set_disk_shared`].
+    #[doc(hidden)]
+    pub fn is_disk_shared(&self) -> bool {
+        self.inner.shared.is_disk_shared.load(Relaxed)
+    }
+
     /// The reports of lost files, by which the replicas of this node refuse writes.
     #[doc(hidden)]
     pub fn file_losses(&self) -> &Arc<FileLosses> {

@@ -12,14 +12,8 @@ use crate::descriptor::NodeId;
 use crate::file_losses::FileLosses;
 use crate::request::Refusal;
 use flotilla_raft::{Message, ReplicaId};
-use std::sync::Arc;
 
 impl Replica {
-    /// Shares the node's knowledge of lost files with this replica.
-    pub(crate) fn attach_file_losses(&mut self, losses: Arc<FileLosses>) {
-        self.file_losses = Some(losses);
-    }
-
     fn reported_losses(&self) -> Option<&FileLosses> {
         self.file_losses.as_deref().filter(|losses| losses.is_any())
     }

@@ -91,6 +91,7 @@ use flotilla_storage::journal::{Change, Write};
 use flotilla_storage::store::{Frozen, View};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 pub use consensus::Inspector;
@@ -180,6 +181,8 @@ pub struct Replica {
     waiters: Waiters,
     inspector: Option<Box<dyn Inspector>>,
     file_losses: Option<Arc<FileLosses>>,
+    /// A snapshot of the file system holds blocks of the store.
+    is_disk_shared: Option<Arc<AtomicBool>>,
     /// Other threads may read the rows directly until this time.
     granted_until: Option<Time>,
     /// The node may lead, as last reported: a sole voter leads in any case.
@@ -252,6 +255,7 @@ impl Replica {
             waiters: Waiters::default(),
             inspector: None,
             file_losses: None,
+            is_disk_shared: None,
             granted_until: None,
             may_lead: true,
             suspect,
@@ -354,6 +358,11 @@ impl Replica {
     /// Attaches the node's write allowance. Without one the replica's writes are not throttled.
     pub fn attach_account(&mut self, account: Arc<WriteAccount>) {
         self.share = WriteShare::of(account);
+    }
+
+    /// Shares with this replica the states of the disks in which it refuses even deletes.
+    pub(crate) fn attach_disk(&mut self, losses: Arc<FileLosses>, is_shared: Arc<AtomicBool>) {
+        (self.file_losses, self.is_disk_shared) = (Some(losses), Some(is_shared));
     }
 
     /// True if events since the last turn require another turn. Reads that were served at once

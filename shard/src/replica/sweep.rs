@@ -162,6 +162,7 @@ impl Replica {
                 || page_sweep.searched != Some(self.version_and_time())
                 || self.machine.reservations().next().is_some())
             && self.apply_queue.applied().index >= page_sweep.removed_at
+            && self.read_only_refusal(now).is_none()
             && self.leads_settled()
             && !self.is_replacing_rows()
     }

@@ -11,7 +11,7 @@
 //!   the state does not flap.
 //! * Space that deletions have freed inside the store's file counts as free, since new rows can use
 //!   it. It does not replace the last quarter of the reserve, which the journal and checkpoints may
-//!   need.
+//!   need, and does not count while a snapshot of the file system holds it.
 //! * The rows in memtables must fit on the disk, even if they exceed the reserve. Deletions reach
 //!   the file only after these rows, so deleting could not help a checkpoint that has no space. The
 //!   memtables are flushed as soon as the disk counts as full: their rows may take much less space
@@ -27,7 +27,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use super::directory::STORE;
 use super::disk_speed::{DiskSpeed, SpeedJudge, SyncTotals};
+use super::shared_blocks::SharedBlocks;
 use crate::poller::Poller;
 use flotilla_shard::Lanes;
 use flotilla_storage::journal::{JournalHealth, JournalMetrics};
@@ -72,6 +74,8 @@ pub(crate) struct DiskReading {
     pub(crate) size_bytes: Option<u64>,
     /// Bytes of new rows for which the store's file need not grow.
     pub(crate) reusable_bytes: u64,
+    /// Space is scarce, and a snapshot of the file system holds blocks of the store's file.
+    pub(crate) is_shared: bool,
     /// Memory of the rows that no checkpoint has written yet.
     pub(crate) unwritten_bytes: u64,
     /// The journal has no space, or uses its reserve.
@@ -93,6 +97,8 @@ pub(crate) enum DiskEvent {
     Free,
     /// Free space has fallen below twice the reserve (true), or is above that again (false).
     Scarce(bool),
+    /// [`DiskReading::is_shared`] has changed to this value.
+    Shared(bool),
     /// Writes take too long: another node with a faster disk should lead.
     Slow,
     /// Writes are fast again.
@@ -109,6 +115,7 @@ pub(crate) struct DiskJudge {
     options: DiskOptions,
     is_full: bool,
     is_scarce: bool,
+    is_shared: bool,
     is_slow: bool,
     is_reserve_given_up: bool,
     fast_readings: u32,
@@ -121,6 +128,7 @@ impl DiskJudge {
             options,
             is_full: false,
             is_scarce: false,
+            is_shared: false,
             is_slow: false,
             is_reserve_given_up: false,
             fast_readings: 0,
@@ -140,6 +148,9 @@ impl DiskJudge {
     /// Processes a reading and returns the changes.
     pub(crate) fn observe(&mut self, reading: &DiskReading) -> Vec<DiskEvent> {
         let mut events = Vec::new();
+        if std::mem::replace(&mut self.is_shared, reading.is_shared) != reading.is_shared {
+            events.push(DiskEvent::Shared(reading.is_shared));
+        }
         self.judge_room(reading, &mut events);
         self.judge_speed(reading, &mut events);
         events
@@ -367,9 +378,11 @@ pub(crate) fn probe(
     metrics: JournalMetrics,
     store: Store,
     room: Arc<StoreRoom>,
+    reserve_bytes: u64,
 ) -> DiskProbe {
     let directory = directory.to_owned();
     let mut has_warned = false;
+    let mut blocks = SharedBlocks::of(directory.join(STORE).join("store.redb"), reserve_bytes / 4);
     Box::new(move || {
         let free = flotilla_storage::fs::free_bytes(&directory);
         if let Err(error) = &free
@@ -380,11 +393,17 @@ pub(crate) fn probe(
                 "the file system does not report its free space"
             );
         }
+        let unwritten_bytes = store.unwritten_bytes();
+        let plenty = reserve_bytes.max(unwritten_bytes).saturating_mul(2);
+        let is_shared = blocks.observe(free.as_ref().is_ok_and(|free| *free < plenty));
+        // The store must know this before it is asked for its reusable bytes.
+        store.set_file_shared(is_shared);
         DiskReading {
             free_bytes: free.ok(),
             size_bytes: size_bytes(&directory),
             reusable_bytes: store.reusable_bytes(),
-            unwritten_bytes: store.unwritten_bytes(),
+            is_shared,
+            unwritten_bytes,
             journal_is_full: journal.is_full(),
             store_is_full: room.is_full(),
             oldest_wait_ms: journal.oldest_wait_ms(),
@@ -423,6 +442,7 @@ pub(crate) fn event_sink(
             store.set_disk_full(false);
         }
         DiskEvent::Scarce(is_scarce) => lanes.set_disk_scarce(is_scarce),
+        DiskEvent::Shared(is_shared) => lanes.set_disk_shared(is_shared),
         DiskEvent::Slow => slow(true),
         DiskEvent::Fast => slow(false),
         DiskEvent::GiveUpReserve => journal.want_reserve(false),

@@ -5,7 +5,7 @@
 //! * [`lists`] stores the replicas that have lived here, and the nodes and users of the cluster.
 //! * [`crash_recovery`] opens journal and store and rebuilds the replicas; [`losses`] records accepted data loss.
 //! * [`disk_monitor`] measures free space and write latency, [`disk_speed`] judges the syncs, and [`disk_forecast`]
-//!   predicts when the disk will be full.
+//!   predicts when the disk will be full. `shared_blocks` detects snapshots of the file system.
 //! * [`needed_files`] finds files that were deleted or replaced while the node runs.
 //!
 //! What is absent: the detection of copied and stale directories (`identity`).
@@ -20,3 +20,4 @@ pub(crate) mod losses;
 pub(crate) mod needed_files;
 mod node_file;
 pub(crate) mod owner;
+mod shared_blocks;

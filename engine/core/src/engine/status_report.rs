@@ -133,6 +133,7 @@ fn health(status: &Status, node: &Node) -> String {
             object! { group: group.0, age_ms: age.as_millis(), stuck: health.has_stuck_lock() }
         })),
         disk_full: health.is_disk_full,
+        disk_shared: health.is_disk_shared,
         disk_slow: health.is_disk_slow,
         lost_file: optional(health.lost_file.as_ref().map(|it| text(it.display().to_string()))),
         leads_nothing: list(health.leads_nothing.iter().map(text)),

@@ -100,8 +100,7 @@ pub(super) async fn assemble(
             return Err(error);
         }
     };
-    let (fatal_sender, fatal) = fatal_errors(&lanes);
-    let room = StoreRoom::new();
+    let ((fatal_sender, fatal), room) = (fatal_errors(&lanes), StoreRoom::new());
     let (to_journal, to_store) = completions(&lanes, &room);
     let (reader, syncs) = (journal.reader(), metrics.journal.clone());
     let (handle, journal) = JournalThread::start(journal, to_journal, metrics.journal);
@@ -495,7 +494,14 @@ fn watch_disk(
     };
     let leading = lanes.clone();
     let slow = move |is_slow| leading.set_reluctant(is_slow, DISK_SLOW);
-    let probe = disk_monitor::probe(directory.path(), journal.clone(), syncs, store.clone(), room);
+    let probe = disk_monitor::probe(
+        directory.path(),
+        journal.clone(),
+        syncs,
+        store.clone(),
+        room,
+        options.disk_reserve_bytes,
+    );
     let diagnosis = lanes.diagnosis().clone();
     DiskMonitor::start(
         disk_options,

@@ -123,6 +123,9 @@ pub struct HealthView {
     pub oldest_lock: Option<LockView>,
     /// The node refuses new data because its disk is full.
     pub disk_full: bool,
+    /// The disk is nearly full, and a snapshot of the file system holds the space that deletes would free.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub disk_shared: bool,
     /// The node's disk is so slow that it delays the writes which need this node.
     pub disk_slow: bool,
     /// A file that was deleted or replaced while the node ran. The node stores no more writes.
@@ -277,6 +280,7 @@ impl From<&Health> for HealthView {
                 stuck: health.has_stuck_lock(),
             }),
             disk_full: health.is_disk_full,
+            disk_shared: health.is_disk_shared,
             disk_slow: health.is_disk_slow,
             lost_file: health.lost_file.as_ref().map(|path| path.display().to_string()),
             leads_nothing: health.leads_nothing.clone(),
@@ -288,6 +292,16 @@ impl From<&Health> for HealthView {
             vacated: Vec::new(),
             differences: health.differences.iter().map(DifferenceView::from).collect(),
         }
+    }
+}
+
+/// How to free space on a full disk. `is_shared`: see [`HealthView::disk_shared`].
+pub(crate) fn full_disk_remedy(is_shared: bool) -> &'static str {
+    match is_shared {
+        true => {
+            "remove snapshots of the file system (until then deletes free nothing and are refused)"
+        }
+        false => "delete keys",
     }
 }
 
@@ -342,9 +356,8 @@ impl Readiness {
             reasons.extend(health.isolation(&report.view));
         }
         if health.disk_full && counts(Check::Disk) {
-            reasons.push(
-                "the disk is full: new data is refused, reads and deletes are served".to_owned(),
-            );
+            let served = if health.disk_shared { "reads" } else { "reads and deletes" };
+            reasons.push(format!("the disk is full: new data is refused, {served} are served"));
         }
         if let Some(file) = &health.lost_file {
             reasons.push(format!(

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::Failure;
 use super::limits::fitting_connections;
-use crate::admin::health::{HealthView, NodeReport};
+use crate::admin::health::{HealthView, NodeReport, full_disk_remedy};
 use crate::admin::nodes::NodesView;
 use crate::admin::telemetry::cluster_gauges::ClusterGauges;
 use crate::admin::telemetry::node_gauges::AdminGauges;
@@ -215,9 +215,10 @@ impl AdminNode for NodeAccess {
         let mut view = NodeView::of(&status);
         view.hints.extend(self.hint.clone());
         let reserve = engine.disk_reserve_bytes().filter(|_| status.health.is_disk_full);
+        let remedy = full_disk_remedy(status.health.is_disk_shared);
         let full = reserve.map(|bytes| {
             format!(
-                "its disk must have more free than the reserve of {} (storage.disk_reserve): delete keys, enlarge the \
+                "its disk must have more free than the reserve of {} (storage.disk_reserve): {remedy}, enlarge the \
                  volume, or use the settings for small ones in docs/operate/run.md#small-volumes",
                 Size::bytes(bytes)
             )

@@ -389,7 +389,7 @@ impl Lane {
         replica.attach_liveness(self.liveness.clone());
         replica.attach_history_usage(&self.history_usage, self.shared.lane_history_bytes());
         replica.attach_account(self.shared.write_account());
-        replica.attach_file_losses(self.shared.file_losses.clone());
+        replica.attach_disk(self.shared.file_losses.clone(), self.shared.is_disk_shared.clone());
         replica
             .limit_read_pins(crate::throttle::full_bytes(self.shared.options.memtable_bytes_max));
         let group = replica.group();

@@ -25,7 +25,7 @@ const HOLD_MAX: [Duration; 2] = [Duration::from_millis(100), Duration::from_mill
 impl Replica {
     /// Why the disk cannot take the rows that calls have written. `stores`: they do more than delete.
     fn refusal_of_rows(&self, now: &Now, called: &Called, stores: bool) -> Option<Refusal> {
-        let refusal = self.refusal_for_lost_files().filter(|_| !called.rows.is_empty());
+        let refusal = self.read_only_refusal(now).filter(|_| !called.rows.is_empty());
         refusal.or((stores && now.conditions.is_disk_full).then_some(Refusal::DiskFull))
     }
 

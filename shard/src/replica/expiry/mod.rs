@@ -284,6 +284,7 @@ impl Replica {
             && !self.expiry.is_searching
             && self.expiry.search_at.is_none_or(|at| now.time >= at)
             && self.apply_queue.applied().index >= self.expiry.removed_at
+            && self.read_only_refusal(now).is_none()
             && self.leads_settled()
             && !self.is_replacing_rows()
     }

@@ -45,6 +45,7 @@ use flotilla_raft::{self as raft, Index, ReplicaId, Term, Time};
 use flotilla_storage::store::Lookup;
 use proposals::{PendingProposal, ProposalId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// An absence version carries, above its log index, a mark of the log that it refers to. These are
@@ -329,6 +330,15 @@ impl Replica {
         !write.is_delete_only() && !is_list
     }
 
+    /// The refusal of a leader that takes no change of keys at all, not even a delete.
+    pub(super) fn read_only_refusal(&self, now: &Now) -> Option<Refusal> {
+        let deletes_take_reserve = now.conditions.is_disk_full
+            && self.is_disk_shared.as_ref().is_some_and(|it| it.load(Relaxed))
+            && self.group != META_GROUP
+            && self.leads();
+        self.refusal_for_lost_files().or(deletes_take_reserve.then_some(Refusal::DiskFull))
+    }
+
     pub(super) fn propose(&mut self, now: &Now, request: Request, effects: &mut Effects) -> bool {
         debug_assert!(self.is_settled(), "a new leader proposes nothing for clients");
         let Request { operation, origin, deadline, entered, sent, permit, reply, .. } = request;
@@ -339,7 +349,7 @@ impl Replica {
             refuse(reply, permit, Refusal::Busy { retry_after: self.options.retry_after }, effects);
             return false;
         }
-        if let Some(refusal) = self.refusal_for_lost_files().filter(|_| write.changes_keys()) {
+        if let Some(refusal) = self.read_only_refusal(now).filter(|_| write.changes_keys()) {
             refuse(reply, permit, refusal, effects);
             return false;
         }

@@ -278,6 +278,9 @@ impl Store {
     /// before it was opened is estimated as half its size: checkpoints make a file take up to twice
     /// the size of its rows.
     pub fn reusable_bytes(&self) -> u64 {
+        if self.is_file_shared() {
+            return 0;
+        }
         let redb = self.redb();
         let peak = redb.file_io.live_bytes_max();
         // Cap the peak at the file's size: space that was truncated from its end already counts as

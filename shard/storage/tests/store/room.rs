@@ -125,6 +125,20 @@ fn a_full_disk_gets_back_even_what_is_not_worth_a_merge() {
 }
 
 #[test]
+fn a_file_that_a_snapshot_holds_is_not_merged_and_has_no_room_inside() {
+    let mut scene = Scene::new(options());
+    scene.write((0..LARGE_ROWS).map(|row| delete(large(row))));
+    scene.disk.leave_free(RESERVE_BYTES / 2);
+    scene.store.set_disk_full(true);
+    scene.store.set_file_shared(true);
+    assert!(scene.settle() > 5_000_000, "a merge has used the reserve");
+    scene.store.set_file_shared(false);
+    assert!(scene.settle() < PIECE_BYTES && scene.store.reusable_bytes() > 0);
+    scene.store.set_file_shared(true);
+    assert_eq!(scene.store.reusable_bytes(), 0);
+}
+
+#[test]
 fn levels_are_merged_on_a_disk_with_less_room_than_a_table_takes() {
     let mut scene = Scene::new(options());
     scene.write((0..LARGE_ROWS).step_by(2).map(|row| delete(large(row))));

@@ -84,7 +84,7 @@ fn leaderless(overview: &Overview) -> Option<Problem> {
 fn disk_space(measured: &NodeOverview, problems: &mut Vec<Problem>) {
     let Some(disk) = measured.disk else { return };
     for problem in problems.iter_mut() {
-        if let Problem::DiskFull { node, free_bytes, reserve_bytes } = problem
+        if let Problem::DiskFull { node, free_bytes, reserve_bytes, .. } = problem
             && *node == measured.node_id
         {
             (*free_bytes, *reserve_bytes) = (Some(disk.free_bytes), disk.reserve_bytes);

@@ -53,7 +53,7 @@ pub(super) enum Problem {
     /// A file of the running node was deleted or replaced.
     FileLost { node: u64, file: String },
     /// The node refuses new data. The sizes are known only in a diagnosis.
-    DiskFull { node: u64, free_bytes: Option<u64>, reserve_bytes: Option<u64> },
+    DiskFull { node: u64, free_bytes: Option<u64>, reserve_bytes: Option<u64>, is_shared: bool },
     /// The node reports that its disk is so slow that it delays writes.
     DiskSlow { node: u64 },
     /// Committed entries that the node has not applied, in all its replicas.

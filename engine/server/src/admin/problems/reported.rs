@@ -23,6 +23,7 @@ pub(super) fn detect(report: &NodeReport) -> Vec<Problem> {
             node,
             free_bytes: None,
             reserve_bytes: None,
+            is_shared: health.disk_shared,
         }),
         health.disk_slow.then_some(Problem::DiskSlow { node }),
         (entries > 0).then_some(Problem::Unapplied { node, entries }),

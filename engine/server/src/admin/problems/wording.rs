@@ -16,6 +16,7 @@ use bytesize::ByteSize;
 
 use super::zones::{ZoneDependency, ZoneRemedy};
 use super::{Outage, Problem, SnapshotProgress};
+use crate::admin::health::full_disk_remedy;
 
 /// The position of a problem in findings and labels, the gravest first: its rank, then its node if it has one.
 fn order(problem: &Problem) -> (u8, Option<u64>) {
@@ -143,13 +144,14 @@ fn node_finding(problem: &Problem) -> Option<String> {
         Problem::NoStatistics { node, reason, runs: true } => format!(
             "Node {node} is connected, but gives no figures ({reason}): its load is not counted."
         ),
-        Problem::DiskFull { node, free_bytes, reserve_bytes } => {
+        Problem::DiskFull { node, free_bytes, reserve_bytes, is_shared } => {
+            let remedy = full_disk_remedy(*is_shared);
             let free = free_bytes.map(|bytes| format!(" ({} free)", ByteSize(bytes)));
             let size = reserve_bytes.map(|bytes| format!(" of {} MiB", bytes >> 20));
             let (free, size) = (free.unwrap_or_default(), size.unwrap_or_default());
             format!(
                 "The disk of node {node} is full{free}: it takes no new data. Make room beyond its reserve{size} \
-                 (storage.disk_reserve), or delete keys."
+                 (storage.disk_reserve), or {remedy}."
             )
         }
         Problem::FileLost { node, file } => format!("Node {node} {}.", without_file(file)),

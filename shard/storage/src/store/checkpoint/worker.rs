@@ -537,6 +537,7 @@ impl Worker {
                 piece_bytes: self.store.redb().options().piece_bytes,
             };
             let next = self.merge_plan.next(states, &conditions);
+            let next = next.filter(|(_, is_urgent)| self.store.may_merge(*is_urgent));
             self.merges_levels = next.is_some();
             let Some((merge, _)) = next.filter(|(_, is_urgent)| *is_urgent || !urgent) else {
                 return true;

@@ -99,6 +99,8 @@ pub(crate) struct RedbFile {
     records_peak: AtomicBool,
     /// The node refuses writes for lack of disk space.
     pub(super) is_disk_full: AtomicBool,
+    /// A snapshot of the file system holds blocks of the file.
+    pub(super) is_shared: AtomicBool,
     /// While a checkpoint is being written: the disk space that the file took before it, and the
     /// memory of its memtables.
     pub(super) writing: Mutex<Option<(u64, u64)>>,
@@ -199,6 +201,7 @@ impl RedbFile {
             uses_levels: AtomicBool::new(has_levels),
             records_peak: AtomicBool::new(peak.is_some()),
             is_disk_full: AtomicBool::new(false),
+            is_shared: AtomicBool::new(false),
             writing: Mutex::new(None),
             file_io,
             metrics,

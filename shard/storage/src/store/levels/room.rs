@@ -37,6 +37,22 @@ impl Store {
         self.redb().is_disk_full.store(is_full, Ordering::Relaxed);
     }
 
+    /// Sets whether the disk is nearly full while a snapshot of the file system holds blocks of the
+    /// file. Writing to a free page then takes new space, so these pages do not count as room.
+    #[doc(hidden)]
+    pub fn set_file_shared(&self, is_shared: bool) {
+        self.redb().is_shared.store(is_shared, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_file_shared(&self) -> bool {
+        self.redb().is_shared.load(Ordering::Relaxed)
+    }
+
+    /// Merging in a shared file only takes space: it must be urgent, and never uses the reserve.
+    pub(crate) fn may_merge(&self, is_urgent: bool) -> bool {
+        !self.is_file_shared() || is_urgent && !self.redb().is_disk_full.load(Ordering::Relaxed)
+    }
+
     /// If the disk is nearly full, returns the free bytes that the size of levels is compared with.
     /// Returns 0 when the space is below the reserve (plus a margin while the node refuses writes),
     /// so that everything is merged: a small level may hide more than its samples show.

@@ -1,0 +1,76 @@
+//! Finds out whether a snapshot or a reflink copy holds blocks of the store's file, as on btrfs and XFS.
+//!
+//! Overwriting such a block takes a new one and frees none. The file system marks these extents as shared.
+
+use fiemap::{FiemapExtentFlags, fiemap};
+use std::path::PathBuf;
+
+/// The most extents that one reading of the disk looks at. A large file has millions, and takes several readings.
+const EXTENTS_PER_STEP: usize = 4096;
+
+/// The shared bytes of each extent of a file.
+type Extents = Box<dyn Iterator<Item = u64> + Send>;
+
+/// A repeated scan of the extents of a file.
+pub(super) struct SharedBlocks {
+    list: Box<dyn FnMut() -> Extents + Send>,
+    /// Up to this many shared bytes are harmless.
+    bytes_max: u64,
+    /// The rest of the current scan, and the shared bytes that it has found.
+    scan: Option<(Extents, u64)>,
+    /// The result of the last scan.
+    is_shared: bool,
+}
+
+impl SharedBlocks {
+    /// A file whose extents cannot be listed counts as not shared.
+    pub(super) fn of(file: PathBuf, bytes_max: u64) -> SharedBlocks {
+        let list = move || -> Extents {
+            Box::new(fiemap(&file).into_iter().flatten().map_while(Result::ok).map(|extent| {
+                if extent.fe_flags.contains(FiemapExtentFlags::SHARED) {
+                    extent.fe_length
+                } else {
+                    0
+                }
+            }))
+        };
+        SharedBlocks { list: Box::new(list), bytes_max, scan: None, is_shared: false }
+    }
+
+    /// Continues the scan, and returns the latest result. Sharing matters only while space `is_scarce`.
+    pub(super) fn observe(&mut self, is_scarce: bool) -> bool {
+        if !is_scarce {
+            (self.scan, self.is_shared) = (None, false);
+            return false;
+        }
+        let (mut extents, mut found) = self.scan.take().unwrap_or_else(|| ((self.list)(), 0));
+        for _ in 0..EXTENTS_PER_STEP {
+            match extents.next() {
+                Some(bytes) if found + bytes <= self.bytes_max => found += bytes,
+                excess => {
+                    self.is_shared = excess.is_some();
+                    return self.is_shared;
+                }
+            }
+        }
+        self.scan = Some((extents, found));
+        self.is_shared
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_result_holds_until_the_next_scan_of_a_long_file_ends() {
+        let mut scans =
+            [[60, 41], [60, 40], [101, 0]].into_iter().map(|[first, last]| -> Extents {
+                Box::new([first].into_iter().chain(vec![0; EXTENTS_PER_STEP]).chain([last]))
+            });
+        let list = Box::new(move || scans.next().unwrap());
+        let mut blocks = SharedBlocks { list, ..SharedBlocks::of(PathBuf::new(), 100) };
+        assert_eq!([(); 5].map(|()| blocks.observe(true)), [false, true, true, false, true]);
+        assert!(!blocks.observe(false), "a disk with room is not scanned");
+    }
+}

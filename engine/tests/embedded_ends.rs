@@ -53,8 +53,8 @@ async fn subscribers_are_notified_why_a_node_stopped_itself() {
         let db = db.clone();
         async move { db.failed().await }
     });
-    // The next journal file cannot be created.
-    std::fs::rename(directory.path().join("journal"), directory.path().join("moved")).unwrap();
+    // A later journal file cannot be created, because a folder has its name.
+    std::fs::create_dir(directory.path().join("journal/0000000000000003.segment")).unwrap();
     eventually_async("a write fails", async || db.put("a", vec![0; 1 << 20]).await.is_err()).await;
     let reason = failed.await.unwrap();
     let status = last(statuses).await;

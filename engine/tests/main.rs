@@ -66,6 +66,7 @@ mod resp_databases;
 mod resp_edges;
 mod resp_foreign_keys;
 mod resp_large_collections;
+mod resp_large_replies;
 mod resp_limits;
 mod resp_listeners;
 mod resp_long_calls;

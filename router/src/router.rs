@@ -21,6 +21,7 @@ use crate::route::map::RangeMap;
 use crate::route::pending::Pending;
 use crate::sweep;
 use crate::transport::{Inbound, Transport};
+use flotilla_shard::admission::ReplyTurn;
 use flotilla_shard::{Budget, Consistency, Descriptor, NodeId, Operation, Origin};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -93,6 +94,15 @@ impl Router {
     pub fn start(&self, operation: Operation, deadline: Instant) -> Pending {
         let now = self.core.environment.now();
         let mut pending = Pending::new(self.core.clone(), operation, deadline, now);
+        pending.advance();
+        pending
+    }
+
+    /// As [`Router::start`], for a call whose reply cannot be sent to the client before its `turn`.
+    #[doc(hidden)]
+    pub fn start_in_turn(&self, call: Operation, turn: ReplyTurn, deadline: Instant) -> Pending {
+        let now = self.core.environment.now();
+        let mut pending = Pending::new(self.core.clone(), call, deadline, now).in_turn(turn);
         pending.advance();
         pending
     }

@@ -53,6 +53,16 @@ pub const DEFERRED: Refusal = Refusal::Busy { retry_after: Duration::from_nanos(
 /// As [`DEFERRED`], but the router first waits until its node has room for a large reply.
 pub const DEFERRED_FOR_REPLY: Refusal = Refusal::Busy { retry_after: Duration::from_nanos(2) };
 
+/// How long a leader keeps a large reply that it has announced. Other calls may need its memory.
+#[doc(hidden)]
+pub const REPLY_KEPT: Duration = Duration::from_secs(1);
+
+/// When a leader defers a request that is still waiting: after a second, or after half of the time to its deadline.
+#[doc(hidden)]
+pub fn deferral_time(sent: Instant, deadline: Instant) -> Instant {
+    sent + (deadline.saturating_duration_since(sent) / 2).min(Duration::from_secs(1))
+}
+
 /// A pseudo transaction, which stands for the long calls that hold keys. No session has this id.
 pub(crate) const HELD: TransactionId = TransactionId { session: 0, sequence: 1 };
 

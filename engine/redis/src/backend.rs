@@ -10,6 +10,7 @@ use flotilla_router::cluster::redis_rpc::CursorPositions;
 use flotilla_router::cluster::redis_rpc::RedisRpcHandler;
 use flotilla_router::cluster::users::Edit;
 use flotilla_router::{Page, PageOptions, Pending, RouteError, Router};
+use flotilla_shard::admission::ReplyTurn;
 use flotilla_shard::{Answer, Consistency, Entry, KeyRange, Operation, Origin};
 use std::future::Future;
 use std::sync::Arc;
@@ -24,6 +25,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Starts one operation: a read of keys of one shard, or a write.
     fn start(&self, operation: Operation, deadline: Instant) -> Self::Pending;
+
+    /// Starts a call whose reply cannot be sent to the client before its turn.
+    #[doc(hidden)]
+    fn start_in_turn(&self, call: Operation, _turn: ReplyTurn, deadline: Instant) -> Self::Pending {
+        self.start(call, deadline)
+    }
 
     /// Starts an idempotent write: writes with the same request id `origin` take effect at most
     /// once, however often they are started.
@@ -187,6 +194,10 @@ impl Backend for Router {
 
     fn start(&self, operation: Operation, deadline: Instant) -> Pending {
         Router::start(self, operation, deadline).patient()
+    }
+
+    fn start_in_turn(&self, call: Operation, turn: ReplyTurn, deadline: Instant) -> Pending {
+        Router::start_in_turn(self, call, turn, deadline).patient()
     }
 
     fn start_as(&self, origin: Origin, operation: Operation, deadline: Instant) -> Pending {

@@ -4,9 +4,8 @@
 //!
 //! What is absent: sending the request again (`pending`).
 
-use flotilla_shard::Budget;
 use flotilla_shard::admission::ExpectedReply;
-use flotilla_shard::calls::COMMAND_TIME_MAX;
+use flotilla_shard::calls::{COMMAND_TIME_MAX, REPLY_KEPT};
 use std::time::{Duration, Instant};
 
 /// A request may wait for one command of the greatest length, and then be one itself.
@@ -22,6 +21,8 @@ pub(super) struct Deferral {
     reply: Option<ExpectedReply>,
     /// The next attempt must wait until the node has room for the reply.
     awaits_room: bool,
+    /// Until then the leader keeps the finished reply. Later, or without one, the next attempt only runs the call.
+    kept_until: Option<Instant>,
     /// The leader may be waiting for the next attempt, which therefore bypasses admission.
     pub(super) is_awaited: bool,
 }
@@ -29,7 +30,14 @@ pub(super) struct Deferral {
 impl Deferral {
     pub(super) fn new(entered: Instant, deadline: Instant) -> Deferral {
         let timeout = deadline.saturating_duration_since(entered);
-        Deferral { entered, timeout, reply: None, awaits_room: false, is_awaited: false }
+        Deferral {
+            entered,
+            timeout,
+            reply: None,
+            awaits_room: false,
+            kept_until: None,
+            is_awaited: false,
+        }
     }
 
     /// The deadline after a deferral at `now`.
@@ -43,15 +51,29 @@ impl Deferral {
         (sent + interval.clamp(INTERVALS[0], INTERVALS[1])).saturating_duration_since(now)
     }
 
-    /// Notes that the next attempt may bring a large reply.
-    pub(super) fn expect_reply(&mut self, budget: &Budget) {
-        self.reply.get_or_insert_with(|| ExpectedReply::new(budget, self.entered));
-        self.awaits_room = true;
+    /// Notes that the call has a large reply, and when the leader has `announced` it, if it is finished.
+    pub(super) fn expect_reply(&mut self, reply: ExpectedReply, announced: Option<Instant>) {
+        (self.reply, self.awaits_room) = (Some(reply), true);
+        self.kept_until = announced.map(|time| time + REPLY_KEPT);
     }
 
-    /// True while the next attempt must wait for room.
-    pub(super) fn lacks_room(&mut self) -> bool {
-        self.awaits_room &= self.reply.as_ref().is_some_and(|reply| !reply.has_room());
+    /// Returns the room that was reserved for the last attempt.
+    pub(super) fn release_room(&mut self) {
+        self.reply = None;
+    }
+
+    /// The new deadline, if the wait for room has restarted the timeout.
+    pub(super) fn renewed_deadline(&mut self, now: Instant) -> Option<Instant> {
+        (self.awaits_room && self.reply.as_mut()?.renews_timeout()).then(|| self.deadline(now))
+    }
+
+    /// True while the next attempt must wait for room. Only an attempt that fetches a finished reply reserves it: one
+    /// that waits for the leader's memory would block the fetch that frees that memory.
+    pub(super) fn lacks_room(&mut self, now: Instant) -> bool {
+        let Some(reply) = self.reply.as_mut().filter(|_| self.awaits_room) else { return false };
+        let is_kept = self.kept_until.is_some_and(|until| now < until);
+        let may_go = if is_kept { reply.reserve() } else { reply.may_run_again() };
+        self.awaits_room = !may_go;
         self.awaits_room
     }
 }

@@ -316,6 +316,22 @@ async fn a_large_reply_is_fetched_only_when_the_client_s_node_has_room() {
     assert_eq!(write.await, Ok(written()));
 }
 
+#[tokio::test]
+async fn a_large_reply_that_is_being_fetched_has_reserved_its_room() {
+    let world = World::new(&[]);
+    world.nodes[0].budget.account(Part::Replies).add(BUDGET_BYTES / 2 - 1);
+    for fault in [Fault::Refuse(DEFERRED_FOR_REPLY), Fault::Hold, Fault::Refuse(DEFERRED_FOR_REPLY)]
+    {
+        world.fault(1, fault);
+    }
+    let mut first = world.router(1).start(put("a", "1"), late());
+    assert!(futures_util::poll!(&mut first).is_pending());
+    let mut second = world.router(1).start(put("b", "1"), late());
+    assert!(futures_util::poll!(&mut second).is_pending(), "both have got the last room");
+    drop(first);
+    assert_eq!(second.await, Ok(written()));
+}
+
 /// Writes that a backup holds back may fill the memory budget. And if two backups retried their
 /// steps, they would deadlock.
 #[tokio::test]

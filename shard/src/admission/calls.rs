@@ -1,18 +1,14 @@
-//! The memory of long calls, and of their large replies.
+//! The memory of long calls.
 //!
 //! What a call needs is known only while it runs, so its [`Reservation`] grows with it. Reservations share a quarter of
 //! the budget. One at a time may be of any size, because a call that exceeds that quarter could otherwise never run.
 //!
-//! Invariants:
-//!
-//! * The right to any size goes to the oldest reservation that waits for it, whatever its shard.
-//! * A node accepts no large reply while unread replies hold half of its budget.
+//! Invariant: the right to any size goes to the oldest reservation that waits for it, whatever its shard.
 //!
 //! What is absent: measuring a call (`calls::allowance`), and waiting, which callers do by asking again.
 
-use super::{Budget, Part};
+use super::Budget;
 use std::collections::BTreeSet;
-use std::time::Instant;
 
 /// Reservations share the budget divided by this.
 const SHARED_DIVISOR: u64 = 4;
@@ -20,7 +16,7 @@ const SHARED_DIVISOR: u64 = 4;
 /// A quarter of the share is kept for reservations of up to this size, so that medium calls pass the longest ones.
 const MEDIUM_BYTES_MAX: u64 = 2 << 20;
 
-/// The reservations of a node, and its requests that expect large replies.
+/// The reservations of a node.
 #[derive(Debug, Default)]
 pub(super) struct CallMemory {
     last_id: u64,
@@ -29,7 +25,6 @@ pub(super) struct CallMemory {
     unlimited: Option<u64>,
     /// The reservations that could not grow.
     waiting: BTreeSet<u64>,
-    replies: BTreeSet<(Instant, u64)>,
 }
 
 impl Budget {
@@ -87,36 +82,5 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.release();
-    }
-}
-
-/// A request of this node's clients that expects a large reply.
-#[derive(Debug)]
-pub struct ExpectedReply {
-    budget: Budget,
-    age: (Instant, u64),
-}
-
-impl ExpectedReply {
-    /// For a request that `entered` the node at this time.
-    pub fn new(budget: &Budget, entered: Instant) -> ExpectedReply {
-        let age = (entered, budget.next_call_id());
-        budget.shared.calls.lock().replies.insert(age);
-        ExpectedReply { budget: budget.clone(), age }
-    }
-
-    /// True if the node can take the reply now. The oldest request has more room: in a pipeline, the results of later
-    /// requests cannot leave before its own.
-    pub fn has_room(&self) -> bool {
-        let (budget, half) = (&self.budget, self.budget.bytes_max() / 2);
-        let (unread, results) = (budget.part_bytes(Part::Replies), budget.part_bytes(Part::Reads));
-        let is_oldest = budget.shared.calls.lock().replies.first() == Some(&self.age);
-        unread < half && unread + results < if is_oldest { budget.bytes_max() } else { half }
-    }
-}
-
-impl Drop for ExpectedReply {
-    fn drop(&mut self) {
-        self.budget.shared.calls.lock().replies.remove(&self.age);
     }
 }

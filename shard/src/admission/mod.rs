@@ -36,10 +36,11 @@
 mod calls;
 mod pace;
 pub mod queue;
+mod replies;
 
-pub use calls::ExpectedReply;
 pub(crate) use calls::Reservation;
 pub use pace::Pace;
+pub use replies::{ExpectedReply, OutgoingReply, ReplyOrder, ReplyTurn};
 
 #[doc(hidden)]
 pub use crate::compat::in_admission::*;
@@ -168,6 +169,7 @@ struct BudgetShared {
     waiting_bytes: AtomicU64,
     queue: Mutex<Queue>,
     calls: Mutex<calls::CallMemory>,
+    replies: replies::ReplyMemory,
 }
 
 /// The admission counters of one group, or of several groups that share the counters.
@@ -303,6 +305,7 @@ impl Budget {
                 waiting_bytes: AtomicU64::new(0),
                 queue: Mutex::default(),
                 calls: Mutex::default(),
+                replies: Default::default(),
             }),
         }
     }

@@ -22,10 +22,9 @@ use crate::limit::Limit;
 use crate::notifications::classes::Classes;
 use bytes::Bytes;
 use flotilla_router::RouteError;
+use flotilla_shard::admission::ReplyTurn;
 use flotilla_shard::calls::LARGE_REPLY_BYTES;
-use flotilla_shard::{
-    Budget, Call, Guard, Operation, Part, Write, WriteOutcome, charge_value, is_counted,
-};
+use flotilla_shard::{Budget, Call, Guard, Operation, Write, WriteOutcome, is_counted};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -157,6 +156,7 @@ const ABANDONED_POP_MAX: Duration = Duration::from_millis(250);
 pub fn run_call<B: Backend>(
     context: &Arc<ServerContext<B>>,
     mut call: Box<CallPlan>,
+    turn: ReplyTurn,
     deadline: Instant,
 ) -> CompoundFuture {
     call.request.events = context.server.notifications.setting.classes();
@@ -164,10 +164,9 @@ pub fn run_call<B: Backend>(
     // Messages must be published even if the client is gone.
     let may_publish = !call.uses_only_declared_keys || call.request.events.is_on() && is_write;
     let is_blocking = matches!(call.request.parts[..], [CallPart::Attempt(_)]);
-    let mut started = call
-        .missing_sources
-        .is_empty()
-        .then(|| context.backend.start(call.operation(call.keys.clone()), deadline));
+    let mut started = call.missing_sources.is_empty().then(|| {
+        context.backend.start_in_turn(call.operation(call.keys.clone()), turn.clone(), deadline)
+    });
     let context = context.clone();
     let done = async move {
         if started.is_none() {
@@ -181,7 +180,8 @@ pub fn run_call<B: Backend>(
                 // these keys too.
                 let moves = undeclared.len() == 1 && call.guards.is_empty();
                 let declared = if moves { &[] } else { &call.keys[..] };
-                context.backend.start(call.operation([declared, &undeclared].concat()), deadline)
+                let operation = call.operation([declared, &undeclared].concat());
+                context.backend.start_in_turn(operation, turn.clone(), deadline)
             });
             let result = pending.await;
             // A call that was deferred beyond its deadline still needs time to restart or to publish.
@@ -193,10 +193,8 @@ pub fn run_call<B: Backend>(
             }
             match atomic_outcome(result, is_write)? {
                 WriteOutcome::Called { mut reply } => {
-                    if is_counted(&reply)
-                        && let Some(router) = context.backend.router()
-                    {
-                        charge_reply(&mut reply, router.budget(), is_write)?;
+                    if is_counted(&reply) {
+                        charge_reply(&mut reply, &context.server.budget, is_write)?;
                     }
                     return answer(&context, reply, &call.counted_publishes, deadline).await;
                 }
@@ -215,11 +213,11 @@ pub fn run_call<B: Backend>(
 /// Counts `reply` against the budget until it is dropped. A large one has waited for room already. A smaller one is
 /// refused if it has had no effect, and unread replies exceed the whole budget.
 fn charge_reply(reply: &mut Bytes, budget: &Budget, is_write: bool) -> Result<(), CommandError> {
-    let is_full = budget.part_bytes(Part::Replies) > budget.bytes_max();
+    let is_full = budget.unread_reply_bytes() > budget.bytes_max();
     if is_full && !is_write && reply.len() <= LARGE_REPLY_BYTES {
         return Err(CommandError::of_route(&NO_ROOM, false));
     }
-    charge_value(reply, &budget.account(Part::Reads));
+    *reply = budget.charge_reply(std::mem::take(reply));
     Ok(())
 }
 

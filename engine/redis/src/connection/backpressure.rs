@@ -52,12 +52,18 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     }
 
     /// Polls unanswered requests so that they make progress. While any request on the node waits
-    /// for admission, the whole pipeline is polled, since that request may be in it.
+    /// for admission, the whole pipeline is polled, since that request may be in it. The same holds for
+    /// the values that use up the memory for reads.
     pub(super) fn poll_behind(&mut self, context: &mut Context<'_>) {
         let is_crowded = self.context.server.budget.is_crowded();
-        match is_crowded {
+        match is_crowded || self.accounting.are_values_scarce() {
             true => self.pipeline.poll_all(context),
             false => self.pipeline.poll_ahead(context, self.unsent() > 0),
+        }
+        let accounting = &self.accounting;
+        if accounting.are_values_scarce() {
+            self.pipeline
+                .postpone_reads(|| accounting.are_values_scarce(), accounting.are_reads_stopped());
         }
         let missing = self.decoder.missing_bytes(&self.input);
         self.large_request_gate.poll_end(context, missing, is_crowded && !self.pipeline.is_empty());
@@ -66,7 +72,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     /// The memory of unread replies and messages, and of stored requests.
     pub(super) fn held_bytes(&self) -> usize {
         let messages = self.state.subscriber.as_ref().and_then(|it| it.unread_bytes());
-        self.unsent() + self.read_ahead.held_bytes() + messages.unwrap_or(0)
+        self.output.buffered_bytes() + self.read_ahead.held_bytes() + messages.unwrap_or(0)
     }
 
     /// Accounts for the expected size of large replies.

@@ -10,7 +10,10 @@
 //! * The memory of sent bytes is released soon, even if the output buffer is never empty.
 //! * Stored requests lie in separate chunks, so an admitted request keeps only its own chunk alive.
 
-use bytes::BytesMut;
+use bytes::buf::Chain;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use flotilla_shard::Budget;
+use flotilla_shard::admission::OutgoingReply;
 use std::collections::VecDeque;
 
 /// An empty output buffer is freed if its capacity exceeds this.
@@ -19,8 +22,18 @@ const KEPT_BYTES_MAX: usize = 256 * 1024;
 /// Reply bytes, and the number of those already written to the socket.
 #[derive(Debug, Default)]
 pub(super) struct Output {
+    /// Precedes `bytes`.
+    large: Option<Box<LargeReply>>,
     bytes: BytesMut,
     written: usize,
+}
+
+/// The large reply of a call, which is sent without a copy.
+#[derive(Debug)]
+struct LargeReply {
+    /// What is left of earlier replies, and of this one. It is never empty.
+    unsent: Chain<Bytes, Bytes>,
+    outgoing: OutgoingReply,
 }
 
 impl Output {
@@ -29,13 +42,57 @@ impl Output {
         &mut self.bytes
     }
 
-    /// The bytes that are not written to the socket yet.
+    /// Appends the large reply of a call, which `budget` counts already.
+    pub(super) fn push_large(&mut self, reply: Bytes, budget: &Budget) {
+        let outgoing = OutgoingReply::new(budget, reply.len() as u64);
+        self.end_large();
+        let earlier = Bytes::copy_from_slice(self.unsent());
+        self.advance(earlier.len());
+        self.large = Some(Box::new(LargeReply { unsent: earlier.chain(reply), outgoing }));
+    }
+
+    /// Frees a large reply of which half is sent, so that a slow reader does not hold all of it to the end.
+    pub(super) fn release_sent(&mut self) {
+        let is_half_sent =
+            |it: &LargeReply| it.unsent.remaining() as u64 <= it.outgoing.bytes() / 2;
+        if self.large.as_deref().is_some_and(is_half_sent) {
+            self.end_large();
+        }
+    }
+
+    /// Moves what is left of the large reply to the buffer.
+    fn end_large(&mut self) {
+        let bytes = self.len();
+        let Some(large) = self.large.take() else { return };
+        let later = std::mem::replace(&mut self.bytes, BytesMut::with_capacity(bytes));
+        self.bytes.put(large.unsent.chain(later));
+        large.outgoing.note_delivered();
+    }
+
+    /// The number of bytes that are not written to the socket yet.
+    pub(super) fn len(&self) -> usize {
+        self.large.as_ref().map_or(0, |it| it.unsent.remaining()) + self.bytes.len() - self.written
+    }
+
+    /// As [`Output::len`], without a large reply.
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.len() - self.large.as_ref().map_or(0, |it| it.unsent.last_ref().len())
+    }
+
+    /// The next bytes to write to the socket; empty only if all are written.
     pub(super) fn unsent(&self) -> &[u8] {
-        &self.bytes[self.written..]
+        self.large.as_ref().map_or(&self.bytes[self.written..], |it| it.unsent.chunk())
     }
 
     /// Marks `bytes` more as written.
     pub(super) fn advance(&mut self, bytes: usize) {
+        if let Some(large) = &mut self.large {
+            large.unsent.advance(bytes);
+            if !large.unsent.has_remaining() {
+                self.end_large();
+            }
+            return;
+        }
         self.written += bytes;
         debug_assert!(self.written <= self.bytes.len(), "only unsent bytes can be written");
         if self.written == self.bytes.len() {

@@ -38,7 +38,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
     /// Number of reply bytes that are not written to the socket yet.
     pub(super) fn unsent(&self) -> usize {
-        self.output.unsent().len()
+        self.output.len()
     }
 
     /// True while finished replies wait for the rest of their batch. They never do while the connection accepts no

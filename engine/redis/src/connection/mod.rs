@@ -366,6 +366,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         if !self.accounting.poll_tick(context, idle) {
             return Poll::Pending;
         }
+        self.output.release_sent();
         if self.accounting.was_idle() && idle {
             self.trim();
         }
@@ -407,7 +408,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             let before = self.unsent();
             let accounting = &self.accounting;
             let is_full = || accounting.is_full();
-            let out = self.output.buffer();
+            let out = &mut self.output;
             let finished = self.pipeline.poll_front(context, &self.context, out, is_full);
             let Some(finished) = finished else { break };
             if let Some((summary, began)) = &finished.timed {

@@ -56,7 +56,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     ) -> Result<bool, SlowSubscriber> {
         let mut progressed = false;
         let Some(subscriber) = &self.state.subscriber else { return Ok(progressed) };
-        while self.output.unsent().len() < WRITE_BYTES
+        while self.output.len() < WRITE_BYTES
             && let Some((pattern, message)) = subscriber.poll_next(context)
         {
             let mut replies = Replies::new(self.output.buffer(), self.state.protocol);

@@ -61,13 +61,18 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 self.barrier = Barrier::Blocking;
                 self.blocking_request =
                     call.sole_command().map(Arguments::to_vec).unwrap_or_default();
-                Work::Compound(run_blocking(&self.context, &self.state.client, call))
+                Work::Compound(run_blocking(
+                    &self.context,
+                    &self.state.client,
+                    call,
+                    self.pipeline.next_turn(),
+                ))
             }
             Plan::Call(call) => {
                 if self.state.is_undecided() {
                     self.barrier = Barrier::Exec;
                 }
-                Work::Compound(run_call(&self.context, call, deadline))
+                Work::Compound(run_call(&self.context, call, self.pipeline.next_turn(), deadline))
             }
             Plan::Compound(compound) => {
                 self.barrier = match compound {

@@ -21,7 +21,7 @@ const SCARCE_DIVISOR: u64 = 4;
 /// node's budget divided by this.
 const AHEAD_DIVISOR: u64 = 8;
 
-/// Unread replies, and results that will become replies, may hold at most the node's budget divided
+/// Unread replies, and results that will become replies, may each hold the node's budget divided
 /// by this.
 const FULL_DIVISOR: u64 = 2;
 
@@ -82,29 +82,45 @@ impl Accounting {
     /// True if another read with a result of about `bytes` may be started: it fits into the limit
     /// on the results that all connections hold or expect.
     pub fn may_start_read(&self, bytes: usize) -> bool {
-        let held = self.budget.part_bytes(Part::Reads) + self.expected.used_bytes();
+        let held = self.result_bytes() + self.expected.used_bytes();
         held + bytes as u64 <= self.budget.bytes_max() / SCARCE_DIVISOR
     }
 
-    /// True if results and replies of all connections hold so much memory that requests of other
-    /// clients would soon be refused: no further large reply is created.
+    /// The memory of results that their connections cannot send yet.
+    fn result_bytes(&self) -> u64 {
+        self.budget.part_bytes(Part::Reads) + self.budget.queued_reply_bytes()
+    }
+
+    /// True if unread replies hold so much memory that requests of other clients would soon be refused: no further large
+    /// value becomes a reply. Results do not count, since they may be waiting for that very reply. The large replies of
+    /// calls have a half of their own, which clients fill even if they read as fast as they can.
     pub fn is_full(&self) -> bool {
-        let held = self.budget.part_bytes(Part::Reads) + self.account.used_bytes();
-        held > self.budget.bytes_max() / FULL_DIVISOR
+        self.budget.buffered_reply_bytes() > self.budget.bytes_max() / FULL_DIVISOR
+            || self.budget.unread_reply_bytes() > self.budget.bytes_max()
     }
 
     /// True if the unread replies of all connections hold too much memory.
     pub fn is_scarce(&self) -> bool {
-        self.account.used_bytes() > self.budget.bytes_max() / SCARCE_DIVISOR
+        self.budget.unread_reply_bytes() > self.budget.bytes_max() / SCARCE_DIVISOR
     }
 
     /// True if requests may be stored until their client reads its replies.
     pub fn may_read_ahead(&self) -> bool {
-        self.account.used_bytes() < self.budget.bytes_max() / AHEAD_DIVISOR
+        self.budget.buffered_reply_bytes() < self.budget.bytes_max() / AHEAD_DIVISOR
     }
 
     /// True if results in flight hold so much memory that no further rows are fetched.
     pub fn are_answers_scarce(&self) -> bool {
+        self.result_bytes() >= self.budget.bytes_max() / SCARCE_DIVISOR
+    }
+
+    /// True if the values that reads have found hold so much memory that shards serve no read of a large one.
+    pub fn are_reads_stopped(&self) -> bool {
+        self.budget.part_bytes(Part::Reads) >= self.budget.bytes_max() / FULL_DIVISOR
+    }
+
+    /// True if the values that reads have found hold so much memory that shards defer reads of large ones.
+    pub fn are_values_scarce(&self) -> bool {
         self.budget.part_bytes(Part::Reads) >= self.budget.bytes_max() / SCARCE_DIVISOR
     }
 

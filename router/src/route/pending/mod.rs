@@ -32,6 +32,7 @@ use crate::route::session::Ticket;
 use crate::route::target::{self, RetryState, Target};
 use crate::route::timing::{FinishedRequest, first_key};
 use crate::route::transaction::writes::{self, WriteId};
+use flotilla_shard::admission::ReplyTurn;
 use flotilla_shard::calls::procedure;
 use flotilla_shard::request::OperationKind;
 use flotilla_shard::{
@@ -76,6 +77,7 @@ pub struct Pending {
     lost_leader: Option<Box<(NodeId, Instant)>>,
     /// See [`Pending::patient`].
     is_patient: bool,
+    turn: ReplyTurn,
     deferral: Option<Box<Deferral>>,
     state: State,
 }
@@ -174,6 +176,7 @@ impl Pending {
             needs_locks: false,
             lost_leader: None,
             is_patient: false,
+            turn: ReplyTurn::default(),
             deferral: None,
             state: State::Due,
         }
@@ -190,6 +193,12 @@ impl Pending {
     /// two minutes.
     pub fn patient(mut self) -> Pending {
         self.is_patient = true;
+        self
+    }
+
+    /// Sets the place of the reply among those of the caller's connection.
+    pub(crate) fn in_turn(mut self, turn: ReplyTurn) -> Pending {
+        self.turn = turn;
         self
     }
 
@@ -230,11 +239,16 @@ impl Pending {
         let first = self.tries.cause.is_none();
         let now = if first { self.terms.entered } else { self.core.environment.now() };
         self.terms.sent = self.terms.sent.max(now);
+        if let Some(deferral) = self.deferral.as_mut().filter(|_| self.is_patient)
+            && let Some(deadline) = deferral.renewed_deadline(now)
+        {
+            self.terms.deadline = deadline;
+        }
         if now >= self.terms.deadline {
             self.fail(self.out_of_time());
             return None;
         }
-        if self.deferral.as_mut().is_some_and(|it| it.lacks_room()) {
+        if self.deferral.as_mut().is_some_and(|it| it.lacks_room(now)) {
             self.pause_deferred(ROOM_INTERVAL);
             return None;
         }
@@ -335,6 +349,7 @@ impl Pending {
 
     /// Makes the next attempt as a transaction.
     fn coordinate(&mut self) {
+        self.release_room();
         // Admit without a shard: a transaction spends its time waiting for locks, which says
         // nothing about one shard.
         if self.permit.is_none() && !self.admit(None) {
@@ -345,7 +360,8 @@ impl Pending {
         };
         let may_repeat = self.in_doubt || self.is_named_by_caller();
         let id = WriteId { origin: self.terms.origin, may_repeat };
-        let result = writes::transact(&self.core, write.clone(), id, self.terms.deadline, permit);
+        let (turn, deadline) = (self.turn.clone(), self.terms.deadline);
+        let result = writes::transact(&self.core, write.clone(), id, turn, deadline, permit);
         (self.state, self.was_coordinated) = (State::Coordinated(result), true);
     }
 
@@ -400,6 +416,13 @@ impl Pending {
         self.ticket = None;
         self.deferral = None;
         self.state = State::Failed(error);
+    }
+
+    /// Returns the room for a large reply at the end of an attempt. The caller counts a reply that has arrived.
+    fn release_room(&mut self) {
+        if let Some(deferral) = &mut self.deferral {
+            deferral.release_room();
+        }
     }
 
     /// True for a step of a backup.
@@ -468,17 +491,18 @@ impl Future for Pending {
                 }
                 State::Sent { node, group, reply, .. } => {
                     let (node, group) = (*node, *group);
-                    match Pin::new(reply).poll(context) {
-                        Poll::Pending => return Poll::Pending,
-                        Poll::Ready(Ok(Ok(_))) if this.core.transport.may_be_given_up() => {
+                    let reply = std::task::ready!(Pin::new(reply).poll(context));
+                    this.release_room();
+                    match reply {
+                        Ok(Ok(_)) if this.core.transport.may_be_given_up() => {
                             this.lost(node, group);
                         }
-                        Poll::Ready(Ok(result)) => {
+                        Ok(result) => {
                             if let Some(answer) = this.judge(node, group, result) {
                                 return this.end(Ok(answer));
                             }
                         }
-                        Poll::Ready(Err(_)) => this.unanswered(node, group),
+                        Err(_) => this.unanswered(node, group),
                     }
                 }
                 State::Coordinated(result) => {

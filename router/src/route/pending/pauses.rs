@@ -10,6 +10,8 @@ use crate::error::RouteError;
 use crate::metrics::Cause;
 use crate::route::attempt::{self, RequestParams};
 use crate::route::deferral::Deferral;
+use flotilla_shard::admission::ExpectedReply;
+use flotilla_shard::calls::deferral_time;
 use std::time::Duration;
 
 /// Maximum number of immediate retries after a leader hint or a new descriptor. Then the request
@@ -35,6 +37,7 @@ impl Pending {
 
     /// Retries after a pause, if the deadline allows.
     pub(super) fn pause(&mut self, cause: Cause) {
+        self.release_room();
         self.tries.cause = Some(cause);
         let left = self.terms.deadline.saturating_duration_since(self.core.environment.now());
         if left.is_zero() {
@@ -63,7 +66,10 @@ impl Pending {
         }
         let mut pause = deferral.pause(sent, now);
         if is_for_reply {
-            deferral.expect_reply(&self.core.budget);
+            // A call that still waits for memory is deferred in the same way, but never this early.
+            let announced = (now < deferral_time(sent, deadline)).then_some(now);
+            let reply = ExpectedReply::in_turn(&self.core.budget, self.turn.clone());
+            deferral.expect_reply(reply, announced);
             pause = Duration::ZERO;
         }
         deferral.is_awaited = pause.is_zero();

@@ -10,7 +10,7 @@ use super::coordinator::Coordinator;
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use flotilla_shard::Call;
-use flotilla_shard::admission::ExpectedReply;
+use flotilla_shard::admission::{ExpectedReply, ReplyTurn};
 use flotilla_shard::calls::allowance::Allowance;
 use flotilla_shard::calls::{COMMAND_TIME_MAX, CallEnd};
 use futures_util::future::{Either, select};
@@ -30,6 +30,7 @@ pub(super) struct LongCall<'a> {
     core: &'a RouterCore,
     pub(super) allowance: Arc<Allowance>,
     has_script: bool,
+    turn: &'a ReplyTurn,
     entered: Instant,
     timeout: Duration,
 }
@@ -39,6 +40,7 @@ impl<'a> LongCall<'a> {
     pub(super) fn new(
         core: &'a RouterCore,
         call: &Call,
+        turn: &'a ReplyTurn,
         deadline: Instant,
     ) -> Option<LongCall<'a>> {
         let interpreter = core.transactions.interpreter.load_full()?;
@@ -47,6 +49,7 @@ impl<'a> LongCall<'a> {
             core,
             allowance: Allowance::new(core.budget.clone()),
             has_script: interpreter.has_script(call),
+            turn,
             entered,
             timeout: deadline.saturating_duration_since(entered),
         })
@@ -93,7 +96,7 @@ impl<'a> LongCall<'a> {
     }
 
     fn expect_reply(&self) -> ExpectedReply {
-        ExpectedReply::new(&self.core.budget, self.entered)
+        ExpectedReply::in_turn(&self.core.budget, self.turn.clone())
     }
 
     /// Aborts the transaction, and waits until there is memory for the next one.
@@ -102,10 +105,13 @@ impl<'a> LongCall<'a> {
         coordinator: &mut Coordinator,
         has_large_reply: bool,
     ) -> Result<(), RouteError> {
-        let (core, reply) = (self.core, has_large_reply.then(|| self.expect_reply()));
+        let (core, mut reply) = (self.core, self.expect_reply());
         coordinator.suspend();
         self.allowance.release();
-        while reply.as_ref().is_some_and(|reply| !reply.has_room()) {
+        while has_large_reply && !reply.may_run_again() {
+            if reply.renews_timeout() {
+                self.renew(coordinator);
+            }
             coordinator.pause(core.options.backoff_max, core.busy()).await?;
         }
         while !self.allowance.reserve() {

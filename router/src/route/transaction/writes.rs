@@ -20,6 +20,7 @@ use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::router::Router;
 use bytes::Bytes;
+use flotilla_shard::admission::ReplyTurn;
 use flotilla_shard::calls::{CallEnd, RunCalls, allowance, procedure};
 use flotilla_shard::machine::{BorrowedPages, LockedRows, Overlay, UnlockedReads};
 use flotilla_shard::{
@@ -86,6 +87,7 @@ pub(crate) fn transact(
     core: &Arc<RouterCore>,
     mut write: Write,
     id: WriteId,
+    turn: ReplyTurn,
     deadline: Instant,
     mut permit: Permit,
 ) -> oneshot::Receiver<Result<Answer, RouteError>> {
@@ -95,10 +97,10 @@ pub(crate) fn transact(
         let stores = !write.is_delete_only();
         let footprint = Footprint::of(&mut write);
         let mut coordinator = Coordinator::new(owned.clone(), footprint, stores, deadline);
-        let mut done = write_locked(&owned, &mut coordinator, &write, id).await;
+        let mut done = write_locked(&owned, &mut coordinator, &write, id, &turn).await;
         if matches!((&done, &write), (Err(RouteError::DiskFull), Write::Call(_))) {
             coordinator.stores = false;
-            done = write_locked(&owned, &mut coordinator, &write, id).await;
+            done = write_locked(&owned, &mut coordinator, &write, id, &turn).await;
         }
         drop(coordinator);
         if done.is_err() {
@@ -116,12 +118,13 @@ async fn write_locked(
     coordinator: &mut Coordinator,
     write: &Write,
     WriteId { origin: name, may_repeat }: WriteId,
+    turn: &ReplyTurn,
 ) -> Result<WriteOutcome, RouteError> {
     check_size(write.payload_bytes() as usize, TRANSACTION_BYTES_MAX)?;
     let seed = if matches!(write, Write::Call(_)) { core.environment.random() } else { 0 };
     let mut copies = Copies::new(core.clone(), coordinator);
     let long = match write {
-        Write::Call(call) => LongCall::new(core, call, coordinator.deadline()),
+        Write::Call(call) => LongCall::new(core, call, turn, coordinator.deadline()),
         _ => None,
     };
     loop {

@@ -15,7 +15,10 @@
 use super::{BatchStart, call_of};
 use crate::admission::Part;
 use crate::calls::allowance::Allowance;
-use crate::calls::{COMMAND_TIME_MAX, CallBatchResult, DEFERRED, DEFERRED_FOR_REPLY, procedure};
+use crate::calls::{
+    COMMAND_TIME_MAX, CallBatchResult, DEFERRED, DEFERRED_FOR_REPLY, REPLY_KEPT, deferral_time,
+    procedure,
+};
 use crate::command::{Call, Origin};
 use crate::machine::sessions::SessionLookup;
 use crate::replica::Replica;
@@ -31,10 +34,7 @@ use std::time::Duration;
 /// Maximum number of long calls of a shard that run at the same time.
 const RUNNING_MAX: usize = 8;
 
-/// A request goes back to its router after this time, or after half of the time to its deadline.
-const RETURN_AFTER: Duration = Duration::from_secs(1);
-
-/// How long a call is kept without a request. A large reply is kept half as long, since others may need its memory.
+/// How long a call is kept without a request.
 const UNCLAIMED_MAX: Duration = Duration::from_secs(2);
 
 /// A run that exceeds its time by this much is stuck in something that cannot be interrupted, and is abandoned.
@@ -70,8 +70,7 @@ enum Stage {
 
 /// True if a request that waits for a long call must go back to its router, so that its deadline can be renewed.
 pub(super) fn is_return_due(now: &Now, request: &Request) -> bool {
-    let half = request.deadline.saturating_duration_since(request.sent) / 2;
-    now.instant >= request.sent + half.min(RETURN_AFTER)
+    now.instant >= deferral_time(request.sent, request.deadline)
 }
 
 impl LongCall {
@@ -259,7 +258,7 @@ impl Replica {
                 || !matches!(request.reply, Reply::Peer { .. })
             {
                 *must_announce = false;
-                long.refuse(DEFERRED_FOR_REPLY, now.time + UNCLAIMED_MAX / 2, effects);
+                long.refuse(DEFERRED_FOR_REPLY, now.time + REPLY_KEPT, effects);
             }
             return false;
         }

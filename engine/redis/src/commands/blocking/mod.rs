@@ -34,6 +34,7 @@ use crate::context::ServerContext;
 use crate::error::{CommandError, ErrorKind};
 use bytes::{Bytes, BytesMut};
 use flotilla_router::RouteError;
+use flotilla_shard::admission::ReplyTurn;
 use flotilla_shard::collection::Kind;
 use queues::WaitQueues;
 use spec::{BlockingSpec, KeyLayout};
@@ -92,6 +93,7 @@ struct Waiter<B> {
     client: Arc<Client>,
     /// The plan of the command, from which the call of each attempt is derived.
     call: Box<CallPlan>,
+    reply_turn: ReplyTurn,
     arguments: Vec<Bytes>,
     spec: BlockingSpec,
     begun: Instant,
@@ -112,12 +114,14 @@ pub fn run_blocking<B: Backend>(
     context: &Arc<ServerContext<B>>,
     client: &Arc<Client>,
     call: Box<CallPlan>,
+    reply_turn: ReplyTurn,
 ) -> CompoundFuture {
     let arguments = call.sole_command().map(Arguments::to_vec).unwrap_or_default();
     let spec = BlockingSpec::of(&arguments).expect("only commands that may block come here");
     let (context, client, begun) = (context.clone(), client.clone(), Instant::now());
     let cancellable_from = Some(begun + FIRST_ATTEMPT_TIME);
-    let mut waiter = Waiter { context, client, call, arguments, spec, begun, cancellable_from };
+    let mut waiter =
+        Waiter { context, client, call, reply_turn, arguments, spec, begun, cancellable_from };
     Box::pin(async move {
         let mut out = BytesMut::new();
         match waiter.run().await {
@@ -344,8 +348,10 @@ impl<B: Backend> Waiter<B> {
         };
         // The call starts only if the client is still connected. Dropping the future stops its
         // retries.
-        let done =
-            async { run_call(&self.context, call, (Instant::now() + time).into_std()).await };
+        let done = async {
+            let deadline = (Instant::now() + time).into_std();
+            run_call(&self.context, call, self.reply_turn.clone(), deadline).await
+        };
         let answer = tokio::select! {
             biased;
             () = gone => return Err(WaitError::Interrupted(Interrupt::Gone)),

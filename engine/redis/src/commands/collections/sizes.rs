@@ -6,13 +6,17 @@
 use crate::call::{Collection, Run, RunResult};
 use crate::codec::Replies;
 use crate::limit::Limit;
-use flotilla_shard::calls::allowance::allows_work;
+use flotilla_shard::calls::LARGE_REPLY_BYTES;
+use flotilla_shard::calls::allowance::{allows_reply, allows_work};
 use flotilla_shard::collection::Tree;
 use flotilla_shard::machine::OverlayError;
 use flotilla_shard::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES};
 
 /// The size of the empty string in a reply.
 const STRING_BYTES_MIN: u64 = 6;
+
+/// What most items take in a reply beyond their size in a page.
+const ITEM_FRAMING_BYTES: u64 = 32;
 
 /// The bytes by which the reply may still grow.
 pub fn reply_room(run: &Run<'_>) -> u64 {
@@ -25,15 +29,34 @@ pub fn check_reply(run: &Run<'_>, bytes: u64) -> RunResult {
     if bytes > reply_room(run) { Err(Limit::Reply { bytes_max }.into()) } else { Ok(()) }
 }
 
+/// As [`check_reply`], for `count` items. If they are large, takes their memory in one piece. A buffer that grows, or whose
+/// run ends for lack of memory, leaves blocks that the allocator keeps for a while, and that no budget counts.
+pub fn reserve_reply(run: &mut Run<'_>, bytes: u64, count: u64) -> RunResult {
+    check_reply(run, bytes)?;
+    if bytes > LARGE_REPLY_BYTES as u64 {
+        if !allows_reply(run.out.len() + bytes as usize) {
+            return Err(OverlayError::TooLong.into());
+        }
+        let expected = (bytes + (count * ITEM_FRAMING_BYTES).min(bytes)).min(reply_room(run));
+        run.out.reserve(expected as usize);
+    }
+    Ok(())
+}
+
 /// Fails if the reply cannot take `count` strings.
 pub fn check_strings(run: &Run<'_>, count: u64) -> RunResult {
     check_reply(run, count.saturating_mul(STRING_BYTES_MIN))
 }
 
 /// Fails if the reply cannot take `count` items of a tree whose items are no smaller in a reply than in a page.
-pub fn check_items(run: &Run<'_>, source: &Collection<'_>, tree: Tree, count: u64) -> RunResult {
+pub fn check_items(
+    run: &mut Run<'_>,
+    source: &Collection<'_>,
+    tree: Tree,
+    count: u64,
+) -> RunResult {
     if count > 1 && count == source.len(tree) {
-        check_reply(run, source.bytes_of(tree))?;
+        reserve_reply(run, source.bytes_of(tree), count)?;
     }
     check_strings(run, count)
 }

@@ -113,7 +113,7 @@ fn by_key<P>(
     for (position, request) in (from..).zip(requests.range(from..)) {
         let keys = request.access.keys.as_slice();
         let Some((member, is_alone)) = request.work.waiting() else {
-            if !request.work.is_answered() || request.read_retry.is_some() {
+            if !request.work.is_answered() || request.may_be_repeated() {
                 open.extend(keys.iter().map(|key| (*key, None)));
             }
             continue;

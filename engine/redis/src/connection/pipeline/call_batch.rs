@@ -13,6 +13,7 @@ use crate::error::{CommandError, ErrorKind};
 use bytes::Bytes;
 use flotilla_router::RouteError;
 use flotilla_shard::Operation;
+use flotilla_shard::admission::ReplyTurn;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -58,7 +59,7 @@ enum State {
 }
 
 impl CallBatchResult {
-    /// Starts the call.
+    /// Starts the call. `turn` is that of the first member.
     ///
     /// # Panics
     ///
@@ -66,6 +67,7 @@ impl CallBatchResult {
     pub fn start<'a, B: Backend>(
         server: &Arc<ServerContext<B>>,
         members: impl ExactSizeIterator<Item = BatchMember<'a>>,
+        turn: ReplyTurn,
         deadline: Instant,
     ) -> CallBatchResult {
         let (mut requests, mut keys, mut first) =
@@ -88,7 +90,7 @@ impl CallBatchResult {
         let first = first.expect("operations alone form a write batch");
         let call =
             CallPlan { is_read_only: false, ..first.with_part(CallPart::Pipeline(requests), keys) };
-        let started = run_call(server, Box::new(call), deadline);
+        let started = run_call(server, Box::new(call), turn, deadline);
         CallBatchResult(Arc::new(Mutex::new(State::Pending(started))))
     }
 

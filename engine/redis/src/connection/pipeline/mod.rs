@@ -19,6 +19,7 @@
 //! * Replies are written in the order of the requests.
 //! * If two requests in flight share a key, both only read it, or they are steps of one write.
 //! * For one key, no reply to a read is older than those before it.
+//! * The first request never waits for memory that later ones hold (see [`postponing`] and [`ReplyOrder`]).
 //!
 //! What is absent: requests that wait outside the pipeline. The connection holds the next one.
 
@@ -26,9 +27,11 @@ mod batches;
 mod call_batch;
 pub mod keys;
 pub mod parcel;
+mod postponing;
 pub mod request;
 mod write_batch;
 
+use super::buffers::Output;
 use crate::backend::Backend;
 use crate::clients::slowlog::CommandSummary;
 use crate::clients::transaction::WatchedKey;
@@ -44,9 +47,11 @@ use batches::Starting;
 use bytes::Bytes;
 use call_batch::CallBatchResult;
 use flotilla_router::RouteError;
+use flotilla_shard::admission::{ReplyOrder, ReplyTurn};
+use flotilla_shard::calls::LARGE_REPLY_BYTES;
 use flotilla_shard::{Answer, Operation, Write, is_counted};
 use keys::{KeyAccess, KeyHasher, KeyUses, Keys};
-use request::{ReadRetry, ReplyFormat, RequestInFlight, Work};
+use request::{ReadKeys, ReadRetry, ReplyFormat, RequestInFlight, Work};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Context;
@@ -85,6 +90,8 @@ pub struct Pipeline<B: Backend> {
     uses: KeyUses,
     tracking: bool,
     replied: u64,
+    /// Tells calls with large replies whether their turn has come.
+    order: ReplyOrder,
     /// Set while requests are deferred: the position of the first request that their start depends on.
     deferred_from: Option<usize>,
 }
@@ -100,6 +107,7 @@ impl<B: Backend> Pipeline<B> {
             uses: KeyUses::default(),
             tracking: false,
             replied: 0,
+            order: ReplyOrder::default(),
             deferred_from: None,
         }
     }
@@ -112,6 +120,15 @@ impl<B: Backend> Pipeline<B> {
     /// The number of requests that have completed and left the pipeline.
     pub fn replied(&self) -> u64 {
         self.replied
+    }
+
+    /// The turn of the reply to the request that is appended next.
+    pub fn next_turn(&self) -> ReplyTurn {
+        self.turn_at(self.requests.len())
+    }
+
+    fn turn_at(&self, position: usize) -> ReplyTurn {
+        self.order.turn(self.replied + position as u64)
     }
 
     /// True if no request is in flight.
@@ -190,11 +207,11 @@ impl<B: Backend> Pipeline<B> {
         self.uses.admit(access.keys.as_slice(), access.alone)
     }
 
-    /// The data needed to repeat a read that [`Pipeline::admits`], in case earlier reads of its
-    /// keys finish after it. `None` if no earlier reads of its keys are in flight.
+    /// The data needed to repeat a read that [`Pipeline::admits`]; `None` for other requests.
     pub fn read_retry(&self, plan: &Plan, access: &KeyAccess) -> Option<ReadRetry> {
+        let keys = ReadKeys::of(plan)?;
         let is_concurrent = self.tracking && self.uses.has_any(access.keys.as_slice());
-        is_concurrent.then(|| ReadRetry::of(plan)).flatten()
+        Some(ReadRetry { keys, is_concurrent })
     }
 
     /// Appends a request that [`Pipeline::admits`], or that waits.
@@ -262,27 +279,30 @@ impl<B: Backend> Pipeline<B> {
         self.started(started.alone);
     }
 
-    /// True if the first request has its result. A read is repeated if its rows may be older than
-    /// earlier replies.
+    /// True if the first request has its result. A read is repeated if it was postponed, or if its rows may be
+    /// older than earlier replies.
     fn poll_first(&mut self, context: &mut Context<'_>, server: &Arc<ServerContext<B>>) -> bool {
+        self.order.advance_to(self.replied);
         let Some(first) = self.requests.front_mut() else { return false };
-        if !first.poll(context) {
+        let is_postponed = matches!(first.work, Work::Postponed);
+        if !is_postponed && !first.poll(context) {
             return false;
         }
         let Some(read_retry) = first.read_retry.take() else { return true };
-        if !self.uses.may_be_older(first.access.keys.as_slice(), first.work.rows()) {
+        let is_stale = read_retry.is_concurrent
+            && self.uses.may_be_older(first.access.keys.as_slice(), first.work.rows());
+        if !is_postponed && !is_stale {
             return true;
         }
         // All earlier requests have finished, so the repeated read cannot be older than their
         // replies.
         let deadline = Instant::now() + server.server.options.request_timeout;
-        first.work = match (read_retry, &first.work) {
-            (ReadRetry::One(key), Work::Answered(writer, _)) => Work::Single(
-                *writer,
+        first.work = match read_retry.keys {
+            ReadKeys::One(key, writer) => Work::Single(
+                writer,
                 Box::new(server.backend.start(Operation::Get { key }, deadline)),
             ),
-            (ReadRetry::One(key), _) => unreachable!("a read of {key:?} has the result of one"),
-            (ReadRetry::Many(keys), _) => {
+            ReadKeys::Many(keys) => {
                 Work::Compound(run_compound(server, Compound::GetMany(keys), deadline))
             }
         };
@@ -291,11 +311,11 @@ impl<B: Backend> Pipeline<B> {
 
     /// Writes the reply of the first request if it is ready, and returns its outcome. While
     /// `is_full`, a read with a large value gets a `BUSY` error instead.
-    pub fn poll_front(
+    pub(super) fn poll_front(
         &mut self,
         context: &mut Context<'_>,
         server: &Arc<ServerContext<B>>,
-        out: &mut bytes::BytesMut,
+        output: &mut Output,
         is_full: impl Fn() -> bool,
     ) -> Option<Completion> {
         if !self.poll_first(context, server) {
@@ -313,10 +333,18 @@ impl<B: Backend> Pipeline<B> {
                 self.tracking = false;
             }
         }
-        let start = out.len();
-        let mut replies = Replies::new(out, request.format.protocol);
         let looked_up = request.work.looked_up();
         let mut finished = Completion { looked_up, timed: request.timed, ..Completion::default() };
+        if let Work::CompoundAnswered(Ok(answer @ CompoundAnswer::Encoded(reply))) = &request.work
+            && reply.len() > LARGE_REPLY_BYTES
+            && !request.format.muted
+        {
+            output.push_large(reply.clone(), &server.server.budget);
+            return Some(Completion { is_void: answer.is_void(), ..finished });
+        }
+        let out = output.buffer();
+        let start = out.len();
+        let mut replies = Replies::new(out, request.format.protocol);
         let written = match request.work {
             Work::Replied(reply) => {
                 replies.encoded(&reply);
@@ -483,8 +511,10 @@ impl<B: Backend> Pipeline<B> {
         }
         for (at, is_concurrent) in alone {
             let (pending, request) = (Box::new(next()), &mut self.requests[at]);
-            let operation = is_concurrent.then(|| request.operation());
-            request.read_retry = operation.as_ref().and_then(ReadRetry::of_operation);
+            if let Work::Waiting { operation, writer, .. } = &request.work {
+                let keys = ReadKeys::of_operation(operation, *writer);
+                request.read_retry = keys.map(|keys| ReadRetry { keys, is_concurrent });
+            }
             request.begin(|writer, _| Work::Single(writer, pending));
         }
     }
@@ -496,16 +526,17 @@ impl<B: Backend> Pipeline<B> {
         batch: &[Starting],
         deadline: Instant,
     ) {
+        let turn = self.turn_at(batch[0].position);
         if let [only] = batch {
             let work = &mut self.requests[only.position].work;
             let Work::WaitingCommand { command, .. } = work.take() else {
                 unreachable!("it waits")
             };
-            *work = Work::Compound(run_call(server, command, deadline));
+            *work = Work::Compound(run_call(server, command, turn, deadline));
             return;
         }
         let members = batch.iter().map(|it| self.requests[it.position].member());
-        let result = CallBatchResult::start(server, members, deadline);
+        let result = CallBatchResult::start(server, members, turn, deadline);
         for (at, member) in batch.iter().enumerate() {
             let request = &mut self.requests[member.position];
             // Never repeat a read of a batch: it would see the later writes.

@@ -24,7 +24,7 @@ use std::time::Instant;
 pub struct RequestInFlight<P> {
     pub work: Work<P>,
     pub access: KeyAccess,
-    /// Set for a read that must be repeated if its result is older than earlier replies.
+    /// Set for a read that can be repeated.
     pub read_retry: Option<ReadRetry>,
     pub format: ReplyFormat,
     pub request_bytes: usize,
@@ -98,6 +98,8 @@ pub enum Work<P> {
     Single(ReplyWriter, Box<P>),
     /// The result of `Single`.
     Answered(ReplyWriter, Result<Answer, RouteError>),
+    /// A read that has given up its result to free memory, and is repeated when its turn comes.
+    Postponed,
     /// A compound request or a call, in flight.
     Compound(CompoundFuture),
     /// The result of `Compound`.
@@ -139,7 +141,7 @@ impl<P> Work<P> {
             | Work::InParcel { writer, .. }
             | Work::Single(writer, _)
             | Work::Answered(writer, _) => writer.is_unbounded(),
-            Work::Compound(_) | Work::CompoundAnswered(_) => true,
+            Work::Compound(_) | Work::CompoundAnswered(_) | Work::Postponed => true,
             Work::WaitingCommand { command, .. } => !only_adds(command),
             Work::InCallBatch { waiting, .. } => waiting.is_read(),
             Work::Replied(_) => false,
@@ -202,29 +204,44 @@ fn only_adds(command: &CallPlan) -> bool {
     command.is_some_and(|it| it.flags.contains(&"denyoom") && it.flags.contains(&"fast"))
 }
 
-/// A read that began while earlier ones of its keys were in flight, and may have to be repeated.
+/// What is needed to repeat a read.
 #[derive(Debug)]
-pub enum ReadRetry {
-    /// A read of one key.
-    One(Bytes),
-    /// A read of several keys.
+pub struct ReadRetry {
+    pub keys: ReadKeys,
+    /// The read began while earlier ones of its keys were in flight, so its result may be older than their replies.
+    pub is_concurrent: bool,
+}
+
+/// The keys of a read that can be repeated.
+#[derive(Debug)]
+pub enum ReadKeys {
+    /// One key, and the form of the reply.
+    One(Bytes, ReplyWriter),
     Many(Vec<Bytes>),
 }
 
-impl ReadRetry {
-    pub fn of(plan: &Plan) -> Option<ReadRetry> {
+impl ReadKeys {
+    pub fn of(plan: &Plan) -> Option<ReadKeys> {
         match plan {
-            Plan::Single { operation, .. } => ReadRetry::of_operation(operation),
-            Plan::Compound(Compound::GetMany(keys)) => Some(ReadRetry::Many(keys.clone())),
+            Plan::Single { operation, reply } => ReadKeys::of_operation(operation, *reply),
+            Plan::Compound(Compound::GetMany(keys)) => Some(ReadKeys::Many(keys.clone())),
             _ => None,
         }
     }
 
-    pub fn of_operation(operation: &Operation) -> Option<ReadRetry> {
+    pub fn of_operation(operation: &Operation, writer: ReplyWriter) -> Option<ReadKeys> {
         match operation {
-            Operation::Get { key } => Some(ReadRetry::One(key.clone())),
+            Operation::Get { key } => Some(ReadKeys::One(key.clone(), writer)),
             _ => None,
         }
+    }
+}
+
+impl<P> RequestInFlight<P> {
+    /// True for a read that is repeated in its turn, at least if its result is older than earlier replies.
+    pub fn may_be_repeated(&self) -> bool {
+        matches!(self.work, Work::Postponed)
+            || self.read_retry.as_ref().is_some_and(|retry| retry.is_concurrent)
     }
 }
 
@@ -259,7 +276,7 @@ impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> RequestInFlight<P> 
         match &mut self.work {
             Work::Replied(_) | Work::Answered(..) | Work::CompoundAnswered(_) => true,
             Work::Queued(_) => unreachable!("queued requests are started before any is polled"),
-            Work::Waiting { .. } | Work::WaitingCommand { .. } => false,
+            Work::Waiting { .. } | Work::WaitingCommand { .. } | Work::Postponed => false,
             Work::InCallBatch { waiting, result, at } => {
                 if let Poll::Ready(share) = result.poll(*at, context) {
                     self.work = waiting.take().after(share);

@@ -6,7 +6,7 @@ use super::bounds::{Bounds, By};
 use super::layout::SortedSet;
 use super::listing::Listing;
 use crate::call::{Run, RunError, RunResult};
-use crate::commands::collections::sizes::{check_reply, check_stored};
+use crate::commands::collections::sizes::{check_stored, reserve_reply};
 use crate::error::CommandError;
 use std::ops::Range;
 
@@ -85,7 +85,8 @@ pub fn list(run: &mut Run<'_>, form: Option<(By, bool)>) -> RunResult {
     let set = SortedSet::at_argument(run, 1)?;
     let ranks = query.ranks(&set)?;
     if ranks == (0..set.len()) {
-        check_reply(run, set.ordered_bytes().saturating_sub(set.len() * UNLISTED_BYTES_MAX))?;
+        let bytes = set.ordered_bytes().saturating_sub(set.len() * UNLISTED_BYTES_MAX);
+        reserve_reply(run, bytes, set.len())?;
     }
     let listing = Listing::of(run, query.with_scores);
     listing.write(run, ranks.end - ranks.start, set.range(ranks, query.reverse))

@@ -63,6 +63,8 @@ pub use backend::Backend;
 pub use call_runner::CallRunner;
 pub use clients::ClientCount;
 #[doc(hidden)]
+pub use commands::numbers::parse_double;
+#[doc(hidden)]
 pub use compat::*;
 pub use cursor::CallCursors;
 pub use database::{DATABASES, split_stored_key, stored_key};

@@ -176,7 +176,7 @@ fn collections_are_exported_and_imported_again_and_again() {
         &[],
     );
     assert!(cut.code == Some(1) && cut.stderr.contains("part 1 of `list` is missing"), "{cut:?}");
-    assert!(cut.stderr.contains("`list` is stored only in part"), "{cut:?}");
+    assert_eq!(to.redis("KEYS list*"), "*0\r\n");
     let rest = import(&lines, &["--if-absent"]);
     assert_eq!(rest.stdout, "imported 8 keys\nleft out: 2 existing\n", "{rest:?}");
     assert_same(&contents(&to.resp, ""), &expected);
@@ -188,10 +188,10 @@ fn collections_are_exported_and_imported_again_and_again() {
 
     let stream = |items| format!("{{\"key\":\"s\",\"type\":\"stream\",\"items\":[{items}]}}");
     let deleted = import(&stream(r#"["group","g","2-0"],["pending","g","1-0","ann",1,1]"#), &[]);
-    assert_eq!(deleted.stdout, "imported 1 key\nleft out: 1 pending but deleted from a stream\n");
+    assert_eq!(deleted.stdout, "imported 1 key\n");
     let disorder = import(&stream(r#"["entry","2-0","f","v"],["entry","1-0","f","v"]"#), &[]);
     assert!(disorder.code == Some(1) && disorder.stderr.contains("not ascending"), "{disorder:?}");
-    assert_eq!(to.redis("EXISTS s"), ":0\r\n");
+    assert_eq!(to.redis("XACK s g 1-0"), ":1\r\n");
 
     let got = call(&to, &["get", "list"]);
     assert!(
@@ -201,7 +201,7 @@ fn collections_are_exported_and_imported_again_and_again() {
     assert_eq!(call(&to, &["scan", "--prefix", "k"]).stdout, "k\t\t(hash)\nk\\x00\tstring\n");
     let json = call(&to, &["scan", "--prefix", "z", "-o", "json"]).stdout;
     assert_eq!(json, "[\n{\"key\":\"zset\",\"type\":\"zset\"}\n]\n");
-    assert_eq!(call(&to, &["delete", "--prefix", "s"]).stdout, "3\n");
+    assert_eq!(call(&to, &["delete", "--prefix", "s"]).stdout, "4\n");
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod damage;
 mod import;
 mod payloads;
 mod resp_redis;
+mod round_trips;
 
 use crate::kit::{Client, Ended, Served, path_text, run_with};
 use flotilla_redis::rdb::crc64;

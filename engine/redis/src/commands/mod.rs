@@ -51,7 +51,7 @@ mod lcs;
 mod management;
 mod memory;
 mod multi_key;
-mod numbers;
+pub mod numbers;
 mod object;
 mod once;
 mod partial;

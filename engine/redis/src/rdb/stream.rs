@@ -22,7 +22,8 @@ const DELETED: i64 = 1;
 pub const SAME_FIELDS: i64 = 2;
 
 /// An entry with more fields is too large: each takes two bytes in a listpack, but about a hundred while it is read.
-const FIELDS_MAX: i64 = 1 << 16;
+/// This is as many as fit into the arguments of one `XADD`.
+const FIELDS_MAX: i64 = (1 << 19) - 2;
 
 pub fn read<E: From<Error>>(
     input: &mut Input<impl BufRead>,

@@ -114,7 +114,7 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
         let prefix = parse_key(&args.prefix).map_err(Failure::usage)?;
         let source = Redis::find(&args.redis, target, &options)?;
         let mut writer = Writer::connect(target, options)?;
-        source.copy(&prefix, &mut writer).inspect_err(|_| writer.report_incomplete())?;
+        source.copy(&prefix, &mut writer).inspect_err(|_| writer.discard_staged())?;
         writer.finish()
     } else {
         let selection = Selection::new(&args.prefix, None)?;
@@ -139,7 +139,7 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
                 import.run(from, file, &mut writer)
             }
         };
-        imported.inspect_err(|_| writer.report_incomplete())?;
+        imported.inspect_err(|_| writer.discard_staged())?;
         writer.finish()
     };
     if !totals.is_whole() {

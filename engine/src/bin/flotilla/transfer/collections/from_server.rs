@@ -12,7 +12,7 @@ use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
 use flotilla_shard::collection::Kind;
 
-use super::part::{Item, Part, PartSplitter, id_text, parse_id, parsed};
+use super::part::{FRAMING_BYTES, Item, Part, PartSplitter, id_text, parse_id, parsed};
 use crate::client::resp::{Reply, encode};
 use crate::client::target::parts_of;
 use crate::transfer::line::now_ms;
@@ -130,9 +130,15 @@ fn expiry_in(server: &dyn Server, reply: Reply) -> Result<Option<Option<u64>>, F
     }
 }
 
+/// A smaller number of items to ask for, if the request for `count` has failed: its reply may have been too large.
+fn count_for_retry(reply: &Reply, count: u64) -> Option<u64> {
+    let has_failed = matches!(reply, Reply::Error(error) if error.starts_with("ERR "));
+    (has_failed && count > 1).then(|| count.div_ceil(8))
+}
+
 fn bytes_in(reply: &Reply) -> usize {
     match reply {
-        Reply::Bulk(Some(bytes)) => bytes.len(),
+        Reply::Bulk(Some(bytes)) => bytes.len() + FRAMING_BYTES,
         Reply::List(replies) => replies.iter().map(bytes_in).sum(),
         _ => 0,
     }
@@ -255,9 +261,8 @@ impl<E: From<Failure>> CollectionReader<'_, '_, E> {
                 ..REPLY_BYTES => (count * 2).min(ITEMS_MAX),
                 _ => count.div_ceil(2),
             };
-            if count > 1 && matches!(&reply, Reply::Error(error) if error.starts_with("ERR ")) {
-                // The reply may have been too large: retry with fewer items.
-                count = count.div_ceil(8);
+            if let Some(fewer) = count_for_retry(&reply, count) {
+                count = fewer;
             } else {
                 let Some(list) = self.list_in(reply)? else { return Ok(false) };
                 let next = self.add(list, position, count, &mut has_shifted)?;
@@ -334,12 +339,17 @@ impl<E: From<Failure>> CollectionReader<'_, '_, E> {
     }
 
     fn read_pending(&mut self, group: &[u8]) -> Result<(), E> {
-        let (mut next, count) = (Some(0), ITEMS_MAX.to_string());
+        let (mut next, mut count) = (Some(0), ITEMS_MAX);
         while let Some(start) = next.take() {
-            let words: [&[u8]; 6] =
-                [b"XPENDING", self.key, group, &id_text(start), b"+", count.as_bytes()];
-            let (found, now_ms) = (self.ask_list(&words)?.unwrap_or_default(), now_ms());
-            let is_full = found.len() as u64 == ITEMS_MAX;
+            let (from, most) = (id_text(start), count.to_string());
+            let reply =
+                self.ask(encode(&[b"XPENDING", self.key, group, &from, b"+", most.as_bytes()]))?;
+            if let Some(fewer) = count_for_retry(&reply, count) {
+                (next, count) = (Some(start), fewer);
+                continue;
+            }
+            let (found, now_ms) = (self.list_in(reply)?.unwrap_or_default(), now_ms());
+            let is_full = found.len() as u64 == count;
             for pending in found {
                 let mut strings = strings_in(pending);
                 let [id, _, idle, _] = &mut strings[..] else {

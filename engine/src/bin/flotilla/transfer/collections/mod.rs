@@ -3,6 +3,7 @@
 //! * [`part`]: some items of a collection, and their line in an export.
 //! * [`from_server`], [`from_backup`]: parts from a node or a Redis, and from a backup.
 //! * [`store`]: the transaction that stores a part.
+//! * [`stream_spool`]: a stream that waits for its last part.
 //! * [`merge`]: the transaction that adds its absent elements.
 
 pub mod from_backup;
@@ -10,3 +11,4 @@ pub mod from_server;
 pub mod merge;
 pub mod part;
 pub mod store;
+pub mod stream_spool;

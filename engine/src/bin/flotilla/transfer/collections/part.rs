@@ -31,6 +31,9 @@ use crate::transfer::fields::{bytes_of, write_start};
 const ITEMS_MAX: usize = 1000;
 const BYTES_MAX: usize = 256 << 10;
 
+/// The least that a string takes in a request or reply besides its bytes.
+pub const FRAMING_BYTES: usize = 6;
+
 /// The strings of an item.
 pub type Item = Vec<Vec<u8>>;
 
@@ -105,13 +108,14 @@ pub fn parse_item(kind: Kind, item: &RawValue) -> Result<Item, String> {
     }
     let strings: Vec<&RawValue> = serde_json::from_str(item.get()).unwrap_or_default();
     let item: Item = strings.into_iter().map(parse_string).collect::<Result<_, _>>()?;
-    let is_score = |text| parsed::<f64>(text).is_some_and(|score| !score.is_nan());
+    // The node must accept every score: its transaction would otherwise delete the key and add nothing.
+    let is_score = |text| flotilla_redis::parse_double(text).is_some();
     match (kind, &item[..]) {
         (Kind::Hash, [_, _]) => Ok(item),
         (Kind::Hash, _) => Err("expected [field, value]".to_owned()),
         (Kind::SortedSet, [_, score]) if is_score(score) => Ok(item),
         (Kind::SortedSet, _) => Err("expected [member, score]".to_owned()),
-        _ if StreamItem::of(&item).is_some() => Ok(item),
+        _ if StreamItem::of(&item).is_some_and(|it| !matches!(it, StreamItem::Clear)) => Ok(item),
         _ => {
             Err("expected an item of a stream, such as [\"entry\",\"1-0\",field,value]".to_owned())
         }
@@ -162,6 +166,8 @@ pub enum StreamItem<'a> {
     Consumer { group: &'a [u8], name: &'a [u8] },
     /// `["pending", group, id, consumer, time of delivery in ms, deliveries]`
     Pending { group: &'a [u8], id: &'a [u8], consumer: &'a [u8], time: &'a [u8], count: &'a [u8] },
+    /// `["clear"]` removes the [placeholders](super::stream_spool). No file has it.
+    Clear,
 }
 
 impl StreamItem<'_> {
@@ -190,6 +196,7 @@ impl StreamItem<'_> {
             {
                 StreamItem::Pending { group, id, consumer, time, count }
             }
+            (b"clear", []) => StreamItem::Clear,
             _ => return None,
         })
     }
@@ -216,15 +223,26 @@ impl<'a, E> PartSplitter<'a, E> {
     }
 
     pub fn push(&mut self, item: Item) -> Result<(), E> {
-        let bytes: usize = item.iter().map(Vec::len).sum();
+        let bytes: usize = item.iter().map(|string| string.len() + FRAMING_BYTES).sum();
         let count = self.part.items.len();
         if count >= ITEMS_MAX || count > 0 && self.bytes + bytes > BYTES_MAX {
-            let items = std::mem::take(&mut self.part.items);
-            (self.on_part)(Part { items, ..self.part.clone() })?;
-            (self.part.number, self.bytes) = (self.part.number + 1, 0);
+            self.cut()?;
         }
         self.bytes += bytes;
         self.part.items.push(item);
+        Ok(())
+    }
+
+    /// True until a part is emitted.
+    pub fn is_at_first(&self) -> bool {
+        self.part.number == 0
+    }
+
+    /// Emits the items so far as a part. Another item must follow.
+    pub fn cut(&mut self) -> Result<(), E> {
+        let items = std::mem::take(&mut self.part.items);
+        (self.on_part)(Part { items, ..self.part.clone() })?;
+        (self.part.number, self.bytes) = (self.part.number + 1, 0);
         Ok(())
     }
 
@@ -239,7 +257,7 @@ impl<'a, E> PartSplitter<'a, E> {
     /// Ends a collection whose key was removed while it was read. If parts were already emitted,
     /// emits a last part with an expiry in the past, so that an import deletes them.
     pub fn withdraw(self) -> Result<(), E> {
-        if self.part.number == 0 { Ok(()) } else { self.end(Some(1)) }
+        if self.is_at_first() { Ok(()) } else { self.end(Some(1)) }
     }
 }
 

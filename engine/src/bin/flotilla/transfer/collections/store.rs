@@ -4,12 +4,16 @@
 //! deletes the key before it adds items; a list is trimmed back to the earlier parts; a stream
 //! refuses the entries that it already has. The lengths of lists and streams are checked
 //! afterwards.
+//!
+//! Invariant: a collection replaces its key only as a whole. A transaction goes on after an error, so a stream, whose
+//! commands can fail, is *staged* like any collection of several parts: it is built under a temporary key, and renamed
+//! once all replies are checked.
 
 use std::hash::{DefaultHasher, Hasher};
 
 use flotilla_shard::collection::Kind;
 
-use super::part::{Part, StreamItem};
+use super::part::{Part, StreamItem, parse_id, parsed};
 use crate::client::resp::{Reply, encode};
 use crate::transfer::pipeline::Request;
 
@@ -28,18 +32,27 @@ pub fn beside(key: &[u8], suffix: &str) -> Vec<u8> {
     [start, format!("{:016x}\0{suffix}", hasher.finish()).as_bytes()].concat()
 }
 
+/// The temporary key under which the collection `key` is built.
+pub fn staging_key(key: &[u8]) -> Vec<u8> {
+    beside(key, "importtmp")
+}
+
 /// The check for the reply to one command of the transaction, in addition to its not being an
 /// error.
 #[derive(Clone, Copy)]
 enum Check {
     Nothing,
-    /// An error reply that contains the given text means that an earlier attempt has already
+    /// An error reply that contains one of these texts means that an earlier attempt has already
     /// executed the command.
-    Repeatable(&'static str),
+    Repeatable(&'static [&'static str]),
     Length(u64),
+    /// The size of a hash, set or sorted set before a part. A retry finds more, since the part is stored already.
+    AtLeast(u64),
+    /// Its size after the part, which may have repeated elements.
+    Size,
     /// The reply to `XCLAIM`, which is empty if the stream lacks the entry.
     Claimed,
-    /// The reply to `RENAMENX`, which is 0 if the key exists.
+    /// The reply to `RENAME`, or that to `RENAMENX`, which is 0 if the key exists.
     Renamed,
 }
 
@@ -52,15 +65,19 @@ pub enum StoreOutcome {
     Existing,
     /// The part was refused for this reason, and the key is unchanged.
     Refused(String),
-    /// The key has only some of the items, for this reason.
-    Incomplete(String),
 }
 
 /// The checks for the reply to the transaction of a part.
 pub struct ReplyChecks {
     checks: Vec<Check>,
-    /// The length of the list or stream after this part is stored.
+    /// The length of a staged collection after this part. It is known once the reply is judged.
     pub length: u64,
+    /// The temporary key, if it outlives the transaction and must be deleted after a refusal.
+    pub staged: Option<Vec<u8>>,
+    /// Set for the last part of a staged collection: whether it keeps an existing key.
+    renames_if_absent: Option<bool>,
+    /// The pending entries that the part has left out.
+    unclaimed: u64,
 }
 
 /// A `MULTI` transaction that is being built.
@@ -70,6 +87,20 @@ struct Transaction {
 }
 
 impl Transaction {
+    fn new() -> Transaction {
+        Transaction { bytes: encode(&[b"MULTI"]), checks: Vec::new() }
+    }
+
+    fn end(mut self) -> (Request, Vec<Check>) {
+        self.bytes.extend(encode(&[b"EXEC"]));
+        (Request { bytes: self.bytes, commands: self.checks.len() + 2 }, self.checks)
+    }
+
+    fn add_rename(&mut self, from: &[u8], to: &[u8], if_absent: bool) {
+        self.add(&[if if_absent { b"RENAMENX" } else { b"RENAME" }, from, to], Check::Renamed);
+        self.add(&[b"DEL", from], Check::Nothing);
+    }
+
     fn add(&mut self, words: &[&[u8]], check: Check) {
         self.bytes.extend(encode(words));
         self.checks.push(check);
@@ -108,87 +139,128 @@ impl Transaction {
             self.add(&[b"XGROUP", b"DESTROY", key, b"import"], Check::Nothing);
         }
         for item in items {
-            length += u64::from(matches!(item, StreamItem::Entry { .. }));
-            let (words, check) = command_for(key, &item);
-            self.add(&words, check);
+            self.add_stream_item(key, &item, &mut length);
         }
         self.add(&[b"XLEN", key], Check::Length(length));
         length
     }
+
+    /// Adds the commands for `item`, and updates the stream's `length`. Counters that have overflowed start anew, since no
+    /// command sets a negative one.
+    fn add_stream_item(&mut self, key: &[u8], item: &StreamItem<'_>, length: &mut u64) {
+        let is_count = |text: &[u8]| parsed::<u64>(text).is_some();
+        match *item {
+            StreamItem::Entry { id, fields } => {
+                *length += 1;
+                let mut words: Vec<&[u8]> = vec![b"XADD", key, id];
+                words.extend(fields.iter().map(Vec::as_slice));
+                self.add(&words, Check::Repeatable(&["is equal or smaller than", "has exhausted"]));
+            }
+            StreamItem::Last { id, counts } => {
+                if let Some([added, deleted]) = counts {
+                    // `XSETID` can move the last id below the greatest deleted one, but not while it sets that.
+                    let higher = std::cmp::max_by_key(id, deleted, |id| parse_id(id));
+                    let mut words: Vec<&[u8]> =
+                        vec![b"XSETID", key, higher, b"MAXDELETEDID", deleted];
+                    if is_count(added) {
+                        words.extend([b"ENTRIESADDED", added]);
+                    }
+                    self.add(&words, Check::Nothing);
+                }
+                self.add(&[b"XSETID", key, id], Check::Nothing);
+            }
+            StreamItem::Group { name, id, read } => {
+                let mut words: Vec<&[u8]> = vec![b"XGROUP", b"CREATE", key, name, id];
+                if let Some(read) = read.filter(|read| is_count(read)) {
+                    words.extend([b"ENTRIESREAD", read]);
+                }
+                self.add(&words, Check::Repeatable(&["BUSYGROUP"]));
+            }
+            StreamItem::Consumer { group, name } => {
+                self.add(&[b"XGROUP", b"CREATECONSUMER", key, group, name], Check::Nothing);
+            }
+            StreamItem::Pending { group, id, consumer, time, count } => {
+                let mut words: Vec<&[u8]> = vec![b"XCLAIM", key, group, consumer, b"0", id];
+                words.extend_from_slice(&[
+                    b"TIME",
+                    time,
+                    b"RETRYCOUNT",
+                    count,
+                    b"FORCE",
+                    b"JUSTID",
+                ]);
+                self.add(&words, Check::Claimed);
+            }
+            StreamItem::Clear => {
+                *length = 0;
+                self.add(&[b"XTRIM", key, b"MAXLEN", b"0"], Check::Nothing);
+                self.add(&[b"XSETID", key, b"0-0", b"ENTRIESADDED", b"0"], Check::Nothing);
+            }
+        }
+    }
 }
 
-fn command_for<'a>(key: &'a [u8], item: &StreamItem<'a>) -> (Vec<&'a [u8]>, Check) {
-    let mut words: Vec<&[u8]> = Vec::new();
-    let mut add = |more: &[&'a [u8]]| words.extend_from_slice(more);
-    let check = match *item {
-        StreamItem::Entry { id, fields } => {
-            add(&[b"XADD", key, id]);
-            fields.iter().for_each(|string| add(&[string]));
-            Check::Repeatable("is equal or smaller than")
-        }
-        StreamItem::Last { id, counts } => {
-            add(&[b"XSETID", key, id]);
-            if let Some([added, deleted]) = counts {
-                add(&[b"ENTRIESADDED", added, b"MAXDELETEDID", deleted]);
-            }
-            Check::Nothing
-        }
-        StreamItem::Group { name, id, read } => {
-            add(&[b"XGROUP", b"CREATE", key, name, id]);
-            read.into_iter().for_each(|read| add(&[b"ENTRIESREAD", read]));
-            Check::Repeatable("BUSYGROUP")
-        }
-        StreamItem::Consumer { group, name } => {
-            add(&[b"XGROUP", b"CREATECONSUMER", key, group, name]);
-            Check::Nothing
-        }
-        StreamItem::Pending { group, id, consumer, time, count } => {
-            add(&[b"XCLAIM", key, group, consumer, b"0", id, b"TIME", time]);
-            add(&[b"RETRYCOUNT", count, b"FORCE", b"JUSTID"]);
-            Check::Claimed
-        }
-    };
-    (words, check)
+/// The command that counts the elements of a collection in which a part may repeat earlier ones.
+fn size_command(kind: Kind) -> Option<&'static [u8]> {
+    match kind {
+        Kind::Hash => Some(b"HLEN"),
+        Kind::Set => Some(b"SCARD"),
+        Kind::SortedSet => Some(b"ZCARD"),
+        Kind::List | Kind::Stream | Kind::String => None,
+    }
 }
 
 impl ReplyChecks {
     /// Builds the transaction that stores `part`, and its checks. `before` is the
-    /// [length](ReplyChecks::length) after the previous part. `if_absent` keeps an existing key,
-    /// and requires that the part is the whole collection.
+    /// [length](ReplyChecks::length) after the previous part. `if_absent` keeps an existing key.
     pub fn of(part: &Part, before: u64, if_absent: bool) -> (Request, ReplyChecks) {
-        let mut transaction = Transaction { bytes: encode(&[b"MULTI"]), checks: Vec::new() };
-        // `MULTI` has no conditions, so write to a temporary key and move it with `RENAMENX`.
-        let key = if if_absent { beside(&part.key, "new") } else { part.key.clone() };
+        let mut transaction = Transaction::new();
+        let is_staged = part.number > 0 || part.has_more || part.kind == Kind::Stream;
+        // `MULTI` has no conditions, so `if_absent` needs a temporary key too, which `RENAMENX` moves.
+        let key = if is_staged || if_absent { staging_key(&part.key) } else { part.key.clone() };
         if part.number == 0 {
             transaction.add(&[b"DEL", &key], Check::Nothing);
+        } else if let Some(size) = size_command(part.kind) {
+            transaction.add(&[size, &key], Check::AtLeast(before));
         }
         let length = transaction.add_items(&key, part, before);
+        if let Some(size) = size_command(part.kind).filter(|_| part.has_more) {
+            transaction.add(&[size, &key], Check::Size);
+        }
         if let Some(time) = part.expires_at_ms.filter(|_| !part.has_more) {
             transaction.add(&[b"PEXPIREAT", &key, time.to_string().as_bytes()], Check::Nothing);
         }
-        if if_absent {
-            transaction.add(&[b"RENAMENX", &key, &part.key], Check::Renamed);
-            transaction.add(&[b"DEL", &key], Check::Nothing);
+        if if_absent && !is_staged {
+            transaction.add_rename(&key, &part.key, true);
         }
-        let Transaction { mut bytes, checks } = transaction;
-        bytes.extend(encode(&[b"EXEC"]));
-        (Request { bytes, commands: checks.len() + 2 }, ReplyChecks { checks, length })
+        let ((request, checks), staged) = (transaction.end(), is_staged.then_some(key));
+        let renames_if_absent = (is_staged && !part.has_more).then_some(if_absent);
+        (request, ReplyChecks { checks, length, staged, renames_if_absent, unclaimed: 0 })
+    }
+
+    /// If the stored part has completed a staged collection: the transaction that moves it to `key`, and its checks.
+    pub fn into_rename(self, key: &[u8]) -> Option<(Request, ReplyChecks)> {
+        let (staged, if_absent) = self.staged.as_ref().zip(self.renames_if_absent)?;
+        let mut transaction = Transaction::new();
+        transaction.add_rename(staged, key, if_absent);
+        let (request, checks) = transaction.end();
+        Some((request, ReplyChecks { checks, renames_if_absent: None, ..self }))
     }
 
     /// Interprets the elements of the reply to `EXEC`; `None` if they do not match the transaction.
-    pub fn judge(&self, replies: &[Reply]) -> Option<StoreOutcome> {
-        let (mut unclaimed, mut problem) = (0, None);
+    pub fn judge(&mut self, replies: &[Reply]) -> Option<StoreOutcome> {
+        let (mut unclaimed, mut problem) = (self.unclaimed, None);
         for (check, reply) in self.checks.iter().zip(replies) {
             let found = match (check, reply) {
                 (Check::Renamed, Reply::Integer(0)) => return Some(StoreOutcome::Existing),
-                // Nothing was stored under the temporary key, or it has just expired. The real key
-                // is unchanged.
+                // Nothing was stored under the temporary key, or it has just expired, or an earlier
+// attempt has renamed it.
                 (Check::Renamed, Reply::Error(_)) => {
                     return Some(
                         problem.map_or(StoreOutcome::Stored { unclaimed }, StoreOutcome::Refused),
                     );
                 }
-                (Check::Repeatable(words), Reply::Error(error)) if error.contains(words) => {
+                (Check::Repeatable(words), Reply::Error(error)) if words.iter().any(|it| error.contains(it)) => {
                     continue;
                 }
                 (_, Reply::Error(error)) => error.strip_prefix("ERR ").unwrap_or(error).to_owned(),
@@ -200,6 +272,13 @@ impl ReplyChecks {
                          ascending"
                     )
                 }
+(Check::AtLeast(size), Reply::Integer(found)) if found.unsigned_abs() < *size => {
+ "its earlier parts are gone: a client or another import has removed them meanwhile".to_owned()
+}
+(Check::Size, Reply::Integer(found)) => {
+ self.length = found.unsigned_abs();
+ continue;
+}
                 (Check::Claimed, Reply::List(ids)) => {
                     unclaimed += u64::from(ids.is_empty());
                     continue;
@@ -208,7 +287,8 @@ impl ReplyChecks {
             };
             problem.get_or_insert(found);
         }
-        let filled = problem.map_or(StoreOutcome::Stored { unclaimed }, StoreOutcome::Incomplete);
+        self.unclaimed = unclaimed;
+        let filled = problem.map_or(StoreOutcome::Stored { unclaimed }, StoreOutcome::Refused);
         (replies.len() == self.checks.len()).then_some(filled)
     }
 }

@@ -157,13 +157,7 @@ impl Converter {
                 [b"entry".to_vec(), id_text(id)].into_iter().chain(strings).collect()
             }
             Item::Last { id, entries_added, max_deleted_id } => {
-                // `XSETID` of Redis 7.0 can move the last id below a deleted one, but refuses to set both so.
-                vec![
-                    b"last".to_vec(),
-                    id_text(id),
-                    text(entries_added),
-                    id_text(max_deleted_id.min(id)),
-                ]
+                vec![b"last".to_vec(), id_text(id), text(entries_added), id_text(max_deleted_id)]
             }
             Item::Group { name, last_id, entries_read } => {
                 self.group = name.to_vec();

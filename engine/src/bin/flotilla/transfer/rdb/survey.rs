@@ -21,7 +21,7 @@ pub struct Survey {
 pub enum Exception {
     /// The key is left out, because of a string that no node can store.
     TooLarge,
-    /// A stream has pending entries whose entries were deleted. Only `RESTORE` can create those.
+    /// A stream has pending entries whose entries were deleted. `RESTORE` creates those in one step.
     NeedsRestore,
 }
 

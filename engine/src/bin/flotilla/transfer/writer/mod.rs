@@ -1,8 +1,9 @@
 //! Stores imported rows in batches, and counts their outcomes.
 //!
 //! A single-part collection is stored like any other row. The parts of a larger one are stored in
-//! order, and meanwhile a marker key beside it shows that it is incomplete. So `--if-absent` does
-//! not keep what an interrupted import has left.
+//! order under a temporary key, which then replaces the real one. Only a merge fills a key in place,
+//! as earlier releases did. A marker key beside it then shows that it is incomplete, so that
+//! `--if-absent` does not keep what an interrupted import has left.
 
 mod dry_run;
 mod merge;
@@ -13,11 +14,13 @@ use std::fmt;
 
 use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
+use flotilla_shard::collection::Kind;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
 use super::collections::merge::is_mergeable;
 use super::collections::part::Part;
-use super::collections::store::{ReplyChecks, StoreOutcome, beside};
+use super::collections::store::{ReplyChecks, StoreOutcome, beside, staging_key};
+use super::collections::stream_spool::StreamSpool;
 use super::line::Row;
 use super::line::now_ms;
 use super::pipeline::{COMMANDS_MAX, Pipeline, Request};
@@ -65,11 +68,10 @@ pub struct Writer<'a> {
     /// The number of rows, and their bytes, that wait in all batches.
     rows: usize,
     bytes: usize,
-    /// The [length](ReplyChecks::length) so far of the multi-part collection in progress; `None` if
-    /// that collection is skipped.
-    length: Option<u64>,
-    /// The key of a collection of which only some parts are stored.
-    incomplete: Option<Vec<u8>>,
+    /// The multi-part collection in progress; `None` if it is skipped.
+    staged: Option<StagedCollection>,
+    /// The stream in progress, of which nothing is stored yet.
+    spool: Option<StreamSpool>,
     /// The state of the multi-part collection in progress, if it is being merged.
     merging: Option<merge::PartialMerge>,
     /// The source databases from which keys have come so far.
@@ -79,6 +81,16 @@ pub struct Writer<'a> {
     /// The bar on the screen: `progress`, unless [`Writer::show`] has replaced it.
     shown: ProgressBar,
     totals: Totals,
+}
+
+/// A collection of which some parts are stored under its temporary key.
+struct StagedCollection {
+    db: u8,
+    temporary_key: Vec<u8>,
+    /// Its [length](ReplyChecks::length) so far.
+    length: u64,
+    /// True if a key that a client creates meanwhile is kept.
+    if_absent: bool,
 }
 
 /// Rows for one database, and the connection that has selected it.
@@ -111,22 +123,35 @@ struct BatchOutcome {
     /// the entry.
     unclaimed: u64,
     refused: Vec<RejectedWrite>,
+    /// The [length](ReplyChecks::length) after the last part in the batch.
+    length: u64,
 }
 
 impl Batch<'_> {
     /// Sends the batch's commands, and counts their results. `if_absent` says that the commands
     /// keep existing keys.
     fn store(&mut self, if_absent: bool) -> Result<BatchOutcome, Failure> {
-        let Some(pipeline) = self.pipeline.as_mut().filter(|_| !self.is_dry_run) else {
+        if self.is_dry_run {
             return self.predict(if_absent);
-        };
+        }
+        let mut stored = BatchOutcome::default();
+        while !self.commands.is_empty() {
+            self.send(&mut stored)?;
+        }
+        self.keys.clear();
+        self.parts.clear();
+        Ok(stored)
+    }
+
+    /// Sends the commands, and queues those that rename the staged collections that are now complete.
+    fn send(&mut self, stored: &mut BatchOutcome) -> Result<(), Failure> {
+        let pipeline = self.pipeline.as_mut().expect("only a dry run has no connection");
         let (commands, names) =
             (std::mem::take(&mut self.commands), std::mem::take(&mut self.names));
-        self.keys.clear();
-        let mut parts = std::mem::take(&mut self.parts);
-        let mut stored = BatchOutcome::default();
-        for ((number, key, filling), reply) in names.into_iter().zip(pipeline.request(&commands)?) {
-            let filled = match (reply, filling) {
+        for ((number, key, mut filling), reply) in
+            names.into_iter().zip(pipeline.request(&commands)?)
+        {
+            let filled = match (reply, &mut filling) {
                 (Reply::Simple(_), None) => Some(StoreOutcome::Stored { unclaimed: 0 }),
                 // A retry after a lost reply also gets a null reply, so a key that this import
                 // stored may be counted as existing.
@@ -143,23 +168,28 @@ impl Batch<'_> {
             };
             match filled.ok_or_else(|| pipeline.confused("a write"))? {
                 StoreOutcome::Stored { unclaimed } => {
+                    stored.length = filling.as_ref().map_or(0, |it| it.length);
+                    if let Some((request, checks)) = filling.and_then(|it| it.into_rename(&key)) {
+                        self.commands.push(request);
+                        self.names.push((number, key, Some(checks)));
+                        continue;
+                    }
                     stored.written += 1;
                     stored.unclaimed += unclaimed;
                 }
-                StoreOutcome::Existing => match parts.remove(&key) {
+                StoreOutcome::Existing => match self.parts.remove(&key) {
                     Some(part) => stored.to_merge.push((number, part)),
                     None => stored.existing += 1,
                 },
                 StoreOutcome::Refused(reason) => {
-                    stored.refused.push(RejectedWrite { number, key, reason })
-                }
-                StoreOutcome::Incomplete(reason) => {
-                    pipeline.call(&[encode(&[b"DEL", &key])])?;
+                    if let Some(staged) = filling.and_then(|it| it.staged) {
+                        pipeline.call(&[encode(&[b"DEL", &staged])])?;
+                    }
                     stored.refused.push(RejectedWrite { number, key, reason });
                 }
             }
         }
-        Ok(stored)
+        Ok(())
     }
 
     /// Executes one command at once. Returns true if the reply is a number above 0, and false for
@@ -191,15 +221,15 @@ impl<'a> Writer<'a> {
         }
         let totals = Totals { is_dry_run: options.is_dry_run, ..Totals::default() };
         let (batches, sources, progress) = (BTreeMap::new(), BTreeSet::new(), progress(true));
-        let (rows, bytes, length, merging) = (0, 0, None, None);
+        let (rows, bytes, merging) = (0, 0, None);
         let mut writer = Writer {
             target,
             options,
             batches,
             rows,
             bytes,
-            length,
-            incomplete: None,
+            staged: None,
+            spool: None,
             merging,
             sources,
             shown: progress.clone(),
@@ -270,12 +300,16 @@ impl<'a> Writer<'a> {
         self.add(db, request, (number, row.key, None))
     }
 
-    /// Names the collection that a failed import leaves incomplete, if there is one.
-    pub fn report_incomplete(&self) {
-        if let Some(key) = self.incomplete.as_ref().filter(|_| !self.is_dry_run()) {
-            let key = key.escape_ascii();
+    /// Deletes the temporary key that a failed import leaves, or names it if the node does not.
+    pub fn discard_staged(&mut self) {
+        let Some(staged) = self.staged.take().filter(|_| !self.is_dry_run()) else { return };
+        let command = encode(&[b"DEL", &staged.temporary_key]);
+        let replies = Pipeline::connect(self.target, staged.db)
+            .and_then(|it| it.impatient().call(&[command]));
+        if !matches!(replies.as_deref(), Ok([Reply::Integer(_)])) {
+            let key = escape_key(&staged.temporary_key);
             self.complain(format_args!(
-                "`{key}` is stored only in part: repeat the import before clients use it"
+                "the temporary key `{key}` may be left: repeat the import, or delete it"
             ));
         }
     }
@@ -285,10 +319,29 @@ impl<'a> Writer<'a> {
         part.key.splice(..0, self.options.under.iter().copied());
         part.db = self.destination(part.db);
         if part.number == 0 && part.expires_at_ms.is_some_and(|time| time <= now_ms()) {
-            (self.length, self.merging) = (None, None);
+            (self.staged, self.spool, self.merging) = (None, None, None);
             self.leave_out("expired", 1);
             return Ok(Vec::new());
         }
+        if part.kind != Kind::Stream || self.is_dry_run() {
+            return self.store_part(number, part);
+        }
+        if part.number == 0 {
+            self.spool = Some(StreamSpool::new(number));
+        }
+        let mut refused = Vec::new();
+        if let Some(spool) = self.spool.take_if(|_| !part.has_more) {
+            let number = spool.number;
+            spool.replay(part, &mut |part| {
+                self.store_part(number, part).map(|it| refused.extend(it))
+            })?;
+        } else if let Some(spool) = &mut self.spool {
+            spool.push(part)?;
+        }
+        Ok(refused)
+    }
+
+    fn store_part(&mut self, number: u64, part: Part) -> Result<Vec<RejectedWrite>, Failure> {
         if part.number == 0 && !part.has_more {
             let (request, filling) = ReplyChecks::of(&part, 0, self.options.if_absent);
             let refused = self.add(part.db, request, (number, part.key.clone(), Some(filling)))?;
@@ -303,23 +356,20 @@ impl<'a> Writer<'a> {
         let mut refused = self.flush()?;
         let mark = beside(&part.key, "importing");
         if part.number == 0 {
-            self.length = self.begin_parts(&part, &mark)?.then_some(0);
+            self.staged = self.begin_parts(&part, &mark)?;
         }
-        let Some(before) = self.length else { return Ok(refused) };
-        let (request, filling) = ReplyChecks::of(&part, before, false);
-        let (length, batch) = (filling.length, self.batch(part.db)?);
+        let Some(staged) = &self.staged else { return Ok(refused) };
+        let (request, filling) = ReplyChecks::of(&part, staged.length, staged.if_absent);
+        let batch = self.batch(part.db)?;
         batch.commands.push(request);
         batch.names.push((number, part.key.clone(), Some(filling)));
         let stored = batch.store(false)?;
         let is_refused = !stored.refused.is_empty();
-        if is_refused && part.number > 0 {
-            batch.ask(&[b"DEL", &part.key])?;
-        }
-        if is_refused || !part.has_more {
+        if stored.written > 0 && !part.has_more {
             batch.ask(&[b"DEL", &mark])?;
         }
-        self.length = (!is_refused).then_some(length);
-        self.incomplete = (part.has_more && !is_refused).then(|| part.key.clone());
+        let staged = self.staged.take().filter(|_| part.has_more && !is_refused);
+        self.staged = staged.map(|it| StagedCollection { length: stored.length, ..it });
         let written = if part.has_more { 0 } else { stored.written };
         self.progress.inc(written);
         refused.extend(self.count(part.db, BatchOutcome { written, ..stored }));
@@ -348,21 +398,22 @@ impl<'a> Writer<'a> {
         Ok(refused)
     }
 
-    /// Starts a multi-part collection by setting its marker key `mark`. Returns false if the
-    /// existing key is to be kept.
-    fn begin_parts(&mut self, part: &Part, mark: &[u8]) -> Result<bool, Failure> {
+    /// Starts a multi-part collection whose marker key is `mark`. Returns `None` if the existing key is to be kept.
+    fn begin_parts(
+        &mut self,
+        part: &Part,
+        mark: &[u8],
+    ) -> Result<Option<StagedCollection>, Failure> {
         let WriteOptions { if_absent, merges, .. } = self.options;
-        let batch = self.batch(part.db)?;
+        let (batch, temporary_key) = (self.batch(part.db)?, staging_key(&part.key));
         // A merge replaces nothing: clients may have added to what an interrupted import has left.
-        if if_absent
-            && batch.ask(&[b"EXISTS", &part.key])?
-            && (merges || !batch.ask(&[b"EXISTS", mark])?)
-        {
+        let if_absent = if_absent && (merges || !batch.ask(&[b"EXISTS", mark])?);
+        if if_absent && batch.ask(&[b"EXISTS", &part.key])? {
+            batch.ask(&[b"DEL", &temporary_key])?;
             self.keep_existing(part);
-            return Ok(false);
+            return Ok(None);
         }
-        batch.ask(&[b"SET", mark, INCOMPLETE])?;
-        Ok(true)
+        Ok(Some(StagedCollection { db: part.db, temporary_key, length: 0, if_absent }))
     }
 
     /// Adds a write to the batch of its database.

@@ -44,7 +44,7 @@ pub const NO_INTERPRETER: &str = "the leader of the shard runs no scripts";
 pub const COMMAND_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A reply above this size is sent only when the client's node has room for it.
-pub const LARGE_REPLY_BYTES: usize = 256 << 10;
+pub const LARGE_REPLY_BYTES: usize = crate::admission::LARGE_REPLY_BYTES;
 
 /// The refusal of a request that is a long call or waits for one. Its router may restart the timeout, and sends it
 /// again. Routers of earlier releases retry it like any other `Busy`.

@@ -40,6 +40,7 @@ mod replies;
 
 pub(crate) use calls::Reservation;
 pub use pace::Pace;
+pub(crate) use replies::LARGE_REPLY_BYTES;
 pub use replies::{ExpectedReply, OutgoingReply, ReplyOrder, ReplyTurn};
 
 #[doc(hidden)]

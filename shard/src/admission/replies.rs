@@ -12,12 +12,14 @@
 //! What is absent: the size of a reply before it arrives, which leaders do not announce. Reservations go by recent replies.
 
 use super::{Budget, Part};
-use crate::calls::LARGE_REPLY_BYTES;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
+
+/// Replies above this size are large: they wait for room.
+pub(crate) const LARGE_REPLY_BYTES: usize = 256 << 10;
 
 /// Until a large reply has arrived, each is expected to have the budget divided by this.
 const FIRST_REPLY_DIVISOR: u64 = 8;

@@ -85,7 +85,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: flotilla}
       containers:
         - name: flotilla
-          image: flotilla:0.2.2
+          image: flotilla:0.2.3
           args: [serve]
           env:
             - name: POD

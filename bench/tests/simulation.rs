@@ -30,6 +30,7 @@ fn lives_of_any_kind_break_no_rule() {
     for what in ["operations done", "snapshots installed", "checkpoint steps", "splits", "merges"] {
         assert!(counts.contains_key(what), "no {what} among {counts:?}");
     }
+    assert!(counts.contains_key("replicas that caught up over a narrow link"), "{counts:?}");
     assert!(counts["operations done"] > 10_000, "{counts:?}");
 }
 

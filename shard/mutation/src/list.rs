@@ -52,6 +52,10 @@ mutations! {
     RepeatChunksInFlight "take slow snapshot chunks for lost",
     /// A leader compacts the log that was written during a snapshot as soon as that is installed.
     CompactAfterSnapshot "drop the log behind an installed snapshot",
+    /// A follower whose files were deleted takes entries from a leader that counts on them.
+    AcknowledgeWithoutFiles "acknowledge entries into deleted files",
+    /// A leader proposes writes although the voters with files are no quorum.
+    ProposeWithoutFiles "propose writes for a quorum with deleted files",
     /// A lane keeps its generation although one of its followers follows another leader.
     KeepGenerationOnLeave "keep a lane generation when a follower leaves",
     /// When another lane falls silent, a lane does not wake the groups that rely on its heartbeats.

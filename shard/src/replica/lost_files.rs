@@ -11,6 +11,7 @@ use super::Replica;
 use crate::descriptor::NodeId;
 use crate::file_losses::FileLosses;
 use crate::request::Refusal;
+use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Message, ReplicaId};
 
 impl Replica {
@@ -38,7 +39,7 @@ impl Replica {
     /// The refusal of a leader that cannot make a change of keys durable.
     pub(super) fn refusal_for_lost_files(&self) -> Option<Refusal> {
         let lost = self.reported_losses().filter(|_| self.leads())?.nodes();
-        if self.has_quorum_without(&lost) {
+        if self.has_quorum_without(&lost) || planted(Mutation::ProposeWithoutFiles) {
             // The leadership is on its way to another replica, where the retry succeeds.
             let retry_after = self.options.retry_after;
             return self.is_on(self.id, &lost).then_some(Refusal::Busy { retry_after });
@@ -59,5 +60,6 @@ impl Replica {
             && self.has_lost_files()
             && !self.is_on(leader, &known)
             && self.has_quorum_without(&known)
+            && !planted(Mutation::AcknowledgeWithoutFiles)
     }
 }

@@ -361,7 +361,8 @@ impl Replica {
     }
 
     /// Shares with this replica the states of the disks in which it refuses even deletes.
-    pub(crate) fn attach_disk(&mut self, losses: Arc<FileLosses>, is_shared: Arc<AtomicBool>) {
+    #[doc(hidden)]
+    pub fn attach_disk(&mut self, losses: Arc<FileLosses>, is_shared: Arc<AtomicBool>) {
         (self.file_losses, self.is_disk_shared) = (Some(losses), Some(is_shared));
     }
 

@@ -11,9 +11,10 @@ use flotilla_shard::FORMAT_NEWEST;
 
 use super::scenes::{
     absent_keys, after_handover, cells, comparison, damage, duplicate_node, ended_groups,
-    failed_checkpoint, gifts, late_birth, late_lock, later_member, leadership, levels, members,
-    old_copy, optimistic, overwritten_entries::while_being_written, procedures, quiescence,
-    quorum_loss, read_points, reads, sessions, snapshot_install, timing, upgrade, votes, watches,
+    failed_checkpoint, gifts, late_birth, late_lock, later_member, leadership, levels, lost_files,
+    members, old_copy, optimistic, overwritten_entries::while_being_written, procedures,
+    quiescence, quorum_loss, read_points, reads, sessions, snapshot_install, timing, upgrade,
+    votes, watches,
 };
 use crate::sim::disputes;
 use crate::sim::judges::Violation;
@@ -128,6 +129,8 @@ pub fn of(mutation: Mutation) -> Plan {
 /// The plans for mutations of transactions, backups, and forced recovery after quorum loss.
 fn of_requests(mutation: Mutation) -> Plan {
     match mutation {
+        Mutation::AcknowledgeWithoutFiles => scene(lost_files::before_the_leader_knows),
+        Mutation::ProposeWithoutFiles => scene(lost_files::when_the_leader_knows),
         Mutation::ForgetCells => scene(cells::a_node_is_replaced),
         Mutation::AbandonCellMove => scene(cells::scattered_shards_gather),
         Mutation::SumExpiredRows | Mutation::SumPagesOfExpiredHead => {

@@ -6,10 +6,12 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_router::transport::PeerMessage;
 use flotilla_shard::effects::Event;
+use flotilla_shard::file_losses::FileLosses;
 use flotilla_shard::{FORMAT_NEWEST, GroupId};
 use tokio::runtime::Runtime;
 
@@ -163,6 +165,19 @@ impl Stage {
         self.world.nodes[at]
             .clock
             .set_drift(self.world.sim.now, if is_slow { -990_000 } else { 0 });
+    }
+
+    /// The nodes `informed` have reported to each other that the nodes `lost` have lost their files.
+    pub fn lose_files(&mut self, lost: &[usize], informed: &[usize]) {
+        let losses = Arc::new(FileLosses::default());
+        let report = |at: &usize| (name(*at), lost.iter().copied().map(name).collect());
+        losses.update(|reports| reports.extend(informed.iter().map(report)));
+        for at in informed {
+            let life = self.world.nodes[*at].life.as_mut().expect("the node is up");
+            for hosted in life.replicas.values_mut() {
+                hosted.replica.attach_disk(losses.clone(), Arc::default());
+            }
+        }
     }
 
     /// From now on, all nodes refuse new data.

@@ -33,6 +33,7 @@ pub mod late_lock;
 pub mod later_member;
 pub mod leadership;
 pub mod levels;
+pub mod lost_files;
 pub mod members;
 pub mod old_copy;
 pub mod optimistic;

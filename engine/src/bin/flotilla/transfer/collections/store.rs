@@ -254,7 +254,7 @@ impl ReplyChecks {
             let found = match (check, reply) {
                 (Check::Renamed, Reply::Integer(0)) => return Some(StoreOutcome::Existing),
                 // Nothing was stored under the temporary key, or it has just expired, or an earlier
-// attempt has renamed it.
+                // attempt has renamed it.
                 (Check::Renamed, Reply::Error(_)) => {
                     return Some(
                         problem.map_or(StoreOutcome::Stored { unclaimed }, StoreOutcome::Refused),
@@ -272,13 +272,13 @@ impl ReplyChecks {
                          ascending"
                     )
                 }
-(Check::AtLeast(size), Reply::Integer(found)) if found.unsigned_abs() < *size => {
- "its earlier parts are gone: a client or another import has removed them meanwhile".to_owned()
-}
-(Check::Size, Reply::Integer(found)) => {
- self.length = found.unsigned_abs();
- continue;
-}
+                (Check::AtLeast(size), Reply::Integer(found)) if found.unsigned_abs() < *size => {
+                    "its earlier parts are gone: a client or another import has removed them meanwhile".to_owned()
+                }
+                (Check::Size, Reply::Integer(found)) => {
+                    self.length = found.unsigned_abs();
+                    continue;
+                }
                 (Check::Claimed, Reply::List(ids)) => {
                     unclaimed += u64::from(ids.is_empty());
                     continue;

@@ -55,6 +55,8 @@ impl Write {
             Write::Watch { .. } => false,
             Write::Atomic { steps, .. } => steps.iter().any(|step| matches!(step, Step::Write(_))),
             Write::Handover(_) => !self.is_delete_only(),
+            // The commit may be logged in another shard, and this one could then not refuse its rows.
+            Write::Transaction { .. } if !self.is_delete_only() => true,
             Write::Transaction { step, .. } => matches!(
                 &**step,
                 TransactionStep::Commit { rows, owed, .. } if !rows.is_empty() || !owed.rows.is_empty()

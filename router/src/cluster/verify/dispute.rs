@@ -47,6 +47,16 @@ impl Dispute {
         }
     }
 
+    /// True if all replicas that are not distrusted agree. Each of `classes` has the replicas with the same rows.
+    pub(super) fn explains(&self, classes: &[Vec<ReplicaDescriptor>]) -> bool {
+        classes.iter().filter(|class| class.iter().any(|it| !self.distrusts(it.node))).count() <= 1
+    }
+
+    /// True if equal replicas end the findings while `node` is away. If it was in a majority, it may have the last right copy.
+    pub(super) fn can_end_without(&self, node: NodeId) -> bool {
+        self.lacks_majority && !self.named.contains(&node)
+    }
+
     /// True if the snapshot would spread distrusted rows, or replace what may be the only right ones.
     pub(super) fn forbids_snapshot(&self, from: NodeId, to: NodeId) -> bool {
         let may_be_right = self.named.contains(&to) && !self.distrusts(to);
@@ -149,5 +159,22 @@ impl Router {
         record::publish(self, trust).await?.dispute(shard).ok_or(TrustError::Undisputed(shard))?;
         tracing::warn!(group = shard.0, node = node.0, "an operator declares a replica right");
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_shard::ReplicaId;
+
+    #[test]
+    fn a_verdict_stands_while_one_of_its_majority_is_away() {
+        let class = |id| vec![ReplicaDescriptor { node: NodeId(id), replica: ReplicaId(id) }];
+        let verdict = Dispute { named: [NodeId(1)].into(), ..Dispute::default() };
+        assert!(verdict.explains(&[class(1), class(2)]) && !verdict.can_end_without(NodeId(3)));
+        assert!(!verdict.explains(&[class(2), class(3)]), "a new difference");
+        let named = [NodeId(1), NodeId(2)].into();
+        let undecided = Dispute { named, lacks_majority: true, trusted: None };
+        assert!(!undecided.explains(&[class(1), class(2)]) && undecided.can_end_without(NodeId(3)));
     }
 }

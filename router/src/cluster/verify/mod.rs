@@ -236,12 +236,15 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// True if `pass` ends the shard's findings: it found no difference, and no replica that they name can still return.
+    /// True if `pass` ends the shard's findings: it found no difference, and no replica that could contradict it can still return.
     fn settles(&self, pass: &Pass) -> bool {
         let core = &self.router.core;
         let covers = |dispute: Dispute| {
             pass.compared_nodes().len() > pass.voters.len() / 2
-                && pass.absent.iter().all(|it| !dispute.named.contains(it) || core.has_left(*it))
+                && pass.absent.iter().all(|it| {
+                    core.has_left(*it)
+                        || core.cluster.has_format(FORMAT_21) && dispute.can_end_without(*it)
+                })
         };
         pass.differing.is_none()
             && (pass.absent.is_empty()
@@ -262,6 +265,17 @@ impl<'a> Run<'a> {
         };
         let (shard, contradicted) = (pass.group, pass.contradicted());
         let Some(contradicted) = contradicted else {
+            let status = &self.router.core.verify_status;
+            // A finding without a majority would undo the verdict of one that is partly away now.
+            if status.dispute(shard).is_some_and(|it| it.explains(&pass.classes)) {
+                found.extend(
+                    status
+                        .findings()
+                        .into_iter()
+                        .filter(|it| it.shard == shard && !it.is_repaired()),
+                );
+                return Ok(false);
+            }
             tracing::error!(group = shard.0, "replicas differ, and no majority agrees");
             found.push(self.record_undecided(pass, range).await);
             return Ok(false);

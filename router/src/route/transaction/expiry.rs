@@ -18,9 +18,9 @@ use flotilla_shard::{Entry, GroupId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Times of two shards that differ by more than this are not compared. A transaction would otherwise hide rows for as long
-/// as a clock is wrong.
-pub(super) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
+/// Times of two shards that differ by more than this are not compared. A transaction would otherwise hide the living rows of a
+/// shard whose clock lags, and keep them from being renewed.
+const CLOCK_SKEW_MAX: Duration = Duration::from_millis(50);
 
 /// A row that has this much more time left than the transaction has taken has outlived its pages, without further proof.
 const DISTANT: Duration = Duration::from_secs(10);
@@ -34,6 +34,8 @@ pub(super) struct ExpiryWindow {
     start_ms: Option<u64>,
     /// The latest time at which a shard has locked keys.
     locked_ms: u64,
+    /// The transaction's age at its latest lock.
+    locked_age: Duration,
     /// The earliest expiry of the rows that were not hidden.
     first_expiry_ms: Option<u64>,
     has_paged: bool,
@@ -67,14 +69,20 @@ impl ExpiryWindow {
 
     /// Notes that a shard has locked `key` at `now_ms`, when the transaction had this `age`.
     pub(super) fn note_lock(&mut self, map: &RangeMap, key: &[u8], now_ms: u64, age: Duration) {
-        let is_comparable = self.shards.is_empty()
-            || Duration::from_millis(self.locked_ms.abs_diff(now_ms)) <= age + CLOCK_SKEW_MAX;
-        let offset_ms =
-            if is_comparable { 0 } else { self.locked_ms.wrapping_sub(now_ms).cast_signed() };
+        let offset_ms = if self.shards.is_empty() { 0 } else { self.offset_of(now_ms, age) };
+        self.locked_age = age;
         let first = ShardTimes { offset_ms, ..ShardTimes::default() };
         let shard = self.shards.entry(group_of(map, key)).or_insert(first);
         shard.paged = None;
         self.locked_ms = self.locked_ms.max(now_ms.saturating_add_signed(shard.offset_ms));
+    }
+
+    /// The offset of a further shard, whose clock has shown `now_ms` at some time in the transaction's `age`.
+    fn offset_of(&self, now_ms: u64, age: Duration) -> i64 {
+        let passed_ms = age.saturating_sub(self.locked_age).as_millis() as u64;
+        let offset_ms = self.locked_ms.saturating_add(passed_ms).wrapping_sub(now_ms).cast_signed();
+        let is_comparable = Duration::from_millis(offset_ms.unsigned_abs()) <= age + CLOCK_SKEW_MAX;
+        if is_comparable { 0 } else { offset_ms }
     }
 
     /// Notes the end of a round of locks. The first one fixes the time.
@@ -126,5 +134,19 @@ impl ExpiryWindow {
     /// For each shard with hidden rows, the expiry and the key of the last one.
     pub(super) fn take_hidden(&mut self) -> Vec<(u64, Bytes)> {
         self.shards.values_mut().filter_map(|shard| shard.last_hidden.take()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_whose_clock_lags_is_judged_by_that_clock() {
+        let ms = Duration::from_millis;
+        let window = ExpiryWindow { locked_ms: 9000, locked_age: ms(2), ..ExpiryWindow::default() };
+        assert_eq!(window.offset_of(8990, ms(2)), 0, "the noise of two right clocks");
+        assert_eq!(window.offset_of(8200, ms(2)), 800);
+        assert_eq!(window.offset_of(8400, ms(202)), 800, "the time between two locks has passed");
     }
 }

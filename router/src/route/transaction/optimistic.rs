@@ -14,7 +14,7 @@
 //!
 //! What is absent: reading, and buffering the writes (the engine's transactions).
 
-use super::expiry::{CLOCK_SKEW_MAX, expires_within};
+use super::expiry::expires_within;
 use super::{Coordinator, Footprint};
 use crate::error::RouteError;
 use crate::route::read_point::{ReadPointError, by_shard};
@@ -32,7 +32,10 @@ use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// A row that expires this soon after a read point may have expired by the time of another shard of that point.
+const EXPIRY_NEAR: Duration = Duration::from_secs(1);
 
 /// How a span is read again.
 const LISTING: PageOptions =
@@ -246,7 +249,7 @@ impl Router {
         ranges.extend(reads.keys.keys().map(KeyRange::only));
         let (ranges, begun) = (KeyRange::joined(&ranges), self.core.environment.now());
         let point = &self.read_point(ranges.clone(), deadline).await?;
-        let spread = self.core.environment.now() - begun + CLOCK_SKEW_MAX;
+        let spread = self.core.environment.now() - begun + EXPIRY_NEAR;
         let is_expiring = &AtomicBool::new(false);
         let note =
             move |entry: &Entry| _ = is_expiring.fetch_or(expires_within(entry, spread), Relaxed);

@@ -403,7 +403,9 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     /// Writes finished replies to the output buffer.
     fn poll_answers(&mut self, context: &mut Context<'_>) -> bool {
         let mut progressed = false;
-        let (unread_bytes_max, mut now) = (self.unread_bytes_max(), None);
+        // What the client has read since the last turn must not count against its next reply.
+        self.accounting.hold(self.held_bytes());
+        let (mut unread_bytes_max, mut now) = (self.unread_bytes_max(), None);
         while self.unsent() < unread_bytes_max {
             let before = self.unsent();
             let accounting = &self.accounting;
@@ -440,6 +442,10 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             let bytes = self.unsent() - before;
             self.reply_bytes = bytes.max(self.reply_bytes - self.reply_bytes / 16);
             self.accounting.hold(self.held_bytes());
+            if self.unsent() >= WRITE_BYTES {
+                // These replies may have made memory scarce, and further ones would then be refused.
+                unread_bytes_max = self.unread_bytes_max();
+            }
             progressed = true;
         }
         self.account_expected_replies();

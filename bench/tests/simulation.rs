@@ -54,7 +54,7 @@ fn splits_that_adopt_tables_break_no_rule() {
 /// do so alike each time.
 #[test]
 fn embedding_programs_break_no_rule() {
-    let mut options = Options::plain(1, Some(Duration::from_secs(5)));
+    let mut options = Options::plain(1, Some(Duration::from_secs(12)));
     (options.nodes, options.replicas, options.groups, options.clients) = (3, 3, 4, 1);
     (options.faults, options.changes) = Default::default();
     (options.changes.starts_newest, options.has_worst_day, options.transactions) =

@@ -56,6 +56,14 @@ async fn filled(nodes: u64) -> TestCluster {
     server.shutdown().await;
     // Every replica has applied the writes once it has been compared.
     assert_clean(&nodes[0].verify().await.unwrap());
+    // A stop makes no checkpoint of a replica that has applied entries which its own journal still lacks.
+    for node in &nodes {
+        eventually_async("the journal has all entries", async || {
+            node.status().shards.iter().all(|it| it.persisted_index == it.last_index)
+        })
+        .await;
+        node.lanes().unwrap().freeze_all();
+    }
     shut_down(nodes).await;
     cluster
 }

@@ -425,6 +425,7 @@ fn placement(db: &Engine) {
     future::<Result<(), Error>>(db.resume_placement());
     future::<Result<(), Error>>(db.prefer_leaders(flotilla::LeaderPreference::None));
     future::<Result<flotilla::VerifyReport, Error>>(db.verify());
+    future::<Result<(), Error>>(db.trust_replica(flotilla::GroupId(1), NodeId(1)));
     let on_progress = |_: flotilla::VerifyProgress| {};
     future::<Result<flotilla::VerifyReport, Error>>(db.verify_with(on_progress));
     let _: fn(&BlockingEngine) -> Result<flotilla::PlacementPlan, Error> =

@@ -43,6 +43,10 @@ fn try_line(path: &std::path::Path, line: &str) -> Result<(), String> {
     let variable = format!("FLOTILLA_{}", key.replace('.', "__").to_uppercase());
     let table: toml::Table = line.parse().unwrap();
     let value = key.split('.').fold(&toml::Value::Table(table), |table, part| &table[part]).clone();
+    // An empty variable counts as not set.
+    if in_a_variable(&value).is_empty() {
+        return Ok(());
+    }
     let origin = origin_in(from_environment(&variable, &in_a_variable(&value)))?;
     if origin != Origin::Environment(variable.clone()) {
         return Err(format!("set by {variable}, but taken from {origin}"));

@@ -517,7 +517,7 @@ fn snapshot_options(number: u64, options: &Options) -> SnapshotOptions {
     SnapshotOptions {
         chunk_bytes: options.chunk_bytes,
         bytes_per_second: 1 << 20,
-        resume_timeout: options.election_timeout * 10,
+        resume_timeout: options.snapshot_timeout(),
         ..SnapshotOptions::new(number)
     }
 }

@@ -60,6 +60,11 @@ impl ReplicaLifecycle {
         self.store.gifts()
     }
 
+    /// The size of the group's record in the last checkpoint, which a snapshot carries in one message.
+    pub fn record_bytes(&self, group: GroupId) -> u64 {
+        self.store.export(group).ok().flatten().map_or(0, |export| export.meta().len() as u64)
+    }
+
     /// True if nothing is left to do.
     pub fn is_idle(&self) -> bool {
         self.waiting.is_none() && !self.is_due

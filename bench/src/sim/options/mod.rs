@@ -315,6 +315,11 @@ impl Options {
         self.patience + self.election_timeout * 20 + pinned
     }
 
+    /// How long the sender of a snapshot waits for a response.
+    pub fn snapshot_timeout(&self) -> Duration {
+        self.election_timeout * 10
+    }
+
     /// Interval of a simulated node's ticks, the same as in a real node.
     pub fn tick_interval(&self) -> Duration {
         let range = (Duration::from_millis(2), Duration::from_millis(20));

@@ -27,7 +27,7 @@ const LOAD_SHARE: u64 = 3;
 /// The replica has caught up when it has kept pace with this many writes in a row.
 const WRITES_IN_STEP: u64 = 5;
 
-/// The allowance for traffic that carries no rows: probes, shard reports, and the sessions in a snapshot.
+/// The allowance for traffic that carries no rows: probes and shard reports.
 const OVERHEAD_BYTES: u64 = 64 << 10;
 
 /// The writes to one shard.
@@ -41,10 +41,17 @@ impl World {
     /// Checks the progress of a random follower. Does nothing if no shard can spare one.
     pub(super) fn check_catch_up(&mut self) -> Result<(), Violation> {
         let Some((shard, at)) = self.choose_follower() else { return Ok(()) };
-        let bandwidth = self.sim.random.pick(&[10_000, 30_000, 60_000]);
+        let lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
+        let record_bytes =
+            lives.map(|it| it.lifecycle.record_bytes(shard.group)).max().unwrap_or(0);
+        // A snapshot needs a link that carries its longest message within the timeout, which is short here.
+        let timeout_ms = self.sim.options.snapshot_timeout().as_millis() as u64;
+        let needed = 2 * record_bytes.max(2 * VALUE_BYTES) * 1000 / timeout_ms;
+        let bandwidth = needed.max(self.sim.random.pick(&[10_000, 30_000, 60_000]));
         let missed = self.sim.random.pick(&[0, KEYS, KEYS]);
         let hosted = self.hosted(shard.group).into_iter();
-        let held_bytes = hosted.map(|(_, it)| it.status.bytes_estimate()).max().unwrap_or(0);
+        let held_bytes =
+            record_bytes + hosted.map(|(_, it)| it.status.bytes_estimate()).max().unwrap_or(0);
         self.shorten_logs_and_latencies();
         let mut load = Load { shard, started: 0, acknowledged: Arc::default() };
         self.die(at, Death::Kill);
@@ -72,7 +79,7 @@ impl World {
             let keeps_pace = load.acknowledged.load(Relaxed) > acknowledged
                 && self.applied(&load.shard, Some(at)) >= due;
             in_step = if keeps_pace { in_step + 1 } else { 0 };
-            // A snapshot also brings the rows that the replica had.
+            // A snapshot also brings the rows and the record that the replica had.
             let lacked = held_bytes + load.started * VALUE_BYTES;
             let carried = self.network.bytes_sent_to(at) - carried_before;
             if carried > lacked * 3 / 2 + OVERHEAD_BYTES || load.started > writes_max {

@@ -58,7 +58,7 @@ pub struct SnapshotOptions {
     /// The most bytes that all transfers of this node together may send in a second.
     pub bytes_per_second: u64,
     /// A transfer ends when its other end has not replied for this long, or four times as long if a
-    /// large row may be in flight.
+    /// large message may be in flight.
     pub resume_timeout: Duration,
     /// A transfer also ends when it made no progress for this long, even if the other end replies:
     /// exports and received rows must not be kept forever.

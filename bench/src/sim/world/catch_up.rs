@@ -41,17 +41,10 @@ impl World {
     /// Checks the progress of a random follower. Does nothing if no shard can spare one.
     pub(super) fn check_catch_up(&mut self) -> Result<(), Violation> {
         let Some((shard, at)) = self.choose_follower() else { return Ok(()) };
-        let lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
-        let record_bytes =
-            lives.map(|it| it.lifecycle.record_bytes(shard.group)).max().unwrap_or(0);
-        // A snapshot needs a link that carries its longest message within the timeout, which is short here.
-        let timeout_ms = self.sim.options.snapshot_timeout().as_millis() as u64;
-        let needed = 2 * record_bytes.max(2 * VALUE_BYTES) * 1000 / timeout_ms;
-        let bandwidth = needed.max(self.sim.random.pick(&[10_000, 30_000, 60_000]));
+        let bandwidth = self.sim.random.pick(&[10_000, 30_000, 60_000]);
         let missed = self.sim.random.pick(&[0, KEYS, KEYS]);
         let hosted = self.hosted(shard.group).into_iter();
-        let held_bytes =
-            record_bytes + hosted.map(|(_, it)| it.status.bytes_estimate()).max().unwrap_or(0);
+        let row_bytes = hosted.map(|(_, it)| it.status.bytes_estimate()).max().unwrap_or(0);
         self.shorten_logs_and_latencies();
         let mut load = Load { shard, started: 0, acknowledged: Arc::default() };
         self.die(at, Death::Kill);
@@ -60,6 +53,12 @@ impl World {
             self.write(&mut load);
             self.pass(Duration::from_millis(50))?;
         }
+        // The record has grown if the written keys are watched: it holds their history.
+        let lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
+        let record_bytes =
+            lives.map(|it| it.lifecycle.record_bytes(load.shard.group)).max().unwrap_or(0);
+        let held_bytes = row_bytes + record_bytes;
+        let bandwidth = self.bandwidth_needed(record_bytes).max(bandwidth);
         for from in (0..self.nodes.len()).filter(|from| *from != at) {
             self.network.narrow(from, at, Some(bandwidth));
         }
@@ -93,6 +92,15 @@ impl World {
         }
         self.sim.count("replicas that caught up over a narrow link");
         Ok(())
+    }
+
+    /// Twice the bandwidth that the manual asks for: a snapshot's message crosses within the timeout, which is short
+    /// here, or within four if it is larger than the window of four chunks.
+    fn bandwidth_needed(&self, record_bytes: u64) -> u64 {
+        let options = &self.sim.options;
+        let is_large = record_bytes > 4 * options.chunk_bytes as u64;
+        let bytes = if is_large { record_bytes / 4 } else { record_bytes };
+        2 * bytes.max(2 * VALUE_BYTES) * 1000 / options.snapshot_timeout().as_millis() as u64
     }
 
     /// A shard, and the index of a node without which the shard keeps its leader and a quorum.

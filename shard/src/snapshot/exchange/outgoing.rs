@@ -364,7 +364,8 @@ impl OutgoingTransfers {
     /// Checks the timeouts.
     pub(crate) fn tick(&mut self, now: Duration, out: &mut Vec<Action>) {
         let senders = self.running.values().filter_map(|running| running.sender.as_ref());
-        let busy: Vec<NodeId> = senders.filter(|it| it.sends_large_row()).map(Sender::to).collect();
+        let busy: Vec<NodeId> =
+            senders.filter(|it| it.sends_large_message()).map(Sender::to).collect();
         let senders = self.running.iter_mut();
         let ticked = senders.filter_map(|(transfer, running)| {
             let is_link_busy = busy.contains(&running.order.node);

@@ -12,7 +12,7 @@
 //! What is absent: the disk and the clock.
 
 use super::message::{AbortReason, DeclineReason, Offer, SnapshotMessage, Summary, TransferId};
-use super::sender::{Bounds, LARGE_ROW_TIMEOUTS};
+use super::sender::{Bounds, LARGE_MESSAGE_TIMEOUTS};
 use crate::descriptor::NodeId;
 use bytes::Bytes;
 use std::time::Duration;
@@ -329,8 +329,8 @@ impl Receiver {
 
     /// Checks the timeouts.
     pub(crate) fn tick(&mut self, now: Duration, retry_after: Duration) -> Vec<ReceiverAction> {
-        // This end cannot know whether a large row is on its way.
-        let silence_max = self.bounds.contact_timeout * LARGE_ROW_TIMEOUTS;
+        // This end cannot know whether a large message is on its way.
+        let silence_max = self.bounds.contact_timeout * LARGE_MESSAGE_TIMEOUTS;
         let silent = now.saturating_sub(self.contact_at) >= silence_max;
         let still = now.saturating_sub(self.moved_at) >= self.bounds.standstill_max;
         match self.phase {

@@ -24,9 +24,9 @@ use std::time::Duration;
 /// A receiver without a reply for this long is asked for its progress.
 pub(crate) const REPEAT_AFTER: Duration = Duration::from_secs(1);
 
-/// Rows that are larger than the window multiply the contact timeout by this, since no
+/// Messages that are larger than the window multiply the contact timeout by this, since no
 /// other message crosses the connection while they do.
-pub(super) const LARGE_ROW_TIMEOUTS: u32 = 4;
+pub(super) const LARGE_MESSAGE_TIMEOUTS: u32 = 4;
 
 /// The bounds of one transfer.
 #[derive(Clone, Copy, Debug)]
@@ -288,16 +288,16 @@ impl Sender {
         self.offer_message()
     }
 
-    /// True if a row that is larger than the window is in flight.
-    pub(crate) fn sends_large_row(&self) -> bool {
-        self.kept
-            .iter()
-            .any(|it| it.rows.len() > self.bounds.chunk_bytes * self.bounds.window_chunks)
+    /// True if a row or the shard's record is in flight, and is larger than the window.
+    pub(crate) fn sends_large_message(&self) -> bool {
+        let record = self.summary.iter().map(|summary| &summary.meta);
+        let mut payloads = self.kept.iter().map(|chunk| &chunk.rows).chain(record);
+        payloads.any(|it| it.len() > self.bounds.chunk_bytes * self.bounds.window_chunks)
     }
 
-    /// Checks the timeouts. `is_link_busy`: some transfer sends a large row to the same node.
+    /// Checks the timeouts. `is_link_busy`: some transfer sends a large message to the same node.
     pub(crate) fn tick(&mut self, now: Duration, is_link_busy: bool) -> SenderStep {
-        let timeouts = if is_link_busy { LARGE_ROW_TIMEOUTS } else { 1 };
+        let timeouts = if is_link_busy { LARGE_MESSAGE_TIMEOUTS } else { 1 };
         let silent = now.saturating_sub(self.contact_at);
         let still = now.saturating_sub(self.moved_at);
         if silent >= self.bounds.contact_timeout * timeouts || still >= self.bounds.standstill_max {

@@ -35,7 +35,9 @@ impl Content {
     }
 
     fn meta(&self) -> Bytes {
-        Bytes::from(format!("meta of {}", self.index))
+        // The record of a shard with large rows is large too, as with a history of watched values.
+        let largest = self.chunks.iter().max_by_key(|it| it.len()).cloned().unwrap_or_default();
+        [format!("meta of {}", self.index).as_bytes(), &largest].concat().into()
     }
 
     fn position(&self) -> Position {

@@ -77,7 +77,7 @@ fn a_slow_link_carries_each_chunk_once() {
         network.want(1, 2, 5);
         let mut in_transit = network.pipes.remove(&link).unwrap();
         while let Some(message) = in_transit.pop_front() {
-            if is_chunk(&message) {
+            if is_chunk(&message) || matches!(message, SnapshotMessage::End { .. }) {
                 (0..seconds).for_each(|_| network.pass(SECOND));
             }
             network.command(link.1, Command::Receive { from: link.0, messages: vec![message] });
@@ -90,6 +90,7 @@ fn a_slow_link_carries_each_chunk_once() {
             let chunks = network.sent.iter().filter(|(_, _, message)| is_chunk(message)).count();
             assert!(chunks <= 12, "{chunks} chunks of {chunk_bytes} bytes were sent");
         }
+        assert!(!network.sent.iter().any(|it| matches!(it.2, SnapshotMessage::Abort { .. })));
         assert_same(&network, 5);
     }
 }

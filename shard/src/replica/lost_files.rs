@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //!
-//! * A leader proposes no change of keys if it has lost its files, or if the voters with files are no quorum.
+//! * A leader proposes no change of keys, and no lock, if it has lost its files, or if the voters with files are no quorum.
 //! * A follower without files takes entries only from a leader that is known to propose no such changes. So it is in
 //!   no quorum of a client's write, yet a shard that needs it still commits what elections, reads and backups need.
 

@@ -167,16 +167,16 @@ impl Stage {
             .set_drift(self.world.sim.now, if is_slow { -990_000 } else { 0 });
     }
 
-    /// The nodes `informed` have reported to each other that the nodes `lost` have lost their files.
-    pub fn lose_files(&mut self, lost: &[usize], informed: &[usize]) {
+    /// The nodes `informed` have reported to each other that the nodes `lost` have lost their files. Only
+    /// `group` is affected, as if the other shards had their replicas elsewhere.
+    pub fn lose_files(&mut self, group: GroupId, lost: &[usize], informed: &[usize]) {
         let losses = Arc::new(FileLosses::default());
         let report = |at: &usize| (name(*at), lost.iter().copied().map(name).collect());
         losses.update(|reports| reports.extend(informed.iter().map(report)));
         for at in informed {
             let life = self.world.nodes[*at].life.as_mut().expect("the node is up");
-            for hosted in life.replicas.values_mut() {
-                hosted.replica.attach_disk(losses.clone(), Arc::default());
-            }
+            let hosted = life.replicas.get_mut(&group).expect("every node has every shard");
+            hosted.replica.attach_disk(losses.clone(), Arc::default());
         }
     }
 

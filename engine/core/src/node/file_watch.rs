@@ -106,3 +106,15 @@ impl RpcHandler for ReportExchange {
         responder.send(Some(self.report()));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_a_report_never_change() {
+        let exchange = ReportExchange { me: NodeId(1), losses: Arc::default() };
+        exchange.receive(Bytes::from_static(&[3, 2, 2, 3]));
+        assert_eq!(exchange.report()[..], [1, 1, 3]);
+    }
+}

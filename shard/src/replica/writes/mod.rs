@@ -349,7 +349,11 @@ impl Replica {
             refuse(reply, permit, Refusal::Busy { retry_after: self.options.retry_after }, effects);
             return false;
         }
-        if let Some(refusal) = self.read_only_refusal(now).filter(|_| write.changes_keys()) {
+        // A lock does not tell whether a delete follows, and after the commit in another shard it is too late to refuse.
+        let lock_refusal = || write.as_lock().and_then(|_| self.refusal_for_lost_files());
+        if let Some(refusal) =
+            self.read_only_refusal(now).filter(|_| write.changes_keys()).or_else(lock_refusal)
+        {
             refuse(reply, permit, refusal, effects);
             return false;
         }

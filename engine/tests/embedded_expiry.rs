@@ -6,7 +6,9 @@ use crate::embedded_procedures::client_and_node;
 use crate::kit::{DEADLINE, shut_down};
 use flotilla::{Abort, Bytes, Engine, Error, Procedure, PutOptions, Rows, Transaction, WriteBatch};
 use flotilla_engine::host::Host;
-use flotilla_router::route::transaction::Footprint;
+use flotilla_router::PageOptions;
+use flotilla_router::route::transaction::{Commit, Footprint, ReadSet};
+use flotilla_shard::KeyRange;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -141,6 +143,63 @@ async fn a_closure_does_not_combine_an_expired_row_with_a_later_write() {
         Ok([has_offer, tx.get("closed").await?.is_some()])
     });
     assert_ne!(seen.await.unwrap(), [true; 2]);
+    shut_down([client, node]).await;
+}
+
+/// The first transaction is torn, so the second one hides rows that expire soon. A lock's row always expires soon.
+#[tokio::test]
+async fn a_retry_does_not_take_a_living_fence_for_expired() {
+    let [client, db] = client_and_node(|builder| builder).await;
+    let (offers, mut reads) = (KeyRange::new("o", Some("p".into())), ReadSet::new(1));
+    reads.add_fence("lock".into(), "holder".into());
+    let footprint = Footprint { ranges: vec![offers.clone()], ..Footprint::default() };
+    let deadline = Instant::now() + DEADLINE;
+    let mut locks = db.router().coordinate(footprint, false, deadline).await.unwrap();
+    db.put_with("offer", "", &PutOptions::new().expires_in(PAUSE * 3)).await.unwrap();
+    locks.lock().await.unwrap();
+    let page = PageOptions { rows_max: 9, bytes_max: 999, reverse: false, keys_only: true };
+    locks.page(&offers, page).await.unwrap();
+    // The offer must expire.
+    tokio::time::sleep(PAUSE * 5).await;
+    locks.commit_fenced(&reads, Vec::new()).await.unwrap();
+
+    let (taken, ttl) = (Instant::now(), PAUSE * 6);
+    db.put_with("lock", "holder", &PutOptions::new().expires_in(ttl)).await.unwrap();
+    locks.lock().await.unwrap();
+    let is_in_time = taken.elapsed() < ttl - PAUSE;
+    let commit = locks.commit_fenced(&reads, Vec::new()).await.unwrap();
+    assert!(!is_in_time || !matches!(commit, Some(Commit::Fenced(_))), "{commit:?}");
+    drop(locks);
+    shut_down([client, db]).await;
+}
+
+/// The watched row is checked in time, and expires with its twin while the transaction waits for that one's lock.
+#[cfg(feature = "server")]
+#[tokio::test]
+async fn a_watched_row_outlives_the_reads_of_its_transaction() {
+    let [client, node] = client_and_node(|builder| builder.split_at(["m"])).await;
+    let server = crate::kit::serve_redis(&node, 10);
+    let mut redis = crate::kit::Client::connect(server.address());
+    for _ in 0..5 {
+        let options = PutOptions::new().expires_at(SystemTime::now() + PAUSE);
+        let mut batch = WriteBatch::new();
+        batch.put_with("a", "", &options).put_with("z", "", &options);
+        node.write(batch).await.unwrap();
+        redis.ask("WATCH a");
+        let has_seen_a = redis.ask("EXISTS a") == ":1\r\n";
+        let footprint = Footprint { keys: ["z".into()].into(), ..Footprint::default() };
+        let deadline = Instant::now() + DEADLINE;
+        let mut locks = client.router().coordinate(footprint, false, deadline).await.unwrap();
+        locks.lock().await.unwrap();
+        ["MULTI", "GET z"].iter().for_each(|request| drop(redis.ask(request)));
+        redis.send_inline("EXEC");
+        // The pair must expire.
+        tokio::time::sleep(PAUSE).await;
+        drop(locks);
+        let reply = redis.text();
+        assert!(!has_seen_a || reply == "*-1\r\n", "{reply}");
+    }
+    server.shutdown().await;
     shut_down([client, node]).await;
 }
 

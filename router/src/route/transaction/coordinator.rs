@@ -15,6 +15,8 @@
 //!
 //! What is absent: computing the new rows (`writes`, and the closures of the engine).
 
+mod settlement;
+
 use super::expiry::ExpiryWindow;
 use super::footprint::{Footprint, empty_lock};
 use super::latches::Latch;
@@ -34,8 +36,8 @@ use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::machine::{ATOMIC_BYTES_MAX, LockedRows, READ_BYTES_MAX};
 use flotilla_shard::pages::alias;
 use flotilla_shard::{
-    Answer, CommandFailure, Decision, FORMAT_19, Guard, KeyRange, Lock, Locked, NewRow, Operation,
-    Origin, Transaction, TransactionOutcome, TransactionStep, WriteOutcome,
+    Answer, CommandFailure, Decision, FORMAT_19, KeyRange, Lock, Locked, NewRow, Operation, Origin,
+    Transaction, TransactionOutcome, TransactionStep, WriteOutcome,
 };
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
@@ -96,6 +98,10 @@ pub struct Coordinator {
     has_lapsed: bool,
     /// How long after its first locks the next transaction judges expiry; `None` until one was torn.
     expiry_margin: Option<Duration>,
+    /// The keys of fences, which are never hidden: their holders are about to renew them.
+    pub(super) fences: BTreeSet<Bytes>,
+    /// True if the write does not know when the rows of its guards expire.
+    pub(super) rechecks_guards: bool,
     current: Option<OpenTransaction>,
     /// The latch on the write's keys. It is dropped after the locks are released.
     latch: Option<Latch>,
@@ -184,6 +190,8 @@ impl Coordinator {
             lacked_memory: false,
             has_lapsed: false,
             expiry_margin: None,
+            fences: BTreeSet::new(),
+            rechecks_guards: false,
             current,
             latch,
         }
@@ -470,61 +478,6 @@ impl Coordinator {
         Ok(Some(outcome))
     }
 
-    /// Aborts the transaction if it is torn, and otherwise waits until its hidden rows have expired. Call it after the last
-    /// read and the last lock.
-    pub(super) async fn settle_expiry(&mut self) -> Result<(), RouteError> {
-        match Box::pin(self.try_to_settle_expiry()).await {
-            Ok(()) => Ok(()),
-            Err(failure) => self.abort_after_lock_failure(failure).map(drop),
-        }
-    }
-
-    async fn try_to_settle_expiry(&mut self) -> Result<(), LockFailure> {
-        let Some(current) = &mut self.current else { return Ok(()) };
-        let (core, patience, deadline) = (&self.core, self.patience, self.deadline);
-        let (now, begun) = (|| core.environment.now(), current.begun);
-        // Locking a key again logs its shard's time. The guard holds if the key is absent then.
-        let probe = |transaction: &Transaction, key: &Bytes| {
-            let guards = vec![Guard { key: key.clone(), version: 0 }];
-            let lock = Lock { guards, ..empty_lock(transaction) };
-            let asked = lock_shard(core, KeyRange::only(key), lock, deadline.min(now() + patience));
-            async { asked.await?.ok_or(LockFailure::Conflict) }
-        };
-        let expiry = current.expiry.get_mut();
-        let paged = expiry.untimed_pages(now() - begun);
-        let probes: Vec<_> = paged.iter().map(|key| probe(&current.transaction, key)).collect();
-        for (locked, key) in try_join_all(probes).await?.into_iter().zip(paged) {
-            expiry.note_lock(&core.map.load(), &key, locked.now_ms, now() - begun);
-        }
-        if expiry.is_torn() {
-            let margin = expiry.next_margin(self.expiry_margin.is_some());
-            self.expiry_margin =
-                Some(margin.min(deadline.saturating_duration_since(now()) * 3 / 4));
-            return Err(LockFailure::Conflict);
-        }
-        let mut hidden = expiry.take_hidden();
-        while !hidden.is_empty() {
-            current.renew(core, patience);
-            let probes: Vec<_> =
-                hidden.iter().map(|it| probe(&current.transaction, &it.1)).collect();
-            let (answers, mut left_ms) = (try_join_all(probes).await?, 0);
-            for ((at_ms, key), locked) in std::mem::take(&mut hidden).into_iter().zip(answers) {
-                if !locked.guards_hold {
-                    left_ms = at_ms.saturating_sub(locked.now_ms).max(left_ms).max(1);
-                    hidden.push((at_ms, key));
-                }
-            }
-            let left = Duration::from_millis(left_ms);
-            if now() + left >= deadline {
-                return Err(LockFailure::Final(core.busy()));
-            }
-            if !left.is_zero() && core.environment.after(left.min(patience)).await.is_err() {
-                return Err(LockFailure::Final(RouteError::Shutdown));
-            }
-        }
-        Ok(())
-    }
-
     fn begin(&mut self) {
         let ticket = self.core.transactions.sessions.begin(0);
         let (lifetime_ms, begun) = (lifetime_ms(self.patience), self.core.environment.now());
@@ -679,7 +632,7 @@ impl Coordinator {
                 asked.push(ask(ShardRequests::new(shard, Lock { waits, stores, ..lock })));
             }
             let Some((mut requests, answer)) = asked.next().await else {
-                current.hide_expired(&core, wanted);
+                current.hide_expired(&core, wanted, &self.fences);
                 return Ok(());
             };
             match answer? {
@@ -729,21 +682,6 @@ impl OpenTransaction {
             (rows.now_ms, rows.value_bytes_max) = (locked.now_ms, locked.value_bytes_max);
         }
         Ok(())
-    }
-
-    /// Ends a round that has `locked` these keys: removes the rows that have expired at the transaction's time.
-    fn hide_expired(&mut self, core: &RouterCore, locked: &Footprint) {
-        let (map, expiry) = (core.map.load(), self.expiry.get_mut());
-        expiry.end_round();
-        let (rows, mut hidden) = (&mut Arc::make_mut(&mut self.rows).rows, BTreeSet::new());
-        for key in &locked.reads {
-            if let Some(row) = rows.get_mut(key)
-                && row.take_if(|entry| !expiry.admit(&map, key, entry)).is_some()
-            {
-                hidden.insert(key);
-            }
-        }
-        self.guards_hold &= !locked.guards.iter().any(|guard| hidden.contains(&guard.key));
     }
 
     /// Accounts for `bytes` more of rows.

@@ -9,7 +9,7 @@
 //! * A transaction commits only if every row that it saw outlived its last lock and its last page. Otherwise it is *torn*.
 //! * It commits only when its hidden rows have expired in their shards, so none of them reappears.
 //!
-//! What is absent: the requests, and the retries (`coordinator`).
+//! What is absent: the requests, and the retries (`coordinator/settlement.rs`).
 
 use crate::route::map::RangeMap;
 use bytes::Bytes;
@@ -105,11 +105,19 @@ impl ExpiryWindow {
         let at_ms = reported_ms.saturating_add_signed(shard.offset_ms);
         let is_there = at_ms > self.start_ms.unwrap_or(0).saturating_add(self.margin_ms);
         if is_there {
-            self.first_expiry_ms = Some(self.first_expiry_ms.map_or(at_ms, |it| it.min(at_ms)));
+            self.note_seen(map, key, entry);
         } else if !planted(Mutation::CommitBeforeExpiry) {
             shard.last_hidden = shard.last_hidden.take().max(Some((reported_ms, key.clone())));
         }
         is_there
+    }
+
+    /// Notes a row that is not hidden, and so must outlive the transaction's reads.
+    pub(super) fn note_seen(&mut self, map: &RangeMap, key: &[u8], entry: &Entry) {
+        let Some(reported_ms) = entry.expires_at_ms else { return };
+        let offset_ms = self.shards.get(&group_of(map, key)).map_or(0, |shard| shard.offset_ms);
+        let at_ms = reported_ms.saturating_add_signed(offset_ms);
+        self.first_expiry_ms = Some(self.first_expiry_ms.map_or(at_ms, |it| it.min(at_ms)));
     }
 
     /// The keys that a transaction of this `age` must lock again to learn how late its pages were.

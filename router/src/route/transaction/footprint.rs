@@ -34,16 +34,23 @@ impl Footprint {
         }
         footprint.ranges.extend(write.step_ranges().filter(|it| !it.is_empty()).cloned());
         write.for_each_read(&mut |key| _ = footprint.reads.insert(key.clone()));
-        // A guard does not tell when its row expires, and the write must not read a later state.
-        if !footprint.reads.is_empty() {
-            footprint.reads.extend(footprint.guards.iter().map(|guard| guard.key.clone()));
-        }
         write.for_each_key(|key| {
             if !footprint.reads.contains(key) {
                 footprint.keys.insert(key.clone());
             }
         });
         footprint
+    }
+
+    /// The guards of rows that may expire unnoticed while other rows are read: a guard does not tell when its row expires.
+    pub(super) fn unread_guards(&self) -> Footprint {
+        let may_expire = |guard: &&Guard| {
+            !self.reads.is_empty() && guard.version != 0 && !self.reads.contains(&guard.key)
+        };
+        Footprint {
+            guards: self.guards.iter().filter(may_expire).cloned().collect(),
+            ..Footprint::default()
+        }
     }
 
     /// True if nothing is needed.
@@ -129,5 +136,21 @@ impl ShardLocks<'_> {
         let shard = &self.map.lookup(key)?.range;
         let empty = || (shard.clone(), empty_lock(self.transaction));
         Some(&mut self.locks.entry(&shard.start).or_insert_with(empty).1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_shard::Step;
+
+    #[test]
+    fn the_values_of_watched_keys_are_not_fetched() {
+        let guard = |key: &'static str, version| Guard { key: key.into(), version };
+        let guards = vec![guard("absent", 0), guard("large", 7), guard("read", 8)];
+        let steps = vec![Step::Write(Write::Delete { keys: vec!["read".into()] })];
+        let footprint = Footprint::of(&mut Write::Atomic { guards, steps });
+        assert_eq!(footprint.reads, ["read".into()].into());
+        assert_eq!(footprint.unread_guards().guards, [guard("large", 7)]);
     }
 }

@@ -343,7 +343,9 @@ impl Coordinator {
         reads: &ReadSet,
         rows: Vec<NewRow>,
     ) -> Result<Option<Commit>, RouteError> {
-        self.extend(reads.commit_footprint(&rows)).await?;
+        let footprint = reads.commit_footprint(&rows);
+        self.fences.clone_from(&footprint.reads);
+        self.extend(footprint).await?;
         self.settle_expiry().await?;
         let Some(locked) = self.rows() else { return Ok(None) };
         for (key, value) in &reads.fences {

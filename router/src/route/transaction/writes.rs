@@ -97,6 +97,7 @@ pub(crate) fn transact(
         let stores = !write.is_delete_only();
         let footprint = Footprint::of(&mut write);
         let mut coordinator = Coordinator::new(owned.clone(), footprint, stores, deadline);
+        coordinator.rechecks_guards = true;
         let mut done = write_locked(&owned, &mut coordinator, &write, id, &turn).await;
         if matches!((&done, &write), (Err(RouteError::DiskFull), Write::Call(_))) {
             coordinator.stores = false;

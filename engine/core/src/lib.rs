@@ -37,6 +37,7 @@ mod keys;
 mod keyspace;
 mod lock;
 pub mod metrics;
+mod mounts;
 mod node;
 mod options;
 mod poller;

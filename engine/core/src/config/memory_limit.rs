@@ -3,9 +3,13 @@
 //! A process belongs to one cgroup in each hierarchy, and the limits of all its ancestors apply
 //! too. `/proc/self/cgroup` has their paths, relative to a mount that `/proc/self/mountinfo` lists.
 //! A systemd service sees all cgroups; a container often sees its own as the root.
+//!
+//! What is absent: the limit of an ancestor that a container cannot see in cgroup v2. Only v1 reports it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+
+use crate::mounts::Mount;
 
 /// The files with a cgroup's memory limits. The first belongs to cgroup v1. `memory.high` counts as
 /// a limit because beyond it cgroup v2 throttles the process so much that it no longer serves.
@@ -18,10 +22,16 @@ pub(super) fn memory_bytes(root: &Path) -> Option<u64> {
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let machine =
         total.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok()?.saturating_mul(1024);
-    // A cgroup without a limit has a huge number or the word `max`.
-    let limit = |file: PathBuf| read(&file)?.trim().parse::<u64>().ok();
-    let limits = groups(root).into_iter().flat_map(|group| LIMITS.map(|name| group.join(name)));
-    Some(limits.filter_map(limit).fold(machine, u64::min))
+    Some(groups(root).iter().filter_map(|group| limit(group)).fold(machine, u64::min))
+}
+
+/// The lowest limit in the files of a cgroup. Without a limit, they have a huge number or the word `max`.
+fn limit(group: &Path) -> Option<u64> {
+    let own = LIMITS.map(|name| read(&group.join(name)).unwrap_or_default());
+    // This line includes ancestors that are not mounted here, such as a task of Amazon ECS.
+    let stat = read(&group.join("memory.stat")).unwrap_or_default();
+    let inherited = stat.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    own.iter().map(String::as_str).chain(inherited).filter_map(|it| it.trim().parse().ok()).min()
 }
 
 fn read(path: &Path) -> Option<String> {
@@ -31,61 +41,28 @@ fn read(path: &Path) -> Option<String> {
 /// The directories of all visible cgroups that limit the memory of this process.
 fn groups(root: &Path) -> Vec<PathBuf> {
     let own = read(&root.join("proc/self/cgroup")).unwrap_or_default();
-    let mounts = read(&root.join("proc/self/mountinfo")).unwrap_or_default();
-    let mounts = mounts.lines().filter_map(Mount::parse);
-    mounts.flat_map(|mount| mount.groups(&own)).map(|group| root.join(group)).collect()
+    let groups = Mount::all(root).into_iter().flat_map(|mount| groups_in(&mount, &own));
+    groups.map(|group| root.join(group.strip_prefix("/").unwrap_or(&group))).collect()
 }
 
-/// A mounted hierarchy of control groups that limits memory.
-struct Mount {
-    /// The cgroup that is visible at `place`.
-    group: PathBuf,
-    /// The mount point, relative to the root of the file system.
-    place: PathBuf,
-    is_version_1: bool,
-}
-
-impl Mount {
-    /// Parses a line of `mountinfo` (see `man 5 proc_pid_mountinfo`). `None` unless it mounts a
-    /// cgroup hierarchy that can limit memory.
-    fn parse(line: &str) -> Option<Mount> {
-        let (before, behind) = line.split_once(" - ")?;
-        let mut before = before.split(' ').skip(3);
-        let (group, place) = (before.next()?, before.next()?);
-        let mut behind = behind.split(' ');
-        let (kind, options) = (behind.next()?, behind.nth(1)?);
-        let is_version_1 = match kind {
-            "cgroup" if options.split(',').any(|option| option == "memory") => true,
-            "cgroup2" => false,
-            _ => return None,
-        };
-        let place = unescaped(place).trim_start_matches('/').into();
-        Some(Mount { group: unescaped(group).into(), place, is_version_1 })
-    }
-
-    /// The directories of the process's cgroup and its ancestors. `own` is the content of
-    /// `/proc/self/cgroup`: a line `number:controllers:path` for each hierarchy.
-    fn groups(&self, own: &str) -> Vec<PathBuf> {
-        let path = own.lines().find_map(|line| {
-            let mut fields = line.splitn(3, ':').skip(1);
-            let (controllers, path) = (fields.next()?, fields.next()?);
-            let is_this = match self.is_version_1 {
-                true => controllers.split(',').any(|name| name == "memory"),
-                false => controllers.is_empty(),
-            };
-            is_this.then_some(path)
-        });
-        // A path outside of the mount is a host path; then only the top cgroup is visible here.
-        let below = path.and_then(|path| Path::new(path).strip_prefix(&self.group).ok());
-        let below = below.unwrap_or(Path::new(""));
-        below.ancestors().map(|group| self.place.join(group)).collect()
-    }
-}
-
-/// Replaces the octal codes of `mountinfo` for spaces and the like.
-fn unescaped(text: &str) -> String {
-    let codes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-    codes.iter().fold(text.to_owned(), |text, (code, character)| text.replace(code, character))
+/// The directories of the process's cgroup and its ancestors, if `mount` is a hierarchy that can limit memory. `own` is
+/// the content of `/proc/self/cgroup`: a line `number:controllers:path` for each hierarchy.
+fn groups_in(mount: &Mount, own: &str) -> Vec<PathBuf> {
+    let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
+    let is_version_1 = match mount.kind.as_str() {
+        "cgroup" if has_memory(&mount.options) => true,
+        "cgroup2" => false,
+        _ => return Vec::new(),
+    };
+    let path = own.lines().find_map(|line| {
+        let mut fields = line.splitn(3, ':').skip(1);
+        let (controllers, path) = (fields.next()?, fields.next()?);
+        let is_this = if is_version_1 { has_memory(controllers) } else { controllers.is_empty() };
+        is_this.then_some(path)
+    });
+    // A path outside of the mount is a host path; then only the top cgroup is visible here.
+    let below = path.and_then(|path| Path::new(path).strip_prefix(&mount.root).ok());
+    below.unwrap_or(Path::new("")).ancestors().map(|group| mount.place.join(group)).collect()
 }
 
 #[cfg(test)]
@@ -137,6 +114,21 @@ mod tests {
             found(&[mounts, own, (&max, "1073741824\n"), (slice, "268435456\n")]),
             256 << 20
         );
+        let throttled = ("sys/fs/cgroup/system.slice/memory.high", "268435456\n");
+        assert_eq!(found(&[mounts, own, (&max, "1073741824\n"), throttled]), 256 << 20);
+    }
+
+    #[test]
+    fn the_limit_of_a_hidden_parent_counts_in_version_1() {
+        let root = machine(&[
+            ("proc/self/cgroup", "4:memory:/task/one\n"),
+            ("group/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("group/memory.stat", "rss 7\nhierarchical_memory_limit 536870912\n"),
+        ]);
+        let mounts = b"35 32 8:1 / /not-utf8-\xe9 rw - ext4 /dev/sda1 rw\n\
+                       36 32 0:33 /task/one /group ro - cgroup cgroup rw,memory\n";
+        fs::write(root.path().join("proc/self/mountinfo"), mounts).unwrap();
+        assert_eq!(memory_bytes(root.path()), Some(512 << 20));
     }
 
     /// In cgroup v1 each controller may have its own hierarchy.

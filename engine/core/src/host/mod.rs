@@ -21,6 +21,8 @@ pub use crate::data::owner::{Owner, has_cluster};
 pub use crate::error::quoted_os_error;
 pub use crate::identity::takeover::{ShutdownNotice, bind, take_port};
 pub use crate::metrics::{register_insecure, register_process};
+#[doc(hidden)]
+pub use crate::mounts::Mount;
 pub use crate::node::{check_not_removed, has_asked_to_join};
 pub use crate::options::VALUE_BYTES_LIMIT;
 pub use crate::restore_steps::RestoreSteps;

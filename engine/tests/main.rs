@@ -92,6 +92,8 @@ mod upgrade;
 mod users;
 #[cfg(feature = "server")]
 mod verify;
+#[cfg(all(feature = "server", target_os = "linux"))]
+mod volumes;
 #[cfg(feature = "server")]
 mod web_pages;
 #[cfg(feature = "server")]

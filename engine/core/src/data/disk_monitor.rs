@@ -34,7 +34,7 @@ use crate::poller::Poller;
 use flotilla_shard::Lanes;
 use flotilla_storage::journal::{JournalHealth, JournalMetrics};
 use flotilla_storage::store::{CheckpointCompletion, Checkpointed, Store, StoreError};
-use prometheus::{IntGauge, Registry};
+use prometheus::{IntGauge, IntGaugeVec, Opts, Registry};
 
 /// Number of consecutive good readings after which a slow disk counts as fast.
 const FAST_READINGS: u32 = 10;
@@ -248,11 +248,14 @@ impl CheckpointCompletion for StoreRoom {
     }
 }
 
+const NO_LABELS: &[&str] = &[];
+
 /// Metrics of the disk.
 #[derive(Clone, Debug)]
 pub(crate) struct DiskMetrics {
-    free_bytes: IntGauge,
-    size_bytes: IntGauge,
+    /// This and `size_bytes` have no sample until the file system reports one: 0 would look like a full disk.
+    free_bytes: IntGaugeVec,
+    size_bytes: IntGaugeVec,
     full: IntGauge,
     slow: IntGauge,
 }
@@ -264,12 +267,13 @@ impl DiskMetrics {
     ///
     /// If `registry` already has metrics of these names.
     pub(crate) fn register(registry: &Registry) -> Result<DiskMetrics, prometheus::Error> {
+        let optional = |name: &str, help: &str| IntGaugeVec::new(Opts::new(name, help), NO_LABELS);
         let metrics = DiskMetrics {
-            free_bytes: IntGauge::new(
+            free_bytes: optional(
                 "flotilla_disk_free_bytes",
                 "Free space for this process in the file system of the data directory.",
             )?,
-            size_bytes: IntGauge::new(
+            size_bytes: optional(
                 "flotilla_disk_size_bytes",
                 "Used and free space of the file system of the data directory.",
             )?,
@@ -283,7 +287,10 @@ impl DiskMetrics {
             )?,
         };
         let DiskMetrics { free_bytes, size_bytes, full, slow } = &metrics;
-        for gauge in [free_bytes, size_bytes, full, slow] {
+        for gauge in [free_bytes, size_bytes] {
+            registry.register(Box::new(gauge.clone()))?;
+        }
+        for gauge in [full, slow] {
             registry.register(Box::new(gauge.clone()))?;
         }
         Ok(metrics)
@@ -342,7 +349,9 @@ impl DiskMonitor {
                 (&metrics.size_bytes, reading.size_bytes),
             ] {
                 if let Some(bytes) = bytes {
-                    gauge.set(i64::try_from(bytes).unwrap_or(i64::MAX));
+                    gauge
+                        .with_label_values(NO_LABELS)
+                        .set(i64::try_from(bytes).unwrap_or(i64::MAX));
                 }
             }
         };
@@ -390,7 +399,7 @@ pub(crate) fn probe(
         {
             tracing::warn!(
                 directory = %directory.display(), %error,
-                "the file system does not report its free space"
+                "the file system does not report its free space, so the node notices a full disk only when a write fails"
             );
         }
         let unwritten_bytes = store.unwritten_bytes();
@@ -400,7 +409,7 @@ pub(crate) fn probe(
         store.set_file_shared(is_shared);
         DiskReading {
             free_bytes: free.ok(),
-            size_bytes: size_bytes(&directory),
+            size_bytes: size_bytes(&directory).filter(|bytes| *bytes > 0),
             reusable_bytes: store.reusable_bytes(),
             is_shared,
             unwritten_bytes,
@@ -566,12 +575,18 @@ mod tests {
             DiskMonitor::start(options, probe, telling, metrics.clone(), || panic!("it ends well"))
                 .expect("a thread");
         assert_eq!(told.try_recv(), Ok(DiskEvent::Full), "reported before the start returns");
-        assert_eq!((metrics.full.get(), metrics.free_bytes.get()), (1, 0));
+        assert_eq!(
+            (metrics.full.get(), metrics.free_bytes.with_label_values(NO_LABELS).get()),
+            (1, 0)
+        );
         readings.send(free(1000)).expect("the monitor reads again");
         assert_eq!(told.recv(), Ok(DiskEvent::Free));
         drop(readings);
         drop(monitor);
-        assert_eq!((metrics.full.get(), metrics.free_bytes.get()), (0, 1000));
+        assert_eq!(
+            (metrics.full.get(), metrics.free_bytes.with_label_values(NO_LABELS).get()),
+            (0, 1000)
+        );
         assert!(told.recv().is_err(), "the thread has ended");
     }
 

@@ -216,7 +216,8 @@ fn small_volume(settings: &Settings, folder: &Path) -> Option<String> {
     let volume = rustix::fs::statvfs(folder).ok()?;
     let free = volume.f_bavail.saturating_mul(volume.f_frsize);
     let (reserve, segment) = (settings.storage.disk_reserve, settings.storage.segment_bytes);
-    (free < reserve.get() + FIRST_SEGMENTS * segment.get()).then(|| {
+    let reports_size = volume.f_blocks > 0 && volume.f_frsize > 0;
+    (reports_size && free < reserve.get() + FIRST_SEGMENTS * segment.get()).then(|| {
         format!(
             "data_dir {} has {} free, so writes would be refused: the node needs its reserve (storage.disk_reserve, \
              {reserve}) and {FIRST_SEGMENTS} journal files (storage.segment_bytes, {segment}) before any data. Use a \

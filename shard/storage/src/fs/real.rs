@@ -140,6 +140,10 @@ impl Drop for LockedFile {
 /// When the operating system cannot determine the free space.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let found = rustix::fs::statvfs(path)?;
+    // ramfs and many FUSE file systems report zeros, which do not mean that they are full.
+    if found.f_blocks == 0 || found.f_frsize == 0 {
+        return Err(io::Error::new(io::ErrorKind::Unsupported, "the volume reports no size"));
+    }
     Ok(found.f_bavail.saturating_mul(found.f_frsize))
 }
 

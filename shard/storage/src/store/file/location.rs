@@ -34,7 +34,7 @@ const BESIDE: &str = ".new";
 pub struct Space {
     /// Space allocated to the file.
     pub taken: u64,
-    /// Free space on the file's disk.
+    /// Free space on the file's disk; `u64::MAX` if the disk does not report it.
     pub free: u64,
 }
 
@@ -223,7 +223,7 @@ impl StoreFile for DirectoryFile {
         // `blocks` counts 512-byte units, whatever the file system uses. The file's length would
         // overstate its space, because the file is sparse.
         let taken = fs::metadata(&path).ok()?.blocks() * 512;
-        Some(Space { taken, free: free_bytes(&path).ok()? })
+        Some(Space { taken, free: free_bytes(&path).unwrap_or(u64::MAX) })
     }
 
     fn create_sibling(&self) -> io::Result<Box<dyn StorageBackend>> {

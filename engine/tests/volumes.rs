@@ -1,0 +1,71 @@
+//! Nodes, backups and secrets on unusual mounts. Each test has a mount namespace of its own, which ends with it.
+
+use std::path::Path;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use crate::kit::{Ended, Node, Process, flotilla, path_text, run, serve};
+
+/// A mount namespace, whose commands run in a temporary directory.
+struct Mounts {
+    _holder: Process,
+    pid: u32,
+    _directory: TempDir,
+}
+
+impl Mounts {
+    /// Runs the shell commands `setup`, in which `$0` is the program.
+    fn new(setup: &str) -> Mounts {
+        let directory = tempfile::tempdir().unwrap();
+        let script = format!("cd \"$1\"; {setup}; echo $$; exec sleep 600");
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-ec", &script]);
+        command.args([env!("CARGO_BIN_EXE_flotilla"), path_text(directory.path())]);
+        let mut holder = Process::start(&mut command);
+        let pid = holder.await_line(|line| line.parse().ok());
+        Mounts { _holder: holder, pid, _directory: directory }
+    }
+
+    fn enter(&self, inner: &Command) -> Command {
+        let mut command = Command::new("nsenter");
+        command.args(["--mount", "--wd", "--target", &self.pid.to_string()]);
+        command.arg(inner.get_program()).args(inner.get_args());
+        for (name, value) in inner.get_envs() {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        command
+    }
+
+    fn run(&self, words: &[&str]) -> Ended {
+        run(&mut self.enter(&flotilla(words)))
+    }
+
+    fn serve(&self, data_dir: &str, more: &[&str]) -> Node {
+        Node::of(Process::start(&mut self.enter(&serve(Path::new(data_dir), more))))
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_volume_that_reports_no_size_is_not_full() {
+    let mounts = Mounts::new("mkdir ram; mount -t ramfs none ram");
+    assert_eq!(mounts.run(&["config", "check", "--data-dir", "ram/data"]).stderr, "");
+    let node = mounts.serve("ram/data", &[]);
+    node.process.await_log("does not report its free space");
+    node.await_ready();
+    assert_eq!(node.redis("SET k v"), "+OK\r\n");
+    assert_eq!(mounts.run(&["status", "--admin-addr", &node.admin]).code, Some(0));
+    let metrics = node.get("/metrics").text().to_lowercase();
+    let sample =
+        |name| metrics.lines().find_map(|it| it.strip_prefix(&format!("flotilla_disk_{name} ")));
+    let samples = ["free_bytes", "size_bytes", "full", "full_in_seconds"].map(sample);
+    assert!(matches!(samples, [None, None, Some("0"), Some("inf" | "+inf")]), "{samples:?}");
+    drop(node);
+    let copied =
+        mounts.run(&["backup", "create", "b", "--data-dir", "ram/data", "--copy-dir", "ram"]);
+    assert_eq!(copied.code, Some(0), "{copied:?}");
+}

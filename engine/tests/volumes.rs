@@ -69,3 +69,35 @@ fn a_volume_that_reports_no_size_is_not_full() {
         mounts.run(&["backup", "create", "b", "--data-dir", "ram/data", "--copy-dir", "ram"]);
     assert_eq!(copied.code, Some(0), "{copied:?}");
 }
+
+#[test]
+#[ignore = "needs root and mkfs.btrfs"]
+fn subvolumes_and_overlays_of_the_nodes_disk_take_no_backup() {
+    // Two disks of one size. As in a container, only parts of them stay visible, and no overlay's upper directory does.
+    let mounts = Mounts::new(
+        "for disk in own other; do
+             mkdir -p host lower $disk/volume $disk/mounted $disk/overlay
+             truncate -s 1G $disk/image; mkfs.btrfs -q $disk/image; mount -o loop $disk/image host
+             for name in volume volume/nested mounted; do btrfs subvolume create host/$name; done
+             for name in volume mounted; do mount --bind host/$name $disk/$name; done
+             mkdir host/upper host/work
+             mount -t overlay -o lowerdir=lower,upperdir=host/upper,workdir=host/work none $disk/overlay
+             ln -s overlay $disk/link; umount host
+         done",
+    );
+    let check = |flag: &str, source: &str| {
+        for (disk, code) in [("own", 2), ("other", 0)] {
+            for place in ["volume/nested", "mounted", "overlay", "link"] {
+                let target = format!("{disk}/{place}/new{flag}/");
+                let ended = mounts.run(&["backup", "create", &target, flag, source]);
+                let found = (ended.code, ended.stderr.contains("is on the disk of the node"));
+                assert_eq!(found, (Some(code), code == 2), "{target}: {ended:?}");
+            }
+        }
+    };
+    let node = mounts.serve("own/volume/data", &[]);
+    node.await_ready();
+    check("--admin-addr", &node.admin);
+    drop(node);
+    check("--data-dir", "own/volume/data");
+}

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::admin_node::AdminNode;
 use super::client;
 use super::digest::{DIGEST_BYTES, PARAMETER, digest, parameter_in};
+use super::file_system::file_system_of;
 use super::refuse;
 use flotilla_engine::backup::{BackupError, PinnedChunk, Source, SourceShard};
 use flotilla_engine::host::{BackupPointSource, Host};
@@ -114,6 +115,9 @@ pub struct BackupView {
     pub shards: Vec<BackupShardView>,
     /// Identifies the disk of the node that responds; `null` if unknown.
     pub disk: Option<String>,
+    /// As `disk`, but the same for all subvolumes and overlays of a file system; `null` from earlier releases.
+    #[serde(default)]
+    pub file_system: Option<String>,
     /// The list of users in base64; `null` if there are none, or from earlier releases.
     #[serde(default)]
     pub users: Option<String>,
@@ -248,6 +252,7 @@ impl Backups {
             held_ms: source.held().as_millis() as u64,
             shards: source.shards().iter().map(BackupShardView::of).collect(),
             disk: disk_of(engine.directory()),
+            file_system: file_system_of(engine.directory()),
             users: source.users().map(|users| STANDARD.encode(users)),
             missing: source.shards().iter().enumerate().filter_map(is_missing).collect(),
             states_digests: true,
@@ -362,6 +367,17 @@ pub fn disk_of(path: &Path) -> Option<String> {
     }
 }
 
+/// True if two paths of this machine are known to be on the same disk.
+#[doc(hidden)]
+pub fn share_disk(one: &Path, other: &Path) -> bool {
+    is_on(one, &disk_of(other), &file_system_of(other))
+}
+
+fn is_on(path: &Path, disk: &Option<String>, file_system: &Option<String>) -> bool {
+    (disk.is_some() && *disk == disk_of(path))
+        || (file_system.is_some() && *file_system == file_system_of(path))
+}
+
 /// The rows of a running cluster, read through the admin port of one of its nodes. Calls block.
 #[derive(Debug)]
 pub struct RemoteSource {
@@ -425,7 +441,7 @@ impl RemoteSource {
 
     /// True if `path` is on the same disk as the data of the node that responds.
     pub fn shares_disk_with(&self, path: &Path) -> bool {
-        self.view.disk.is_some() && self.view.disk == disk_of(path)
+        is_on(path, &self.view.disk, &self.view.file_system)
     }
 
     /// Reads a record or a chunk, and repeats the request until the response is known to be whole.

@@ -42,6 +42,7 @@ pub mod cluster;
 mod console;
 pub mod diagnosis;
 mod digest;
+mod file_system;
 pub mod health;
 pub mod nodes;
 pub mod placement;

@@ -15,7 +15,7 @@ use flotilla::backup::{
     create, has_others, list, open_stopped, read_rows, read_stream_rows, refuse_plain, verify,
     verify_stream, write_to,
 };
-use flotilla::server::admin::backup::{RemoteSource, disk_of};
+use flotilla::server::admin::backup::{RemoteSource, share_disk};
 use flotilla::server::process::{Failure, complain};
 use flotilla::server::resp::split_stored_key;
 use flotilla::settings::{Size, typed};
@@ -317,9 +317,7 @@ impl CreateArgs {
     /// Backs up a stopped node's data directory, by opening it in this process without listening on
     /// any port.
     fn run_stopped(&self, directory: &Path, is_encrypted: bool) -> Result<(), Failure> {
-        self.check_disk(
-            disk_of(directory).is_some_and(|disk| Some(disk) == disk_of(&self.target)),
-        )?;
+        self.check_disk(share_disk(directory, &self.target))?;
         // Opening a directory in place needs no space, but writes to it, and accepts no loss.
         let needs_copy = self.partial || self.copy_dir.is_some() || !is_writable(directory);
         if has_others(directory).map_err(Failure::usage)? || needs_copy {

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::kit::{Ended, Node, Process, flotilla, path_text, run, serve};
@@ -11,7 +12,7 @@ use crate::kit::{Ended, Node, Process, flotilla, path_text, run, serve};
 struct Mounts {
     _holder: Process,
     pid: u32,
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 impl Mounts {
@@ -24,7 +25,7 @@ impl Mounts {
         command.args([env!("CARGO_BIN_EXE_flotilla"), path_text(directory.path())]);
         let mut holder = Process::start(&mut command);
         let pid = holder.await_line(|line| line.parse().ok());
-        Mounts { _holder: holder, pid, _directory: directory }
+        Mounts { _holder: holder, pid, directory }
     }
 
     fn enter(&self, inner: &Command) -> Command {
@@ -100,4 +101,27 @@ fn subvolumes_and_overlays_of_the_nodes_disk_take_no_backup() {
     check("--admin-addr", &node.admin);
     drop(node);
     check("--data-dir", "own/volume/data");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn world_readable_secrets_of_another_owner_or_a_read_only_mount_get_one_warning() {
+    let mounts = Mounts::new(
+        "for kind in ca node; do \"$0\" cert $kind --certs own; done
+         echo old > own/password; chmod 644 own/tls.key own/password
+         cp -a own foreign; chown -R 1234 foreign
+         mkdir mounted; mount --bind -o ro own mounted",
+    );
+    let warnings = |ended: &Ended| ended.stderr.matches("can read this secret").count();
+    for (folder, code, count) in [("own", 2, 0), ("foreign", 0, 2), ("mounted", 0, 2)] {
+        let password = format!("{folder}/password");
+        let ended =
+            mounts.run(&["config", "check", "--certs", folder, "--password-file", &password]);
+        assert_eq!((ended.code, warnings(&ended)), (Some(code), count), "{ended:?}");
+    }
+    let flags = ["--certs", "foreign", "--password-file", "foreign/password", "--insecure"];
+    let node = mounts.serve("data", &flags);
+    std::fs::write(mounts.directory.path().join("foreign/password"), "new").unwrap();
+    node.await_reply("AUTH new", "+OK");
+    assert_eq!(warnings(&node.process.end_by(Signal::TERM)), 2);
 }

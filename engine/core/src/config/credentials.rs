@@ -31,6 +31,7 @@ pub fn certificates(folder: &Path, cluster: &str, permits_plain: bool) -> Result
         })
     };
     check_privacy(&place.join(KEY))?;
+    warn_if_exposed(&place.join(KEY));
     Tls::new(Arc::new(read), cluster, permits_plain).map_err(|error| explain(&place, &error))
 }
 
@@ -92,8 +93,9 @@ fn read_certs(folder: &Path, file: &'static str) -> Result<Vec<u8>, CertsError> 
 ///
 /// The operating system's error, or [`io::ErrorKind::InvalidData`] if the file has no password.
 pub fn password(file: &Path) -> io::Result<Password> {
+    warn_if_exposed(file);
     let file = file.to_owned();
-    Password::new(Arc::new(move || password_lines(&file)))
+    Password::new(Arc::new(move || read_passwords(&file)))
 }
 
 /// Reads the secret for backup encryption from `file`: the whole content, without a trailing line
@@ -104,6 +106,7 @@ pub fn password(file: &Path) -> io::Result<Password> {
 /// As [`password`].
 pub fn secret(file: &Path) -> io::Result<Vec<u8>> {
     check_privacy(file).map_err(io::Error::other)?;
+    warn_if_exposed(file);
     let mut secret = read(file)?;
     for end in [b'\n', b'\r'] {
         secret.pop_if(|last| *last == end);
@@ -121,6 +124,12 @@ pub fn secret(file: &Path) -> io::Result<Vec<u8>> {
 ///
 /// As [`password`].
 pub fn password_lines(file: &Path) -> io::Result<Vec<Vec<u8>>> {
+    warn_if_exposed(file);
+    read_passwords(file)
+}
+
+/// Logs nothing, since a node calls it every few seconds.
+fn read_passwords(file: &Path) -> io::Result<Vec<Vec<u8>>> {
     check_privacy(file).map_err(io::Error::other)?;
     let text = read(file)?;
     if text.contains(&0) {
@@ -159,18 +168,27 @@ enum Exposure {
     Unfixable,
 }
 
-/// Refuses a world-readable secret file if this process could change its mode, and otherwise warns
-/// about it.
+/// Refuses a world-readable secret file of this process's user on a writable mount.
 fn check_privacy(secret: &Path) -> Result<(), String> {
-    let file = secret.display();
     match exposure(secret) {
-        Exposure::Private => {}
-        Exposure::Fixable => return Err(format!("{file} {}", readable_by_all(secret))),
-        Exposure::Unfixable => {
-            tracing::warn!(%file, "every user of this machine can read this secret");
-        }
+        Exposure::Fixable => Err(format!("{} {}", secret.display(), readable_by_all(secret))),
+        Exposure::Private | Exposure::Unfixable => Ok(()),
     }
-    Ok(())
+}
+
+/// A warning if `secret` is world-readable and is accepted all the same.
+#[doc(hidden)]
+pub fn exposure_warning(secret: &Path) -> Option<&'static str> {
+    (exposure(secret) == Exposure::Unfixable).then_some(
+        "every user of this machine can read this secret: unless only a container sees it, give it to the user of this \
+         process with mode 600, or to that user's group with mode 640",
+    )
+}
+
+fn warn_if_exposed(secret: &Path) {
+    if let Some(warning) = exposure_warning(secret) {
+        tracing::warn!(file = %secret.display(), "{warning}");
+    }
 }
 
 fn readable_by_all(secret: &Path) -> String {

@@ -30,7 +30,8 @@ pub use crate::restore_steps::RestoreSteps;
 /// Certificates and passwords from files.
 pub mod protection {
     pub use crate::config::credentials::{
-        authorities, certificates, explain, of_client, password, password_lines, secret,
+        authorities, certificates, explain, exposure_warning, of_client, password, password_lines,
+        secret,
     };
 }
 

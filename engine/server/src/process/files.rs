@@ -44,6 +44,10 @@ pub fn check_files(settings: &Settings) -> FileReport {
         Err(problem) => report.problems.push(problem),
     }
     report.problems.extend(password(settings).err());
+    for secret in key_file(settings).iter().chain([&settings.password_file]) {
+        let warning = host::protection::exposure_warning(secret);
+        report.warnings.extend(warning.map(|it| format!("{}: {it}", secret.display())));
+    }
     report.problems.extend(check_audit_log(&settings.audit_log).err());
     report.problems.extend(check_not_misplaced(settings).err());
     check_data_dir(settings, &mut report);
@@ -79,6 +83,10 @@ fn certificates(settings: &Settings) -> Result<Tls, String> {
     }
     host::protection::certificates(&settings.certs, &settings.cluster_name, settings.insecure)
         .map_err(|error| format!("certs: {error}"))
+}
+
+fn key_file(settings: &Settings) -> Option<PathBuf> {
+    (!settings.certs.as_os_str().is_empty()).then(|| settings.certs.join(KEY))
 }
 
 fn password(settings: &Settings) -> Result<Option<Password>, String> {
@@ -232,7 +240,6 @@ fn small_volume(settings: &Settings, folder: &Path) -> Option<String> {
 /// otherwise pass where the service fails.
 fn only_for_root(settings: &Settings, user: u32) -> Vec<String> {
     const READ_BY_OTHERS: u32 = 0o044;
-    let key = (!settings.certs.as_os_str().is_empty()).then(|| settings.certs.join(KEY));
     let others = [&settings.password_file, &settings.audit_log].map(PathBuf::clone);
     let is_private = |file: &PathBuf| {
         file.metadata().is_ok_and(|it| it.uid() != user && it.mode() & READ_BY_OTHERS == 0)
@@ -241,5 +248,5 @@ fn only_for_root(settings: &Settings, user: u32) -> Vec<String> {
         let file = file.display();
         format!("user {user}, who has the data directory, cannot read {file}: chown {user} {file}")
     };
-    key.into_iter().chain(others).filter(is_private).map(warning).collect()
+    key_file(settings).into_iter().chain(others).filter(is_private).map(warning).collect()
 }

@@ -253,6 +253,41 @@ fn authorities_of_openssl_sign_with_any_usual_key_and_name() {
 }
 
 #[test]
+fn unsupported_keys_and_signatures_are_refused_with_their_cause() {
+    let [p256, p521] =
+        ["ec -pkeyopt ec_paramgen_curve:P-256", "ec -pkeyopt ec_paramgen_curve:P-521"];
+    let signature = "with an unsupported algorithm";
+    for (authority, node, cause) in [
+        (p256, p521, "tls.key has a key of an unsupported kind (P-521)"),
+        (p256, "ed448", "(Ed448)"),
+        (p256, "rsa:1024", "kind or size: use RSA with 2048"),
+        ("rsa:1024", p256, "less than 2048 bits"),
+        (p521, p256, signature),
+        (p256, &format!("{p256} -sha512"), signature),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let create = |name: &str, key: &str| {
+            let files = format!("-keyout {name}.key -out {name}.crt");
+            openssl(dir.path(), &format!("req -x509 -nodes -subj /CN={name} {files} -newkey {key}"))
+        };
+        if !create("ca", authority) {
+            return;
+        }
+        create(
+            "tls",
+            &format!("{node} -CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE"),
+        );
+        let certs = ["--certs", path_text(dir.path())];
+        assert_ends(&check(&certs), 2, &[cause]);
+        if cause == signature {
+            let node = Node::serve(&dir.path().join("data"), &certs);
+            let get = run_with(&[&["get", "k", "--addr", &node.resp], &certs[..]].concat());
+            assert!(get.stderr.contains(cause), "{get:?}");
+        }
+    }
+}
+
+#[test]
 fn an_authority_whose_certificates_nobody_would_accept_signs_nothing() {
     let (good, other) = (authority("good", 3650, None), KeyPair::generate().unwrap());
     let self_signed = |is_ca, not_after: SystemTime| {

@@ -2,6 +2,7 @@
 //!
 //! What is absent: reading them, and creating them (`flotilla cert`).
 
+use super::algorithms::unsupported_key;
 use super::expiry::expiry;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
@@ -69,6 +70,7 @@ impl Contents {
         let expires = expiry(&chain[0])
             .ok_or_else(|| CertsError { file: CERTIFICATE, problem: unreadable() })?;
         let key = private_key(&self.key).map_err(|problem| CertsError { file: KEY, problem })?;
+        signer(&key).map_err(|problem| CertsError { file: KEY, problem })?;
         let authorities = store(&self.authorities)?;
         let authority_certificates = certificates(AUTHORITIES, &self.authorities)?;
         Ok(Certificates { chain, key, authorities, authority_certificates, expires })
@@ -94,9 +96,12 @@ pub fn plain_pem(file: &[u8]) -> Vec<u8> {
 ///
 /// A message that says what is wrong and what to do, phrased to follow the file's name.
 pub fn signing_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, String> {
-    rustls::crypto::ring::sign::any_supported_type(&private_key(pem)?).map_err(|_| {
-        "has a key of an unsupported kind: use RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519".to_owned()
-    })
+    signer(&private_key(pem)?)
+}
+
+fn signer(key: &PrivateKeyDer<'_>) -> Result<Arc<dyn SigningKey>, String> {
+    rustls::crypto::ring::sign::any_supported_type(key)
+        .map_err(|_| unsupported_key(key.secret_der()))
 }
 
 fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {

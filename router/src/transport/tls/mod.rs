@@ -15,6 +15,7 @@
 //!
 //! What is absent: passwords, and the files with the certificates.
 
+mod algorithms;
 mod contents;
 mod expiry;
 mod nodes;

@@ -6,6 +6,7 @@
 //!
 //! What is absent: host names, which only clients know, and authorities that others trust and this node does not.
 
+use super::algorithms::{UNSUPPORTED_SIGNATURE, is_unsupported_signature};
 use super::contents::{AUTHORITIES, CERTIFICATE, Certificates};
 use super::expiry::{expiry, issuer_and_subject};
 use super::nodes::{Verifier, name_of, node_of};
@@ -202,10 +203,16 @@ fn reason(error: &Error, usage: &str) -> String {
             "it or an intermediate lacks the extended key usage {usage}, and nodes are servers and clients of each \
              other: have it issued with serverAuth and clientAuth"
         ),
-        Error::InvalidCertificate(UnknownIssuer | BadSignature) => format!(
+        Error::InvalidCertificate(UnknownIssuer) => format!(
             "no authority in {AUTHORITIES} has signed it: append its intermediates to {CERTIFICATE}, or its authority \
              to {AUTHORITIES} on all nodes"
         ),
+        // The provider does not tell a key that is too short from a wrong signature.
+        Error::InvalidCertificate(BadSignature) => format!(
+            "no authority in {AUTHORITIES} has signed it, or one with an RSA key of less than 2048 bits: append the \
+             right authority to {AUTHORITIES} on all nodes, or have it signed with a longer key"
+        ),
+        _ if is_unsupported_signature(error) => UNSUPPORTED_SIGNATURE.to_owned(),
         Error::InvalidCertificate(ExpiredContext { .. }) => {
             "it or an intermediate ended more than 30 days ago: renew it".to_owned()
         }

@@ -2,6 +2,7 @@
 //!
 //! A connection may move to another runtime: see [`Detached`].
 
+use super::algorithms::{UNSUPPORTED_SIGNATURE, is_unsupported_signature};
 use super::nodes;
 use super::users::ClientVerifier;
 use flotilla_shard::NodeId;
@@ -358,6 +359,9 @@ pub fn explain(error: io::Error) -> io::Error {
             "the other side refuses this one's certificate: is it of the same cluster and authority, and still valid?"
         }
         Some(rustls::Error::InvalidMessage(_)) => "the other side does not speak TLS",
+        Some(found) if is_unsupported_signature(found) => {
+            return io::Error::new(error.kind(), UNSUPPORTED_SIGNATURE);
+        }
         _ => return error,
     };
     io::Error::new(error.kind(), format!("{advice} ({error})"))

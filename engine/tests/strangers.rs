@@ -77,6 +77,26 @@ fn stalled_handshakes_keep_no_probe_and_no_operator_out() {
 }
 
 #[test]
+fn every_port_closes_a_silent_connection() {
+    let dir = tempfile::tempdir().unwrap();
+    let (certs, file) = (certificates(dir.path()), password(dir.path()));
+    let [peer] = crate::kit::free_addresses();
+    let flags =
+        ["--certs", path_text(&certs), "--password-file", path_text(&file), "--peer-addr", &peer];
+    let node = Node::serve_with_short_waits(&dir.path().join("data"), &flags);
+    let plain = Node::serve_with_short_waits(&dir.path().join("plain"), &[]);
+    let mut silent = stall(&plain.admin, 1, b"");
+    for address in [&node.admin, &node.resp, &peer] {
+        silent.extend([&b""[..], b"\x16\x03\x01"].iter().flat_map(|it| stall(address, 1, it)));
+    }
+    for (at, mut stream) in silent.into_iter().enumerate() {
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
+        let read = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
+        assert_ne!(read, Err(ErrorKind::WouldBlock), "connection {at}");
+    }
+}
+
+#[test]
 fn an_operator_keeps_the_connection_while_strangers_come() {
     let dir = tempfile::tempdir().unwrap();
     let node = node_with_password(dir.path(), "100");

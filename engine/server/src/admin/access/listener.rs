@@ -42,6 +42,8 @@ const OPERATORS_MAX: usize = 64;
 const HEAD_BYTES_MAX: usize = 32 << 10;
 /// How long a connection may be idle before it is closed.
 const IDLE_MAX: Duration = Duration::from_secs(30);
+/// How long a new connection may take to begin its first request, including the TLS handshake.
+const FIRST_REQUEST_MAX: LongWait = LongWait::from_secs(10);
 
 /// A request of fewer bytes must arrive within [`SHORT_REQUEST_MAX`]. Otherwise a client that
 /// trickles single bytes would never count as idle.
@@ -90,7 +92,7 @@ impl axum::serve::Listener for LimitedListener {
         if let Err(error) = SockRef::from(&stream).set_tcp_user_timeout(Some(UNREAD_MAX)) {
             tracing::debug!(%error, "a connection to the admin port may outlive its client");
         }
-        let idle = Box::pin(tokio::time::sleep(IDLE_MAX));
+        let idle = Box::pin(tokio::time::sleep(FIRST_REQUEST_MAX.get()));
         let opened = Arc::new(ConnectionState {
             is_encrypted: AtomicBool::new(false),
             user: OnceLock::new(),
@@ -173,7 +175,7 @@ impl Connected<IncomingStream<'_, LimitedListener>> for Caller {
 enum State {
     Opening(Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>),
     Open(Stream),
-    /// The TLS handshake has failed. The server may still try to write for a moment.
+    /// The TLS handshake has failed, or the client stayed silent. The server may still try to write for a moment.
     Failed,
 }
 
@@ -263,10 +265,12 @@ impl AsyncRead for LimitedStream {
             let bytes = buffer.filled().len() - before;
             return Poll::Ready(result.and_then(|()| this.note_received(bytes)));
         }
-        match this.idle.as_mut().poll(context) {
-            Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
-            Poll::Pending => Poll::Pending,
+        ready!(this.idle.as_mut().poll(context));
+        // The server flushes a connection before it drops it, which would wait for the opening without a limit.
+        if matches!(this.stream, State::Opening(_)) {
+            this.stream = State::Failed;
         }
+        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 }
 

@@ -429,6 +429,8 @@ fn the_command_decides_a_finding_while_a_voter_is_away() {
     let mut nodes = cluster.serve_all();
     drop(nodes.pop());
     let run = |words: &[&str]| run_with(&[words, &["--admin-addr", &nodes[0].admin]].concat());
+    let ended = run(&["verify", "--shard", "99", "--trust", "1"]);
+    assert!(ended.stderr.contains("there is no shard 99"), "{ended:?}");
     let trust = ["verify", "--shard", "1", "--trust", "1"];
     let ended = run(&trust);
     assert!(ended.stderr.contains("shard 1 has no open finding"), "{ended:?}");

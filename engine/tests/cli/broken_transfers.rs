@@ -227,4 +227,6 @@ fn an_export_with_a_digest_is_accepted_only_whole() {
         assert_eq!(import(&node, plain, &[]).code, Some(0));
         assert_eq!(import(&node, plain, &["--digest"]).code, Some(1));
     }
+    let empty = import(&node, "", &["--digest"]);
+    assert!(empty.stderr.contains("is empty, so it has no digest"), "{empty:?}");
 }

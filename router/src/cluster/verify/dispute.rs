@@ -118,6 +118,9 @@ pub enum TrustError {
     /// The upgrade is not complete.
     #[error("{}", flotilla_shard::until_upgraded!("no replica can be declared right"))]
     OlderFormat,
+    /// This node knows no such shard.
+    #[error("there is no shard {}: `flotilla shard list` shows the shards", .0.0)]
+    NoShard(GroupId),
     /// There is nothing to decide.
     #[error("shard {} has no open finding: `flotilla status` shows those that have one", .0.0)]
     Undisputed(GroupId),
@@ -151,7 +154,8 @@ impl Router {
         if !self.core.cluster.has_format(FORMAT_21) {
             return Err(TrustError::OlderFormat);
         }
-        if known_descriptor(&self.core, shard).is_none_or(|it| it.replica_on(node).is_none()) {
+        let descriptor = known_descriptor(&self.core, shard).ok_or(TrustError::NoShard(shard))?;
+        if descriptor.replica_on(node).is_none() {
             return Err(TrustError::NoVoter(shard, node));
         }
         let trust =

@@ -252,7 +252,10 @@ fn import_lines(
         }
     };
     stop_at_refusal(name, writer.flush()?)?;
-    whole.map_err(|reason| Failure::runtime(format!("line {number} of {name}: {reason}")))?;
+    whole.map_err(|reason| match number {
+        0 => Failure::runtime(format!("{name} is empty, so {reason}")),
+        _ => Failure::runtime(format!("line {number} of {name}: {reason}")),
+    })?;
     if let Err(reason) = succession.check(None) {
         return Err(Failure::runtime(format!("{name} is cut off: {reason}")));
     }

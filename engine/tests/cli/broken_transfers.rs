@@ -25,7 +25,7 @@ fn behind_mark(body: &[u8]) -> Option<usize> {
 }
 
 /// Starts a server that passes each connection to `serve`, and returns its address.
-fn listen(serve: impl FnMut(TcpStream) + Send + 'static) -> String {
+pub fn listen(serve: impl FnMut(TcpStream) + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || listener.incoming().flatten().for_each(serve));

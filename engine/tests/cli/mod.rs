@@ -23,6 +23,7 @@ mod redis;
 mod secrets;
 mod shard_clocks;
 mod shards;
+mod staged_imports;
 mod text;
 mod typed;
 

@@ -9,33 +9,16 @@
 //! commands can fail, is *staged* like any collection of several parts: it is built under a temporary key, and renamed
 //! once all replies are checked.
 
-use std::hash::{DefaultHasher, Hasher};
-
 use flotilla_shard::collection::Kind;
 
 use super::part::{Part, StreamItem, parse_id, parsed};
+use super::staging::{import_id, registry_key, staging_key};
 use crate::client::resp::{Reply, encode};
+use crate::transfer::line::now_ms;
 use crate::transfer::pipeline::Request;
 
-/// [`beside`] uses only this many bytes of a longer key, because its result must be a valid key
-/// too.
-const KEY_BYTES_MAX: usize = 1024;
-
-/// Derives a temporary key that sorts close to `key`, so that it nearly always lies in the same
-/// shard and matches the same ACL patterns.
-pub fn beside(key: &[u8], suffix: &str) -> Vec<u8> {
-    let Some(start) = key.get(..KEY_BYTES_MAX) else {
-        return [key, b"\0", suffix.as_bytes()].concat();
-    };
-    let mut hasher = DefaultHasher::new();
-    hasher.write(key);
-    [start, format!("{:016x}\0{suffix}", hasher.finish()).as_bytes()].concat()
-}
-
-/// The temporary key under which the collection `key` is built.
-pub fn staging_key(key: &[u8]) -> Vec<u8> {
-    beside(key, "importtmp")
-}
+const PARTS_GONE: &str =
+    "its earlier parts are gone: a client or another import has removed them meanwhile";
 
 /// The check for the reply to one command of the transaction, in addition to its not being an
 /// error.
@@ -52,6 +35,10 @@ enum Check {
     Size,
     /// The reply to `XCLAIM`, which is empty if the stream lacks the entry.
     Claimed,
+    /// Whether the registry still lists this import.
+    Registered,
+    /// The reply to `PEXPIREAT`, which is 1 if the key existed until then.
+    Expiry,
     /// The reply to `RENAME`, or that to `RENAMENX`, which is 0 if the key exists.
     Renamed,
 }
@@ -63,6 +50,8 @@ pub enum StoreOutcome {
     Stored { unclaimed: u64 },
     /// The key exists, and is kept.
     Existing,
+    /// The collection expired before it was complete, and the key is unchanged.
+    Expired,
     /// The part was refused for this reason, and the key is unchanged.
     Refused(String),
 }
@@ -72,8 +61,12 @@ pub struct ReplyChecks {
     checks: Vec<Check>,
     /// The length of a staged collection after this part. It is known once the reply is judged.
     pub length: u64,
-    /// The temporary key, if it outlives the transaction and must be deleted after a refusal.
-    pub staged: Option<Vec<u8>>,
+    /// True if the transaction creates a staging key that outlives it.
+    pub begins_staging: bool,
+    /// True if the collection has such a key, which must be removed after a refusal.
+    is_staged: bool,
+    has_more: bool,
+    expires_at_ms: Option<u64>,
     /// Set for the last part of a staged collection: whether it keeps an existing key.
     renames_if_absent: Option<bool>,
     /// The pending entries that the part has left out.
@@ -98,7 +91,17 @@ impl Transaction {
 
     fn add_rename(&mut self, from: &[u8], to: &[u8], if_absent: bool) {
         self.add(&[if if_absent { b"RENAMENX" } else { b"RENAME" }, from, to], Check::Renamed);
-        self.add(&[b"DEL", from], Check::Nothing);
+    }
+
+    fn add_expiry(&mut self, key: &[u8], time_ms: Option<u64>) {
+        if let Some(time) = time_ms {
+            self.add(&[b"PEXPIREAT", key, time.to_string().as_bytes()], Check::Expiry);
+        }
+    }
+
+    /// Adds a `command` about this import's entry in the registry of `key`.
+    fn add_registry(&mut self, command: &[u8], key: &[u8], check: Check) {
+        self.add(&[command, &registry_key(key), import_id().as_bytes()], check);
     }
 
     fn add(&mut self, words: &[&[u8]], check: Check) {
@@ -217,7 +220,17 @@ impl ReplyChecks {
         let mut transaction = Transaction::new();
         let is_staged = part.number > 0 || part.has_more || part.kind == Kind::Stream;
         // `MULTI` has no conditions, so `if_absent` needs a temporary key too, which `RENAMENX` moves.
-        let key = if is_staged || if_absent { staging_key(&part.key) } else { part.key.clone() };
+        let key = if is_staged || if_absent {
+            staging_key(&part.key, import_id())
+        } else {
+            part.key.clone()
+        };
+        let begins_staging = is_staged && part.number == 0;
+        if begins_staging {
+            transaction.add_registry(b"SADD", &part.key, Check::Nothing);
+        } else if is_staged {
+            transaction.add_registry(b"SISMEMBER", &part.key, Check::Registered);
+        }
         if part.number == 0 {
             transaction.add(&[b"DEL", &key], Check::Nothing);
         } else if let Some(size) = size_command(part.kind) {
@@ -227,40 +240,72 @@ impl ReplyChecks {
         if let Some(size) = size_command(part.kind).filter(|_| part.has_more) {
             transaction.add(&[size, &key], Check::Size);
         }
-        if let Some(time) = part.expires_at_ms.filter(|_| !part.has_more) {
-            transaction.add(&[b"PEXPIREAT", &key, time.to_string().as_bytes()], Check::Nothing);
+        if !is_staged {
+            transaction.add_expiry(&key, part.expires_at_ms);
+            if if_absent {
+                transaction.add_rename(&key, &part.key, true);
+                transaction.add(&[b"DEL", &key], Check::Nothing);
+            }
         }
-        if if_absent && !is_staged {
-            transaction.add_rename(&key, &part.key, true);
-        }
-        let ((request, checks), staged) = (transaction.end(), is_staged.then_some(key));
-        let renames_if_absent = (is_staged && !part.has_more).then_some(if_absent);
-        (request, ReplyChecks { checks, length, staged, renames_if_absent, unclaimed: 0 })
+        let (request, checks) = transaction.end();
+        let checks = ReplyChecks {
+            checks,
+            length,
+            begins_staging,
+            is_staged,
+            has_more: part.has_more,
+            expires_at_ms: part.expires_at_ms,
+            renames_if_absent: (is_staged && !part.has_more).then_some(if_absent),
+            unclaimed: 0,
+        };
+        (request, checks)
     }
 
     /// If the stored part has completed a staged collection: the transaction that moves it to `key`, and its checks.
     pub fn into_rename(self, key: &[u8]) -> Option<(Request, ReplyChecks)> {
-        let (staged, if_absent) = self.staged.as_ref().zip(self.renames_if_absent)?;
+        let (if_absent, staged) = (self.renames_if_absent?, staging_key(key, import_id()));
         let mut transaction = Transaction::new();
-        transaction.add_rename(staged, key, if_absent);
+        transaction.add_registry(b"SISMEMBER", key, Check::Registered);
+        // The expiry is set only now, so that the replies tell it from other causes of a missing staging key.
+        transaction.add_expiry(&staged, self.expires_at_ms);
+        transaction.add_rename(&staged, key, if_absent);
         let (request, checks) = transaction.end();
-        Some((request, ReplyChecks { checks, renames_if_absent: None, ..self }))
+        Some((
+            request,
+            ReplyChecks { checks, begins_staging: false, renames_if_absent: None, ..self },
+        ))
+    }
+
+    /// True if the staging key and its entry in the registry are to be removed after `outcome`. The entry outlives the
+    /// rename, so that a retry of it does not look like a removal by another import.
+    pub fn ends_staging(&self, outcome: &StoreOutcome) -> bool {
+        let goes_on = self.has_more || self.renames_if_absent.is_some();
+        self.is_staged && (!goes_on || matches!(outcome, StoreOutcome::Refused(_)))
     }
 
     /// Interprets the elements of the reply to `EXEC`; `None` if they do not match the transaction.
     pub fn judge(&mut self, replies: &[Reply]) -> Option<StoreOutcome> {
         let (mut unclaimed, mut problem) = (self.unclaimed, None);
+        let mut got_expiry = false;
         for (check, reply) in self.checks.iter().zip(replies) {
             let found = match (check, reply) {
                 (Check::Renamed, Reply::Integer(0)) => return Some(StoreOutcome::Existing),
-                // Nothing was stored under the temporary key, or it has just expired, or an earlier
-                // attempt has renamed it.
-                (Check::Renamed, Reply::Error(_)) => {
-                    return Some(
-                        problem.map_or(StoreOutcome::Stored { unclaimed }, StoreOutcome::Refused),
-                    );
+                (Check::Renamed, Reply::Error(error)) if error.contains("no such key") => {
+                    // Unless its expiry has deleted the staging key, an earlier attempt has renamed it.
+                    let is_over = self.expires_at_ms.is_some_and(|time| time <= now_ms());
+                    if problem.is_none() && (got_expiry || is_over) {
+                        return Some(StoreOutcome::Expired);
+                    }
+                    continue;
                 }
-                (Check::Repeatable(words), Reply::Error(error)) if words.iter().any(|it| error.contains(it)) => {
+                (Check::Expiry, Reply::Integer(1)) => {
+                    got_expiry = true;
+                    continue;
+                }
+                (Check::Registered, Reply::Integer(0)) => PARTS_GONE.to_owned(),
+                (Check::Repeatable(words), Reply::Error(error))
+                    if words.iter().any(|it| error.contains(it)) =>
+                {
                     continue;
                 }
                 (_, Reply::Error(error)) => error.strip_prefix("ERR ").unwrap_or(error).to_owned(),
@@ -273,7 +318,7 @@ impl ReplyChecks {
                     )
                 }
                 (Check::AtLeast(size), Reply::Integer(found)) if found.unsigned_abs() < *size => {
-                    "its earlier parts are gone: a client or another import has removed them meanwhile".to_owned()
+                    PARTS_GONE.to_owned()
                 }
                 (Check::Size, Reply::Integer(found)) => {
                     self.length = found.unsigned_abs();

@@ -10,7 +10,7 @@ use super::{Batch, INCOMPLETE, RejectedWrite, Writer, permanent};
 use crate::client::resp::Reply;
 use crate::transfer::collections::merge::{self, MergeOutcome, is_mergeable};
 use crate::transfer::collections::part::Part;
-use crate::transfer::collections::store::{beside, staging_key};
+use crate::transfer::collections::staging::beside;
 
 /// The state of a merge between the parts of one collection.
 pub(super) struct PartialMerge {
@@ -77,7 +77,7 @@ impl Writer<'_> {
         let (mut refused, mark) = (self.flush()?, beside(&part.key, "importing"));
         if part.number == 0 {
             let batch = self.batch(part.db)?;
-            batch.ask(&[b"DEL", &staging_key(&part.key)])?;
+            batch.remove_leftovers(&part.key)?;
             let is_new = !batch.ask(&[b"EXISTS", &part.key])? || batch.ask(&[b"EXISTS", &mark])?;
             if is_new {
                 batch.ask(&[b"SET", &mark, INCOMPLETE])?;

@@ -19,7 +19,8 @@ use indicatif::{ProgressBar, ProgressDrawTarget};
 
 use super::collections::merge::is_mergeable;
 use super::collections::part::Part;
-use super::collections::store::{ReplyChecks, StoreOutcome, beside, staging_key};
+use super::collections::staging::{self, beside, import_id, registry_key, staging_key};
+use super::collections::store::{ReplyChecks, StoreOutcome};
 use super::collections::stream_spool::StreamSpool;
 use super::line::Row;
 use super::line::now_ms;
@@ -86,7 +87,7 @@ pub struct Writer<'a> {
 /// A collection of which some parts are stored under its temporary key.
 struct StagedCollection {
     db: u8,
-    temporary_key: Vec<u8>,
+    key: Vec<u8>,
     /// Its [length](ReplyChecks::length) so far.
     length: u64,
     /// True if a key that a client creates meanwhile is kept.
@@ -117,6 +118,7 @@ type PendingRow = (u64, Vec<u8>, Option<ReplyChecks>);
 struct BatchOutcome {
     written: u64,
     existing: u64,
+    expired: u64,
     /// Collections whose keys exist and that are to be merged, with their row numbers.
     to_merge: Vec<(u64, Part)>,
     /// The number of pending entries of streams that were dropped because the stream no longer has
@@ -148,6 +150,10 @@ impl Batch<'_> {
         let pipeline = self.pipeline.as_mut().expect("only a dry run has no connection");
         let (commands, names) =
             (std::mem::take(&mut self.commands), std::mem::take(&mut self.names));
+        let begun =
+            names.iter().filter(|(.., checks)| checks.as_ref().is_some_and(|it| it.begins_staging));
+        staging::remove_leftovers(pipeline, &Vec::from_iter(begun.map(|(_, key, _)| &key[..])))?;
+        let mut removals = Vec::new();
         for ((number, key, mut filling), reply) in
             names.into_iter().zip(pipeline.request(&commands)?)
         {
@@ -166,7 +172,11 @@ impl Batch<'_> {
                 },
                 _ => None,
             };
-            match filled.ok_or_else(|| pipeline.confused("a write"))? {
+            let outcome = filled.ok_or_else(|| pipeline.confused("a write"))?;
+            if filling.as_ref().is_some_and(|it| it.ends_staging(&outcome)) {
+                removals.push(staging::removal(&key, import_id()));
+            }
+            match outcome {
                 StoreOutcome::Stored { unclaimed } => {
                     stored.length = filling.as_ref().map_or(0, |it| it.length);
                     if let Some((request, checks)) = filling.and_then(|it| it.into_rename(&key)) {
@@ -181,15 +191,27 @@ impl Batch<'_> {
                     Some(part) => stored.to_merge.push((number, part)),
                     None => stored.existing += 1,
                 },
+                StoreOutcome::Expired => stored.expired += 1,
                 StoreOutcome::Refused(reason) => {
-                    if let Some(staged) = filling.and_then(|it| it.staged) {
-                        pipeline.call(&[encode(&[b"DEL", &staged])])?;
-                    }
                     stored.refused.push(RejectedWrite { number, key, reason });
                 }
             }
         }
+        for reply in pipeline.request(&removals)? {
+            match reply {
+                Reply::Error(error) if permanent(&error).is_none() => {
+                    return Err(pipeline.refused(&error));
+                }
+                _ => {}
+            }
+        }
         Ok(())
+    }
+
+    /// Removes what earlier imports have staged for a `key` that this one does not stage.
+    fn remove_leftovers(&mut self, key: &[u8]) -> Result<(), Failure> {
+        let pipeline = self.pipeline.as_mut().filter(|_| !self.is_dry_run);
+        pipeline.map_or(Ok(()), |pipeline| staging::remove_leftovers(pipeline, &[key]))
     }
 
     /// Executes one command at once. Returns true if the reply is a number above 0, and false for
@@ -300,16 +322,17 @@ impl<'a> Writer<'a> {
         self.add(db, request, (number, row.key, None))
     }
 
-    /// Deletes the temporary key that a failed import leaves, or names it if the node does not.
+    /// Deletes the temporary keys that a failed import leaves, or names them if the node does not.
     pub fn discard_staged(&mut self) {
         let Some(staged) = self.staged.take().filter(|_| !self.is_dry_run()) else { return };
-        let command = encode(&[b"DEL", &staged.temporary_key]);
+        let removal = staging::removal(&staged.key, import_id());
         let replies = Pipeline::connect(self.target, staged.db)
-            .and_then(|it| it.impatient().call(&[command]));
-        if !matches!(replies.as_deref(), Ok([Reply::Integer(_)])) {
-            let key = escape_key(&staged.temporary_key);
+            .and_then(|it| it.impatient().request(&[removal]));
+        if !matches!(replies.as_deref(), Ok([Reply::List(_)])) {
+            let key = escape_key(&staging_key(&staged.key, import_id()));
+            let registry = escape_key(&registry_key(&staged.key));
             self.complain(format_args!(
-                "the temporary key `{key}` may be left: repeat the import, or delete it"
+                "the temporary keys `{key}` and `{registry}` may be left: repeat the import, or delete them"
             ));
         }
     }
@@ -405,15 +428,15 @@ impl<'a> Writer<'a> {
         mark: &[u8],
     ) -> Result<Option<StagedCollection>, Failure> {
         let WriteOptions { if_absent, merges, .. } = self.options;
-        let (batch, temporary_key) = (self.batch(part.db)?, staging_key(&part.key));
+        let batch = self.batch(part.db)?;
         // A merge replaces nothing: clients may have added to what an interrupted import has left.
         let if_absent = if_absent && (merges || !batch.ask(&[b"EXISTS", mark])?);
         if if_absent && batch.ask(&[b"EXISTS", &part.key])? {
-            batch.ask(&[b"DEL", &temporary_key])?;
+            batch.remove_leftovers(&part.key)?;
             self.keep_existing(part);
             return Ok(None);
         }
-        Ok(Some(StagedCollection { db: part.db, temporary_key, length: 0, if_absent }))
+        Ok(Some(StagedCollection { db: part.db, key: part.key.clone(), length: 0, if_absent }))
     }
 
     /// Adds a write to the batch of its database.
@@ -461,6 +484,7 @@ impl<'a> Writer<'a> {
             *self.totals.written.entry(db).or_default() += stored.written;
         }
         self.leave_out("existing", stored.existing);
+        self.leave_out("expired", stored.expired);
         self.lose("pending but deleted from a stream", stored.unclaimed);
         stored.refused
     }

@@ -148,14 +148,23 @@ fn start(
     if !engine.is_node() {
         return Err(StartError::NeedsNode);
     }
-    let access = engine.access();
+    start_on(engine.access(), Arc::new(engine), listeners, connections_max, handover)
+}
+
+/// Not generic, so that the whole server is compiled once, here, and not in each crate that starts one.
+fn start_on(
+    access: NodeAccess,
+    info: Arc<dyn ServerInfo>,
+    listeners: Vec<TcpListener>,
+    connections_max: usize,
+    handover: Handover,
+) -> Result<RespServer, StartError> {
     let options = RespOptions {
         request_timeout: access.request_timeout,
         ..RespOptions::within(access.key_bytes_max, access.value_bytes_max, connections_max)
     };
     let metrics = RespMetrics::register(&access.registry)?;
     let budget = access.router.budget().clone();
-    let wiring =
-        Wiring { options, handles: access.handles, info: Arc::new(engine), metrics, budget };
+    let wiring = Wiring { options, handles: access.handles, info, metrics, budget };
     Ok(RespServer::serve_all(listeners, access.router, wiring, handover)?)
 }

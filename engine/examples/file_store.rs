@@ -18,6 +18,7 @@ use flotilla::typed::{Typed, Value as _};
 use flotilla::{Engine, Error, Keyspace, Transaction};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+#[cfg(unix)]
 use tokio::signal::unix::{SignalKind, signal};
 
 const VOLUME_BYTES_MAX: i64 = 1 << 40;
@@ -163,6 +164,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .route("/check", get(check))
         .with_state(Store { db: db.clone(), files, index, used: db.keyspace("used") });
 
+    #[cfg(windows)]
+    let (mut term, mut interrupt) =
+        (tokio::signal::windows::ctrl_close()?, tokio::signal::windows::ctrl_c()?);
+    #[cfg(unix)]
     let (mut term, mut interrupt) =
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let listener = tokio::net::TcpListener::bind(address).await?;

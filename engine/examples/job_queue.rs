@@ -22,6 +22,7 @@ use flotilla::typed::Typed;
 use flotilla::{Engine, Error, Expect, Keyspace, WriteBatch};
 use serde_json::{Value, json};
 use std::time::{Duration, UNIX_EPOCH};
+#[cfg(unix)]
 use tokio::signal::unix::{SignalKind, signal};
 
 const LEASE_MS: u64 = 3_000;
@@ -184,6 +185,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .route("/counts", get(counts))
         .with_state(Queue { db: db.clone(), work, due, ended, counts: counts_of });
 
+    #[cfg(windows)]
+    let (mut term, mut interrupt) =
+        (tokio::signal::windows::ctrl_close()?, tokio::signal::windows::ctrl_c()?);
+    #[cfg(unix)]
     let (mut term, mut interrupt) =
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let listener = tokio::net::TcpListener::bind(address).await?;

@@ -28,7 +28,7 @@
 //! [`Registry`] of metrics, [`Engine::registry`]; to add the metrics to the program's registry, use
 //! [`Engine::collector`]. The feature `server` adds the servers and settings of the `flotilla`
 //! binary. It is on by default in the package `flotilla`, and off in `flotilla-db`, the same
-//! library for registries: `flotilla = { package = "flotilla-db", version = "0.2" }`.
+//! library under the name that it takes in a registry.
 #![forbid(unsafe_code)]
 
 #[doc(inline)]

@@ -4,15 +4,15 @@
 use crate::embedded_places::files;
 use crate::kit::{runs_alone, temporary_builder};
 use flotilla::{BlockingEngine, Engine, Error, KEY_BYTES_MAX, VALUE_BYTES_MAX, WriteBatch};
+use flotilla_shard::platform::allocated_bytes;
 use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
 
 /// Runs the test again in a process with an empty directory for temporary files. Returns true in that process.
 fn has_own_temporary_files(test: &str) -> bool {
     let directory = tempfile::tempdir().unwrap();
     runs_alone(&format!("embedded_lifecycle::{test}"), |command| {
-        command.env("TMPDIR", directory.path());
+        command.env("TMPDIR", directory.path()).env("TMP", directory.path());
     })
 }
 
@@ -32,7 +32,7 @@ fn a_temporary_engine_is_small_and_leaves_nothing() {
     assert_eq!(temporary_directories(), 1, "although a handle is left");
 
     let sizes = files(&std::env::temp_dir()).into_iter().flat_map(fs::metadata);
-    let taken: u64 = sizes.map(|file| file.blocks() * 512).sum();
+    let taken: u64 = sizes.map(|file| allocated_bytes(&file)).sum();
     assert!(taken < 8 << 20, "{taken} bytes");
 
     let last = db.clone();
@@ -85,12 +85,14 @@ async fn a_disk_with_less_than_the_reserve_names_its_setting() {
     assert!(text.contains("disk_reserve_bytes") && text.contains("storage.disk_reserve"), "{text}");
 }
 
+#[cfg(target_os = "linux")]
 fn resident_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
     line.trim_end_matches("kB").trim().parse::<u64>().unwrap() << 10
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn memory_is_freed_by_a_shutdown_although_handles_are_left() {
     let name = "embedded_lifecycle::memory_is_freed_by_a_shutdown_although_handles_are_left";

@@ -451,7 +451,7 @@ async fn a_procedure_that_crashes_its_leaders_is_given_up_after_the_second() {
     let addresses = [1, 2, 3].map(|id| cluster.address(id)).join("\n");
     let mut nodes = [1, 2, 3].map(|id| {
         let setting = format!("{id}\n{}\n{addresses}", cluster.dir(id).display());
-        let mut command = std::process::Command::new("/proc/self/exe");
+        let mut command = crate::kit::this_program();
         Process::start(command.args(["--exact", TEST, "--nocapture"]).env(NODE, setting))
     });
     for node in &mut nodes {

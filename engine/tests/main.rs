@@ -26,7 +26,9 @@ mod embedded_expiry;
 mod embedded_lifecycle;
 mod embedded_locks;
 mod embedded_members;
+#[cfg(target_os = "linux")]
 mod embedded_memory;
+#[cfg(unix)]
 mod embedded_places;
 mod embedded_procedures;
 mod embedded_reads;

@@ -77,6 +77,8 @@ pub use command::{
 pub use descriptor::{Descriptor, Epoch, META_GROUP, NodeId, ReplicaDescriptor};
 pub use flotilla_raft as raft;
 pub use flotilla_raft::{Message, ReplicaId};
+#[doc(hidden)]
+pub use flotilla_storage::platform;
 pub use flotilla_storage::store::{PinnedChunk, Row, row_of, rows_of};
 pub use flotilla_storage::{GroupId, KeyRange, pages};
 pub use format::{

@@ -5,7 +5,6 @@
 //! device counts actual writes, from all processes.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The unit of the device's counters, independent of its block size.
@@ -21,7 +20,7 @@ impl Device {
     /// The device of `directory`'s file system; `None` if it has no single device (memory, network,
     /// several devices), or the system provides no counters.
     pub fn below(directory: &Path) -> Option<Device> {
-        let device = fs::metadata(directory).ok()?.dev();
+        let device = rustix::fs::stat(directory).ok()?.st_dev;
         let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
         let statistics = PathBuf::from(format!("/sys/dev/block/{major}:{minor}/stat"));
         let device = Device { statistics };

@@ -119,6 +119,9 @@ const NOT_IO_FREE: [&str; 15] = [
 const NOT_IN_ROUTER: [&str; 6] =
     ["std::fs", "std::env", "std::path", "tokio::fs", "File", "OpenOptions"];
 
+/// System calls that only the platform module makes, because copies of them have disagreed.
+const PLATFORM_CALLS: [&str; 5] = ["clock_gettime", "fallocate", "syncfs", "FileExt", "getrlimit"];
+
 /// Runs the checks of this file.
 pub fn check(tree: &Tree, report: &mut Report) {
     for package in &tree.packages {
@@ -137,6 +140,12 @@ pub fn check(tree: &Tree, report: &mut Report) {
                     order: take time, randomness and effects as arguments and results",
                     report,
                 );
+            }
+            if !["shard/storage/src/platform/", "bench/"]
+                .iter()
+                .any(|it| source.path.starts_with(it))
+            {
+                forbid(source, &PLATFORM_CALLS, "use `flotilla_storage::platform`", report);
             }
             if source.path.starts_with("router/src/") {
                 forbid(

@@ -4,8 +4,10 @@
 
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, Reader, Writer};
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write as _};
+use flotilla_storage::fs::RealFs;
+use flotilla_storage::platform::replace_file;
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 /// Reads the content of `name` in `directory`; `None` if there is no such file.
@@ -61,12 +63,7 @@ pub(crate) fn replace(
     name: &str,
     encode: impl FnOnce(&mut Writer<'_>),
 ) -> io::Result<()> {
-    let unfinished = directory.join(format!("{name}.new"));
-    let mut file = File::create(&unfinished)?;
-    file.write_all(&seal(encode))?;
-    file.sync_all()?;
-    fs::rename(&unfinished, directory.join(name))?;
-    File::open(directory)?.sync_all()
+    replace_file(&RealFs, &directory.join(name), &seal(encode))
 }
 
 #[cfg(test)]

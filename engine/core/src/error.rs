@@ -5,6 +5,7 @@ use flotilla_router::RouteError;
 use flotilla_router::client::ConnectFailure;
 use flotilla_shard::machine::ATOMIC_BYTES_MAX;
 use flotilla_shard::{CommandFailure, GroupId, Kind};
+use flotilla_storage::platform::ERROR_NUMBER_MAX;
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
@@ -302,10 +303,8 @@ impl Error {
 /// text; the standard library ends those of the operating system with a number, as in `(os error 28)`, from which
 /// the error can be restored.
 pub fn quoted_os_error(words: &str) -> Option<&'static io::Error> {
-    /// The highest error number of Linux.
-    const NUMBER_MAX: i32 = 133;
     static ERRORS: LazyLock<Vec<io::Error>> =
-        LazyLock::new(|| (0..=NUMBER_MAX).map(io::Error::from_raw_os_error).collect());
+        LazyLock::new(|| (0..=ERROR_NUMBER_MAX).map(io::Error::from_raw_os_error).collect());
     let (_, behind) = words.rsplit_once("(os error ")?;
     let (number, _) = behind.split_once(')')?;
     ERRORS.get(number.parse::<usize>().ok()?)

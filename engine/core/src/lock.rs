@@ -20,8 +20,8 @@ use crate::options::{PutExpiry, ReadOptions, WAIT_MAX, deadline_after};
 use bytes::Bytes;
 use flotilla_router::{Pending, Router};
 use flotilla_shard::{KeyRange, Operation, Write, pages};
+use flotilla_storage::platform::monotonic_time as now;
 use futures_util::FutureExt;
-use rustix::time::{ClockId, clock_gettime};
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 
@@ -39,12 +39,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// The longest wait for a time. Timers stop while the machine is suspended, and wall clocks differ.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A clock that includes the time for which the machine is suspended.
-#[cfg(target_os = "linux")]
-const CLOCK: ClockId = ClockId::Boottime;
-#[cfg(not(target_os = "linux"))]
-const CLOCK: ClockId = ClockId::Monotonic;
 
 /// An exclusive lock on a key, from [`Engine::lock`] or [`Engine::campaign`]. It is renewed in the background, and
 /// dropping it releases it in the background. It counts as a handle of its engine.
@@ -410,11 +404,6 @@ impl LockRow {
 /// shard's is a tenth too fast, and for the holder to stop.
 fn held_for(ttl: Duration) -> Duration {
     ttl * 4 / 5
-}
-
-fn now() -> Duration {
-    let now = clock_gettime(CLOCK);
-    Duration::new(now.tv_sec.unsigned_abs(), now.tv_nsec as u32)
 }
 
 async fn sleep_until(time: Duration) {

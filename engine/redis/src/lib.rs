@@ -29,6 +29,11 @@
 
 #![forbid(unsafe_code)]
 
+#[cfg(not(unix))]
+compile_error!(
+    "the servers need Linux or macOS: depend on `flotilla` with `default-features = false`"
+);
+
 mod acl;
 mod backend;
 mod call;

@@ -1,19 +1,16 @@
 //! Nodes whose log has no reader: they keep running, reconnect with each other, and end cleanly.
 
-use std::fs::File;
-use std::io::{Read, Write};
-use std::net::TcpListener;
 use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use crate::kit::{Node, Process, TestCluster, eventually, free_addresses, serve};
+use crate::kit::{Node, Process, TestCluster, serve};
 
 #[test]
 #[cfg(target_os = "linux")]
 fn a_full_disk_for_the_log_is_no_reason_to_end() {
     let directory = tempfile::tempdir().unwrap();
-    let full = File::options().write(true).open("/dev/full").unwrap();
+    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     let node = Node::of(Process::start_with_log(&mut serve(directory.path(), &[]), full.into()));
     node.await_ready();
     assert_eq!(node.redis("SET a 1"), "+OK\r\n");
@@ -59,6 +56,10 @@ fn a_stalled_reader_does_not_block_the_node() {
 #[test]
 #[cfg(target_os = "linux")]
 fn the_last_lines_wait_for_a_reader_who_is_late() {
+    use crate::kit::{eventually, free_addresses};
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+
     let directory = tempfile::tempdir().unwrap();
     let [taken] = free_addresses();
     let _listener = TcpListener::bind(&taken).unwrap();

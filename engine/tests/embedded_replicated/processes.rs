@@ -9,7 +9,6 @@ use futures_util::{StreamExt, stream};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::io::{PipeWriter, Write};
-use std::process::Command;
 
 const TEST: &str = "embedded_replicated::processes::a_hundred_machines_stay_equal_under_faults";
 
@@ -64,8 +63,10 @@ async fn run_node(setting: &str) {
         } else {
             stream::iter(0..MACHINES).for_each_concurrent(CONCURRENCY, obey).await;
         }
-        let threads = std::fs::read_dir("/proc/self/task").unwrap().count();
-        assert!(threads < MACHINES * 2 / 3, "{threads} threads");
+        if cfg!(target_os = "linux") {
+            let threads = std::fs::read_dir("/proc/self/task").unwrap().count();
+            assert!(threads < MACHINES * 2 / 3, "{threads} threads");
+        }
         println!("done");
     }
 }
@@ -80,7 +81,7 @@ impl Member {
         let addresses = [1, 2, 3].map(|id| cluster.address(id)).join("\n");
         let setting = format!("{id}\n{}\n{addresses}", cluster.dir(id).display());
         let (input, orders) = std::io::pipe().unwrap();
-        let mut command = Command::new("/proc/self/exe");
+        let mut command = crate::kit::this_program();
         command.args(["--exact", TEST, "--nocapture"]).env(NODE, setting).stdin(input);
         Member { process: Process::start(&mut command), orders }
     }

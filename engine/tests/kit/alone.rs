@@ -7,6 +7,15 @@ use std::process::Command;
 /// because other tests rely on finishing before the wait ends.
 pub const SHORT_WAITS: &str = "SHORTEN_FLOTILLA_WAITS";
 
+/// A command that starts this test program.
+pub fn this_program() -> Command {
+    // Where possible avoid the executable's real path, which another user may be unable to enter.
+    match cfg!(target_os = "linux") {
+        true => Command::new("/proc/self/exe"),
+        false => Command::new(std::env::current_exe().unwrap()),
+    }
+}
+
 /// Runs the test with this full name again, in a process that `prepare` has changed. Returns true
 /// in that process.
 pub fn runs_alone(test: &str, prepare: impl FnOnce(&mut Command)) -> bool {
@@ -14,8 +23,7 @@ pub fn runs_alone(test: &str, prepare: impl FnOnce(&mut Command)) -> bool {
     if std::env::var_os(ALONE).is_some() {
         return true;
     }
-    // Do not use the executable's real path, which another user may be unable to enter.
-    let mut command = Command::new("/proc/self/exe");
+    let mut command = this_program();
     command.args(["--exact", test]).env(ALONE, "1");
     prepare(&mut command);
     let output = command.output().unwrap();

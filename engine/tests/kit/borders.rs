@@ -45,7 +45,7 @@ pub fn rerun_with_borders(borders: &str, filters: &[&str]) {
 /// Runs the tests that match `filters` in another process, with an environment variable.
 #[cfg(feature = "server")]
 pub fn rerun_with(switch: &str, value: &str, filters: &[&str]) {
-    let mut command = std::process::Command::new("/proc/self/exe");
+    let mut command = crate::kit::this_program();
     let output = command.args(filters).env(switch, value).output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{said}");

@@ -11,6 +11,7 @@ mod borders;
 mod cluster;
 mod engines;
 mod ports;
+#[cfg(unix)]
 mod signals;
 
 #[cfg(feature = "server")]
@@ -27,19 +28,15 @@ pub use {alone::*, borders::*, cluster::*, engines::*, ports::*};
 #[cfg(feature = "server")]
 pub use {process::*, resp::*, served::*};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-/// Initializes the process-wide state that all tests share. Every helper that starts a node calls
-/// this.
 fn prepare_process() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
         // Threads inherit the captured output of the test that starts them. The default level is `info`.
         tracing_subscriber::fmt().with_test_writer().with_ansi(false).init();
+        #[cfg(unix)]
         signals::stop_passing_on_ignored_signals();
         // The usual limit of 1,024 open files is too low for several tests at once.
-        let files = getrlimit(Resource::Nofile);
-        setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+        flotilla_shard::platform::allow_many_files().unwrap();
     });
 }
 

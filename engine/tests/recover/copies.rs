@@ -74,8 +74,10 @@ fn offline_commands_read_a_directory_that_they_cannot_write() {
         command.current_dir(root.path());
         // Capabilities belong to a thread and its children. Only root has this one, and may drop it.
         let unprivileged = std::thread::spawn(move || {
-            use rustix::thread::{CapabilitySet, remove_capability_from_bounding_set};
-            let _ = remove_capability_from_bounding_set(CapabilitySet::DAC_OVERRIDE);
+            #[cfg(target_os = "linux")]
+            let _ = rustix::thread::remove_capability_from_bounding_set(
+                rustix::thread::CapabilitySet::DAC_OVERRIDE,
+            );
             run(&mut command)
         });
         unprivileged.join().unwrap()

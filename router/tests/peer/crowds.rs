@@ -2,8 +2,8 @@
 
 use crate::peer::support::*;
 use flotilla_router::transport::{ClientService, HandshakeRefusal, Layout, Start};
+use flotilla_shard::platform::{allow_many_files, open_files_max};
 use flotilla_shard::{Budget, FRAMES_NEWEST, NodeId};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -36,11 +36,10 @@ impl ClientService for OpenService {
 
 #[tokio::test]
 async fn a_node_with_enough_files_admits_more_than_1024_clients() {
-    let files = getrlimit(Resource::Nofile).maximum;
-    if files.is_some_and(|files| files < 18_000) {
+    allow_many_files().unwrap();
+    if open_files_max().is_some_and(|files| files < 18_000) {
         return eprintln!("skipped: the system allows too few open files");
     }
-    setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files }).unwrap();
     let mut options = options(1, &[]);
     options.clients = Some(Arc::new(OpenService(Budget::new(1 << 20))));
     let one = start(options, listen().0);

@@ -1,27 +1,15 @@
-//! The clock for elections and leases.
-//!
-//! It is monotonic and includes the time that the machine is suspended: a leader that resumes after
-//! an hour must not take its lease for valid. On Linux the clock of [`std::time::Instant`] stops
-//! during suspension, so it cannot be used here.
+//! The clock for elections and leases, which counts the time that the machine sleeps.
 //!
 //! What is absent: callers' deadlines, and the clocks of shards (`replica::expiry`), which advance
 //! at the speed of this one.
 
 use flotilla_raft::Time;
-use rustix::time::{ClockId, clock_gettime};
+use flotilla_storage::platform::monotonic_time;
 use std::time::{SystemTime, UNIX_EPOCH};
-
-#[cfg(target_os = "linux")]
-const CLOCK: ClockId = ClockId::Boottime;
-/// On other systems this clock includes suspension.
-#[cfg(not(target_os = "linux"))]
-const CLOCK: ClockId = ClockId::Monotonic;
 
 /// The current time. Costs no system call.
 pub(crate) fn now() -> Time {
-    let now = clock_gettime(CLOCK);
-    let (seconds, nanos) = (now.tv_sec.unsigned_abs(), now.tv_nsec.unsigned_abs());
-    Time(seconds * 1_000_000_000 + nanos)
+    Time(monotonic_time().as_nanos() as u64)
 }
 
 /// This machine's wall clock, milliseconds since the Unix epoch.

@@ -1,8 +1,5 @@
 //! CPU time and memory of this process, as Linux reports them.
 
-use rustix::param::{clock_ticks_per_second, page_size};
-use std::fs;
-
 /// The resource usage of this process.
 #[derive(Debug, PartialEq)]
 pub struct Usage {
@@ -23,8 +20,17 @@ pub struct Usage {
 impl Usage {
     /// The present usage; `None` if the system does not report it.
     pub fn now() -> Option<Usage> {
-        let stat = fs::read_to_string("/proc/self/stat").ok()?;
-        Usage::parse(&stat, clock_ticks_per_second(), page_size() as u64)
+        #[cfg(unix)]
+        let units =
+            Some((rustix::param::clock_ticks_per_second(), rustix::param::page_size() as u64));
+        #[cfg(not(unix))]
+        let units = None;
+        let (ticks_per_second, page_bytes) = units?;
+        Usage::parse(
+            &std::fs::read_to_string("/proc/self/stat").ok()?,
+            ticks_per_second,
+            page_bytes,
+        )
     }
 
     /// Fields are numbered as in `man 5 proc_pid_stat`. The second is the program's name in parentheses,

@@ -15,6 +15,8 @@ pub mod ids;
 pub mod journal;
 mod page_names;
 pub mod pages;
+#[doc(hidden)]
+pub mod platform;
 pub mod range;
 pub mod sim;
 pub mod store;

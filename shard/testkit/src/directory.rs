@@ -10,6 +10,9 @@ const FREE_BYTES_MIN: u64 = 2 << 30;
 /// A temporary directory in `/dev/shm`, where fsync takes no time; an ordinary one if that is
 /// missing or too small.
 pub fn directory_in_memory() -> TempDir {
+    #[cfg(not(unix))]
+    let free_bytes = 0;
+    #[cfg(unix)]
     let free_bytes = rustix::fs::statvfs(MEMORY).map_or(0, |it| it.f_bavail * it.f_frsize);
     let in_memory = (free_bytes > FREE_BYTES_MIN).then(|| tempfile::tempdir_in(MEMORY).ok());
     in_memory.flatten().unwrap_or_else(|| tempfile::tempdir().expect("a temporary directory"))

@@ -9,7 +9,7 @@ use flotilla::backup::{BackupOptions, create};
 use flotilla::server::admin::backup::RemoteSource;
 use flotilla::server::admin::{self, restore::RestoreOrder};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
-use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use rustix::process::{Pid, Resource, Rlimit};
 
 use crate::alerts::clients::{REPLY_TIMEOUT, Traffic};
 use crate::alerts::prometheus::CLUSTER;
@@ -79,8 +79,11 @@ async fn limits(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
 pub(super) fn limit(testbed: &Testbed, id: u64, resource: Resource, to: u64) -> anyhow::Result<()> {
     let process = testbed.cluster.process(id).and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
     let process = process.with_context(|| format!("node {id} does not run"))?;
-    prlimit(Some(process), resource, Rlimit { current: Some(to), maximum: Some(to) })?;
-    Ok(())
+    let limit = Rlimit { current: Some(to), maximum: Some(to) };
+    #[cfg(target_os = "linux")]
+    return Ok(rustix::process::prlimit(Some(process), resource, limit).map(drop)?);
+    #[cfg(not(target_os = "linux"))]
+    anyhow::bail!("only Linux can set {resource:?} of {process:?} to {limit:?}")
 }
 
 async fn starts(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {

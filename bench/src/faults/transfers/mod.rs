@@ -19,7 +19,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::Args;
-use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::clients::running::RunningClients;
 use crate::cluster::handovers::RandomHandovers;
@@ -142,9 +141,7 @@ impl Plan {
 /// If a node does not start or ends by itself, or no transfer is acknowledged.
 pub async fn run(plan: &Plan) -> anyhow::Result<bool> {
     // Shells allow 1,024 files by default, and each client needs one.
-    let mut files = getrlimit(Resource::Nofile);
-    files.current = files.maximum;
-    setrlimit(Resource::Nofile, files).context("cannot raise the limit of open files")?;
+    flotilla_shard::platform::allow_many_files().context("cannot raise the limit of open files")?;
     let ClusterArgs { nodes, shards, .. } = plan.cluster;
     let (note, clients, accounts) = (plan.cluster.binary_note()?, plan.clients, plan.accounts());
     println!("{note}; {nodes} nodes, {shards} shards, {clients} clients, {accounts} accounts");

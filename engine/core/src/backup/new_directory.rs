@@ -4,7 +4,6 @@ use super::BackupError;
 use super::restore::RestoreOptions;
 use super::store_order::{CHUNK_BYTES, PageReorderer};
 use crate::backup_file::clock::BackupClock;
-use crate::backup_file::create::sync_folder;
 use crate::backup_file::format::BackupHeader;
 use crate::backup_file::layers::LayerShard;
 use crate::config::node_options::NodeOptions;
@@ -17,7 +16,7 @@ use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::machine::sessions::SessionTable;
 use flotilla_shard::raft::{HardState, Index, Term};
 use flotilla_shard::{Descriptor, FORMAT_OLDEST, FORMAT_WITH_USERS, Format, KeyRange, NodeId};
-use flotilla_storage::fs::RealFs;
+use flotilla_storage::fs::{FileSystem, RealFs};
 use flotilla_storage::journal::{Change, Journal, JournalOptions, Write};
 use flotilla_storage::store::{
     Checkpointer, Import, ImportDone, ImportEnd, RowsCheck, Store, StoreError, StoreMetrics,
@@ -165,7 +164,7 @@ impl NewDirectory {
         self.directory.set_bootstrapped().map_err(storage_error)?;
         let mark = self.directory.path().join(RESTORING_FILE);
         std::fs::remove_file(&mark)?;
-        Ok(sync_folder(&mark)?)
+        Ok(RealFs.sync_name(&mark)?)
     }
 
     fn write_chunk(&mut self) -> Result<(), BackupError> {

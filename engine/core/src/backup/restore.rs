@@ -7,7 +7,6 @@
 use super::new_directory::NewDirectory;
 use super::store_order::SPOOLS;
 use super::{BackupError, BackupInfo};
-use crate::backup_file::create::sync_folder;
 use crate::backup_file::folder::open_whole;
 use crate::backup_file::layers::{Input, Layers};
 use crate::backup_file::legacy_keys::LegacyKeyRenamer;
@@ -137,14 +136,14 @@ fn restore_layers(
     check_splits(split_keys).map_err(|error| BackupError::Refused(error.to_string()))?;
     let failed = |error: std::io::Error| BackupError::from(error).at(directory);
     let is_new = !directory.exists();
-    std::fs::create_dir_all(directory).map_err(failed)?;
+    RealFs.create_dir_all(directory).map_err(failed)?;
     // Another restore may be writing to this directory.
     if matches!(RealFs.try_lock(directory), Err(LockError::Held { .. })) {
         return Err(BackupError::Busy.at(directory));
     }
     let restored = clear(directory)
         .and_then(|()| std::fs::File::create(directory.join(RESTORING_FILE))?.sync_all())
-        .and_then(|()| sync_folder(&directory.join(RESTORING_FILE)))
+        .and_then(|()| RealFs.sync_name(&directory.join(RESTORING_FILE)))
         .map_err(BackupError::from)
         .and_then(|()| fill(layers, directory, options, on_progress));
     if restored.is_err() {

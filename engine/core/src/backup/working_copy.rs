@@ -149,14 +149,8 @@ fn lock(directory: &Path) -> Result<Option<DirectoryLock>, BackupError> {
 }
 
 fn create_private(path: &Path) -> io::Result<()> {
-    let mut builder = fs::DirBuilder::new();
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::DirBuilderExt;
-        // Owner only: the copy contains all data.
-        builder.mode(0o700);
-    }
-    builder.recursive(true).create(path)
+    // Owner only: the copy contains all data.
+    flotilla_storage::platform::private_folder().recursive(true).create(path)
 }
 
 /// The files and folders of a data directory that need to be copied.

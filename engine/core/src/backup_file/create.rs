@@ -10,6 +10,8 @@ use super::layers::{Input, Layers};
 use super::source::Source;
 use super::write::{BaseBackup, Progress, write};
 use super::{BackupError, BackupInfo};
+use flotilla_storage::fs::{FileSystem, RealFs};
+use flotilla_storage::platform::rename_durably;
 use std::ffi::OsString;
 use std::fs::{File, TryLockError};
 use std::io::{BufWriter, ErrorKind, Seek};
@@ -94,9 +96,7 @@ pub fn create(
         written = write_file(source, place.created, options, None, &file, on_progress);
     }
     let written = written.and_then(|info| {
-        file.sync_all()?;
-        std::fs::rename(&partial, &place.path)?;
-        sync_folder(&place.path)?;
+        rename_durably(&file, &partial, &place.path)?;
         Ok(info)
     });
     let is_io = matches!(written, Err(BackupError::Io(_)));
@@ -169,7 +169,7 @@ impl Destination {
             let (path, created) = (target.to_owned(), source.created());
             return Ok(Destination { unfinished: path.clone(), path, created, base: None });
         }
-        std::fs::create_dir_all(target).map_err(|error| BackupError::from(error).at(target))?;
+        RealFs.create_dir_all(target).map_err(|error| BackupError::from(error).at(target))?;
         let others = list_unauthenticated(target)?;
         let is_locked = |other: &BackupFile| matches!(&other.info, Err(BackupError::Locked(_)));
         if let Some(locked) = others.iter().find(|other| is_locked(other)) {
@@ -271,10 +271,4 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = OsString::from(path);
     name.push(suffix);
     name.into()
-}
-
-/// Fsyncs the parent folder of `path`, which makes the file's name durable.
-pub(crate) fn sync_folder(path: &Path) -> std::io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }

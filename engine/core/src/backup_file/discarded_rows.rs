@@ -3,7 +3,7 @@
 //!
 //! Invariant: only the operator deletes these files, once they are complete.
 
-use super::create::{BackupOptions, create, sync_folder};
+use super::create::{BackupOptions, create};
 use super::source::{CHUNK_BYTES, Source, SourceShard};
 use super::{BackupError, PinnedChunk};
 use crate::background::on_own_thread;
@@ -14,6 +14,7 @@ use flotilla_shard::forced_recovery::PinnedCopy;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::{Descriptor, KeyRange};
 use flotilla_storage::fs::free_bytes;
+use flotilla_storage::fs::{FileSystem, RealFs};
 use flotilla_storage::pages::draw;
 use flotilla_storage::store::{RowsCheck, StoreError};
 use parking_lot::Mutex;
@@ -106,8 +107,7 @@ impl DiscardedRowsFolder {
             if !source.has_rows()? {
                 return Ok(SetAsideOutcome::Empty);
             }
-            std::fs::create_dir_all(&self.path)?;
-            sync_folder(&self.path)?;
+            RealFs.create_dir_all(&self.path)?;
             create(&mut source, &file, BackupOptions::default(), &mut |_| {})?;
             tracing::warn!(file = %file.display(), "rows that this replica gives up are set aside");
             Ok::<_, BackupError>(written.clone())

@@ -7,8 +7,8 @@
 
 use super::builder::Builder;
 use crate::error::Error;
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt;
+use flotilla_storage::platform::private_folder;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Small, because two journal segments are preallocated. The journal grows a segment for an entry
@@ -61,7 +61,7 @@ impl TemporaryDirectory {
     /// Creates the directory with owner-only permissions. Refuses an existing directory, whose
     /// files the drop would remove.
     pub(crate) fn create(path: &Path) -> Result<TemporaryDirectory, Error> {
-        DirBuilder::new().mode(0o700).create(path).map_err(|error| Error::Directory {
+        private_folder().create(path).map_err(|error| Error::Directory {
             directory: path.to_owned(),
             problem: format!("it cannot be created; set TMPDIR to a writable directory: {error}"),
         })?;

@@ -34,6 +34,7 @@ use flotilla_router::cluster::upgrade::Marks;
 use flotilla_shard::{FORMAT_FOUNDED, FORMAT_OLDEST, Format, NodeId};
 use flotilla_storage::fs::{DirectoryLock, FileSystem, LockError, RealFs, read_exact_at};
 use flotilla_storage::journal;
+use flotilla_storage::platform::replace_file;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -283,9 +284,10 @@ impl Directory {
 
     /// Durably stores the time that `shared_sessions_until_ms` returns.
     pub(crate) fn set_shared_sessions_until(&self, ms: u64) -> Result<(), Error> {
-        replace(&*self.fs, &self.path, SHARED_SESSIONS_FILE, ms.to_string().as_bytes()).map_err(
-            |error| storage(&self.path.join(SHARED_SESSIONS_FILE), "cannot be written", &error),
-        )
+        replace_file(&*self.fs, &self.path.join(SHARED_SESSIONS_FILE), ms.to_string().as_bytes())
+            .map_err(|error| {
+                storage(&self.path.join(SHARED_SESSIONS_FILE), "cannot be written", &error)
+            })
     }
 
     /// The formats that the directory may contain.
@@ -346,7 +348,7 @@ impl Directory {
     }
 
     fn replace(&self) -> io::Result<()> {
-        replace(&*self.fs, &self.path, FILE, &encode(&self.record))
+        replace_file(&*self.fs, &self.path.join(FILE), &encode(&self.record))
     }
 }
 
@@ -379,20 +381,6 @@ fn peek(path: &Path) -> Result<Option<NodeRecord>, Error> {
     }
 }
 
-/// Replaces a small file of the directory at `path` durably.
-fn replace(fs: &dyn FileSystem, path: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let unfinished = path.join(format!("{name}.new"));
-    match fs.remove(&unfinished) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let file = fs.create(&unfinished)?;
-    file.write_all_at(bytes, 0)?;
-    file.sync_data()?;
-    fs.rename(&unfinished, &path.join(name))?;
-    fs.sync_dir(path)
-}
-
 /// Records this start in the start history file. A failure does not stop the node: its next start
 /// then looks as if an earlier release had run in between.
 fn next_start(fs: &dyn FileSystem, path: &Path, boot: u64) -> StartHistory {
@@ -407,7 +395,7 @@ fn next_start(fs: &dyn FileSystem, path: &Path, boot: u64) -> StartHistory {
     });
     known.begin(boot);
     let bytes = checksummed_file::seal(|out| known.encode(out));
-    if let Err(error) = replace(fs, path, start_history::FILE, &bytes) {
+    if let Err(error) = replace_file(fs, &path.join(start_history::FILE), &bytes) {
         tracing::warn!(%error, "the file `{}` cannot be written", start_history::FILE);
     }
     known

@@ -393,7 +393,8 @@ pub(crate) fn probe(
     let mut has_warned = false;
     let mut blocks = SharedBlocks::of(directory.join(STORE).join("store.redb"), reserve_bytes / 4);
     Box::new(move || {
-        let free = flotilla_storage::fs::free_bytes(&directory);
+        let volume = flotilla_storage::platform::volume(&directory);
+        let free = volume.as_ref().map(|it| it.free_bytes);
         if let Err(error) = &free
             && !std::mem::replace(&mut has_warned, true)
         {
@@ -409,7 +410,7 @@ pub(crate) fn probe(
         store.set_file_shared(is_shared);
         DiskReading {
             free_bytes: free.ok(),
-            size_bytes: size_bytes(&directory).filter(|bytes| *bytes > 0),
+            size_bytes: volume.ok().map(|it| it.size_bytes),
             reusable_bytes: store.reusable_bytes(),
             is_shared,
             unwritten_bytes,
@@ -422,13 +423,6 @@ pub(crate) fn probe(
             },
         }
     })
-}
-
-/// Size of the file system of `directory`, without what is reserved for its administrator.
-fn size_bytes(directory: &Path) -> Option<u64> {
-    let found = rustix::fs::statvfs(directory).ok()?;
-    let reserved = found.f_bfree.saturating_sub(found.f_bavail);
-    Some(found.f_blocks.saturating_sub(reserved).saturating_mul(found.f_frsize))
 }
 
 /// Returns the callback that passes disk events to a node's lanes, journal and store. `slow` is

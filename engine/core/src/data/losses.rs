@@ -9,10 +9,12 @@ use crate::data::lists;
 use crate::error::Error;
 use crate::splits::escape_range;
 use flotilla_shard::{Descriptor, GroupId};
+use flotilla_storage::fs::RealFs;
 use flotilla_storage::journal::RecoveredGroup;
+use flotilla_storage::platform::replace_file;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// The file in the data directory: one shard number per line.
@@ -97,14 +99,9 @@ impl LossReport {
     }
 
     fn save(&self) -> io::Result<()> {
-        let temporary = self.path.with_extension("new");
-        let mut file = File::create(&temporary)?;
-        for group in &self.accepted {
-            writeln!(file, "{}", group.0)?;
-        }
-        file.sync_all()?;
-        fs::rename(&temporary, &self.path)?;
-        File::open(self.path.parent().unwrap_or(Path::new(".")))?.sync_all()
+        let lines: Vec<String> =
+            self.accepted.iter().map(|group| format!("{}\n", group.0)).collect();
+        replace_file(&RealFs, &self.path, lines.concat().as_bytes())
     }
 }
 

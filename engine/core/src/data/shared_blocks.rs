@@ -2,8 +2,7 @@
 //!
 //! Overwriting such a block takes a new one and frees none. The file system marks these extents as shared.
 
-use fiemap::{FiemapExtentFlags, fiemap};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The most extents that one reading of the disk looks at. A large file has millions, and takes several readings.
 const EXTENTS_PER_STEP: usize = 4096;
@@ -25,15 +24,7 @@ pub(super) struct SharedBlocks {
 impl SharedBlocks {
     /// A file whose extents cannot be listed counts as not shared.
     pub(super) fn of(file: PathBuf, bytes_max: u64) -> SharedBlocks {
-        let list = move || -> Extents {
-            Box::new(fiemap(&file).into_iter().flatten().map_while(Result::ok).map(|extent| {
-                if extent.fe_flags.contains(FiemapExtentFlags::SHARED) {
-                    extent.fe_length
-                } else {
-                    0
-                }
-            }))
-        };
+        let list = move || extents(&file);
         SharedBlocks { list: Box::new(list), bytes_max, scan: None, is_shared: false }
     }
 
@@ -56,6 +47,22 @@ impl SharedBlocks {
         self.scan = Some((extents, found));
         self.is_shared
     }
+}
+
+#[cfg(target_os = "linux")]
+fn extents(file: &Path) -> Extents {
+    use fiemap::{FiemapExtentFlags, fiemap};
+    let all = fiemap(file).into_iter().flatten().map_while(Result::ok);
+    Box::new(
+        all.map(
+            |it| if it.fe_flags.contains(FiemapExtentFlags::SHARED) { it.fe_length } else { 0 },
+        ),
+    )
+}
+
+#[cfg(not(target_os = "linux"))]
+fn extents(_: &Path) -> Extents {
+    Box::new(std::iter::empty())
 }
 
 #[cfg(test)]

@@ -5,9 +5,10 @@
 
 use flotilla_router::transport::{Start, Starts};
 use flotilla_shard::NodeId;
+use flotilla_storage::fs::RealFs;
+use flotilla_storage::platform::replace_file;
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::Path;
 
 const FILE: &str = "starts";
@@ -36,12 +37,7 @@ pub(crate) fn load(directory: &Path, forget: bool) -> Starts {
 }
 
 fn save(directory: &Path, known: &BTreeMap<NodeId, Start>) -> io::Result<()> {
-    let unfinished = directory.join("starts.new");
-    let mut file = File::create(&unfinished)?;
-    file.write_all(write(known).as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(&unfinished, directory.join(FILE))?;
-    File::open(directory)?.sync_all()
+    replace_file(&RealFs, &directory.join(FILE), write(known).as_bytes())
 }
 
 /// One line per node: id, start, nonce. The last line is a checksum.

@@ -7,10 +7,10 @@ use std::fmt;
 use std::fs;
 
 use flotilla_shard::process::usage::Usage;
+use flotilla_storage::platform::open_files_max;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{Counter, IntGauge};
-use rustix::process::{Resource, getrlimit};
 
 /// Collects the `process_*` metrics of this process.
 pub(super) struct ProcessCollector {
@@ -67,7 +67,7 @@ impl ProcessCollector {
         if let Ok(entries) = fs::read_dir("/proc/self/fd") {
             self.open_fds.set(gauge(entries.count() as u64));
         }
-        if let Some(limit) = getrlimit(Resource::Nofile).current {
+        if let Some(limit) = open_files_max() {
             self.max_fds.set(gauge(limit));
         }
         let Some(usage) = Usage::now() else { return };
@@ -106,11 +106,11 @@ fn boot_seconds() -> Option<u64> {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn linux_tells_everything() {
         let collector = ProcessCollector::new().unwrap();
         collector.refresh();

@@ -13,6 +13,7 @@ use crate::data::lists;
 use crate::error::Error;
 use flotilla_router::transport::{JoinError, JoinRequest, join, join_in_place, removal_notice};
 use flotilla_shard::{FRAMES_NEWEST, Lanes, NodeId, Reader};
+use flotilla_storage::fs::{FileSystem, RealFs};
 use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -159,7 +160,7 @@ pub fn check_not_removed(directory: &Path) -> Result<(), Error> {
 fn check_empty(directory: &Path) -> Result<(), Error> {
     let failed =
         |error: std::io::Error| Error::Storage(format!("{}: {error}", directory.display()));
-    std::fs::create_dir_all(directory).map_err(failed)?;
+    RealFs.create_dir_all(directory).map_err(failed)?;
     for entry in std::fs::read_dir(directory).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name();
         let is_harmless = HARMLESS.iter().any(|harmless| name == *harmless)

@@ -134,17 +134,16 @@ pub async fn run_range<B: Backend>(
                 ranges.put_back(Some(range), false);
                 break;
             }
-            Err(error)
-                if is_partial
-                    && let Some(shard) =
-                        unavailable_shard(&context.backend, &range.start, &error) =>
-            {
+            Err(error) => {
+                let shard = unavailable_shard(&context.backend, &range.start, &error);
+                let Some(shard) = shard.filter(|_| is_partial) else {
+                    return Err(CommandError::of_route(&error, false));
+                };
                 ranges.put_back(Some(range), false);
                 ranges.skip(&shard);
                 missing = Some(shard);
                 break;
             }
-            Err(error) => return Err(CommandError::of_route(&error, false)),
         };
         pages += 1;
         rows_max = rows_max.saturating_sub(page.rows.len() as u32);

@@ -221,11 +221,9 @@ fn check_data_dir(settings: &Settings, report: &mut FileReport) {
 
 /// A warning if the volume is so small that a new node would refuse its first write.
 fn small_volume(settings: &Settings, folder: &Path) -> Option<String> {
-    let volume = rustix::fs::statvfs(folder).ok()?;
-    let free = volume.f_bavail.saturating_mul(volume.f_frsize);
+    let free = flotilla_shard::platform::volume(folder).ok()?.free_bytes;
     let (reserve, segment) = (settings.storage.disk_reserve, settings.storage.segment_bytes);
-    let reports_size = volume.f_blocks > 0 && volume.f_frsize > 0;
-    (reports_size && free < reserve.get() + FIRST_SEGMENTS * segment.get()).then(|| {
+    (free < reserve.get() + FIRST_SEGMENTS * segment.get()).then(|| {
         format!(
             "data_dir {} has {} free, so writes would be refused: the node needs its reserve (storage.disk_reserve, \
              {reserve}) and {FIRST_SEGMENTS} journal files (storage.segment_bytes, {segment}) before any data. Use a \

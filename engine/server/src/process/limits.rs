@@ -24,8 +24,7 @@ const FILES_PER_LANE: u64 = 4;
 /// The number of client connections, at most `wanted`, that leaves enough file descriptors for the
 /// node itself, which stops if it cannot open a file. `lanes` of 0 means at most one lane per core.
 pub fn fitting_connections(wanted: usize, lanes: usize) -> usize {
-    #[cfg(unix)]
-    if let Some(files) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
+    if let Some(files) = flotilla_shard::platform::open_files_max() {
         let lanes = match lanes {
             0 => std::thread::available_parallelism().map_or(1, usize::from),
             lanes => lanes,
@@ -55,14 +54,8 @@ fn connections_within(files: u64, wanted: usize, lanes: usize) -> usize {
 /// by default, each client needs one, and a journal that cannot open its next segment stops the
 /// node.
 pub fn allow_many_files() {
-    #[cfg(unix)]
-    {
-        use rustix::process::{Resource, getrlimit, setrlimit};
-        let mut limit = getrlimit(Resource::Nofile);
-        limit.current = limit.maximum;
-        if let Err(error) = setrlimit(Resource::Nofile, limit) {
-            tracing::debug!(%error, "the number of open files stays as it is");
-        }
+    if let Err(error) = flotilla_shard::platform::allow_many_files() {
+        tracing::debug!(%error, "the number of open files stays as it is");
     }
 }
 
@@ -74,7 +67,7 @@ pub(super) fn keep_files_private(data_dir: &std::path::Path) {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
     const OTHERS: u32 = 0o077;
     const SET_GROUP: u32 = 0o2000;
-    rustix::process::umask(Mode::from_raw_mode(OTHERS));
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let Ok(found) = std::fs::metadata(data_dir) else { return };
     // Leave a setgid directory alone: container volumes are shared by a group on purpose.
     let is_shared = found.mode() & SET_GROUP != 0;

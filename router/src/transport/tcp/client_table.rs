@@ -7,9 +7,9 @@
 
 use crate::transport::client_service::ClientService;
 use crate::transport::duplex::{Allowance, FRAME_BYTES_MAX, Queue};
+use flotilla_shard::platform::open_files_max;
 use flotilla_shard::{Format, NodeId, Part};
 use parking_lot::RwLock;
-use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -61,7 +61,7 @@ impl Clients {
             replies: Allowance::new(bytes_max, Some(budget.account(Part::Outboxes))),
             service,
             long_frames: Semaphore::new(FRAME_BYTES_MAX),
-            capacity: capacity(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)),
+            capacity: capacity(open_files_max().unwrap_or(u64::MAX)),
             runtimes,
             id_next: AtomicU64::new(ID_FIRST),
             queues: RwLock::default(),

@@ -180,6 +180,7 @@ async fn introduce(
 }
 
 /// Limits the socket's unsent data in the kernel, where no later message can overtake it.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 fn limit_unsent_bytes(stream: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES)?;

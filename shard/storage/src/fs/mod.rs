@@ -38,7 +38,7 @@ pub use overlay::read_only;
 #[doc(hidden)]
 pub use real::lock_to_read;
 pub use real::{RealFs, free_bytes};
-pub(crate) use sectors::forget_start;
+pub(crate) use sectors::open_with_durable_header;
 #[doc(hidden)]
 pub use watched::{WatchedFolder, is_displaced};
 

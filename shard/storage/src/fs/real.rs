@@ -2,20 +2,15 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-use rustix::fs::FallocateFlags;
 
 use super::lock::LOCK_FILE;
 use super::sectors::read_at;
 use super::{DirectoryLock, File, FileSystem, LockError, parent_of};
+use crate::platform;
 
-/// Zeros are written in pieces of this size if the file system has no `fallocate`.
-const ZEROS_BYTES: usize = 256 * 1024;
-
-/// The operating system's file system. Unix only.
+/// The operating system's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealFs;
 
@@ -50,7 +45,7 @@ impl FileSystem for RealFs {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        fs::File::open(dir)?.sync_all()
+        platform::sync_dir(dir)
     }
 
     fn sync_name(&self, path: &Path) -> io::Result<()> {
@@ -58,7 +53,7 @@ impl FileSystem for RealFs {
             // Syncing a directory requires permission to read it; syncing its whole file system
             // does not.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                Ok(rustix::fs::syncfs(fs::File::open(path)?)?)
+                platform::sync_file_system(path).unwrap_or(Err(error))
             }
             synced => synced,
         }
@@ -139,12 +134,7 @@ impl Drop for LockedFile {
 ///
 /// When the operating system cannot determine the free space.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
-    let found = rustix::fs::statvfs(path)?;
-    // ramfs and many FUSE file systems report zeros, which do not mean that they are full.
-    if found.f_blocks == 0 || found.f_frsize == 0 {
-        return Err(io::Error::new(io::ErrorKind::Unsupported, "the volume reports no size"));
-    }
-    Ok(found.f_bavail.saturating_mul(found.f_frsize))
+    Ok(platform::volume(path)?.free_bytes)
 }
 
 /// An open file of the operating system.
@@ -160,7 +150,7 @@ impl File for RealFile {
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_all_at(bytes, offset)
+        platform::write_all_at(&self.file, bytes, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -174,21 +164,7 @@ impl File for RealFile {
         if self.is_sparse {
             return self.file.set_len(len);
         }
-        match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len) {
-            Ok(()) => Ok(()),
-            // Not every file system can allocate space, but writing zeros always does.
-            Err(rustix::io::Errno::OPNOTSUPP) => {
-                let zeros = vec![0; ZEROS_BYTES];
-                let mut at = self.file.metadata()?.len();
-                while at < len {
-                    let count = (len - at).min(ZEROS_BYTES as u64) as usize;
-                    self.file.write_all_at(&zeros[..count], at)?;
-                    at += count as u64;
-                }
-                Ok(())
-            }
-            Err(error) => Err(error.into()),
-        }
+        platform::allocate(&self.file, len)
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -259,6 +235,7 @@ mod tests {
 
     /// A program that embeds a node may spawn child processes. Between fork and exec they share its
     /// open files, including the lock file.
+    #[cfg(unix)]
     #[test]
     fn a_lock_is_released_although_a_forked_process_has_its_file_open() {
         let dir = tempfile::tempdir().unwrap();

@@ -7,7 +7,9 @@
 use std::cell::Cell;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use crate::platform::{self, BAD_SECTOR};
 
 /// Size of the page-by-page reads that follow a failed read.
 const PAGE_BYTES: u64 = 4096;
@@ -37,14 +39,27 @@ pub(crate) fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result
     result
 }
 
-/// Drops the beginning of a file from the page cache, so that the next read comes from the disk.
-/// The beginning holds the database's header page, which is written in place. After a failed fsync,
-/// by this process or an earlier one, the cached page may differ from the disk.
-pub(crate) fn forget_start(file: &File) {
-    // Sync first, because only clean pages are dropped. Ignore an error: a failed sync is the very
-    // reason for dropping the pages.
-    let _ = file.sync_data();
-    advise(file, 0, CACHED_BYTES_MAX, Advice::DontNeed);
+/// Opens a database for reading, so that its header page is read as the disk has it. That page is written in place, and
+/// after a failed fsync, by this process or an earlier one, the cached one may differ.
+///
+/// # Errors
+///
+/// Errors of the file system. Only Linux can drop a cached page, so elsewhere the disk must accept a write.
+pub(crate) fn open_with_durable_header(path: &Path) -> io::Result<File> {
+    let file = File::open(path)?;
+    if cfg!(target_os = "linux") {
+        // Sync first, because only clean pages are dropped. Ignore an error: a failed sync is the very
+        // reason for dropping the pages.
+        let _ = file.sync_data();
+        advise(&file, 0, CACHED_BYTES_MAX, Advice::DontNeed);
+    } else {
+        let (writer, mut header) =
+            (File::options().write(true).open(path)?, [0; PAGE_BYTES as usize]);
+        let len = fill(&file, &mut header, 0)?;
+        platform::write_all_at(&writer, &header[..len], 0)?;
+        writer.sync_data()?;
+    }
+    Ok(file)
 }
 
 fn read_beside(
@@ -54,7 +69,7 @@ fn read_beside(
     drop_cached: impl Fn(u64, u64),
 ) -> io::Result<usize> {
     match read(buffer, offset) {
-        Err(error) if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) => {}
+        Err(error) if error.raw_os_error() == Some(BAD_SECTOR) => {}
         result => return result,
     }
     let end = offset + buffer.len() as u64;
@@ -77,7 +92,7 @@ fn read_beside(
 fn fill(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {
-        match file.read_at(&mut buffer[filled..], offset + filled as u64) {
+        match platform::read_at(file, &mut buffer[filled..], offset + filled as u64) {
             Ok(0) => break,
             Ok(count) => filled += count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -127,7 +142,7 @@ mod tests {
             let end = offset + buffer.len() as u64;
             let hits = offset < bad_page.end && bad_page.start < end;
             if is_cached.get() || hits {
-                return Err(io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error()));
+                return Err(io::Error::from_raw_os_error(BAD_SECTOR));
             }
             let len = buffer.len().min(100_000u64.saturating_sub(offset) as usize);
             buffer[..len].iter_mut().zip(offset..).for_each(|(byte, at)| *byte = at as u8);
@@ -147,13 +162,13 @@ mod tests {
             assert!(buffer[..count].iter().zip(offset..).all(|(byte, at)| *byte == at as u8));
         }
         let hit = read_beside(&mut [0; 9000], bad_page.start - 1, read, drop_cached).unwrap_err();
-        assert_eq!(hit.raw_os_error(), Some(5));
+        assert_eq!(hit.raw_os_error(), Some(BAD_SECTOR));
     }
 
     #[test]
     fn a_file_is_read_again_after_its_pages_were_dropped() {
         let file = tempfile::tempfile().unwrap();
-        file.write_all_at(&[7; 10_000], 0).unwrap();
+        platform::write_all_at(&file, &[7; 10_000], 0).unwrap();
         advise(&file, 0, CACHED_BYTES_MAX, Advice::DontNeed);
         let mut buffer = [0; 12_000];
         assert_eq!(read_at(&file, &mut buffer, 0).unwrap(), 10_000);

@@ -5,22 +5,20 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use rustix::fs::{AtFlags, MemfdFlags, Mode, OFlags, memfd_create, openat, renameat, unlinkat};
-use rustix::io::Errno;
 
 use super::real::RealFile;
 use super::{DirectoryLock, File, FileSystem, LockError, RealFs, naming};
+use crate::platform::{Folder, is_same_file, unnamed_file};
 
 /// True if `path` certainly no longer leads to the open `file`. An error of the disk proves nothing.
 pub fn is_displaced(file: &fs::File, path: &Path) -> bool {
-    match (fs::metadata(path), file.metadata()) {
-        (Ok(named), Ok(open)) => (named.dev(), named.ino()) != (open.dev(), open.ino()),
-        (Err(error), _) | (_, Err(error)) => matches!(
+    match is_same_file(file, path) {
+        Ok(is_same) => !is_same,
+        Err(error) => matches!(
             error.kind(),
             ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::StaleNetworkFileHandle
         ),
@@ -35,7 +33,7 @@ pub fn is_displaced(file: &fs::File, path: &Path) -> bool {
 /// because no operation reports the loss.
 pub struct WatchedFolder {
     path: PathBuf,
-    folder: fs::File,
+    folder: Folder,
     /// A file is needed for as long as it is open. Names change under this lock, so a rename never looks like a loss.
     files: Mutex<BTreeMap<PathBuf, Weak<RealFile>>>,
 }
@@ -47,14 +45,14 @@ impl WatchedFolder {
     ///
     /// Errors of the file system.
     pub fn new(path: &Path) -> io::Result<WatchedFolder> {
-        let folder = RealFs.create_dir_all(path).and_then(|()| fs::File::open(path));
+        let folder = RealFs.create_dir_all(path).and_then(|()| Folder::open(path));
         let folder = folder.map_err(naming(path))?;
         Ok(WatchedFolder { path: path.to_owned(), folder, files: Mutex::default() })
     }
 
     /// The folder or one of its open files, if it was deleted or replaced.
     pub fn lost_file(&self) -> Option<PathBuf> {
-        if is_displaced(&self.folder, &self.path) {
+        if is_displaced(&self.folder.handle, &self.path) {
             return Some(self.path.clone());
         }
         self.files.lock().iter().find_map(|(path, open)| {
@@ -67,13 +65,12 @@ impl WatchedFolder {
         path.file_name().unwrap_or_default()
     }
 
-    fn open_with(&self, path: &Path, flags: OFlags) -> io::Result<Arc<dyn File>> {
-        let (name, flags) = (self.name(path), flags | OFlags::RDWR | OFlags::CLOEXEC);
-        let file = Arc::new(match openat(&self.folder, name, flags, Mode::from(0o666)) {
-            Err(Errno::NOENT) if flags.contains(OFlags::CREATE) => {
-                RealFile { file: memfd_create(name, MemfdFlags::CLOEXEC)?.into(), is_sparse: true }
+    fn open_file(&self, path: &Path, is_new: bool) -> io::Result<Arc<dyn File>> {
+        let file = Arc::new(match self.folder.open_file(self.name(path), is_new) {
+            Err(error) if is_new && error.kind() == ErrorKind::NotFound => {
+                RealFile { file: unnamed_file()?, is_sparse: true }
             }
-            opened => RealFile { file: opened?.into(), is_sparse: false },
+            opened => RealFile { file: opened?, is_sparse: false },
         });
         self.files.lock().insert(path.to_owned(), Arc::downgrade(&file));
         Ok(file)
@@ -82,11 +79,11 @@ impl WatchedFolder {
 
 impl FileSystem for WatchedFolder {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.open_with(path, OFlags::empty())
+        self.open_file(path, false)
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.open_with(path, OFlags::CREATE | OFlags::EXCL)
+        self.open_file(path, true)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -95,9 +92,11 @@ impl FileSystem for WatchedFolder {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut files = self.files.lock();
-        match renameat(&self.folder, self.name(from), &self.folder, self.name(to)) {
+        match self.folder.rename(self.name(from), self.name(to)) {
             // The file stays usable, and is reported as lost under its new name.
-            Err(Errno::NOENT) if files.get(from).is_some_and(|it| it.strong_count() > 0) => {}
+            Err(error)
+                if error.kind() == ErrorKind::NotFound
+                    && files.get(from).is_some_and(|it| it.strong_count() > 0) => {}
             renamed => renamed?,
         }
         let file = files.remove(from).unwrap_or_default();
@@ -107,14 +106,14 @@ impl FileSystem for WatchedFolder {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let was_known = self.files.lock().remove(path).is_some();
-        match unlinkat(&self.folder, self.name(path), AtFlags::empty()) {
-            Err(Errno::NOENT) if was_known => Ok(()),
-            removed => Ok(removed?),
+        match self.folder.remove(self.name(path)) {
+            Err(error) if error.kind() == ErrorKind::NotFound && was_known => Ok(()),
+            removed => removed,
         }
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        if dir == self.path { self.folder.sync_all() } else { RealFs.sync_dir(dir) }
+        if dir == self.path { self.folder.sync() } else { RealFs.sync_dir(dir) }
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {

@@ -18,7 +18,7 @@ pub enum JournalError {
         "no space for the journal in {}: {bytes_needed} bytes are needed for the next segment; \
          free space on this file system or move the data directory to a larger one: {}",
         .dir.display(),
-        io::Error::from(rustix::io::Errno::NOSPC)
+        io::Error::from_raw_os_error(crate::platform::DISK_FULL)
     )]
     Full {
         /// The journal's directory.

@@ -1,9 +1,9 @@
 //! The size of the store's file stays in proportion to its content.
 
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_storage::platform::allocated_bytes;
 use flotilla_storage::store::*;
 use flotilla_storage::{GroupId, KeyRange};
 
@@ -68,7 +68,7 @@ fn overwriting_everything_takes_less_than_twice_the_rows() {
     let row_bytes = store.live_bytes() / (SHARDS * u64::from(ROWS));
     assert!((VALUE_BYTES as u64 + 4..VALUE_BYTES as u64 + 64).contains(&row_bytes), "{row_bytes}");
     // The file grows by doubling and is sparse, so allocated blocks are compared.
-    let file = std::fs::metadata(dir.path().join("store.redb")).unwrap().blocks() * 512;
+    let file = allocated_bytes(&std::fs::metadata(dir.path().join("store.redb")).unwrap());
     let live = store.live_bytes();
     assert!(file < live * 2, "{file} bytes on the disk for {live}");
     assert_eq!(store.metrics().checkpoints_total(), 8);
@@ -101,7 +101,7 @@ fn a_shard_larger_than_the_cache_is_written_once() {
     let rows = shard.view().page(&KeyRange::whole(), options).unwrap().rows;
     assert_eq!(rows.len(), ROWS as usize);
     assert!(rows.iter().all(|(_, row)| row.value[..8] == 4u64.to_be_bytes()));
-    let file = std::fs::metadata(dir.path().join("store.redb")).unwrap().blocks() * 512;
+    let file = allocated_bytes(&std::fs::metadata(dir.path().join("store.redb")).unwrap());
     let live = store.live_bytes();
     // The file holds old and new rows, and pages that redb had not freed yet when it needed more.
     assert!(file < live * 7 / 2, "{file} bytes on the disk for {live}");

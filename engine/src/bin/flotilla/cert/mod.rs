@@ -17,6 +17,8 @@ use flotilla::server::certs::{AUTHORITIES, CERTIFICATE, KEY};
 use flotilla::settings::check_cluster_name;
 use flotilla_router::printable;
 use flotilla_router::transport::tls::{Check, Contents, Tls, plain_pem};
+use flotilla_storage::fs::{FileSystem, RealFs};
+use flotilla_storage::platform::rename_durably;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose, SanType,
@@ -139,7 +141,7 @@ fn create_authority(folder: &Path, next: bool, format: Format) -> Result<(), Fai
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let signed = params.self_signed(&pair).map_err(Failure::runtime)?;
-    fs::create_dir_all(folder).map_err(|error| failed("create", folder, &error))?;
+    RealFs.create_dir_all(folder).map_err(|error| failed("create", folder, &error))?;
     ignore_in_git(folder)?;
     write(&key, pair.serialize_pem().as_bytes(), true)?;
     // The new authority signs from now on, and comes first in the file.
@@ -271,7 +273,7 @@ fn sign(certs: &Path, folder: &Path, names: Vec<SanType>) -> Result<(), Failure>
     let key = pair.serialize_pem().into_bytes();
     let contents = Contents { certificate, key, authorities: authority.trusted };
     verify(&contents).map_err(|problem| invalid(&certs.join(AUTHORITIES), problem))?;
-    fs::create_dir_all(folder).map_err(|error| failed("create", folder, &error))?;
+    RealFs.create_dir_all(folder).map_err(|error| failed("create", folder, &error))?;
     write(&folder.join(KEY), &contents.key, true)?;
     write(&folder.join(CERTIFICATE), &contents.certificate, false)?;
     if folder != certs {
@@ -312,7 +314,7 @@ fn params(days: u32, name: &str) -> Result<CertificateParams, Failure> {
     Ok(params)
 }
 
-/// Replaces a file atomically.
+/// Replaces a file atomically and durably.
 fn write(path: &Path, bytes: &[u8], is_secret: bool) -> Result<(), Failure> {
     let new = path.with_extension("new");
     let writing = || -> io::Result<()> {
@@ -325,8 +327,7 @@ fn write(path: &Path, bytes: &[u8], is_secret: bool) -> Result<(), Failure> {
         }
         let mut file = options.open(&new)?;
         file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&new, path)
+        rename_durably(&file, &new, path)
     };
     writing().map_err(|error| failed("write", path, &error))
 }

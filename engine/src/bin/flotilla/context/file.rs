@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 use flotilla::server::process::Failure;
 use flotilla::settings::typed;
+use flotilla_storage::fs::{FileSystem, RealFs};
+use flotilla_storage::platform::rename_durably;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 /// Maximum size of the contexts file, enough for thousands of contexts.
@@ -116,7 +118,8 @@ impl ContextFile {
                 "{path} is not a file: name one in FLOTILLA_CONTEXT_FILE"
             )));
         };
-        let lock = fs::create_dir_all(folder).and_then(|()| File::open(folder)).map_err(failed)?;
+        let lock =
+            RealFs.create_dir_all(folder).and_then(|()| File::open(folder)).map_err(failed)?;
         // Some network file systems cannot lock a folder. There the last writer wins.
         let _ = lock.lock();
         let mut contexts = self.read()?;
@@ -142,9 +145,7 @@ fn replace(folder: &Path, place: &Path, text: &str) -> io::Result<()> {
     if let Ok(old) = place.metadata() {
         new.as_file().set_permissions(old.permissions())?;
     }
-    new.as_file().sync_all()?;
-    new.persist(place)?;
-    Ok(())
+    rename_durably(new.as_file(), new.path(), place)
 }
 
 impl Contexts {

@@ -76,6 +76,8 @@ pub struct DemoArgs {
 /// Runs `flotilla demo`.
 pub fn run(args: &DemoArgs) -> Result<(), Failure> {
     start_logging(&args.log)?;
+    // A shell of macOS allows 256 files, for four nodes and their clients. The demo may fit even if this fails.
+    let _ = flotilla_storage::platform::allow_many_files();
     let temporary =
         match &args.dir {
             Some(_) => None,

@@ -3,7 +3,6 @@
 //! The file appears under its name only when it is complete. An interrupted export leaves an
 //! incomplete file whose name ends in `.partial`.
 
-use std::fs::File;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::mem::take;
 use std::path::{Path, PathBuf};
@@ -15,6 +14,8 @@ use flotilla::backup::Encrypted;
 use flotilla::server::process::{Failure, complain};
 use flotilla::server::resp::{DATABASES, split_stored_key, stored_key};
 use flotilla::splits::{escape_key, parse_key};
+use flotilla_storage::fs::{FileSystem, RealFs};
+use flotilla_storage::platform::rename_durably;
 use indicatif::ProgressBar;
 use tempfile::NamedTempFile;
 
@@ -159,13 +160,12 @@ fn exists(file: &Path) -> Failure {
 
 /// Fsyncs the complete export, renames it to `place`, and fsyncs the folder.
 fn keep(beside: NamedTempFile, place: &Path, replace: bool) -> io::Result<()> {
+    if replace {
+        return rename_durably(beside.as_file(), beside.path(), place);
+    }
     beside.as_file().sync_all()?;
-    let folder = beside.path().parent().map(File::open).transpose()?;
-    match replace {
-        true => beside.persist(place)?,
-        false => beside.persist_noclobber(place)?,
-    };
-    folder.map_or(Ok(()), |folder| folder.sync_all())
+    beside.persist_noclobber(place)?;
+    RealFs.sync_name(place)
 }
 
 /// Why an export ended early.

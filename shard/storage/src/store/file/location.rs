@@ -13,7 +13,6 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,7 +20,10 @@ use parking_lot::Mutex;
 use redb::StorageBackend;
 
 use super::backend::OpenBackend;
-use crate::fs::{DatabaseFile, FileSystem, RealFs, forget_start, free_bytes, is_displaced, naming};
+use crate::fs::{
+    DatabaseFile, FileSystem, RealFs, free_bytes, is_displaced, naming, open_with_durable_header,
+};
+use crate::platform::allocated_bytes;
 use crate::store::error::StoreError;
 
 /// The redb file inside the store's directory.
@@ -206,10 +208,8 @@ impl StoreFile for DirectoryFile {
         }
         // A file system may become read-only after errors, and syncs fail on a full or broken disk.
         let path = self.dir.join(FILE_NAME);
-        let file = File::open(&path).map_err(naming(&path))?;
-        // Drop the header from the page cache. Only the header can differ from the disk, because a
-        // commit syncs all other pages before the header refers to them.
-        forget_start(&file);
+        // Only the header can differ from the disk, because a commit syncs all other pages before the header refers to them.
+        let file = open_with_durable_header(&path).map_err(naming(&path))?;
         Ok(Box::new(DatabaseFile::new(file, &path)?))
     }
 
@@ -220,9 +220,7 @@ impl StoreFile for DirectoryFile {
 
     fn space(&self) -> Option<Space> {
         let path = self.dir.join(FILE_NAME);
-        // `blocks` counts 512-byte units, whatever the file system uses. The file's length would
-        // overstate its space, because the file is sparse.
-        let taken = fs::metadata(&path).ok()?.blocks() * 512;
+        let taken = allocated_bytes(&fs::metadata(&path).ok()?);
         Some(Space { taken, free: free_bytes(&path).unwrap_or(u64::MAX) })
     }
 
@@ -327,6 +325,7 @@ mod tests {
         assert_eq!(content(dir, "store.redb.damaged-3"), None);
     }
 
+    #[cfg(unix)]
     #[test]
     fn the_target_of_a_symbolic_link_is_replaced_and_not_the_link() {
         let other = tempfile::tempdir().unwrap();

@@ -1,0 +1,44 @@
+//! What the library needs from the operating system, and what differs between Linux, macOS and Windows.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `clock` | the monotonic clock that counts sleep |
+//! | `durable` | replacing a file so that a crash leaves the old or the new one |
+//! | `space` | allocation and free space |
+//! | `unix`, `windows` | the system calls; both have the same items |
+//!
+//! `docs/reference/platforms.md` lists the differences that users notice.
+//!
+//! What is absent: tuning and diagnosis that only Linux has. They stay with their one user, and fall back to nothing.
+
+mod clock;
+mod durable;
+mod space;
+#[cfg(unix)]
+mod unix;
+#[cfg(windows)]
+mod windows;
+
+#[cfg(unix)]
+use unix as system;
+#[cfg(windows)]
+use windows as system;
+
+pub use clock::monotonic_time;
+pub use durable::{rename_durably, replace_file};
+pub(crate) use space::allocate;
+pub use space::{Volume, volume};
+pub(crate) use system::{
+    BAD_SECTOR, DISK_FULL, Folder, is_same_file, read_at, sync_dir, sync_file_system, write_all_at,
+};
+pub use system::{
+    ERROR_NUMBER_MAX, allocated_bytes, allow_many_files, open_files_max, private_folder,
+};
+
+/// A file without a name, which is gone when it is closed. On Linux it needs no writable folder.
+pub(crate) fn unnamed_file() -> std::io::Result<std::fs::File> {
+    #[cfg(target_os = "linux")]
+    return Ok(rustix::fs::memfd_create("flotilla", rustix::fs::MemfdFlags::CLOEXEC)?.into());
+    #[cfg(not(target_os = "linux"))]
+    tempfile::tempfile()
+}

@@ -1,8 +1,7 @@
 //! The start and shutdown of an embedded engine: temporary directories, and what is left after a
 //! shutdown.
 
-use crate::embedded_places::files;
-use crate::kit::{runs_alone, temporary_builder};
+use crate::kit::{files, runs_alone, temporary_builder};
 use flotilla::{BlockingEngine, Engine, Error, KEY_BYTES_MAX, VALUE_BYTES_MAX, WriteBatch};
 use flotilla_shard::platform::allocated_bytes;
 use std::fs;

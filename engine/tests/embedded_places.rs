@@ -1,14 +1,14 @@
 //! Possible locations of a data directory, and the errors for unsuitable ones. Tests that change
 //! the current directory or the user run in processes of their own.
 
-use crate::kit::{builder_in, eventually, open_blocking, runs_alone};
+use crate::kit::{builder_in, eventually, files, open_blocking, runs_alone};
 use flotilla::{BlockingEngine, UpgradeOrder};
 use std::error::Error as _;
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 /// An unprivileged user that owns no files; tests started by root switch to it.
@@ -109,13 +109,6 @@ fn a_directory_may_lie_where_its_user_cannot_list() {
         assert_eq!(source.map(io::Error::kind), Some(ErrorKind::PermissionDenied));
     }
     open_blocking("new/data").shutdown().unwrap();
-}
-
-/// All files below `directory`.
-pub fn files(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
-    let below = |path: PathBuf| if path.is_dir() { files(&path) } else { vec![path] };
-    entries.flat_map(below).collect()
 }
 
 /// Simulates files left by a first start as another user. Each file is replaced by a directory,

@@ -28,7 +28,7 @@ mod embedded_locks;
 mod embedded_members;
 #[cfg(target_os = "linux")]
 mod embedded_memory;
-#[cfg(unix)]
+#[cfg(target_os = "linux")]
 mod embedded_places;
 mod embedded_procedures;
 mod embedded_reads;

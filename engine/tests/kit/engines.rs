@@ -82,3 +82,10 @@ pub fn copy_directory(from: &Path, to: &Path) {
         }
     }
 }
+
+/// All files below `directory`.
+pub fn files(directory: &Path) -> Vec<std::path::PathBuf> {
+    let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    let below = |path: std::path::PathBuf| if path.is_dir() { files(&path) } else { vec![path] };
+    entries.flat_map(below).collect()
+}

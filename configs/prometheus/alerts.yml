@@ -9,6 +9,8 @@
 # increase() ignores what a counter has at its first scrape, such as damage that was found while the node started. So
 # alerts about single events also match counters above 0 of processes that started within the same period.
 # Alerts about states fire for as long as the state lasts, also if it was there at the first scrape.
+#
+# Without `honor_labels`, a target's label `zone` renames that of a metric to `exported_zone`. label_replace() undoes it.
 
 groups:
   - name: flotilla
@@ -22,17 +24,30 @@ groups:
               or max_over_time(cluster:flotilla_backup_timestamp_seconds:max[1w])
           ) and on (cluster) max_over_time(flotilla_backup_timestamp_seconds[1w])
 
+      - record: cluster:flotilla_peers_unlinked:undiscovered
+        # Service discovery drops a lost node, so its `up` ends instead of becoming 0. This counts the members that are no
+        # targets, while some node misses a peer: a node that was removed, or has only just joined, is not lost.
+        expr: |
+          clamp_min(
+            max by (cluster) (count by (cluster, instance) (flotilla_member_format{job="flotilla"}))
+              - count by (cluster) (up{job="flotilla"}), 0
+          ) * (max by (cluster) (flotilla_peers_unlinked) > bool 0)
+
       - alert: FlotillaNodeDown
-        expr: up{job="flotilla"} == 0
+        expr: up{job="flotilla"} == 0 or cluster:flotilla_peers_unlinked:undiscovered > 0
         for: 1m
         labels:
           severity: page
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ with $labels.instance }}{{ . }} does not answer{{ else }}a node of {{ $labels.cluster }} has vanished from the targets{{ end }}"
           description: "The cluster serves while a majority of its nodes runs. Find the cause before another node fails."
 
       - alert: FlotillaMajorityDown
-        expr: count by (cluster) (up{job="flotilla"} == 0) >= count by (cluster) (up{job="flotilla"}) / 2
+        # The last line remembers a cluster for a week after its last target has vanished.
+        expr: |
+          count by (cluster) (up{job="flotilla"} == 0) >= count by (cluster) (up{job="flotilla"}) / 2
+            or sum by (cluster) (1 - up{job="flotilla"}) + cluster:flotilla_peers_unlinked:undiscovered >= sum by (cluster) (up{job="flotilla"})
+            or (count by (cluster) (last_over_time(up{job="flotilla"}[1w])) unless on (cluster) up{job="flotilla"})
         for: 30s
         labels:
           severity: page
@@ -55,7 +70,7 @@ groups:
           description: "For half an hour, one more failure would have cost some shard its quorum. `flotilla status` says what is missing. Stop no node."
 
       - alert: FlotillaZoneDown
-        expr: max by (cluster, zone) (flotilla_zone_up) == 0
+        expr: max by (cluster, zone) (label_replace(flotilla_zone_up, "zone", "$1", "exported_zone", "(.+)")) == 0
         for: 1m
         labels:
           severity: page
@@ -66,8 +81,8 @@ groups:
       - alert: FlotillaZoneLossNotSurvived
         # Suppressed while a zone is down, since the other zones are then needed anyway. `for` leaves time for replicas to move.
         expr: |
-          min by (cluster, zone) (flotilla_zone_loss_survived) == 0
-            unless on (cluster) max by (cluster, zone) (flotilla_zone_up) == 0
+          min by (cluster, zone) (label_replace(flotilla_zone_loss_survived, "zone", "$1", "exported_zone", "(.+)")) == 0
+            unless on (cluster) max by (cluster, zone) (label_replace(flotilla_zone_up, "zone", "$1", "exported_zone", "(.+)")) == 0
         for: 30m
         labels:
           severity: ticket
@@ -405,7 +420,7 @@ groups:
           description: "Requests for these keys fail, and so do backups. Their transaction needs an unavailable shard, which `flotilla status` names."
 
       - alert: FlotillaVersionsDiffer
-        expr: count by (cluster) (count by (cluster, version) (flotilla_build_info)) > 1
+        expr: count by (cluster) (count by (cluster, version) (label_replace(flotilla_build_info, "version", "$1", "exported_version", "(.+)"))) > 1
         for: 4h
         labels:
           severity: ticket

@@ -12,6 +12,8 @@ rule_files:
 
 scrape_configs:
   - job_name: flotilla
+    # A metric keeps its own labels, such as `zone` or `kind`, if a target has one of the same name.
+    honor_labels: true
     static_configs:
       - targets:
           - 127.0.0.1:7201

@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 /// Folders that scripts name.
-const FOLDERS: [&str; 3] = ["/etc/flotilla", "/var/lib/flotilla", "/mnt"];
+const FOLDERS: [&str; 4] = ["/etc/flotilla", "/var/lib/flotilla", "/var/log/flotilla", "/mnt"];
 
 /// Absolute paths that scripts may use unchanged.
 const REAL_PATHS: [&str; 3] = ["/dev/null", "/dev/urandom", "/run/systemd/system"];
@@ -51,7 +51,7 @@ impl Machine {
         let root = tempfile::tempdir().unwrap();
         // The service may have another user.
         std::fs::set_permissions(&root, PermissionsExt::from_mode(0o755)).unwrap();
-        for folder in ["etc/flotilla", "var/lib", "mnt/backups", "home", "run", "bin"] {
+        for folder in ["etc/flotilla", "var/lib", "var/log", "mnt/backups", "home", "run", "bin"] {
             std::fs::create_dir_all(root.path().join(folder)).unwrap();
         }
         let path = std::env::var_os("PATH").unwrap();

@@ -37,6 +37,9 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels: {app.kubernetes.io/name: flotilla}
+    # Another pod with that label, such as a client, must not count as a healthy node.
+    matchExpressions:
+      - {key: statefulset.kubernetes.io/pod-name, operator: Exists}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -46,11 +49,15 @@ metadata:
 spec:
   serviceName: flotilla-peers
   # At least as many as FLOTILLA_FOUNDERS lists. Further pods join by themselves; drain a node before scaling down.
+  # Scale here, not with `kubectl scale`: the next `apply` would delete all further pods at once, whatever the budget.
   replicas: 3
   # Founders get the numbers of their pods as ids. Later nodes get the next free id.
   ordinals: {start: 1}
-  # Start all pods at once, since no node becomes ready alone. Updates still replace one pod at a time.
+  # Start all pods at once, since no node becomes ready alone.
   podManagementPolicy: Parallel
+  # A rolling update ignores the disruption budget, and with Parallel deletes a ready pod while another is down. So
+  # roll.sh replaces the pods. The null clears the default of an existing StatefulSet.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: flotilla}
@@ -70,6 +77,11 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      # By default, pods are deleted regardless of the budget once their machines have had one of these taints for five
+      # minutes, even if only the link to the control plane has failed.
+      tolerations:
+        - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute}
+        - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute}
       # Two nodes on one machine would be lost together. Remove this to try it on a single machine.
       affinity:
         podAntiAffinity:
@@ -85,7 +97,8 @@ spec:
             matchLabels: {app.kubernetes.io/name: flotilla}
       containers:
         - name: flotilla
-          image: flotilla:0.2.3
+          # Replace localhost with your registry. A name without a host would be pulled from a public one.
+          image: localhost/flotilla:0.2.3
           args: [serve]
           env:
             - name: POD
@@ -145,7 +158,11 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/flotilla}
             - {name: certs, mountPath: /etc/flotilla/certs, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
       volumes:
+        # `flotilla import` keeps a piped dump here.
+        - name: tmp
+          emptyDir: {}
         - name: certs
           secret:
             secretName: flotilla

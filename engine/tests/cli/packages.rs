@@ -196,7 +196,8 @@ pub(super) fn pod(ordinal: u64) -> Container {
 fn the_pods_of_the_stateful_set_are_a_protected_cluster() {
     let spec = &stateful_set()["spec"];
     let container = &spec["template"]["spec"]["containers"][0];
-    assert_eq!(text(&container["image"]), format!("flotilla:{}", env!("CARGO_PKG_VERSION")));
+    assert_eq!(container["image"], concat!("localhost/flotilla:", env!("CARGO_PKG_VERSION")));
+    assert_eq!(spec["updateStrategy"]["type"], "OnDelete", "a rolling update can take a majority");
     let ports = list(&container["ports"]).iter().map(|port| port["containerPort"].as_u64());
     assert!(ports.eq(["resp_addr", "peer_addr", "admin_addr"].map(|key| Some(port(key)))));
 

@@ -1,6 +1,6 @@
 # The program, the libraries that it links, and BusyBox for health checks and scripts. From the repository's root:
 #
-#   docker build -f configs/docker/Dockerfile --build-arg FLOTILLA_COMMIT=$(git rev-parse --short=12 HEAD) -t flotilla .
+#   docker build -f configs/docker/Dockerfile --build-arg FLOTILLA_COMMIT=$(git rev-parse --short=12 HEAD) -t localhost/flotilla .
 
 FROM rust:1-slim-bookworm AS build
 SHELL ["/bin/bash", "-o", "pipefail", "-c"]
@@ -10,11 +10,11 @@ RUN apt-get update && apt-get install -y --no-install-recommends busybox && rm -
 WORKDIR /source
 COPY . .
 ARG FLOTILLA_COMMIT
-RUN CARGO_PROFILE_RELEASE_DEBUG=false cargo build --release --locked --bin flotilla
+RUN cargo build --release --locked --bin flotilla
 
-# A new volume inherits the owner of its mount point.
+# The program keeps its symbols, so that backtraces name functions. A new volume inherits the owner of its mount point.
 WORKDIR /image
-RUN install -D -s /source/target/release/flotilla bin/flotilla \
+RUN install -D /source/target/release/flotilla bin/flotilla \
  && install /bin/busybox bin/ \
  && busybox --list | grep -vx busybox | xargs -I NAME ln -s busybox bin/NAME \
  && ldd bin/flotilla bin/busybox | grep -oE '\s/\S+' | sort -u | xargs cp --parents -t . \
@@ -34,6 +34,7 @@ WORKDIR /var/lib/flotilla
 VOLUME /var/lib/flotilla
 # Redis clients, other nodes, admin.
 EXPOSE 7001 7101 7201
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["wget", "-q", "-O", "-", "http://127.0.0.1:7201/healthz"]
+# BusyBox ignores no_proxy, so `-Y off` keeps the check away from an http_proxy.
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["wget", "-q", "-Y", "off", "-O", "-", "http://127.0.0.1:7201/healthz"]
 ENTRYPOINT ["flotilla"]
 CMD ["serve"]

@@ -6,8 +6,8 @@
 name: flotilla
 
 x-container: &container
-  image: flotilla
-  # The image is built here. An image of that name in a registry would belong to another project.
+  image: localhost/flotilla
+  # The image is built here, and is in no registry.
   pull_policy: never
   read_only: true
   cap_drop: [ALL]
@@ -23,9 +23,12 @@ x-node: &node
     FLOTILLA_CERTS: /etc/flotilla/certs
     FLOTILLA_PASSWORD_FILE: /etc/flotilla/certs/password
   healthcheck:
-    test: [CMD, wget, -q, -O, "-", "http://127.0.0.1:7201/readyz"]
+    # BusyBox ignores no_proxy, so `-Y off` keeps the check away from an http_proxy.
+    test: [CMD, wget, -q, -Y, "off", -O, "-", "http://127.0.0.1:7201/readyz"]
     interval: 5s
     start_period: 1m
+  # A node sizes its memtables and caches by the limit. Without one, each would plan with the whole machine.
+  mem_limit: 2g
   restart: unless-stopped
   stop_grace_period: 1m
   ulimits:
@@ -51,23 +54,24 @@ services:
       disable: true
     volumes: ["authority:/etc/flotilla/authority", "certs:/etc/flotilla/certs"]
 
+  # `flotilla import` keeps a piped dump in /tmp. That is a volume, since a tmpfs would count against the memory limit.
   node1:
     <<: *node
     command: [serve, --node-id, "1"]
     ports: ["127.0.0.1:7001:7001", "127.0.0.1:7201:7201"]
-    volumes: ["node1:/var/lib/flotilla", "certs:/etc/flotilla/certs:ro"]
+    volumes: ["node1:/var/lib/flotilla", "certs:/etc/flotilla/certs:ro", /tmp]
 
   node2:
     <<: *node
     command: [serve, --node-id, "2"]
     ports: ["127.0.0.1:7002:7001", "127.0.0.1:7202:7201"]
-    volumes: ["node2:/var/lib/flotilla", "certs:/etc/flotilla/certs:ro"]
+    volumes: ["node2:/var/lib/flotilla", "certs:/etc/flotilla/certs:ro", /tmp]
 
   node3:
     <<: *node
     command: [serve, --node-id, "3"]
     ports: ["127.0.0.1:7003:7001", "127.0.0.1:7203:7201"]
-    volumes: ["node3:/var/lib/flotilla", "certs:/etc/flotilla/certs:ro"]
+    volumes: ["node3:/var/lib/flotilla", "certs:/etc/flotilla/certs:ro", /tmp]
 
 volumes:
   authority:

@@ -85,7 +85,8 @@ impl From<flotilla_shard::Entry> for Entry {
 
 /// The time `ms` milliseconds after the Unix epoch, or the latest time that the system can represent.
 pub(crate) fn time_of(ms: u64) -> SystemTime {
-    const FAR: Duration = Duration::from_secs(8_000_000_000_000);
+    /// The times of Windows end in the year 30828.
+    const FAR: Duration = Duration::from_secs(910_000_000_000);
     UNIX_EPOCH.checked_add(Duration::from_millis(ms)).unwrap_or(UNIX_EPOCH + FAR)
 }
 

@@ -169,8 +169,7 @@ impl Survivor {
     /// or there are no writes.
     pub fn newest_write(&self) -> Option<SystemTime> {
         let newest_ms = self.remaining.lock().newest_write_ms;
-        (self.has_others && newest_ms > 0)
-            .then(|| SystemTime::UNIX_EPOCH + Duration::from_millis(newest_ms))
+        (self.has_others && newest_ms > 0).then(|| crate::entry::time_of(newest_ms))
     }
 
     /// Describes the damage accepted with `accepts_loss`. Damaged shards have the rows of their

@@ -9,7 +9,7 @@ use super::file_kind::{FIRST_BYTES, FileKind};
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{FORMAT_19, FORMAT_20, FORMAT_OLDEST, Format, KeyRange, Reader, Writer};
 use std::io::{self, Read};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 /// The newest version of the backup file format. Later releases read all earlier versions.
 pub const FORMAT_VERSION: u32 = 5;
@@ -335,7 +335,7 @@ impl BackupInfo {
             base: begin.base,
             cluster_id: begin.cluster_id,
             cluster_name: begin.cluster_name.clone(),
-            created: SystemTime::UNIX_EPOCH + Duration::from_millis(begin.created_ms),
+            created: crate::entry::time_of(begin.created_ms),
             shards: begin.shards.len(),
             keys: 0,
             bytes: 0,

@@ -1,12 +1,13 @@
 //! The system calls of Windows. `unix.rs` documents the items.
 
 use super::space::Volume;
-use same_file::Handle;
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::windows::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use winapi_util::Handle;
+use winapi_util::file::information;
 
 /// `ERROR_CRC`.
 pub(crate) const BAD_SECTOR: i32 = 23;
@@ -62,7 +63,8 @@ pub fn allocated_bytes(file: &Metadata) -> u64 {
 }
 
 pub(crate) fn is_same_file(file: &File, path: &Path) -> io::Result<bool> {
-    Ok(Handle::from_path(path)? == Handle::from_file(file.try_clone()?)?)
+    // Volumes are not compared, since Wine forgets that of an open file when it is renamed.
+    Ok(information(Handle::from_path_any(path)?)?.file_index() == information(file)?.file_index())
 }
 
 /// Windows has no limit of open files that matters.

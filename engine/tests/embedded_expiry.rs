@@ -151,7 +151,7 @@ async fn a_closure_does_not_combine_an_expired_row_with_a_later_write() {
 async fn a_retry_does_not_take_a_living_fence_for_expired() {
     let [client, db] = client_and_node(|builder| builder).await;
     let (offers, mut reads) = (KeyRange::new("o", Some("p".into())), ReadSet::new(1));
-    reads.add_fence("lock".into(), "holder".into());
+    reads.add_fence("owner".into(), "holder".into());
     let footprint = Footprint { ranges: vec![offers.clone()], ..Footprint::default() };
     let deadline = Instant::now() + DEADLINE;
     let mut locks = db.router().coordinate(footprint, false, deadline).await.unwrap();
@@ -164,9 +164,11 @@ async fn a_retry_does_not_take_a_living_fence_for_expired() {
     locks.commit_fenced(&reads, Vec::new()).await.unwrap();
 
     let (taken, ttl) = (Instant::now(), PAUSE * 6);
-    db.put_with("lock", "holder", &PutOptions::new().expires_in(ttl)).await.unwrap();
+    db.put_with("owner", "holder", &PutOptions::new().expires_in(ttl)).await.unwrap();
     locks.lock().await.unwrap();
+    let scanned = locks.page(&offers, page).await.unwrap().rows;
     let is_in_time = taken.elapsed() < ttl - PAUSE;
+    assert!(!is_in_time || scanned.len() == 1, "{scanned:?}");
     let commit = locks.commit_fenced(&reads, Vec::new()).await.unwrap();
     assert!(!is_in_time || !matches!(commit, Some(Commit::Fenced(_))), "{commit:?}");
     drop(locks);

@@ -328,7 +328,7 @@ impl Coordinator {
                     });
                     break;
                 }
-                if expiry.admit(&map, &alias(key.clone()), &entry) {
+                if expiry.admit(&map, &alias(key.clone()), &entry, &self.fences) {
                     rows.push((key, entry));
                 }
             }

@@ -15,7 +15,7 @@ use crate::route::map::RangeMap;
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::{Entry, GroupId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Times of two shards that differ by more than this are not compared. A transaction would otherwise hide the living rows of a
@@ -38,6 +38,8 @@ pub(super) struct ExpiryWindow {
     locked_age: Duration,
     /// The earliest expiry of the rows that were not hidden.
     first_expiry_ms: Option<u64>,
+    /// The latest expiry of the hidden rows.
+    hidden_ms: u64,
     has_paged: bool,
     shards: BTreeMap<Option<GroupId>, ShardTimes>,
 }
@@ -97,27 +99,27 @@ impl ExpiryWindow {
         shard.paged = Some(key);
     }
 
-    /// Notes a row that a shard has returned. False if it is hidden.
-    pub(super) fn admit(&mut self, map: &RangeMap, key: &Bytes, entry: &Entry) -> bool {
+    /// Notes a row that a shard has returned. False if it is hidden, which none of the `fences` is.
+    pub(super) fn admit(
+        &mut self,
+        map: &RangeMap,
+        key: &Bytes,
+        entry: &Entry,
+        fences: &BTreeSet<Bytes>,
+    ) -> bool {
         let expiry = entry.expires_at_ms.filter(|_| !planted(Mutation::JudgeExpiryPerRead));
         let Some(reported_ms) = expiry else { return true };
         let shard = self.shards.entry(group_of(map, key)).or_default();
         let at_ms = reported_ms.saturating_add_signed(shard.offset_ms);
-        let is_there = at_ms > self.start_ms.unwrap_or(0).saturating_add(self.margin_ms);
+        let is_there = at_ms > self.start_ms.unwrap_or(0).saturating_add(self.margin_ms)
+            || fences.contains(key);
         if is_there {
-            self.note_seen(map, key, entry);
+            self.first_expiry_ms = Some(self.first_expiry_ms.map_or(at_ms, |it| it.min(at_ms)));
         } else if !planted(Mutation::CommitBeforeExpiry) {
+            self.hidden_ms = self.hidden_ms.max(at_ms);
             shard.last_hidden = shard.last_hidden.take().max(Some((reported_ms, key.clone())));
         }
         is_there
-    }
-
-    /// Notes a row that is not hidden, and so must outlive the transaction's reads.
-    pub(super) fn note_seen(&mut self, map: &RangeMap, key: &[u8], entry: &Entry) {
-        let Some(reported_ms) = entry.expires_at_ms else { return };
-        let offset_ms = self.shards.get(&group_of(map, key)).map_or(0, |shard| shard.offset_ms);
-        let at_ms = reported_ms.saturating_add_signed(offset_ms);
-        self.first_expiry_ms = Some(self.first_expiry_ms.map_or(at_ms, |it| it.min(at_ms)));
     }
 
     /// The keys that a transaction of this `age` must lock again to learn how late its pages were.
@@ -127,9 +129,20 @@ impl ExpiryWindow {
         self.shards.values().filter(|_| is_near).filter_map(|it| it.paged.clone()).collect()
     }
 
-    /// True if a row that the transaction has seen had expired at its last lock.
+    /// The time that every row must outlive which the transaction has seen: its last lock, and its hidden rows.
+    fn end_ms(&self) -> u64 {
+        self.locked_ms.max(self.hidden_ms)
+    }
+
+    /// True if a row that the transaction has seen expires too early.
     pub(super) fn is_torn(&self) -> bool {
-        self.first_expiry_ms.is_some_and(|at_ms| at_ms <= self.locked_ms)
+        self.first_expiry_ms.is_some_and(|at_ms| at_ms <= self.end_ms())
+    }
+
+    /// How long until the shard of `key`, whose clock shows `now_ms`, can tell whether a row has expired too early.
+    pub(super) fn lag(&self, map: &RangeMap, key: &[u8], now_ms: u64) -> Duration {
+        let offset_ms = self.shards.get(&group_of(map, key)).map_or(0, |shard| shard.offset_ms);
+        Duration::from_millis(self.end_ms().saturating_sub(now_ms.saturating_add_signed(offset_ms)))
     }
 
     /// The margin for the successor of a torn transaction. It locks all known keys in its first round, so it needs one only
@@ -148,6 +161,21 @@ impl ExpiryWindow {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fences_and_guards_must_outlive_the_hidden_rows() {
+        let window = |hidden_ms| ExpiryWindow {
+            locked_ms: 9000,
+            hidden_ms,
+            first_expiry_ms: Some(9200),
+            ..ExpiryWindow::default()
+        };
+        assert_eq!([0, 9199, 9200].map(|it| window(it).is_torn()), [false, false, true]);
+        let lag = |hidden_ms, now_ms| {
+            window(hidden_ms).lag(&RangeMap::default(), b"a", now_ms).as_millis()
+        };
+        assert_eq!([lag(0, 8970), lag(0, 9001), lag(9100, 9001)], [30, 0, 99]);
+    }
 
     #[test]
     fn a_shard_whose_clock_lags_is_judged_by_that_clock() {

@@ -72,15 +72,23 @@ impl Coordinator {
     /// Checks that the rows which are only guarded have outlived all reads.
     async fn recheck_guards(&self) -> Result<(), LockFailure> {
         let current = self.current.as_ref().filter(|it| it.guards_hold && self.rechecks_guards);
-        let Some(OpenTransaction { transaction, .. }) = current else { return Ok(()) };
-        let until = self.deadline.min(self.core.environment.now() + self.patience);
-        let parts = self.footprint.unread_guards().divide(&self.core.map.load(), transaction);
-        let parts = parts.ok_or(LockFailure::Conflict)?.into_iter();
-        let asked: Vec<_> =
-            parts.map(|(shard, lock)| lock_shard(&self.core, shard, lock, until)).collect();
-        let hold =
-            try_join_all(asked).await?.into_iter().all(|it| it.is_some_and(|it| it.guards_hold));
-        if hold { Ok(()) } else { Err(LockFailure::Conflict) }
+        let Some(OpenTransaction { transaction, expiry, .. }) = current else { return Ok(()) };
+        let (core, map) = (&self.core, &self.core.map.load_full());
+        let recheck = |(shard, lock): (KeyRange, Lock)| async move {
+            loop {
+                let until = self.deadline.min(core.environment.now() + self.patience);
+                let locked = lock_shard(core, shard.clone(), lock.clone(), until).await?;
+                let locked = locked.filter(|it| it.guards_hold).ok_or(LockFailure::Conflict)?;
+                let lag = expiry.lock().lag(map, &lock.guards[0].key, locked.now_ms);
+                if lag.is_zero() {
+                    return Ok(());
+                }
+                self.pause(lag, core.busy()).await.map_err(LockFailure::Final)?;
+            }
+        };
+        let parts = self.footprint.unread_guards().divide(map, transaction);
+        let checks: Vec<_> = parts.ok_or(LockFailure::Conflict)?.into_iter().map(recheck).collect();
+        try_join_all(checks).await.map(drop)
     }
 }
 
@@ -97,9 +105,7 @@ impl OpenTransaction {
         let (rows, mut hidden) = (&mut Arc::make_mut(&mut self.rows).rows, BTreeSet::new());
         for key in &locked.reads {
             let Some(row) = rows.get_mut(key) else { continue };
-            if fences.contains(key) {
-                row.iter().for_each(|entry| expiry.note_seen(&map, key, entry));
-            } else if row.take_if(|entry| !expiry.admit(&map, key, entry)).is_some() {
+            if row.take_if(|entry| !expiry.admit(&map, key, entry, fences)).is_some() {
                 hidden.insert(key);
             }
         }

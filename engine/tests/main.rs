@@ -44,6 +44,8 @@ mod journal_flips;
 mod key_estimates;
 mod kit;
 mod leases;
+// Windows may refuse to delete or move what is open.
+#[cfg(unix)]
 mod lost_files;
 mod meeting;
 mod nodes;

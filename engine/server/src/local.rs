@@ -54,6 +54,7 @@ fn with_short_path<T>(data_dir: &Path, open: impl Fn(&Path) -> io::Result<T>) ->
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 

@@ -167,6 +167,13 @@ impl NewDirectory {
         Ok(RealFs.sync_name(&mark)?)
     }
 
+    /// Waits until all files are closed, so that the caller can delete them.
+    pub(super) fn abandon(self) {
+        drop(self.import);
+        // The caller has an earlier error to report.
+        let _ = self.checkpointer.shutdown();
+    }
+
     fn write_chunk(&mut self) -> Result<(), BackupError> {
         let descriptor = &self.shards[0];
         let import = self.import.get_or_insert_with(|| {

@@ -174,8 +174,22 @@ fn fill(
     options: &RestoreOptions,
     on_progress: &mut dyn FnMut(&Progress),
 ) -> Result<BackupInfo, BackupError> {
-    let users = layers.begin().users.clone();
     let mut target = NewDirectory::create(path, layers.begin(), options)?;
+    if let Err(error) = copy_content(&mut layers, &mut target, path, on_progress) {
+        target.abandon();
+        return Err(error);
+    }
+    target.finish()?;
+    Ok(layers.info())
+}
+
+fn copy_content(
+    layers: &mut Layers,
+    target: &mut NewDirectory,
+    path: &Path,
+    on_progress: &mut dyn FnMut(&Progress),
+) -> Result<(), BackupError> {
+    let users = layers.begin().users.clone();
     // Record that the directory has a user list: from now on a missing list counts as data loss.
     lists::create_user_list(path)?;
     if let Some(users) = users {
@@ -196,6 +210,5 @@ fn fill(
         }
         target.end_source(&shard.range)?;
     }
-    target.finish()?;
-    Ok(layers.info())
+    Ok(())
 }

@@ -4,7 +4,9 @@ use super::BackupError;
 use crate::backup_file::discarded_rows;
 use crate::data::directory::{BACKUP_COPY, COPY_MARK as MARK, JOURNAL, STORE, is_copy};
 use crate::data::losses;
-use flotilla_storage::fs::{DirectoryLock, LOCK_FILE, LockError, free_bytes, lock_to_read};
+use flotilla_storage::fs::{
+    DirectoryLock, FileSystem, LOCK_FILE, LockError, RealFs, free_bytes, lock_to_read,
+};
 use std::ffi::OsString;
 use std::fs;
 use std::io;
@@ -50,6 +52,8 @@ impl WorkingCopy {
             }
             remove_unused(&path)?;
         }
+        // The backup or the recovered directory will lie in the same parent.
+        path.parent().map_or(Ok(()), |parent| RealFs.create_dir_all(parent)).map_err(failed)?;
         create_private(&path).map_err(failed)?;
         let scratch = WorkingCopy { path };
         let failed = |error: io::Error| BackupError::from(error).at(&scratch.path);

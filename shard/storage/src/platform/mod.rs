@@ -29,7 +29,8 @@ pub use durable::{rename_durably, replace_file};
 pub(crate) use space::allocate;
 pub use space::{Volume, volume};
 pub(crate) use system::{
-    BAD_SECTOR, DISK_FULL, Folder, is_same_file, read_at, sync_dir, sync_file_system, write_all_at,
+    BAD_SECTOR, DISK_FULL, Folder, is_same_file, read_at, rename, sync_dir, sync_file_system,
+    write_all_at,
 };
 pub use system::{
     ERROR_NUMBER_MAX, allocated_bytes, allow_many_files, open_files_max, private_folder,

@@ -6,6 +6,7 @@ use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::windows::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use winapi_util::Handle;
 use winapi_util::file::information;
 
@@ -33,6 +34,18 @@ pub(crate) fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result
         }
     }
     Ok(())
+}
+
+pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    for pause_ms in [1, 10, 100, 500] {
+        match fs::rename(from, to) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
+            result => return result,
+        }
+        // A reader, such as a virus scanner, must close the file.
+        std::thread::sleep(Duration::from_millis(pause_ms));
+    }
+    fs::rename(from, to)
 }
 
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
@@ -100,7 +113,7 @@ impl Folder {
     }
 
     pub(crate) fn rename(&self, from: &OsStr, to: &OsStr) -> io::Result<()> {
-        fs::rename(self.path.join(from), self.path.join(to))
+        rename(self.path.join(from), self.path.join(to))
     }
 
     pub(crate) fn remove(&self, name: &OsStr) -> io::Result<()> {

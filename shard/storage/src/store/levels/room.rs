@@ -105,7 +105,10 @@ impl StepRoom {
     /// other files fill and free the disk too.
     pub(crate) fn should_check_merges(&self, store: &Store) -> bool {
         match self.starved_at {
-            Some(before) => store.free_bytes().is_some_and(|free| free > before),
+            // On a volume that reports no size, only an attempt can tell.
+            Some(before) => {
+                store.free_bytes().is_some_and(|free| free > before || free == u64::MAX)
+            }
             None => store.scarce_bytes().is_some(),
         }
     }

@@ -113,7 +113,7 @@ impl Folder {
     }
 
     pub(crate) fn rename(&self, from: &OsStr, to: &OsStr) -> io::Result<()> {
-        rename(self.path.join(from), self.path.join(to))
+        rename(&self.path.join(from), &self.path.join(to))
     }
 
     pub(crate) fn remove(&self, name: &OsStr) -> io::Result<()> {

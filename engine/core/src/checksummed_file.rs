@@ -4,8 +4,7 @@
 
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, Reader, Writer};
-use flotilla_storage::fs::RealFs;
-use flotilla_storage::platform::replace_file;
+use flotilla_storage::fs::{RealFs, replace_file};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;

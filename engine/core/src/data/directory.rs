@@ -32,9 +32,10 @@ use flotilla_router::cluster::bootstrap::{
 };
 use flotilla_router::cluster::upgrade::Marks;
 use flotilla_shard::{FORMAT_FOUNDED, FORMAT_OLDEST, Format, NodeId};
-use flotilla_storage::fs::{DirectoryLock, FileSystem, LockError, RealFs, read_exact_at};
+use flotilla_storage::fs::{
+    DirectoryLock, FileSystem, LockError, RealFs, read_exact_at, replace_file,
+};
 use flotilla_storage::journal;
-use flotilla_storage::platform::replace_file;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};

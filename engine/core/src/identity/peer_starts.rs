@@ -5,8 +5,7 @@
 
 use flotilla_router::transport::{Start, Starts};
 use flotilla_shard::NodeId;
-use flotilla_storage::fs::RealFs;
-use flotilla_storage::platform::replace_file;
+use flotilla_storage::fs::{RealFs, replace_file};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;

@@ -20,6 +20,7 @@
 //! What is absent: caching, retries, formats.
 
 mod database;
+mod durable;
 mod lock;
 mod overlay;
 mod real;
@@ -32,6 +33,8 @@ use std::sync::Arc;
 
 pub(crate) use database::DatabaseFile;
 pub use database::OpenBackend;
+#[doc(hidden)]
+pub use durable::{rename_durably, replace_file};
 pub use lock::{DirectoryLock, LOCK_FILE, LockError};
 pub(crate) use overlay::Overlay;
 pub use overlay::read_only;

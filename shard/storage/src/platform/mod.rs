@@ -3,16 +3,14 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `clock` | the monotonic clock that counts sleep |
-//! | `durable` | replacing a file so that a crash leaves the old or the new one |
 //! | `space` | allocation and free space |
 //! | `unix`, `windows` | the system calls; both have the same items |
 //!
-//! `docs/reference/platforms.md` lists the differences that users notice.
+//! `docs/reference/platforms.md` lists the differences that users notice. `fs/durable.rs` replaces files by these calls.
 //!
 //! What is absent: tuning and diagnosis that only Linux has. They stay with their one user, and fall back to nothing.
 
 mod clock;
-mod durable;
 mod space;
 #[cfg(unix)]
 mod unix;
@@ -25,7 +23,6 @@ use unix as system;
 use windows as system;
 
 pub use clock::monotonic_time;
-pub use durable::{rename_durably, replace_file};
 pub(crate) use space::allocate;
 pub use space::{Volume, volume};
 pub(crate) use system::{

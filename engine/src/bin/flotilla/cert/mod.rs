@@ -17,8 +17,7 @@ use flotilla::server::certs::{AUTHORITIES, CERTIFICATE, KEY};
 use flotilla::settings::check_cluster_name;
 use flotilla_router::printable;
 use flotilla_router::transport::tls::{Check, Contents, Tls, plain_pem};
-use flotilla_storage::fs::{FileSystem, RealFs};
-use flotilla_storage::platform::rename_durably;
+use flotilla_storage::fs::{FileSystem, RealFs, rename_durably};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose, SanType,

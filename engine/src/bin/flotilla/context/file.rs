@@ -10,8 +10,7 @@ use std::path::{Path, PathBuf};
 
 use flotilla::server::process::Failure;
 use flotilla::settings::typed;
-use flotilla_storage::fs::{FileSystem, RealFs};
-use flotilla_storage::platform::rename_durably;
+use flotilla_storage::fs::{FileSystem, RealFs, rename_durably};
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 /// Maximum size of the contexts file, enough for thousands of contexts.

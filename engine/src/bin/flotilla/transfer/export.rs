@@ -14,8 +14,7 @@ use flotilla::backup::Encrypted;
 use flotilla::server::process::{Failure, complain};
 use flotilla::server::resp::{DATABASES, split_stored_key, stored_key};
 use flotilla::splits::{escape_key, parse_key};
-use flotilla_storage::fs::{FileSystem, RealFs};
-use flotilla_storage::platform::rename_durably;
+use flotilla_storage::fs::{FileSystem, RealFs, rename_durably};
 use indicatif::ProgressBar;
 use tempfile::NamedTempFile;
 

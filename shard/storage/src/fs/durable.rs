@@ -2,7 +2,7 @@
 //!
 //! After a crash or an error the name leads to the whole old or the whole new content.
 
-use crate::fs::{FileSystem, RealFs};
+use super::{FileSystem, RealFs};
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::Path;

@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn the_bytes_of_a_report_never_change() {
         let exchange = ReportExchange { me: NodeId(1), losses: Arc::default() };
-        exchange.receive(Bytes::from_static(&[3, 2, 2, 3]));
-        assert_eq!(exchange.report()[..], [1, 1, 3]);
+        exchange.receive(Bytes::from_static(b"\x03\0\0\0\0\0\0\0\x01\0\0\0\x03\0\0\0\0\0\0\0"));
+        assert_eq!(exchange.report()[..], *b"\x01\0\0\0\0\0\0\0\x01\0\0\0\x03\0\0\0\0\0\0\0");
     }
 }

@@ -41,6 +41,10 @@ impl World {
     /// Checks the progress of a random follower. Does nothing if no shard can spare one.
     pub(super) fn check_catch_up(&mut self) -> Result<(), Violation> {
         let Some((shard, at)) = self.choose_follower() else { return Ok(()) };
+        // An interrupted restore leaves its keys closed, so the load would be refused.
+        if self.hosted(shard.group).iter().any(|(_, it)| it.status.is_restoring()) {
+            return Ok(());
+        }
         let bandwidth = self.sim.random.pick(&[10_000, 30_000, 60_000]);
         let missed = self.sim.random.pick(&[0, KEYS, KEYS]);
         let hosted = self.hosted(shard.group).into_iter();

@@ -96,6 +96,24 @@ mutations! {
     UpdateSharedRows "update shared rows in place",
     /// Merging LSM levels removes the merged rows from a table although another record shares them.
     TrimSharedRows "trim rows that another shard shares",
+    /// A record refers to a table file whose content was not synced.
+    CommitUnsyncedTableFile "commit an unsynced table file",
+    /// A record refers to a table file whose folder was not synced.
+    CommitUnsyncedTableName "commit a table file with an unsynced name",
+    /// Table files are removed while the outcome of a commit is unknown.
+    RemoveFilesInDoubt "remove table files while a commit is in doubt",
+    /// Table files are removed although a damaged record may refer to them.
+    RemoveFilesOfDamagedRecord "remove the table files of a damaged record",
+    /// A shard that has shrunk to one table file is recorded as one without levels.
+    LoneFileLosesLevels "record a lone table file without levels",
+    /// A read point or an export keeps the table files of all shards.
+    ReaderHoldsAllFiles "hold the table files of all shards",
+    /// A lookup goes on to older levels after a block that cannot be read.
+    ReadBelowBadBlock "read below a bad block",
+    /// A table file stays although few of its rows are in use.
+    KeepSparseFiles "keep sparse table files",
+    /// A store switches to table files while the previous release may still open it.
+    TableFilesBeforeUpgrade "write table files before the upgrade",
     /// A replica passes an adoption with its own, empty rows.
     AdoptWithoutGift "pass an adoption without the gift",
     /// A member that is added after an adoption accepts entries and snapshots from before it.

@@ -31,7 +31,7 @@
 use super::Replica;
 use super::catch_up::CatchUps;
 use crate::descriptor::NodeId;
-use crate::format::{FORMAT_19, FORMAT_20};
+use crate::format::{FORMAT_19, FORMAT_20, FORMAT_21};
 use crate::machine::{Machine, ShardMeta};
 use crate::replica::effects::{Effects, Now, Observed, SnapshotOrder, refuse};
 use crate::request::Refusal;
@@ -367,6 +367,9 @@ impl Replica {
         }
         if self.machine.format() >= FORMAT_20 {
             self.machine.shard().record_peak();
+        }
+        if self.machine.format() >= FORMAT_21 {
+            self.machine.shard().use_table_files();
         }
         let frozen = self.machine.shard_mut().freeze(applied_at, meta, stamp_ms);
         self.frozen_through = applied.index;

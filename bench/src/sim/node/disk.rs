@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use flotilla_shard::{Inventory, Reader, Writer};
 use flotilla_storage::fs::{File, FileSystem, read_exact_at};
 use flotilla_storage::sim::SimFs;
-use flotilla_storage::store::{Space, Store, StoreFile};
+use flotilla_storage::store::{Space, Store, StoreFile, TablePlace};
 use redb::StorageBackend;
 
 /// The folder of the journal.
@@ -144,6 +144,10 @@ impl StoreFile for SimStoreFile {
         *self.space.lock().expect("no thread panics while holding it")
     }
 
+    fn table_place(&self) -> Option<TablePlace> {
+        Some(TablePlace::simulated(Arc::new(self.fs.clone()), Path::new(STORE)))
+    }
+
     fn create_sibling(&self) -> io::Result<Box<dyn StorageBackend>> {
         self.fs.create_dir_all(Path::new(STORE))?;
         self.remove_sibling()?;
@@ -241,6 +245,6 @@ impl SpaceMonitor {
         let free = disk_bytes.saturating_sub(taken);
         self.is_full = free < if self.is_full { reserve + reserve / 2 } else { reserve };
         self.is_scarce = free < reserve * 2;
-        self.place.set_space(Space { taken, free });
+        self.place.set_space(Space { taken: self.store.redb_live_bytes(), free });
     }
 }

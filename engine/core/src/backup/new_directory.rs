@@ -15,7 +15,9 @@ use flotilla_router::cluster::upgrade::Marks;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::machine::sessions::SessionTable;
 use flotilla_shard::raft::{HardState, Index, Term};
-use flotilla_shard::{Descriptor, FORMAT_OLDEST, FORMAT_WITH_USERS, Format, KeyRange, NodeId};
+use flotilla_shard::{
+    Descriptor, FORMAT_21, FORMAT_OLDEST, FORMAT_WITH_USERS, Format, KeyRange, NodeId,
+};
 use flotilla_storage::fs::{FileSystem, RealFs};
 use flotilla_storage::journal::{Change, Journal, JournalOptions, Write};
 use flotilla_storage::store::{
@@ -110,6 +112,15 @@ impl NewDirectory {
     /// Begins a shard of the backup; its rows follow.
     pub(super) fn begin_source(&mut self, shard: &LayerShard) -> Result<(), BackupError> {
         let (meta, clock) = shard.meta()?;
+        if meta.format > self.format {
+            // Mark the directory with the new format before any data in that format is written.
+            self.format = meta.format;
+            let marks = Marks { marked: self.format, ..Marks::default() };
+            self.directory.set_marks(marks).map_err(storage_error)?;
+        }
+        if self.format >= FORMAT_21 {
+            self.checkpointer.store().use_table_files();
+        }
         // A shard that stays as it was keeps its clock, by which its sessions and watches are timed too.
         let keeps_clock = self.shards[0].range == shard.range && clock.can_go_on();
         self.converter = (!keeps_clock).then_some(clock);
@@ -198,12 +209,7 @@ impl NewDirectory {
         let group = descriptor.group;
         let end = descriptor.range.end.clone();
         let (version, meta) = self.meta(descriptor);
-        if meta.format > self.format {
-            // Mark the directory with the new format before any data in that format is written.
-            self.format = meta.format;
-            let marks = Marks { marked: self.format, ..Marks::default() };
-            self.directory.set_marks(marks).map_err(storage_error)?;
-        }
+
         let check = std::mem::take(&mut self.check);
         let (rows, digest) = (check.rows(), check.digest());
         let whole = ImportEnd { applied: APPLIED, version, meta: meta.encode(), rows, digest };

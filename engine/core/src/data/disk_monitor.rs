@@ -391,7 +391,7 @@ pub(crate) fn probe(
 ) -> DiskProbe {
     let directory = directory.to_owned();
     let mut has_warned = false;
-    let mut blocks = SharedBlocks::of(directory.join(STORE).join("store.redb"), reserve_bytes / 4);
+    let mut blocks = SharedBlocks::of(directory.join(STORE), reserve_bytes / 4);
     Box::new(move || {
         let volume = flotilla_storage::platform::volume(&directory);
         let free = volume.as_ref().map(|it| it.free_bytes);

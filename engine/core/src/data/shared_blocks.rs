@@ -1,4 +1,4 @@
-//! Finds out whether a snapshot or a reflink copy holds blocks of the store's file, as on btrfs and XFS.
+//! Finds out whether a snapshot or a reflink copy holds blocks of the store's files, as on btrfs and XFS.
 //!
 //! Overwriting such a block takes a new one and frees none. The file system marks these extents as shared.
 
@@ -10,7 +10,7 @@ const EXTENTS_PER_STEP: usize = 4096;
 /// The shared bytes of each extent of a file.
 type Extents = Box<dyn Iterator<Item = u64> + Send>;
 
-/// A repeated scan of the extents of a file.
+/// A repeated scan of the extents of a store.
 pub(super) struct SharedBlocks {
     list: Box<dyn FnMut() -> Extents + Send>,
     /// Up to this many shared bytes are harmless.
@@ -23,8 +23,9 @@ pub(super) struct SharedBlocks {
 
 impl SharedBlocks {
     /// A file whose extents cannot be listed counts as not shared.
-    pub(super) fn of(file: PathBuf, bytes_max: u64) -> SharedBlocks {
-        let list = move || extents(&file);
+    pub(super) fn of(store: PathBuf, bytes_max: u64) -> SharedBlocks {
+        let list =
+            move || -> Extents { Box::new(files_of(&store).flat_map(|file| extents(&file))) };
         SharedBlocks { list: Box::new(list), bytes_max, scan: None, is_shared: false }
     }
 
@@ -47,6 +48,14 @@ impl SharedBlocks {
         self.scan = Some((extents, found));
         self.is_shared
     }
+}
+
+/// The redb file in the folder `store`, and the table files in its subfolders.
+fn files_of(store: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let list = |folder: PathBuf| {
+        folder.read_dir().into_iter().flatten().map_while(Result::ok).map(|it| it.path())
+    };
+    std::iter::once(store.join("store.redb")).chain(list(store.to_owned()).flat_map(list))
 }
 
 #[cfg(target_os = "linux")]

@@ -44,7 +44,9 @@ pub fn fitting_connections(wanted: usize, lanes: usize) -> usize {
 }
 
 fn connections_within(files: u64, wanted: usize, lanes: usize) -> usize {
-    let reserve = FILES_OF_NODE + FILES_PER_LANE * lanes as u64;
+    let reserve = FILES_OF_NODE
+        + FILES_PER_LANE * lanes as u64
+        + flotilla_shard::platform::open_table_files_max(files);
     // With fewer files than the reserve, clients still get a share, so that operators can connect.
     let fitting = files.saturating_sub(reserve).max(files / 8);
     wanted.min(usize::try_from(fitting).unwrap_or(usize::MAX))

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use flotilla::splits::escape_key;
 use flotilla_shard::machine::ShardMeta;
-use flotilla_storage::fs::{DirectoryLock, LOCK_FILE, LockError, lock_to_read, read_only};
+use flotilla_storage::fs::{DirectoryLock, LOCK_FILE, LockError, lock_to_read};
 use flotilla_storage::journal::{Inspection, PlaceKind, inspect};
 use flotilla_storage::pages::PageId;
 use flotilla_storage::store::{PageOptions, ShardState, Store, StoreMetrics, StoreOptions};
@@ -260,7 +260,7 @@ impl StoreReport {
             return Err(Failure::usage(format!("{} does not exist", path.display())));
         }
         let options = StoreOptions::default();
-        let opened = Store::open_with_backend(read_only(path), options, StoreMetrics::new());
+        let opened = Store::open_read_only(dir, options, StoreMetrics::new());
         let (store, states) = match opened {
             Ok(opened) => opened,
             Err(error) => {
@@ -374,6 +374,9 @@ impl ShardReport {
                 Err(error) => damage = Some(error.to_string()),
             }
         }
+        // No scan reads the filters.
+        let damage =
+            damage.or_else(|| Some(store.check_table_files(state.group).err()?.to_string()));
         ShardReport { state, range: format!("[{from}, {to})"), rows_read, damage }
     }
 }

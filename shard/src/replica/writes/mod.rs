@@ -33,7 +33,7 @@ use crate::command::{
     HandoverOutcome, HandoverStep, Origin, TransactionStep, Write, WriteOutcome,
 };
 use crate::descriptor::META_GROUP;
-use crate::format::{FORMAT_10, FORMAT_19, FORMAT_20, Format};
+use crate::format::{FORMAT_10, FORMAT_19, FORMAT_20, FORMAT_21, Format};
 use crate::machine::sessions::SessionLookup;
 use crate::machine::{Fetched, is_lost, lost_row};
 use crate::replica::effects::{Effects, Now, RowRead, RowsUnread, answer, refuse};
@@ -783,6 +783,9 @@ impl Replica {
             // On a new node no shard has been upgraded yet, and the first snapshot would become one
             // long table, which is slow to divide in a split.
             self.machine.shard().use_levels();
+        }
+        if format >= FORMAT_21 {
+            self.machine.shard().use_table_files();
         }
         let proposing = Some(FormatProposal { term: self.raft.term(), format });
         let is_needed = self.machine.format() < format && self.proposed_format != proposing;

@@ -54,6 +54,15 @@ pub trait FileSystem: Send + Sync + 'static {
     /// [`io::ErrorKind::NotFound`] when the file does not exist.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
+    /// Opens an existing file that is only read, which needs no permission to write it.
+    ///
+    /// # Errors
+    ///
+    /// As [`FileSystem::open`].
+    fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.open(path)
+    }
+
     /// Creates an empty file. Its name is durable only after [`FileSystem::sync_dir`].
     ///
     /// # Errors

@@ -20,6 +20,10 @@ impl FileSystem for RealFs {
         Ok(Arc::new(RealFile { file, is_sparse: false }))
     }
 
+    fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        Ok(Arc::new(RealFile { file: fs::File::open(path)?, is_sparse: false }))
+    }
+
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let file = fs::OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
         Ok(Arc::new(RealFile { file, is_sparse: false }))

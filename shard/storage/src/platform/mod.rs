@@ -33,6 +33,12 @@ pub use system::{
     ERROR_NUMBER_MAX, allocated_bytes, allow_many_files, open_files_max, private_folder,
 };
 
+/// How many table files stay open in a process that may open `files`. The first 1,024 are left to connections,
+/// the journal, and the program that embeds the store.
+pub fn open_table_files_max(files: u64) -> u64 {
+    files.saturating_sub(1024) / 4
+}
+
 /// A file without a name, which is gone when it is closed. On Linux it needs no writable folder.
 pub(crate) fn unnamed_file() -> std::io::Result<std::fs::File> {
     #[cfg(target_os = "linux")]

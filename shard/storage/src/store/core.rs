@@ -1,7 +1,7 @@
 //! The state that all shards of a store share: the redb file, its key counts, and the cache of
 //! memtables that are already merged.
 
-use super::file::RedbFile;
+use super::catalog::RedbFile;
 use super::key_counts::KeyCounts;
 use super::memtable::merged::MergedMemtables;
 use super::metrics::StoreMetrics;

@@ -46,7 +46,7 @@ pub enum StoreError {
     Corrupt {
         /// The shard whose data is damaged.
         group: GroupId,
-        /// The table in the redb file, by name.
+        /// The name of the table in the redb file, or of the table file.
         table: String,
         /// Description of the mismatch.
         what: String,
@@ -141,6 +141,8 @@ impl StoreError {
     pub(crate) fn is_io(&self) -> bool {
         match self {
             Self::Database { source, .. } => matches!(**source, redb::Error::Io(_)),
+            // A lack of descriptors or permissions must never count as a bad sector.
+            Self::File { source, .. } => source.raw_os_error() == Some(crate::platform::BAD_SECTOR),
             _ => false,
         }
     }
@@ -171,6 +173,15 @@ impl StoreError {
         match self {
             Self::UnknownOutcome { source } => source.is_consequence(),
             Self::Closed { .. } | Self::Reopened => true,
+            _ => false,
+        }
+    }
+
+    /// True if the error is about the table or file with this name.
+    pub(crate) fn is_about(&self, name: &str) -> bool {
+        match self {
+            Self::Corrupt { table, .. } => table == name,
+            Self::File { path, .. } => path.ends_with(name),
             _ => false,
         }
     }

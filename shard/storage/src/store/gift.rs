@@ -18,9 +18,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::catalog::RedbFile;
 use super::error::StoreError;
-use super::file::RedbFile;
-use super::file::record::{ShardState, gift_number, taker_of};
+use super::record::{ShardState, gift_number, taker_of};
 use super::transfer::import::{ImportDone, replace_record};
 use super::{Shard, Store};
 use crate::GroupId;

@@ -1,4 +1,4 @@
-//! The number of client keys in redb, for shards whose rows include collection
+//! The number of client keys on disk, for shards whose rows include collection
 //! [pages](crate::pages).
 //!
 //! Records count rows of both kinds, so the checkpoint thread derives the keys from the extents. An
@@ -13,13 +13,14 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
+use super::catalog::RedbFile;
 use super::error::{StoreError, guarded};
-use super::file::RedbFile;
-use super::file::hidden::SAMPLES;
-use super::file::record::Extent;
-use super::file::shard_rows::{ShardRows, StoredRows};
-use super::file::totals::mix;
+use super::record::Extent;
 use super::row;
+use super::snapshot::shard_rows::ShardRows;
+use super::table::Walk;
+use super::table::summary::SAMPLES;
+use super::table::totals::mix;
 use crate::GroupId;
 use crate::pages;
 use crate::range::KeyRange;
@@ -90,10 +91,12 @@ fn count_extents(
         return Ok(None);
     }
     let mut counted = Vec::new();
+    let known: BTreeMap<_, _> =
+        before.extents.iter().map(|it| ((it.extent.table, &it.extent.clip.start), it)).collect();
     for (position, extent) in rows.state.to_levels().into_iter().flatten().enumerate() {
         let is_above = rows.is_above(position);
         let is_same = |it: &&ExtentKeys| it.extent == extent && it.is_above == is_above;
-        let added = match before.extents.iter().find(is_same) {
+        let added = match known.get(&(extent.table, &extent.clip.start)).copied().filter(is_same) {
             Some(known) => known.added,
             None if is_above => added_keys(rows, position, key_entries(rows, position, &extent)?)?,
             None => key_entries(rows, position, &extent)? as i64,
@@ -106,7 +109,7 @@ fn count_extents(
 fn has_pages(rows: &ShardRows) -> Result<bool, StoreError> {
     for position in 0..rows.state.extents.len() {
         let first = rows.walk(position, &pages::range())?.and_then(|mut walk| walk.next());
-        if first.transpose().map_err(walking)?.is_some() {
+        if first.transpose()?.is_some() {
             return Ok(true);
         }
     }
@@ -114,20 +117,23 @@ fn has_pages(rows: &ShardRows) -> Result<bool, StoreError> {
 }
 
 /// The entries of an extent on both sides of the pages.
-fn walk_keys(rows: &ShardRows, position: usize) -> Result<Vec<StoredRows>, StoreError> {
+fn walk_keys(rows: &ShardRows, position: usize) -> Result<Vec<Walk>, StoreError> {
     let sides = KeyRange::gaps_between(std::iter::once(&pages::range()));
     sides.iter().filter_map(|side| rows.walk(position, side).transpose()).collect()
 }
 
-/// The number of rows and tombstones of client keys in an extent. Keys and pages are read in turns,
+/// The number of rows and tombstones of client keys in an extent. In redb, keys and pages are read in turns,
 /// until those that are fewer have ended.
 fn key_entries(rows: &ShardRows, position: usize, extent: &Extent) -> Result<u64, StoreError> {
+    if let Some(totals) = extent.totals.filter(|_| extent.table.is_file()) {
+        return Ok(totals.rows.saturating_sub(rows.totals_in(position, &pages::range())?.rows));
+    }
     let mut page_entries = rows.walk(position, &pages::range())?.into_iter().flatten();
     let mut count = 0;
     for entry in walk_keys(rows, position)?.into_iter().flatten() {
-        entry.map_err(walking)?;
+        entry?;
         if let Some(totals) = extent.totals
-            && page_entries.next().transpose().map_err(walking)?.is_none()
+            && page_entries.next().transpose()?.is_none()
         {
             return Ok(totals.rows.saturating_sub(count));
         }
@@ -138,20 +144,21 @@ fn key_entries(rows: &ShardRows, position: usize, extent: &Extent) -> Result<u64
 
 /// Estimates how an extent above the base, with so many `entries` of keys, changes their number.
 fn added_keys(rows: &ShardRows, position: usize, entries: u64) -> Result<i64, StoreError> {
+    if let Some(summary) = rows.summary(position)? {
+        let added = i128::from(summary.added_keys) * i128::from(entries);
+        return Ok(added.checked_div(summary.key_entries.into()).unwrap_or(0) as i64);
+    }
     let every = entries.div_ceil(SAMPLES).max(1);
     let (mut samples, mut added) = (0_i64, 0_i64);
     for (number, entry) in (0_u64..).zip(walk_keys(rows, position)?.into_iter().flatten()) {
-        let (key, stored) = entry.map_err(walking)?;
+        let entry = entry?;
         // A fixed stride would be fooled by keys that alternate, such as an object and its lock.
         if number % every == mix(number / every) % every {
-            let is_row = matches!(row::decode_entry(key.value(), stored.value()), Ok(Some(_)));
-            added += i64::from(is_row) - i64::from(rows.is_below(position, key.value())?);
+            let is_row = matches!(row::decode_entry(entry.key(), entry.stored()), Ok(Some(_)));
+            let below = rows.get_below(rows.level_of(position), entry.key())?;
+            added += i64::from(is_row) - i64::from(below.is_some());
             samples += 1;
         }
     }
     Ok((added * entries as i64).checked_div(samples).unwrap_or(0))
-}
-
-fn walking(error: redb::StorageError) -> StoreError {
-    StoreError::database("walk over rows", error)
 }

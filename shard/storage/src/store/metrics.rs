@@ -4,6 +4,7 @@ use prometheus::core::Collector;
 use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 
 use super::checkpoint::progress::CheckpointProgress;
+use super::table::metrics::FileMetrics;
 
 /// The store's metrics. Clones share the same counters.
 #[derive(Clone, Debug)]
@@ -14,6 +15,7 @@ pub struct StoreMetrics {
     pub(crate) checkpoint_failures_total: IntCounter,
     pub(crate) rewrites_total: IntCounter,
     pub(crate) levels: LevelMetrics,
+    pub(crate) files: FileMetrics,
     pub(crate) reopens_total: IntCounter,
     pub(crate) renewals_total: IntCounter,
     pub(crate) damaged_pages_total: IntCounter,
@@ -50,6 +52,7 @@ pub(crate) struct LevelMetrics {
     pub(crate) merges_total: IntCounter,
     pub(crate) merge_bytes_total: IntCounter,
     pub(crate) above_max: IntGauge,
+    pub(crate) above_bytes: IntGauge,
 }
 
 impl LevelMetrics {
@@ -61,7 +64,11 @@ impl LevelMetrics {
             ),
             merge_bytes_total: counter(
                 "flotilla_store_level_merge_bytes_total",
-                "Bytes that merging levels wrote to the redb file.",
+                "Bytes that merging levels wrote to the disk.",
+            ),
+            above_bytes: gauge(
+                "flotilla_store_level_pending_bytes",
+                "Bytes in the levels above the bases, which merges have yet to move down.",
             ),
             above_max: gauge(
                 "flotilla_store_levels_max",
@@ -92,7 +99,7 @@ impl StoreMetrics {
             ),
             checkpoint_bytes_total: counter(
                 "flotilla_store_checkpoint_bytes_total",
-                "Bytes that checkpoints wrote to the redb file.",
+                "Bytes that checkpoints wrote to the disk.",
             ),
             checkpoint_failures_total: counter(
                 "flotilla_store_checkpoint_failures_total",
@@ -103,6 +110,7 @@ impl StoreMetrics {
                 "Shards whose rows a checkpoint rewrote into a new table.",
             ),
             levels: LevelMetrics::new(),
+            files: FileMetrics::new(),
             reopens_total: counter(
                 "flotilla_store_reopens_total",
                 "Times the redb file was reopened after a failure.",
@@ -148,7 +156,7 @@ impl StoreMetrics {
             redb_file_bytes: gauge("flotilla_store_redb_file_bytes", "Length of the redb file."),
             live_bytes: gauge(
                 "flotilla_store_live_bytes",
-                "Bytes of keys and stored values of all rows in the redb file.",
+                "Bytes of keys and stored values of all rows on disk, before compression.",
             ),
             checkpoints_total: counter(
                 "flotilla_store_checkpoints_total",
@@ -212,6 +220,8 @@ impl StoreMetrics {
             Box::new(self.corruptions_total.clone()),
             Box::new(self.read_pool_panics_total.clone()),
         ];
+        self.files.register(registry)?;
+        registry.register(Box::new(self.levels.above_bytes.clone()))?;
         collectors.into_iter().try_for_each(|collector| registry.register(collector))
     }
 }
@@ -222,11 +232,11 @@ impl Default for StoreMetrics {
     }
 }
 
-fn counter(name: &str, help: &str) -> IntCounter {
+pub(super) fn counter(name: &str, help: &str) -> IntCounter {
     IntCounter::new(name, help).expect("a valid metric")
 }
 
-fn gauge(name: &str, help: &str) -> IntGauge {
+pub(super) fn gauge(name: &str, help: &str) -> IntGauge {
     IntGauge::new(name, help).expect("a valid metric")
 }
 

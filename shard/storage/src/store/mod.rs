@@ -1,4 +1,4 @@
-//! The store: one memtable for each shard above one redb file for the node.
+//! The store: one memtable for each shard above its tables, and one redb file as their catalogue.
 //!
 //! Applying a command to redb costs tens of microseconds and a sync. Applying it to a memtable
 //! costs well under one microsecond and no sync, because the journal already has the command. So
@@ -30,92 +30,95 @@
 //! What is absent: the log, leadership, the meaning of terms (labels here), and clocks: callers
 //! pass in the time. `docs/internals/formats/store.md` describes the bytes on disk.
 //!
-//! * `core`: the state that all shards share.
-//! * `shard`, `stack`, `view`, `cursor`, `keys_cursor`, `row`: one shard for its writer and its
-//!   readers.
-//! * `pinned_rows`, `transfer_cursor`: all rows of a shard at one version, for a backup.
-//! * `gaps`, `gap_finder`: ranges of deleted keys that scans jump over.
-//! * `key_counts`: how many of the rows in redb are keys, and not pages of collections.
-//! * `memtable`: rows in memory.
-//! * `file`: the redb file and its published snapshot.
-//! * `checkpoint`: from frozen memtables into redb.
-//! * `levels`: merging the LSM levels that checkpoints of large shards add.
-//! * `maintenance`: damage, reopening, and reclaiming space.
-//! * `transfer`: all rows of a shard to and from other nodes.
-//! * `gift`: all rows of a shard to another shard of this store, without copying them.
-//! * `awaited`: the gifts and adoptions that interrupt other work.
-//! * `panics`: catches panics of redb, bypassing the program's panic hook.
-//! * `read_pool`: threads for reads that may wait for the disk.
+//! Small shards have their rows in redb. Large ones are LSM levels of immutable files, and redb has only their records.
+//! Either way a commit of redb is the only commit point.
+//!
+//! | folder | subject |
+//! | --- | --- |
+//! | `memtable` | rows in memory |
+//! | `table` | rows on disk: trees in redb and compressed files, behind one interface |
+//! | `record` | a shard's applied index, and the parts of tables that form its levels |
+//! | `snapshot` | all records and their rows as of one commit |
+//! | `database`, `catalog` | the redb file; its commits, their failures, and which files are needed |
+//! | `read` | lookups and scans through memtables and snapshot |
+//! | `checkpoint`, `merge` | flushing memtables into tables; merging levels |
+//! | `transfer` | all rows of a shard to and from other nodes |
+//! | `trees` | upkeep that only tables in redb need |
+//!
+//! Beside them, `shard` and `stack` are one shard for its writer, `row` is the stored form of a row, `gift` passes tables
+//! to another shard, and `key_counts` tells keys from pages of collections.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use self::catalog::RedbFile;
 use self::core::StoreCore;
-use self::file::RedbFile;
-use self::file::location::{self, UnreplaceableFile};
-use self::file::record::is_gift;
+use self::database::location::{self, UnreplaceableFile};
 use self::key_counts::KeyCounts;
 use self::memtable::merged::MergedMemtables;
+use self::record::is_gift;
 use self::stack::ShardShared;
 
 use crate::GroupId;
 use crate::range::KeyRange;
 
 mod awaited;
+mod catalog;
 mod checkpoint;
 mod core;
-mod cursor;
+mod database;
 mod error;
-mod file;
-mod gap_finder;
-mod gaps;
 mod gift;
 mod key_counts;
-mod keys_cursor;
-mod levels;
-mod maintenance;
 mod memtable;
+mod merge;
 mod metrics;
 mod options;
 mod panics;
-mod pinned_rows;
-mod read_pool;
+mod read;
+mod record;
 mod row;
 mod shard;
+mod snapshot;
 mod stack;
+mod table;
+mod table_place;
 mod transfer;
-mod transfer_cursor;
-mod view;
+mod trees;
 
+pub use catalog::contents::DamagedShard;
 pub use checkpoint::CheckpointReport;
 pub use checkpoint::completion::{CheckpointCompletion, Checkpointed};
 pub use checkpoint::handle::{CheckpointHandle, Checkpointer};
 pub use checkpoint::inline::{CheckpointWork, NextTurn};
 pub use checkpoint::progress::CheckpointProgress;
+pub use database::FORMAT_VERSION;
+pub use database::backend::OpenBackend;
+pub use database::location::{Space, StoreFile};
+pub use database::page_checksums::Pages;
 pub use error::StoreError;
-pub use file::backend::OpenBackend;
-pub use file::catalog::DamagedShard;
-pub use file::database::FORMAT_VERSION;
-pub use file::location::{Space, StoreFile};
-pub use file::page_checksums::Pages;
-pub use file::record::{Extent, ShardState, TableId};
 pub use gift::Adoption;
 pub use metrics::StoreMetrics;
 pub use options::StoreOptions;
-pub use pinned_rows::{PinnedChunk, PinnedRows, RowsSum};
-pub use read_pool::ReadPool;
+pub use read::pinned_rows::{PinnedChunk, PinnedRows, RowsSum};
+pub use read::read_pool::ReadPool;
+pub use read::view::{Page, PageOptions, View};
+pub use record::{Extent, ShardState};
 pub use row::{Lookup, Row, RowChange};
 pub use shard::{Frozen, KeysGauge, Shard, ShardReader};
+pub use table::TableId;
+#[doc(hidden)]
+pub use table_place::TablePlace;
 pub use transfer::check::{
     RowsCheck, changes_of, collection_in, push_row, row_of, rows_of, stored_form,
 };
 pub use transfer::export::Export;
 pub use transfer::import::{Import, ImportDone, ImportEnd};
-pub use view::{Page, PageOptions, View};
 
 /// The store of one node. Clones are handles to the same store; dropping the last one closes the
 /// file.
@@ -129,6 +132,7 @@ struct StoreShared {
     damaged: Vec<DamagedShard>,
     /// The shared state of each shard's newest handles.
     shards: Mutex<HashMap<GroupId, Weak<ShardShared>>>,
+    merge_threads: AtomicUsize,
 }
 
 impl Store {
@@ -172,7 +176,7 @@ impl Store {
 
     /// Opens a store in the file that `open_backend` opens. The backend is responsible for creating
     /// and syncing directories. A file that no longer accepts commits is not replaced, unlike with
-    /// [`Store::open_file`].
+    /// [`Store::open_file`], and there are no table files: see [`Store::open_read_only`].
     ///
     /// # Errors
     ///
@@ -182,7 +186,40 @@ impl Store {
         options: StoreOptions,
         metrics: StoreMetrics,
     ) -> Result<(Store, Vec<ShardState>), StoreError> {
-        Store::open_file(Box::new(UnreplaceableFile(open_backend)), options, metrics)
+        Store::open_file(Box::new(UnreplaceableFile(open_backend, None)), options, metrics)
+    }
+
+    /// Opens the store in `dir` without changing a byte there. Commits seem to succeed, and stay in memory.
+    ///
+    /// # Errors
+    ///
+    /// As [`Store::open`].
+    pub fn open_read_only(
+        dir: &Path,
+        options: StoreOptions,
+        metrics: StoreMetrics,
+    ) -> Result<(Store, Vec<ShardState>), StoreError> {
+        Store::open_file(Box::new(UnreplaceableFile::read_only(dir)), options, metrics)
+    }
+
+    /// Lets the store keep large shards in table files. Earlier releases cannot read it from then on: call this only once a
+    /// downgrade is no longer possible.
+    #[doc(hidden)]
+    pub fn use_table_files(&self) {
+        self.redb().allow_files();
+    }
+
+    /// Reads every block of the table files of `group`.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Corrupt`] for the first damage; others if the disk fails.
+    #[doc(hidden)]
+    pub fn check_table_files(&self, group: GroupId) -> Result<(), StoreError> {
+        self.redb()
+            .snapshot()
+            .shard(group, self.metrics())?
+            .map_or(Ok(()), |rows| rows.check_files())
     }
 
     /// Opens a store in any kind of file, such as one on a simulated disk.
@@ -203,7 +240,12 @@ impl Store {
         states.retain(|state| !is_gift(state.group));
         damaged.retain(|shard| !is_gift(shard.group));
         let core = Arc::new(StoreCore::new(redb));
-        let shared = StoreShared { core, damaged, shards: Mutex::default() };
+        let shared = StoreShared {
+            core,
+            damaged,
+            shards: Mutex::default(),
+            merge_threads: AtomicUsize::new(1),
+        };
         (Store { shared: Arc::new(shared) }, states)
     }
 
@@ -268,9 +310,15 @@ impl Store {
         self.release_merged_memtables();
     }
 
-    /// Bytes of the keys and stored values of all rows in redb. Shared rows count once.
+    /// Bytes of the keys and stored values of all rows on disk, before compression. Shared rows count once.
     pub fn live_bytes(&self) -> u64 {
-        self.redb().snapshot().live_bytes()
+        self.redb().live_bytes()
+    }
+
+    /// The part of [`Store::live_bytes`] that is not in table files.
+    #[doc(hidden)]
+    pub fn redb_live_bytes(&self) -> u64 {
+        self.redb().snapshot().redb_live_bytes()
     }
 
     /// Bytes of new rows that fit into the file without taking more disk space, because it once
@@ -278,31 +326,20 @@ impl Store {
     /// before it was opened is estimated as half its size: checkpoints make a file take up to twice
     /// the size of its rows.
     pub fn reusable_bytes(&self) -> u64 {
-        if self.is_file_shared() {
-            return 0;
-        }
-        let redb = self.redb();
-        let peak = redb.file_io.live_bytes_max();
-        // Cap the peak at the file's size: space that was truncated from its end already counts as
-        // free disk space.
-        let within = |Space { taken, .. }| peak.clamp(taken / 2, taken);
-        redb.file.space().map_or(peak, within).saturating_sub(self.live_bytes())
+        self.redb().reusable_bytes()
     }
 
     /// Memory of the memtables that are not in redb yet, minus the disk space that a running
     /// checkpoint has already taken for them.
     pub fn unwritten_bytes(&self) -> u64 {
-        let unmerged = u64::try_from(self.metrics().memtables.unmerged_bytes.get()).unwrap_or(0);
-        let Some((before, memory)) = *self.redb().writing.lock() else { return unmerged };
-        let grown = self.redb().file.space().map_or(0, |space| space.taken.saturating_sub(before));
-        unmerged.saturating_sub(grown.min(memory))
+        self.redb().unwritten_bytes()
     }
 
-    /// The path of the store's file, if another program has deleted or replaced it. The store goes
+    /// The path of a file of the store, if another program has deleted or replaced it. The store goes
     /// on working, but its rows end with it.
     #[doc(hidden)]
     pub fn lost_file(&self) -> Option<PathBuf> {
-        self.redb().file.lost_file()
+        self.redb().file.lost_file().or_else(|| self.redb().files.folder.lost_file())
     }
 
     /// Length of the redb file.

@@ -3,7 +3,7 @@
 /// Settings of a store. Sizes are in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreOptions {
-    /// Memory for redb's page cache. redb's own default would be 1 GiB.
+    /// Memory for redb's pages and the blocks of table files together.
     pub cache_bytes: usize,
     /// Memory for merged memtables that stay readable above redb. They hold the latest writes,
     /// which are often read next.
@@ -19,7 +19,7 @@ pub struct StoreOptions {
     /// All rows of a file up to this length are verified when it is opened.
     pub scrub_file_bytes_max: u64,
     /// Target size of a table in an LSM level; only shards larger than this get levels. Keep it
-    /// below half of `cache_bytes`: within a transaction, redb writes whatever exceeds that twice.
+    /// below a third of `cache_bytes`: within a transaction, redb writes whatever exceeds that twice.
     pub piece_bytes: u64,
     /// Maximum number of levels above the base of a shard; more are merged with each other.
     pub levels_max: usize,

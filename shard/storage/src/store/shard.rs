@@ -23,11 +23,11 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 
 use super::core::StoreCore;
-use super::file::record::{ShardState, gift_number};
 use super::memtable::Memtable;
+use super::read::view::View;
+use super::record::{ShardState, gift_number};
 use super::row::{Lookup, RowChange};
 use super::stack::{ShardShared, Stack};
-use super::view::View;
 use crate::GroupId;
 use crate::pages;
 use crate::range::KeyRange;
@@ -223,6 +223,12 @@ impl Shard {
     /// its file from then on: call this only once a downgrade is no longer possible.
     pub fn use_levels(&self) {
         self.shared.store.redb().use_levels();
+    }
+
+    /// See [`Store::use_table_files`](super::Store::use_table_files).
+    #[doc(hidden)]
+    pub fn use_table_files(&self) {
+        self.shared.store.redb().allow_files();
     }
 
     /// Lets the store record the peak of live bytes in its file, so that the reusable space inside

@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 
 use super::core::StoreCore;
-use super::file::read_snapshot::ReadSnapshot;
-use super::file::record::ShardState;
-use super::gaps::Gaps;
 use super::memtable::Memtable;
 use super::memtable::merged::MergedOwner;
+use super::read::gaps::Gaps;
+use super::record::ShardState;
+use super::snapshot::ReadSnapshot;
 use crate::GroupId;
 use crate::pages;
 use crate::range::KeyRange;
@@ -195,7 +195,7 @@ impl ShardShared {
     /// Keeps `snapshot` for the readers of this shard's handles, because the shard's rows are about
     /// to be replaced or removed as a whole.
     pub(crate) fn keep_snapshot(&self, snapshot: Arc<ReadSnapshot>) {
-        *self.last_snapshot.write() = Some(snapshot);
+        *self.last_snapshot.write() = Some(snapshot.only(self.group));
     }
 
     /// Updates the estimates after a checkpoint of the `merged` memtables, which has left `rows` in

@@ -13,12 +13,12 @@ use parking_lot::RwLockReadGuard;
 use super::progress::CheckpointProgress;
 use crate::range::KeyRange;
 use crate::store::error::StoreError;
-use crate::store::file::read_snapshot::ReadSnapshot;
-use crate::store::file::record::{Extent, ShardState};
-use crate::store::file::shard_rows::ShardRows;
 use crate::store::memtable::{Cell, MemtableData};
 use crate::store::metrics::StoreMetrics;
+use crate::store::record::{Extent, ShardState};
 use crate::store::shard::Frozen;
+use crate::store::snapshot::ReadSnapshot;
+use crate::store::snapshot::shard_rows::ShardRows;
 
 /// A shard is rewritten if at least 1/`REWRITE_SHARE` of its rows change. In place a change costs 5
 /// to 20 µs; rewriting costs 1 to 1.7 µs for every row of the shard.

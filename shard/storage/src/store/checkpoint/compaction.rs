@@ -9,9 +9,9 @@
 
 use std::time::Duration;
 
-use crate::store::file::RedbFile;
-use crate::store::maintenance::compact::Compacted;
-use crate::store::maintenance::oversized::FileSize;
+use crate::store::catalog::RedbFile;
+use crate::store::catalog::compact::Compacted;
+use crate::store::catalog::oversized::FileSize;
 
 /// Minimum time for which the file must stay oversized before a compaction begins.
 const DELAY_MIN: Duration = Duration::from_secs(2);

@@ -5,26 +5,20 @@
 //!
 //! * Every part that remains of an extent has exact totals.
 //! * An extent in which a damaged row is met stays whole.
-//! * The bytes read of an extent are bounded by a few tables plus a multiple of its deleted rows.
+//! * Of a file, only the blocks at the bounds are read.
 //!
 //! What is absent: tombstones for the deleted rows that remain (`level`), and freeing the space of
-//! rows that no clip covers (`maintenance::unused_rows`).
+//! rows that no clip covers (`trees::unused_rows`, `merge::choice`).
 
 use crate::range::KeyRange;
 use crate::store::error::{StoreError, guarded};
-use crate::store::file::record::Extent;
-use crate::store::file::shard_rows::ShardRows;
-use crate::store::file::totals::Totals;
-use crate::store::levels::step::READ_TABLES_MAX;
-use crate::store::row;
+use crate::store::record::Extent;
+use crate::store::snapshot::shard_rows::ShardRows;
+use crate::store::trees::cut::read_parts;
 
 /// A range is cut out if it has 1/`CUT_SHARE` of the bytes of a table. For a smaller one, tombstones
 /// are cheaper than reading whole tables, and do not make the record longer.
 const CUT_SHARE: u64 = 8;
-
-/// A long extent stays whole if a cut would read more than this many bytes for each deleted one,
-/// besides [`READ_TABLES_MAX`] tables.
-const READ_PER_DELETED_MAX: u64 = 8;
 
 /// The levels of a shard after range deletions.
 pub(super) struct Remaining {
@@ -79,21 +73,21 @@ pub(super) fn remaining(
 fn has_bytes(rows: &ShardRows, range: &KeyRange, bytes_min: u64) -> Result<bool, StoreError> {
     let mut bytes = 0;
     for position in 0..rows.state.extents.len() {
-        for entry in rows.walk(position, range)?.into_iter().flatten() {
-            let (key, stored) = entry.map_err(walking)?;
-            bytes += (key.value().len() + stored.value().len()) as u64;
-            if bytes > bytes_min {
-                return Ok(true);
-            }
+        if rows.is_file(position) {
+            bytes += rows.totals_in(position, range)?.bytes;
+            continue;
+        }
+        let mut entries = rows.walk(position, range)?.into_iter().flatten();
+        while bytes <= bytes_min
+            && let Some(entry) = entries.next().transpose()?
+        {
+            bytes += (entry.key().len() + entry.stored().len()) as u64;
         }
     }
-    Ok(false)
+    Ok(bytes > bytes_min)
 }
 
 /// The parts of `extent` that have rows and lie outside of `ranges`; `None` if it stays whole.
-///
-/// The extent is read once and compared with its totals. Of a long one, the largest part is not
-/// read to its end: it has the totals that the other parts leave.
 fn cut(
     rows: &ShardRows,
     position: usize,
@@ -106,64 +100,16 @@ fn cut(
     let Some(whole) = extent.totals.filter(|_| !deleted.is_empty()) else { return Ok(None) };
     let kept: Vec<KeyRange> =
         KeyRange::gaps_between(deleted.iter()).iter().filter_map(inside).collect();
-    let parts: Vec<&KeyRange> = kept.iter().chain(&deleted).collect();
-    let mut totals = vec![Totals::default(); parts.len()];
-    let mut walks = Vec::new();
-    for (place, part) in parts.iter().enumerate() {
-        walks.extend(rows.walk(position, part)?.map(|walk| (place, walk)));
-    }
-    let is_long = whole.bytes > READ_TABLES_MAX * piece_bytes;
-    // The parts are read in turns, since it is unknown which is the largest.
-    let mut turn = 0;
-    let (mut read_bytes, mut budget) = (0, READ_TABLES_MAX * piece_bytes);
-    while walks.len() > usize::from(is_long) {
-        // Once the deleted parts have ended, the budget grows no more.
-        if is_long && read_bytes > budget && walks.iter().all(|(place, _)| *place < kept.len()) {
-            return Ok(None);
+    let totals = match extent.table.is_file() {
+        true => {
+            Some(kept.iter().map(|part| rows.totals_in(position, part)).collect::<Result<_, _>>()?)
         }
-        turn = (turn + 1) % walks.len();
-        let (place, walk) = &mut walks[turn];
-        let Some(entry) = walk.next() else {
-            drop(walks.swap_remove(turn));
-            continue;
-        };
-        let (key, stored) = entry.map_err(walking)?;
-        if row::decode_entry(key.value(), stored.value()).is_err() {
-            return Ok(None);
-        }
-        totals[*place].add(key.value(), stored.value());
-        let bytes = (key.value().len() + stored.value().len()) as u64;
-        read_bytes += bytes;
-        if *place >= kept.len() {
-            budget += READ_PER_DELETED_MAX * bytes;
-        }
-    }
-    if let Some((largest, _)) = walks.first() {
-        // A damaged key could have misled the search for the start of a part.
-        parts.iter().try_for_each(|part| rows.check_edge(position, &part.start))?;
-        totals[*largest] = Totals::default();
-        let mut rest = whole;
-        totals.iter().for_each(|part| rest.remove_all(part));
-        totals[*largest] = rest;
-    } else {
-        let mut seen = Totals::default();
-        totals.iter().for_each(|part| seen.add_all(part));
-        if !whole.matches(&seen) {
-            // A damaged key may have misled the search for a part, so a plain scan decides.
-            let (seen, damaged) = rows.scrub_extent(position, false)?;
-            return match whole.matches_damaged(&seen, damaged) {
-                true => Ok(None),
-                false => Err(rows.totals_mismatch(&whole, &seen)),
-            };
-        }
-    }
+        false => read_parts(rows, (position, whole), &kept, &deleted, piece_bytes)?,
+    };
+    let Some(totals) = totals else { return Ok(None) };
     let kept = kept.into_iter().zip(totals).filter(|(_, totals)| totals.rows > 0);
-    let part = |(clip, totals)| Extent { table: extent.table, clip, totals: Some(totals) };
+    let part = |(clip, totals)| extent.part(clip, Some(totals));
     Ok(Some(kept.map(part).collect()))
-}
-
-fn walking(error: redb::StorageError) -> StoreError {
-    StoreError::database("walk over rows", error)
 }
 
 #[cfg(test)]
@@ -172,8 +118,8 @@ mod tests {
 
     use super::*;
     use crate::GroupId;
-    use crate::store::file::read_snapshot::Committed;
-    use crate::store::file::row_tables;
+    use crate::store::snapshot::Committed;
+    use crate::store::table::row_tables;
     use crate::store::{RowChange, Store, StoreMetrics, StoreOptions};
 
     /// The smaller shard has a single table and no levels.

@@ -75,9 +75,9 @@ mod tests {
 
     use super::*;
     use crate::store::error::StoreError;
-    use crate::store::file::record::TableId;
-    use crate::store::file::row_tables;
-    use crate::store::levels::plan::{MergeConditions, MergePlan};
+    use crate::store::merge::plan::{MergeConditions, MergePlan};
+    use crate::store::table::TableId;
+    use crate::store::table::row_tables;
     use crate::store::{Checkpointer, PageOptions, RowChange, Store, StoreMetrics, StoreOptions};
     use crate::{GroupId, KeyRange};
 
@@ -187,7 +187,7 @@ mod tests {
             piece_bytes: 1,
         };
         let (merge, _) = MergePlan::new(1).next(snapshot.states(), &conditions).unwrap();
-        let table = store.merge_levels(&merge, None).unwrap().table.unwrap();
+        let table = store.merge_levels(&[merge], None).remove(0).unwrap().table.unwrap();
         let extents = store.state(GroupId(1)).unwrap().extents;
         let written = extents.iter().find(|extent| extent.table == table).unwrap();
         assert_eq!(written.totals.unwrap().rows, 1);

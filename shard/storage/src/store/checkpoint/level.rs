@@ -8,7 +8,7 @@
 //! * A range deletion removes the extents that it covers completely from the shard's record, and
 //!   a large one is cut out of the others (`cut`). Each row in the range that is still visible gets a
 //!   tombstone.
-//! * The tables are in the file before the checkpoint that refers to them; the orphan sweep drops
+//! * The tables are on disk before the checkpoint that refers to them; the orphan sweep drops
 //!   the tables of a checkpoint that failed.
 //!
 //! What is absent: which shards have levels (`preload`), and their record (`merge`).
@@ -17,25 +17,23 @@ use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use redb::WriteTransaction;
 
 use super::changes::{Change, ShardChanges};
 use super::cut;
 use super::progress::CheckpointProgress;
 use crate::range::KeyRange;
+use crate::store::catalog::RedbFile;
+use crate::store::catalog::table_files::Destination;
 use crate::store::error::{StoreError, guarded};
-use crate::store::file::RedbFile;
-use crate::store::file::filters::{self, Filter};
-use crate::store::file::hidden::{HiddenBytes, SAMPLES};
-use crate::store::file::merged_rows::MergedRows;
-use crate::store::file::read_snapshot::ReadSnapshot;
-use crate::store::file::record::{Extent, ShardState, TableId};
-use crate::store::file::row_tables::{self, RowAppender};
-use crate::store::file::shard_rows::ShardRows;
-use crate::store::file::totals::Totals;
 use crate::store::memtable::Cell;
+use crate::store::record::{Extent, ShardState};
 use crate::store::row;
+use crate::store::snapshot::ReadSnapshot;
+use crate::store::snapshot::merged_rows::MergedRows;
+use crate::store::snapshot::shard_rows::ShardRows;
 use crate::store::stack::MergeTally;
+use crate::store::table::Appender;
+use crate::store::table::summary::Sampler;
 
 /// A newly written level of a shard, and the parts of the older levels that range deletions have
 /// left.
@@ -50,26 +48,6 @@ pub(crate) struct BuiltLevel {
     pub(super) range_deleted: u64,
     /// True if range deletions may have left rows that no clip covers.
     pub(super) leaves_rows: bool,
-}
-
-/// Counts of the sampled changes that were looked up in older levels, and of the lookups that found
-/// a row.
-#[derive(Clone, Copy, Default)]
-struct Samples {
-    puts: u64,
-    puts_hit: u64,
-    deletes: u64,
-    deletes_hit: u64,
-}
-
-/// Summary of the rows written to one new table.
-struct Piece {
-    totals: Totals,
-    first: Option<Bytes>,
-    last: Vec<u8>,
-    /// Hashes of the keys, for the table's Bloom filter.
-    hashes: Vec<u64>,
-    hidden: HiddenBytes,
 }
 
 /// Writes a level, table by table.
@@ -90,9 +68,7 @@ pub(super) struct LevelBuilder<'a> {
     version: u64,
     now_ms: u64,
     progress: &'a CheckpointProgress,
-    sample_every: usize,
-    seen: usize,
-    samples: Samples,
+
     built: BuiltLevel,
     stored: Vec<u8>,
 }
@@ -139,15 +115,13 @@ impl<'a> LevelBuilder<'a> {
             version,
             now_ms: changes.now_ms,
             progress: changes.progress,
-            sample_every: changes.changes.len().div_ceil(SAMPLES as usize).max(1),
-            seen: 0,
-            samples: Samples::default(),
+
             built,
             stored: Vec::new(),
         })
     }
 
-    /// Writes the next rows, up to `bytes_max`, into the new `table`. Returns true if there are more.
+    /// Writes the next rows as one new table. Returns true if there are more.
     ///
     /// # Errors
     ///
@@ -155,43 +129,34 @@ impl<'a> LevelBuilder<'a> {
     pub(super) fn append(
         &mut self,
         redb: &RedbFile,
-        transaction: &WriteTransaction,
-        table: TableId,
-        bytes_max: u64,
+        to: Destination<'_>,
     ) -> Result<bool, StoreError> {
-        let (totals, first, last, hashes) = Default::default();
-        let mut piece = Piece { totals, first, last, hashes, hidden: HiddenBytes::new(bytes_max) };
-        let has_more = row_tables::append(transaction, table, |rows| {
-            let mut has_more = self.step(rows, &mut piece)?;
-            while has_more && piece.totals.bytes < bytes_max {
-                has_more = self.step(rows, &mut piece)?;
+        let size =
+            self.below.as_ref().map_or((0, 0), |below| (below.state.rows, below.state.bytes));
+        let (mut has_more, bytes_max) = (true, redb.table_bytes(to));
+        let table = redb.write_table(to, |rows| {
+            let mut sampler = Sampler::new(size, redb.options().piece_bytes);
+            has_more = self.step(rows, &mut sampler)?;
+            while has_more && rows.bytes() < bytes_max {
+                has_more = self.step(rows, &mut sampler)?;
             }
-            Ok(has_more)
+            // Ignore read errors: damage in older levels must not keep newer rows from being written.
+            let (summary, hits) = sampler.finish(|key| self.below.as_ref()?.get(key).ok()?);
+            self.built.tally.puts_new -= hits.puts;
+            self.built.tally.deletes_hit += hits.deletes;
+            Ok(Some(summary))
         })?;
-        if let Some(start) = piece.first {
-            redb.known().add_filter(table, Filter::new(&piece.hashes), piece.hidden);
-            let clip = KeyRange { start, end: Some(KeyRange::successor(&piece.last)) };
-            self.built.extents.push(Extent { table, clip, totals: Some(piece.totals) });
-        } else {
-            // Drop the empty table: no record will refer to it.
-            row_tables::delete(transaction, table)?;
-        }
+        // A file needs no hold here: it is written within the commit that refers to it, when none is removed.
+        self.built.extents.extend(table.map(|table| table.extent));
         Ok(has_more)
     }
 
-    /// Returns the written level, with its tally extrapolated from the samples.
     pub(super) fn finish(self) -> BuiltLevel {
-        let Samples { puts, puts_hit, deletes, deletes_hit } = self.samples;
-        let mut built = self.built;
-        let tally = &mut built.tally;
-        let part = |of: u64, part: u64, all: u64| (of * part).checked_div(all).unwrap_or(0);
-        tally.puts_new = part(tally.puts, puts - puts_hit, puts);
-        tally.deletes_hit = part(tally.deletes, deletes_hit, deletes);
-        built
+        self.built
     }
 
     /// Processes the next key; false if there is none.
-    fn step(&mut self, rows: &mut RowAppender<'_>, piece: &mut Piece) -> Result<bool, StoreError> {
+    fn step(&mut self, rows: &mut Appender<'_>, sampler: &mut Sampler) -> Result<bool, StoreError> {
         self.find_deleted()?;
         let deleted = self.deleted_key.as_deref();
         let comes_first = |change: &&Change<'a>| deleted.is_none_or(|deleted| change.0 <= deleted);
@@ -199,12 +164,12 @@ impl<'a> LevelBuilder<'a> {
             if deleted == Some(*key) {
                 self.deleted_key = None;
             }
-            self.change(rows, piece, key, cell)?;
+            self.change(rows, sampler, key, cell)?;
             return Ok(true);
         }
         let Some(key) = self.deleted_key.take() else { return Ok(false) };
-        piece.hidden.add(&key, self.deleted_bytes);
-        self.delete(rows, piece, &key, self.version)?;
+        sampler.note_deleted(&key, self.deleted_bytes);
+        self.delete(rows, &key, self.version)?;
         Ok(true)
     }
 
@@ -221,14 +186,14 @@ impl<'a> LevelBuilder<'a> {
                 self.deleted = None;
                 continue;
             };
-            let key = entry.key.value();
+            let key = entry.key();
             // Verify the entry: a damaged key may have misled the range search, so that the wrong
             // rows would be deleted or kept.
-            let found = row::decode_entry(key, entry.stored.value())
+            let found = row::decode_entry(key, entry.stored())
                 .map_err(|what| below.corrupt(entry.position, what))?;
             if found.is_some() {
                 self.built.range_deleted += u64::from(!self.is_counted);
-                self.deleted_bytes = (key.len() + entry.stored.value().len()) as u64;
+                self.deleted_bytes = (key.len() + entry.stored().len()) as u64;
                 self.deleted_key = Some(Bytes::copy_from_slice(key));
             }
         }
@@ -238,54 +203,35 @@ impl<'a> LevelBuilder<'a> {
     /// Writes the new state of a key.
     fn change(
         &mut self,
-        rows: &mut RowAppender<'_>,
-        piece: &mut Piece,
+        rows: &mut Appender<'_>,
+        sampler: &mut Sampler,
         key: &[u8],
         cell: &Cell,
     ) -> Result<(), StoreError> {
         self.progress.merged_row();
-        self.seen += 1;
-        let row = cell.row_at(self.now_ms);
-        if self.seen.is_multiple_of(self.sample_every) {
-            // Ignore read errors: damage in older levels must not keep newer rows from being
-            // written.
-            let below = self.below.as_ref().and_then(|below| below.get(key).ok().flatten());
-            let is_hit = below.is_some();
-            if let Some(below) = below {
-                let own_bytes = row.as_ref().map(|row| row.value.len());
-                piece.hidden.sample(key, own_bytes, &below, self.sample_every as u64);
-            }
-            let samples = &mut self.samples;
-            match row {
-                Some(_) => {
-                    (samples.puts, samples.puts_hit) =
-                        (samples.puts + 1, samples.puts_hit + u64::from(is_hit))
-                }
-                None => {
-                    (samples.deletes, samples.deletes_hit) =
-                        (samples.deletes + 1, samples.deletes_hit + u64::from(is_hit))
-                }
-            }
-        }
-        let Some(row) = row else {
+        let Some(row) = cell.row_at(self.now_ms) else {
             self.built.tally.deletes += 1;
-            let is_below = self.below.as_ref().is_some_and(|below| below.may_have(key));
-            return if is_below { self.delete(rows, piece, key, cell.version) } else { Ok(()) };
+            if !self.below.as_ref().is_some_and(|below| below.may_have(key)) {
+                return Ok(());
+            }
+            sampler.note(key, None);
+            return self.delete(rows, key, cell.version);
         };
         self.built.tally.puts += 1;
+        self.built.tally.puts_new += 1;
+        sampler.note(key, Some(row.value.len()));
         row::encode(key, &row, &mut self.stored);
-        push(rows, piece, key, &self.stored)
+        rows.push(key, &self.stored)
     }
 
     fn delete(
         &mut self,
-        rows: &mut RowAppender<'_>,
-        piece: &mut Piece,
+        rows: &mut Appender<'_>,
         key: &[u8],
         version: u64,
     ) -> Result<(), StoreError> {
         row::encode_deletion(key, version, &mut self.stored);
-        push(rows, piece, key, &self.stored)
+        rows.push(key, &self.stored)
     }
 }
 
@@ -295,7 +241,7 @@ fn visible_rows(rows: &Arc<ShardRows>, ranges: &[KeyRange]) -> Result<u64, Store
     for range in ranges {
         let mut scan = MergedRows::new(rows, range.clone(), false);
         while let Some(entry) = scan.next(|_| ())? {
-            let found = row::decode_entry(entry.key.value(), entry.stored.value());
+            let found = row::decode_entry(entry.key(), entry.stored());
             count += u64::from(matches!(found, Ok(Some(_))));
         }
     }
@@ -306,18 +252,4 @@ fn visible_rows(rows: &Arc<ShardRows>, ranges: &[KeyRange]) -> Result<u64, Store
 fn entries(levels: &[Vec<Extent>]) -> u128 {
     let totals = levels.iter().flatten().filter_map(|extent| extent.totals);
     totals.map(|totals| u128::from(totals.rows)).sum()
-}
-
-fn push(
-    rows: &mut RowAppender<'_>,
-    piece: &mut Piece,
-    key: &[u8],
-    stored: &[u8],
-) -> Result<(), StoreError> {
-    piece.totals.add(key, stored);
-    piece.hashes.push(filters::hash(key));
-    piece.first.get_or_insert_with(|| Bytes::copy_from_slice(key));
-    piece.last.clear();
-    piece.last.extend_from_slice(key);
-    rows.push(key, stored)
 }

@@ -27,17 +27,19 @@ use super::preload::PreloadedTables;
 use super::rewrite::{BuiltTable, TableBuilder};
 use crate::GroupId;
 use crate::range::KeyRange;
+use crate::store::catalog::RedbFile;
+use crate::store::catalog::contents::{self, SHARDS_TABLE};
+use crate::store::catalog::table_files::Destination;
 use crate::store::error::{StoreError, guarded};
-use crate::store::file::RedbFile;
-use crate::store::file::catalog::{self, SHARDS_TABLE};
-use crate::store::file::read_snapshot::{Committed, ReadSnapshot};
-use crate::store::file::record::{Extent, ShardState, TableId};
-use crate::store::file::row_tables;
-use crate::store::file::totals::Totals;
 use crate::store::metrics::StoreMetrics;
+use crate::store::record::{Extent, ShardState};
 use crate::store::row;
 use crate::store::shard::Frozen;
+use crate::store::snapshot::{Committed, ReadSnapshot};
 use crate::store::stack::MergeTally;
+use crate::store::table::TableId;
+use crate::store::table::row_tables;
+use crate::store::table::totals::Totals;
 
 /// Approximate limit on the bytes of tables that one checkpoint drops; dropping that much takes
 /// some tenths of a second. The orphan sweep drops the remaining tables.
@@ -125,7 +127,7 @@ struct Merger<'a> {
     redb: &'a RedbFile,
     metrics: &'a StoreMetrics,
     table_next: u64,
-    /// Number of extents that refer to each table. Unreferenced tables are dropped at the end.
+    /// Number of extents that refer to each table in redb. Unreferenced tables are dropped at the end.
     table_uses: BTreeMap<TableId, usize>,
     /// Tables with damaged rows.
     damaged_tables: BTreeSet<TableId>,
@@ -171,7 +173,7 @@ impl<'a> Merger<'a> {
         }
         match self.table_next == self.current.table_next {
             true => Ok(()),
-            false => catalog::write_table_next(self.transaction, self.table_next),
+            false => contents::write_table_next(self.transaction, self.table_next),
         }
     }
 }
@@ -200,7 +202,7 @@ impl Merger<'_> {
     /// Returns the record of the gift `number`, which replaces any earlier one, and updates the
     /// reference counts of tables.
     fn gift(&mut self, number: GroupId, giver: &ShardState) -> ShardState {
-        self.acquire(&giver.extents);
+        self.acquire(giver);
         let current = self.current;
         if let Some(earlier) = current.state(number) {
             self.release(earlier);
@@ -218,14 +220,14 @@ impl Merger<'_> {
         before: Option<&Arc<ShardState>>,
         tally: MergeTally,
     ) -> ShardState {
-        self.acquire(&rows.extents);
+        self.acquire(&rows);
         if let Some(before) = before {
             self.release(before);
             // A table that the shard has given up stays if another record refers to it.
             let kept: BTreeSet<TableId> = rows.extents.iter().map(|extent| extent.table).collect();
             let stays =
                 |old: &Extent| !kept.contains(&old.table) && self.table_uses[&old.table] > 0;
-            let leaves_rows = before.extents.iter().any(stays);
+            let leaves_rows = before.extents_in_redb().any(stays);
             self.merged.leaves_rows |= leaves_rows;
         }
         self.merged.rows += tally.puts + tally.deletes;
@@ -283,13 +285,12 @@ impl Merger<'_> {
         let mut builder = LevelBuilder::new(self.current, &changes, newest.version, self.redb)?;
         let mut has_more = !changes.is_empty();
         while has_more {
-            let table = TableId(self.table_next);
-            self.table_next += 1;
-            // Register the table without references, so that it is dropped at the end if it stays
-            // empty.
-            self.table_uses.insert(table, 0);
-            let piece_bytes = self.redb.options().piece_bytes;
-            has_more = builder.append(self.redb, self.transaction, table, piece_bytes)?;
+            let mut to = Destination::File;
+            if !self.preloaded.in_files.contains(&newest.group()) {
+                to = Destination::Redb(self.transaction, TableId(self.table_next));
+                self.table_next += 1;
+            }
+            has_more = builder.append(self.redb, to)?;
         }
         Ok(builder.finish())
     }
@@ -402,15 +403,15 @@ impl Merger<'_> {
         (totals, if totals.rows == 0 { Vec::new() } else { vec![extent] }, tally)
     }
 
-    fn acquire(&mut self, extents: &[Extent]) {
-        for extent in extents {
+    fn acquire(&mut self, state: &ShardState) {
+        for extent in state.extents_in_redb() {
             *self.table_uses.entry(extent.table).or_default() += 1;
         }
     }
 
     fn release(&mut self, state: &ShardState) {
-        for extent in &state.extents {
-            let bytes = extent.totals.map_or(state.bytes, |totals| totals.bytes);
+        for extent in state.extents_in_redb() {
+            let bytes = state.bytes_of(extent);
             *self.released_bytes.entry(extent.table).or_default() += bytes;
             let uses =
                 self.table_uses.get_mut(&extent.table).expect("every referenced table is counted");

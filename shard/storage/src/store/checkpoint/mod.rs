@@ -1,4 +1,4 @@
-//! Checkpoints: writing frozen memtables to redb.
+//! Checkpoints: writing frozen memtables to the disk.
 //!
 //! [`Store::checkpoint`] is the synchronous core: merge, commit durably, publish, drop the
 //! memtables. [`Checkpointer`](crate::store::Checkpointer) is the thread around it.
@@ -32,10 +32,11 @@ use self::preload::{PreloadedTables, preload};
 use crate::GroupId;
 use crate::store::Store;
 use crate::store::error::{StoreError, guarded};
-use crate::store::file::record::{ShardState, TableId};
-use crate::store::file::row_tables;
+use crate::store::record::ShardState;
 use crate::store::row;
 use crate::store::shard::Frozen;
+use crate::store::table::TableId;
+use crate::store::table::row_tables;
 
 mod changes;
 mod compaction;
@@ -151,6 +152,14 @@ impl Store {
         Ok((report, merged.leaves_rows))
     }
 
+    /// Tries the switch to table files. Without it, large shards are written to redb as before.
+    fn switch_to_files(&self) {
+        if let Err(error) = self.redb().switch_to_files() {
+            let is_reopened = self.reopen().is_ok();
+            tracing::warn!(%error, is_reopened, "the switch to table files failed, and will be repeated");
+        }
+    }
+
     /// Removes memtables from their stacks before redb has their rows: a planted bug.
     fn drop_unpublished(&self, frozen: &[&Frozen]) {
         for frozen in frozen {
@@ -176,11 +185,16 @@ impl Store {
             assert!(frozen.gift.is_none_or(|gift| gifts.insert(gift)), "a taker gets one gift");
             batch.push(frozen);
         }
+        if batches.values().any(|batch| preload::is_large(self.redb(), batch)) {
+            self.switch_to_files();
+        }
         let mut attempt = 1;
         let mut cause = None;
         let mut saves_space = self.lacks_space(&batches);
         let mut preloads = !saves_space;
         loop {
+            // An earlier attempt may have left files, whose space this one needs.
+            self.redb().remove_unused_files();
             self.leave_out_damaged(&mut batches, report);
             if batches.is_empty() {
                 return Ok(MergeResult::default());
@@ -295,7 +309,7 @@ impl Store {
     fn confirm_damage(&self, group: GroupId, error: &StoreError) -> bool {
         let snapshot = self.redb().snapshot();
         let Some(state) = snapshot.state(group) else { return false };
-        let mut tables: Vec<_> = state.extents.iter().map(|extent| extent.table).collect();
+        let mut tables: Vec<_> = state.extents_in_redb().map(|extent| extent.table).collect();
         tables.sort_unstable();
         tables.dedup();
         let is_sound = |table: &TableId| {
@@ -313,14 +327,16 @@ impl Store {
             })?;
             Ok(is_tree && are_decoded)
         };
-        let is_guilty = tables.iter().map(is_sound).any(|found| match found {
-            Ok(is_sound) => !is_sound,
-            // redb refuses all reads because of a failure elsewhere.
-            Err(StoreError::Reopened) => false,
-            // A read error in this check does not prove damage, unless the merge also failed with
-            // an I/O error.
-            Err(found) => !found.is_io() || error.is_io(),
-        });
+        // The checksums of a file leave no doubt where the damage lies.
+        let is_guilty = state.has_file_of(error)
+            || tables.iter().map(is_sound).any(|found| match found {
+                Ok(is_sound) => !is_sound,
+                // redb refuses all reads because of a failure elsewhere.
+                Err(StoreError::Reopened) => false,
+                // A read error in this check does not prove damage, unless the merge also failed with
+                // an I/O error.
+                Err(found) => !found.is_io() || error.is_io(),
+            });
         if !is_guilty {
             return false;
         }

@@ -29,12 +29,14 @@ use super::level::{BuiltLevel, LevelBuilder};
 use super::rewrite::{BuiltTable, TableBuilder};
 use crate::GroupId;
 use crate::range::KeyRange;
+use crate::store::catalog::RedbFile;
+use crate::store::catalog::contents;
+use crate::store::catalog::table_files::Destination;
 use crate::store::error::{StoreError, guarded};
-use crate::store::file::RedbFile;
-use crate::store::file::catalog;
-use crate::store::file::read_snapshot::{Committed, ReadSnapshot};
-use crate::store::file::record::{Extent, ShardState, TableId};
+use crate::store::record::{Extent, ShardState};
 use crate::store::shard::Frozen;
+use crate::store::snapshot::{Committed, ReadSnapshot};
+use crate::store::table::TableId;
 
 /// New tables of large shards, loaded before their checkpoint and not referenced yet.
 #[derive(Default)]
@@ -46,6 +48,8 @@ pub(crate) struct PreloadedTables {
     pub(super) levels: BTreeMap<GroupId, BuiltLevel>,
     /// The shards whose changes become a new level, whether or not that level was preloaded.
     pub(super) levelled: BTreeSet<GroupId>,
+    /// The shards whose new level consists of files, which are never preloaded.
+    pub(super) in_files: BTreeSet<GroupId>,
     /// The disk has no space for new tables: shards are updated in place.
     pub(super) saves_space: bool,
 }
@@ -61,24 +65,34 @@ impl PreloadedTables {
         let current = redb.snapshot();
         let levelled = batches.iter().filter(|(group, batch)| {
             let old = current.state(**group).filter(|_| !is_emptied(batch));
-            let bytes = old.map_or(0, |state| state.bytes) + memory_bytes(batch);
-            let is_large = bytes > redb.options().piece_bytes;
+
             // Without levels, the changes could be written into rows that another record shares.
             let is_shared = |old: &ShardState| {
                 old.extents.iter().any(|extent| current.may_be_shared(old.group, extent))
                     && !planted(Mutation::UpdateSharedRows)
             };
             let needs_level = old.is_some_and(|old| old.has_levels() || is_shared(old.as_ref()));
-            redb.uses_levels() && (is_large || needs_level)
+            redb.uses_levels() && (is_large(redb, batch) || needs_level)
         });
         let levelled = levelled.map(|(group, _)| *group).collect();
+        let writes_files = redb.writes_files();
+        let in_files = batches.iter().filter(|(_, batch)| writes_files && is_large(redb, batch));
+        let in_files = in_files.map(|(group, _)| *group).collect();
         let opening = redb.health().opening();
-        PreloadedTables { opening, levelled, saves_space, ..PreloadedTables::default() }
+        PreloadedTables { opening, levelled, in_files, saves_space, ..PreloadedTables::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.tables.is_empty() && self.levels.is_empty()
     }
+}
+
+/// True if the shard of `batch` is large with these memtables: see [`RedbFile::is_large`].
+pub(super) fn is_large(redb: &RedbFile, batch: &[&Frozen]) -> bool {
+    let current = redb.snapshot();
+    let old = current.state(batch[0].group()).filter(|_| !is_emptied(batch));
+    let bytes = old.map_or(0, |state| state.bytes) + memory_bytes(batch);
+    bytes > redb.options().piece_bytes || old.is_some_and(|old| redb.is_large(old))
 }
 
 fn is_emptied(batch: &[&Frozen]) -> bool {
@@ -117,7 +131,9 @@ pub(crate) fn preload(
 ) -> Result<PreloadedTables, StoreError> {
     let mut preloaded = PreloadedTables::new(redb, batches, false);
     if redb.uses_levels() {
-        for (group, batch) in batches {
+        for (group, batch) in
+            batches.iter().filter(|(group, _)| !preloaded.in_files.contains(group))
+        {
             let bytes = memory_bytes(batch) + overlapped_bytes(&redb.snapshot(), *group, batch);
             if bytes > redb.options().piece_bytes && preloaded.levelled.contains(group) {
                 let level = guarded("load a level", || load_level(redb, *group, batch))?;
@@ -165,8 +181,8 @@ fn load_level(
     while has_more {
         redb.commit(|transaction, current| {
             let table = TableId(current.table_next);
-            has_more = builder.append(redb, transaction, table, redb.options().piece_bytes)?;
-            catalog::write_table_next(transaction, table.0 + 1)?;
+            has_more = builder.append(redb, Destination::Redb(transaction, table))?;
+            contents::write_table_next(transaction, table.0 + 1)?;
             Ok(Committed { table_next: table.0 + 1, ..Committed::default() })
         })?;
     }

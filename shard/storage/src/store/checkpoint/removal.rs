@@ -15,9 +15,9 @@ use std::collections::BTreeSet;
 use super::ATTEMPTS_MAX;
 use crate::GroupId;
 use crate::store::Store;
+use crate::store::catalog::contents::remove_record;
 use crate::store::error::StoreError;
-use crate::store::file::catalog::remove_record;
-use crate::store::file::read_snapshot::Committed;
+use crate::store::snapshot::Committed;
 
 impl Store {
     /// Removes the records of `groups` in one durable commit. Groups without a record in the file

@@ -20,15 +20,15 @@ use redb::WriteTransaction;
 use super::changes::{Change, ShardChanges};
 use super::progress::CheckpointProgress;
 use crate::store::error::StoreError;
-use crate::store::file::merged_rows::{MergedRows, StoredEntry};
-use crate::store::file::record::TableId;
-use crate::store::file::row_tables::{self, RowAppender};
-use crate::store::file::shard_rows::ShardRows;
-use crate::store::file::totals::Totals;
 use crate::store::memtable::Cell;
 use crate::store::memtable::tombstones::Tombstones;
 use crate::store::row;
+use crate::store::snapshot::merged_rows::{MergedRows, StoredEntry};
+use crate::store::snapshot::shard_rows::ShardRows;
 use crate::store::stack::MergeTally;
+use crate::store::table::TableId;
+use crate::store::table::row_tables::{self, RowAppender};
+use crate::store::table::totals::Totals;
 
 /// Summary of the rows in a new table.
 #[derive(Clone, Copy, Debug, Default)]
@@ -111,7 +111,7 @@ impl<'a> TableBuilder<'a> {
         if self.old.is_none() {
             self.old = self.next_old()?;
         }
-        let old_key = self.old.as_ref().map(|old| old.key.value());
+        let old_key = self.old.as_ref().map(|old| old.key());
         let is_next = |change: &&Change<'a>| old_key.is_none_or(|old| change.0 <= old);
         match self.changes.next_if(is_next) {
             Some((key, cell)) => {
@@ -123,7 +123,7 @@ impl<'a> TableBuilder<'a> {
                 self.progress.merged_row();
             }
             None => match self.old.take() {
-                Some(old) => self.moved(rows, old.key.value(), old.stored.value())?,
+                Some(old) => self.moved(rows, old.key(), old.stored())?,
                 None => {
                     self.check_old_totals()?;
                     return Ok(false);
@@ -137,8 +137,8 @@ impl<'a> TableBuilder<'a> {
     fn next_old(&mut self) -> Result<Option<StoredEntry>, StoreError> {
         let Some(rest) = &mut self.rest else { return Ok(None) };
         while let Some(old) = rest.next(|_| ())? {
-            self.old_totals.add(old.key.value(), old.stored.value());
-            if self.deleted.version_at(old.key.value()).is_none() {
+            self.old_totals.add(old.key(), old.stored());
+            if self.deleted.version_at(old.key()).is_none() {
                 return Ok(Some(old));
             }
         }

@@ -31,19 +31,20 @@ use super::message::WorkerMessage;
 use crate::GroupId;
 use crate::range::KeyRange;
 use crate::store::Store;
+use crate::store::catalog::compact::Compacted;
 use crate::store::error::StoreError;
-use crate::store::file::record::{ShardState, gift_number, is_gift, taker_of};
 use crate::store::gift::AdoptionTask;
-use crate::store::levels::plan::{LevelMerge, MergeConditions, MergePlan};
-use crate::store::levels::room::StepRoom;
-use crate::store::levels::step::MergedStep;
-use crate::store::levels::verify::LongChecks;
-use crate::store::maintenance::compact::Compacted;
-use crate::store::maintenance::orphans::OrphanSweep;
-use crate::store::maintenance::unused_rows::UnusedRows;
+use crate::store::merge::plan::{LevelMerge, MergePlan};
+use crate::store::merge::room::StepRoom;
+use crate::store::merge::step::MergedStep;
 use crate::store::panics::panic_message;
+use crate::store::record::{gift_number, is_gift, taker_of};
 use crate::store::shard::Frozen;
 use crate::store::transfer::import::{ImportStep, ImportTask};
+use crate::store::trees::filters::make_filter;
+use crate::store::trees::orphans::OrphanSweep;
+use crate::store::trees::unused_rows::UnusedRows;
+use crate::store::trees::verify::LongChecks;
 
 /// Retry backoff while the disk fails: the pause doubles from `PAUSE_MIN` to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -54,7 +55,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const SWEPT_SLICES_MIN: u64 = 16;
 const SWEPT_SLICE_BYTES: u64 = 1 << 20;
 
-/// One commit of a checkpoint writes at most 1/`SLICES_MAX` of all live bytes, unless that is below
+/// One commit of a checkpoint writes at most 1/`SLICES_MAX` of the live bytes in redb, unless that is below
 /// `slice_bytes_min` or a single shard has more.
 const SLICES_MAX: u64 = 8;
 
@@ -62,7 +63,7 @@ const SLICES_MAX: u64 = 8;
 /// shard has more.
 const FREE_SHARE: u64 = 8;
 
-/// Interval at which an idle worker checks the free disk space, if any shard has levels.
+/// Interval at which an idle worker checks the free disk space, and whether readers have released files.
 const ROOM_INTERVAL: Duration = Duration::from_secs(2);
 
 /// While there are far too many levels, this many merge steps run before a checkpoint, and as many
@@ -96,6 +97,8 @@ pub(super) struct Worker {
     long_checks: LongChecks,
     /// There may be levels to merge.
     merges_levels: bool,
+    /// There may be more table files to remove.
+    removes_files: bool,
     /// The sweep that drops orphaned tables; `Some` while there may be any.
     sweep: Option<OrphanSweep>,
     /// The last part of a sweep, which removes unused rows from the tables that stay.
@@ -109,8 +112,10 @@ pub(super) struct Worker {
     /// The compaction pause has ended and no request is waiting: the next work is a compaction
     /// step.
     compacts: bool,
-    /// Bytes written by the last checkpoint.
+    /// Bytes written to redb by the last checkpoint.
     last_written: u64,
+    /// Memory of the memtables of the last checkpoint. Unlike the bytes written, it does not depend on compression.
+    last_flushed: u64,
     /// While the disk fails: the pause before the next attempt.
     outage: Option<Duration>,
     /// The outage is caused by a full disk.
@@ -145,6 +150,7 @@ impl Worker {
             long_checks: LongChecks::new(),
             // The previous run may have left levels to merge and orphaned tables.
             merges_levels: true,
+            removes_files: false,
             sweep: Some(OrphanSweep::default()),
             unused_rows,
             sweep_waits: false,
@@ -152,6 +158,7 @@ impl Worker {
             compacts_at: None,
             compacts: false,
             last_written: 0,
+            last_flushed: 0,
             outage: None,
             is_full: false,
             is_reopened: false,
@@ -195,6 +202,7 @@ impl Worker {
         // After a failed commit, reopen the file at once, so that readers do not wait for the next
         // retry.
         self.is_reopened = self.store.redb().has_failed() && self.store.reopen().is_ok();
+        self.removes_files = self.store.redb().remove_unused_files();
         !self.stop
     }
 
@@ -232,12 +240,19 @@ impl Worker {
         deadline
     }
 
-    /// When to check next whether low disk space calls for merging levels; `None` unless the thread
-    /// is idle and some shard has levels.
+    /// When to check next for work that no request announces: the free space changes, and readers release files. `None`
+    /// unless the thread is idle and the store has levels or large shards.
     fn next_space_check(&self) -> Option<Instant> {
         let has_levels = self.store.metrics().levels.above_max.get() > 0;
-        let waits = has_levels && self.outage.is_none() && self.is_idle();
+        let has_files = self.store.redb().files.store_id().is_some();
+        let waits = (has_levels || has_files || self.has_unconverted())
+            && self.outage.is_none()
+            && self.is_idle();
         waits.then(|| Instant::now() + ROOM_INTERVAL)
+    }
+
+    fn has_unconverted(&self) -> bool {
+        self.store.metrics().files.unconverted_bytes.get() > 0
     }
 
     /// Receives requests, and blocks while there is no work. Returns false if the channel is
@@ -250,7 +265,8 @@ impl Worker {
             match receiver.recv_deadline(deadline) {
                 Ok(message) => Some(message),
                 Err(RecvTimeoutError::Timeout) if next_space_check.is_some() => {
-                    self.merges_levels = self.step_room.should_check_merges(&self.store);
+                    self.merges_levels = self.step_room.should_check_merges(&self.store)
+                        || self.has_unconverted() && !self.step_room.is_starved();
                     None
                 }
                 Err(RecvTimeoutError::Timeout) => {
@@ -493,14 +509,10 @@ impl Worker {
     /// Builds the next Bloom filter that is missing since the file was opened. Reads work without
     /// filters, so a failure is only logged.
     fn make_filter(&mut self) {
-        let piece_bytes = self.store.redb().options().piece_bytes;
         let snapshot = self.store.redb().snapshot();
-        let levelled = snapshot.states().filter(|state| state.has_levels());
+        let levelled = snapshot.states_in_redb().filter(|state| state.has_levels());
         for group in levelled.map(|state| state.group) {
-            let rows = snapshot.shard(group, self.store.metrics());
-            match rows.and_then(|rows| {
-                rows.map_or(Ok(false), |rows| rows.make_filter(&snapshot, piece_bytes))
-            }) {
+            match make_filter(self.store.redb(), &snapshot, group) {
                 Ok(true) => return,
                 Ok(false) => {}
                 Err(error) => tracing::warn!(group = group.0, %error, "a filter cannot be made"),
@@ -516,59 +528,66 @@ impl Worker {
     /// Runs the next step of merging levels. With `urgent`, runs several steps, but only while
     /// there are far too many levels. Returns false if the disk fails.
     fn merge_levels(&mut self, urgent: bool) -> bool {
-        let written_tables = self.last_written / self.store.redb().options().piece_bytes;
+        let written_tables = self.last_flushed / self.store.redb().options().piece_bytes;
         let steps_max = if urgent { URGENT_MERGES * (1 + written_tables) } else { 1 };
         for _ in 0..steps_max {
             if !self.merges_levels || self.store.redb().is_stopping() || self.must_yield() {
                 break;
             }
-            let snapshot = self.store.redb().snapshot();
-            let health = self.store.redb().health();
-            let is_sound = |state: &&Arc<ShardState>| {
-                health.damage(state.group, snapshot.generation(state.group)).is_none()
-            };
-            let states = snapshot.states().filter(is_sound).filter(|state| !is_gift(state.group));
-            let conditions = MergeConditions {
-                generation: &|group| snapshot.generation(group),
-                is_damaged: &|table| self.store.redb().known().is_damaged(table),
-                is_shared: &|group, extent| snapshot.may_be_shared(group, extent),
-                scarce: self.store.scarce_bytes(),
-                hidden: &|table| self.store.redb().known().hidden(table),
-                piece_bytes: self.store.redb().options().piece_bytes,
-            };
-            let next = self.merge_plan.next(states, &conditions);
-            let next = next.filter(|(_, is_urgent)| self.store.may_merge(*is_urgent));
+            if self.has_unconverted() {
+                self.store.switch_to_files();
+            }
+            // After a failed commit, an import compares the record with the one that it has written.
+            let busy = self
+                .imports
+                .values()
+                .filter(|it| it.is_swapping())
+                .map(ImportTask::group)
+                .collect();
+            let next = self.store.next_merges(&mut self.merge_plan, busy);
             self.merges_levels = next.is_some();
-            let Some((merge, _)) = next.filter(|(_, is_urgent)| *is_urgent || !urgent) else {
+            let Some((merges, _)) = next.filter(|(_, is_urgent)| *is_urgent || !urgent) else {
                 return true;
             };
-            drop(snapshot);
-            if !self.merge_step(&merge) {
+            if !self.merge_step(&merges) {
                 return false;
             }
         }
         true
     }
 
-    /// Runs one step of merging levels; false if the disk fails.
-    fn merge_step(&mut self, merge: &LevelMerge) -> bool {
+    /// Runs one step of each merge; false if the disk fails.
+    fn merge_step(&mut self, merges: &[LevelMerge]) -> bool {
         let step_bytes = self.step_room.step_bytes(&self.store);
-        let made = match self.store.verify_long_table(merge, &mut self.long_checks) {
-            Ok(true) => return true,
-            Ok(false) => self.store.merge_levels(merge, step_bytes),
-            Err(error) => Err(error),
-        };
-        let error = match made {
-            Ok(MergedStep { end, table, leaves_tables }) => {
-                self.merge_plan.merged(merge, end, table);
-                self.step_room.fitted(&self.store);
-                if leaves_tables {
-                    self.sweep.get_or_insert_default();
-                }
-                return true;
+        for merge in merges.iter().filter(|merge| merge.into_base) {
+            match self.store.verify_long_table(merge.group, &mut self.long_checks) {
+                Ok(true) => return true,
+                Ok(false) => {}
+                Err(error) => return self.merge_failed(merge, step_bytes, error),
             }
-            Err(error) => error,
-        };
+        }
+        for (merge, made) in merges.iter().zip(self.store.merge_levels(merges, step_bytes)) {
+            let MergedStep { end, table, leaves_tables } = match made {
+                Ok(step) => step,
+                Err(error) => return self.merge_failed(merge, step_bytes, error),
+            };
+            self.merge_plan.merged(merge, end, table);
+            self.step_room.fitted(&self.store);
+            if leaves_tables {
+                self.sweep.get_or_insert_default();
+            }
+        }
+        self.store.redb().remove_unused_files();
+        true
+    }
+
+    /// Handles the failure of a step that was limited to `step_bytes`; false if the disk fails.
+    fn merge_failed(
+        &mut self,
+        merge: &LevelMerge,
+        step_bytes: Option<u64>,
+        error: StoreError,
+    ) -> bool {
         tracing::warn!(group = merge.group.0, %error, "merging the levels of a shard failed");
         if matches!(error, StoreError::Corrupt { .. }) {
             // The damage affects only one shard, and is no reason to rewrite the file.
@@ -595,6 +614,9 @@ impl Worker {
 
     /// Starts a sweep that drops orphaned tables and unused rows.
     fn begin_sweep(&mut self) {
+        // Files with unused rows are rewritten by merge steps.
+        self.merges_levels |=
+            self.store.redb().files.store_id().is_some() && !self.step_room.is_starved();
         self.unused_rows.request();
         (self.sweep, self.sweep_waits) = (Some(OrphanSweep::default()), false);
     }
@@ -649,7 +671,7 @@ impl Worker {
         let sweeps = (self.sweep.is_some() || self.unused_rows.is_pending()) && !self.sweep_waits;
         let merges = self.merges_levels && !self.store.redb().is_stopping();
         let is_complete = !merges && self.store.redb().known().has_filters();
-        !self.has_requests() && !sweeps && is_complete
+        !self.has_requests() && !sweeps && !self.removes_files && is_complete
     }
 
     /// True if removals, memtables, adoptions or import steps are pending.
@@ -661,7 +683,9 @@ impl Worker {
     /// Merges all pending memtables; false if the disk failed.
     fn checkpoint(&mut self) -> bool {
         self.sweep_waits = false;
-        let written_before = self.store.redb().written_bytes();
+        let written_before = self.store.redb().file_io.written_bytes();
+        self.last_flushed =
+            self.pending.iter().map(|(_, frozen)| frozen.memtable.memory_bytes()).sum();
         let mut slices = self.slices();
         while let Some(slice) = slices.pop_front() {
             if !self.checkpoint_slice(slice) {
@@ -676,7 +700,7 @@ impl Worker {
         self.merges_levels = true;
         // An empty commit frees the pages that the last commit replaced. Do it now, because the
         // next checkpoint needs their space.
-        self.last_written = self.store.redb().written_bytes() - written_before;
+        self.last_written = self.store.redb().file_io.written_bytes() - written_before;
         if self.last_written >= RELEASE_BYTES_MIN
             && let Err(error) = self.store.redb().commit_unchanged()
         {
@@ -691,7 +715,7 @@ impl Worker {
     fn slices(&mut self) -> VecDeque<Vec<(usize, Frozen)>> {
         let snapshot = self.store.redb().snapshot();
         let bytes_min = self.store.redb().options().slice_bytes_min;
-        let bytes_max = bytes_min.max(self.store.live_bytes() / SLICES_MAX);
+        let bytes_max = bytes_min.max(snapshot.redb_live_bytes() / SLICES_MAX);
         // Leaves free space for the next checkpoints.
         let free = self.store.redb().file.space().map_or(u64::MAX, |space| space.free);
         let bytes_max = bytes_max.min(free / FREE_SHARE);
@@ -721,7 +745,7 @@ impl Worker {
         let (lanes, frozen): (Vec<usize>, Vec<Frozen>) = slice.into_iter().unzip();
         let redb = self.store.redb();
         let memory = frozen.iter().map(|frozen| frozen.memtable.memory_bytes()).sum();
-        *redb.writing.lock() = redb.file.space().map(|space| (space.taken, memory));
+        *redb.writing.lock() = redb.growth_mark().map(|mark| (mark, memory));
         let written = self.store.write_checkpoint(&frozen);
         *redb.writing.lock() = None;
         let (report, leaves_rows) = match written {

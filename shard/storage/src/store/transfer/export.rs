@@ -18,13 +18,13 @@ use crate::GroupId;
 use crate::range::KeyRange;
 use crate::store::Store;
 use crate::store::error::{StoreError, guarded};
-use crate::store::file::merged_rows::MergedRows;
-use crate::store::file::read_snapshot::ReadSnapshot;
-use crate::store::file::record::ShardState;
-use crate::store::file::row_tables::KeyOrder;
-use crate::store::file::shard_rows::ShardRows;
-use crate::store::file::totals::Totals;
+use crate::store::record::ShardState;
 use crate::store::row;
+use crate::store::snapshot::ReadSnapshot;
+use crate::store::snapshot::merged_rows::MergedRows;
+use crate::store::snapshot::shard_rows::ShardRows;
+use crate::store::table::row_tables::KeyOrder;
+use crate::store::table::totals::Totals;
 
 /// The rows of one shard as of its last checkpoint, returned in chunks.
 pub struct Export {
@@ -71,7 +71,7 @@ impl Store {
     ///
     /// [`StoreError::Corrupt`] if the shard is damaged; others if the disk fails.
     pub fn export(&self, group: GroupId) -> Result<Option<Export>, StoreError> {
-        let snapshot = self.redb().snapshot();
+        let snapshot = self.redb().snapshot().only(group);
         let Some(shard_rows) = snapshot.shard(group, self.metrics())? else { return Ok(None) };
         let state = shard_rows.state.clone();
         let open = self.metrics().exports_open.clone();
@@ -211,7 +211,7 @@ impl Export {
             let levels = 0..self.shard_rows.levels().len();
             let mut rows = MergedRows::verified(&self.shard_rows, levels, rest);
             while let Some(entry) = rows.next(|_| ())? {
-                let (key, stored) = (entry.key.value(), entry.stored.value());
+                let (key, stored) = (entry.key(), entry.stored());
                 let row = row::decode_entry(key, stored)
                     .map_err(|what| self.shard_rows.corrupt(entry.position, what))?;
                 if !order.accepts(key) {
@@ -243,9 +243,9 @@ impl std::fmt::Debug for Export {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::file::catalog::SHARDS_TABLE;
-    use crate::store::file::read_snapshot::Committed;
-    use crate::store::file::record::Extent;
+    use crate::store::catalog::contents::SHARDS_TABLE;
+    use crate::store::record::Extent;
+    use crate::store::snapshot::Committed;
     use crate::store::{RowChange, StoreMetrics, StoreOptions};
 
     /// The rows of a shard lie in parts of two tables, as after a merge of shards.

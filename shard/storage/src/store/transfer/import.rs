@@ -27,13 +27,18 @@ use flotilla_mutation::{Mutation, planted};
 use super::chunk::{self, Digest};
 use crate::GroupId;
 use crate::range::KeyRange;
+use crate::store::catalog::contents;
+use crate::store::catalog::table_files::Destination;
 use crate::store::checkpoint::message::WorkerMessage;
 use crate::store::error::StoreError;
-use crate::store::file::catalog;
-use crate::store::file::read_snapshot::Committed;
-use crate::store::file::record::{Extent, ShardState, TableId};
-use crate::store::file::row_tables;
-use crate::store::file::totals::Totals;
+use crate::store::record::{Extent, ShardState};
+use crate::store::snapshot::Committed;
+use crate::store::table::TableId;
+use crate::store::table::file::reader::TableFile;
+use crate::store::table::file::writer::FileWriter;
+use crate::store::table::row_tables;
+use crate::store::table::summary::Summary;
+use crate::store::table::totals::Totals;
 use crate::store::{Shard, Store};
 
 /// Maximum bytes of imported rows written without an fsync: a checkpoint in between has to sync
@@ -133,12 +138,15 @@ impl Drop for Import {
     }
 }
 
-/// One table of an import. Until levels are allowed there is only one.
+/// One table of an import. Until levels are allowed there is only one. The first is always in redb, since
+/// the shard may turn out to be small.
 struct Piece {
     table: TableId,
     /// The start of its clip, which ends where the next one starts.
     start: Bytes,
     totals: Totals,
+    /// Holds the table, if it is a complete file.
+    file: Option<Arc<TableFile>>,
 }
 
 /// State of an import on the checkpoint thread.
@@ -149,6 +157,10 @@ pub(crate) struct ImportTask {
     opening: u64,
     /// The tables with the rows written so far, in key order.
     pieces: Vec<Piece>,
+    /// The last table, if it is an unfinished file.
+    writer: Option<FileWriter>,
+    /// The commit of the swap was attempted, and may have taken effect.
+    is_swapping: bool,
     digest: Digest,
     last_key: Option<Bytes>,
     unsynced_bytes: usize,
@@ -166,6 +178,8 @@ impl ImportTask {
             range,
             opening: store.redb().health().opening(),
             pieces: Vec::new(),
+            writer: None,
+            is_swapping: false,
             digest: Digest::default(),
             last_key: None,
             unsynced_bytes: 0,
@@ -177,6 +191,10 @@ impl ImportTask {
 
     pub(crate) fn group(&self) -> GroupId {
         self.group
+    }
+
+    pub(crate) fn is_swapping(&self) -> bool {
+        self.is_swapping && self.failed.is_none()
     }
 
     pub(crate) fn tables(&self) -> impl Iterator<Item = TableId> {
@@ -194,6 +212,8 @@ impl ImportTask {
             error => self.error(error.to_string()),
         };
         self.failed.get_or_insert(later);
+        self.writer = None;
+        self.pieces.iter_mut().for_each(|piece| piece.file = None);
         error
     }
 
@@ -263,16 +283,31 @@ impl ImportTask {
         chunk_bytes: usize,
     ) -> Result<(), StoreError> {
         let redb = store.redb();
-        let is_full =
-            |piece: &Piece| redb.uses_levels() && piece.totals.bytes >= redb.options().piece_bytes;
+        let bytes_max = match self.writer {
+            Some(_) => redb.table_bytes(Destination::File),
+            None => redb.options().piece_bytes,
+        };
+        let is_full = |piece: &Piece| redb.uses_levels() && piece.totals.bytes >= bytes_max;
         if self.pieces.last().is_none_or(is_full) {
             let start = if self.pieces.is_empty() { &self.range.start } else { &rows[0].0 };
             let (start, totals) = (Bytes::copy_from_slice(start), Totals::default());
-            self.pieces.push(Piece { table: create_table(store)?, start, totals });
+            if !self.pieces.is_empty() {
+                self.finish_file()?;
+                redb.switch_to_files()?;
+                self.writer = redb.writes_files().then(|| redb.begin_file());
+            }
+            let table = self
+                .writer
+                .as_ref()
+                .map_or_else(|| create_table(store), |writer| Ok(writer.id()))?;
+            self.pieces.push(Piece { table, start, totals, file: None });
             self.unsynced_bytes = 0;
         }
         let piece = self.pieces.last_mut().expect("there is a table");
         rows.iter().for_each(|(key, stored)| piece.totals.add(key, stored));
+        if let Some(writer) = &mut self.writer {
+            return rows.iter().try_for_each(|(key, stored)| writer.push(key, stored));
+        }
         let table = piece.table;
         store.redb().commit_unreferenced(|transaction| {
             row_tables::append(transaction, table, |appender| {
@@ -283,6 +318,13 @@ impl ImportTask {
         if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
             store.redb().commit_unchanged()?;
             self.unsynced_bytes = 0;
+        }
+        Ok(())
+    }
+
+    fn finish_file(&mut self) -> Result<(), StoreError> {
+        if let Some((writer, piece)) = self.writer.take().zip(self.pieces.last_mut()) {
+            piece.file = Some(writer.finish(&Summary::default())?);
         }
         Ok(())
     }
@@ -302,8 +344,8 @@ impl ImportTask {
             ));
             return Err(self.fail(error));
         }
-        if let Err(error) = store.redb().commit_unchanged().and_then(|()| self.check_tables(store))
-        {
+        let synced = self.finish_file().and_then(|()| store.redb().commit_unchanged());
+        if let Err(error) = synced.and_then(|()| self.check_tables(store)) {
             return Err(self.fail(error));
         }
         let ends = self.pieces.iter().skip(1).map(|next| Some(next.start.clone()));
@@ -311,6 +353,7 @@ impl ImportTask {
             table: piece.table,
             clip: KeyRange { start: piece.start.clone(), end },
             totals: Some(piece.totals),
+            seal: piece.file.as_ref().map(|file| file.seal),
         };
         let base = self.pieces.iter().zip(ends.chain([self.range.end.clone()])).map(extent);
         let mut state = ShardState { applied, version, ..ShardState::empty(self.group, meta) };
@@ -323,7 +366,11 @@ impl ImportTask {
     fn check_tables(&self, store: &Store) -> Result<(), StoreError> {
         let snapshot = store.redb().snapshot();
         for piece in &self.pieces {
-            let rows = row_tables::count(&snapshot.transaction, piece.table)?;
+            let rows = match piece.table.is_file() {
+                true if store.redb().files.folder.is_gone(piece.table) => 0,
+                true => continue,
+                false => row_tables::count(&snapshot.transaction, piece.table)?,
+            };
             if rows != piece.totals.rows {
                 return Err(self.error(format!("the table holds {rows} rows")));
             }
@@ -361,6 +408,7 @@ impl ImportTask {
                 let error = self.error(format!("the loaded rows are lost: {error}"));
                 return Err(self.fail(error));
             }
+            self.is_swapping = true;
             replace_record(store, &state, None)?;
             before = redb.snapshot();
         }
@@ -380,8 +428,8 @@ impl ImportTask {
 ///
 /// As [`RedbFile::commit`].
 ///
-/// [`RedbFile::forget_expected`]: crate::store::file::RedbFile::forget_expected
-/// [`RedbFile::commit`]: crate::store::file::RedbFile::commit
+/// [`RedbFile::forget_expected`]: crate::store::catalog::RedbFile::forget_expected
+/// [`RedbFile::commit`]: crate::store::catalog::RedbFile::commit
 pub(crate) fn replace_record(
     store: &Store,
     state: &Arc<ShardState>,
@@ -396,8 +444,8 @@ pub(crate) fn replace_record(
         record_without_rows(store, state)?;
     }
     redb.commit(|transaction, current| {
-        catalog::write_record(transaction, state)?;
-        gift.into_iter().try_for_each(|gift| catalog::remove_record(transaction, gift))?;
+        contents::write_record(transaction, state)?;
+        gift.into_iter().try_for_each(|gift| contents::remove_record(transaction, gift))?;
         let (states, replaced) = (vec![state.clone()], vec![state.group]);
         let removed = gift.into_iter().collect();
         Ok(Committed { states, removed, replaced, ..Committed::unchanged(current) })
@@ -409,7 +457,7 @@ fn record_without_rows(store: &Store, state: &ShardState) -> Result<(), StoreErr
     let rows = ShardState::empty(state.group, state.meta.clone());
     let half = ShardState { applied: state.applied, version: state.version, ..rows };
     store.redb().commit(|transaction, current| {
-        catalog::write_record(transaction, &half)?;
+        contents::write_record(transaction, &half)?;
         let states = vec![Arc::new(half.clone())];
         Ok(Committed { states, replaced: vec![half.group], ..Committed::unchanged(current) })
     })
@@ -426,7 +474,7 @@ fn create_table(store: &Store) -> Result<TableId, StoreError> {
     store.redb().commit(|transaction, current| {
         created = TableId(current.table_next);
         row_tables::open_mut(transaction, created)?;
-        catalog::write_table_next(transaction, created.0 + 1)?;
+        contents::write_table_next(transaction, created.0 + 1)?;
         Ok(Committed { table_next: created.0 + 1, ..Committed::default() })
     })?;
     Ok(created)
@@ -435,7 +483,7 @@ fn create_table(store: &Store) -> Result<TableId, StoreError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::maintenance::orphans::OrphanSweep;
+    use crate::store::trees::orphans::OrphanSweep;
     use crate::store::{RowChange, StoreMetrics, StoreOptions};
 
     /// The verified rows are lost before the swap: the import ends instead of retrying forever.

@@ -1,0 +1,124 @@
+//! Chooses the next merge steps of a store: what the plan says about levels, and else an extent to rewrite.
+//!
+//! A *rewrite* copies one extent into a new file of the same level. It converts a table of redb, or frees a file that lies
+//! mostly outside of all clips.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use flotilla_mutation::{Mutation, planted};
+
+use super::plan::{LevelMerge, MergeConditions, MergePlan};
+use crate::GroupId;
+use crate::store::Store;
+use crate::store::record::{ShardState, is_gift};
+use crate::store::snapshot::ReadSnapshot;
+use crate::store::table::TableId;
+
+/// A file is rewritten once less than this percentage of it is in use. Merges read the files of upper levels piece by
+/// piece, so a higher limit would copy much that is about to be merged.
+const SPARSE_PERCENT: u64 = 25;
+const SPARSE_PERCENT_IF_SCARCE: u64 = 60;
+
+impl Store {
+    /// Sets how many shards may merge their table files at the same time; at first one.
+    #[doc(hidden)]
+    pub fn set_merge_threads(&self, threads: usize) {
+        self.shared.merge_threads.store(threads, Ordering::Relaxed);
+    }
+
+    /// The next steps, each of another shard, and whether checkpoints have to wait for them. The shards in `busy` are
+    /// left out.
+    pub(crate) fn next_merges(
+        &self,
+        plan: &mut MergePlan,
+        mut busy: Vec<GroupId>,
+    ) -> Option<(Vec<LevelMerge>, bool)> {
+        let (first, is_urgent) = self.next_merge(plan, &busy)?;
+        // Each step takes space before it frees any, and redb has one writer.
+        let is_alone = self.scarce_bytes().is_some() || !self.redb().writes_files();
+        let threads = if is_alone { 1 } else { self.shared.merge_threads.load(Ordering::Relaxed) };
+        let mut merges = vec![first];
+        while merges.len() < threads {
+            busy.extend(merges.last().map(|merge| merge.group));
+            let Some((merge, _)) = self.next_merge(plan, &busy) else { break };
+            merges.push(merge);
+        }
+        Some((merges, is_urgent))
+    }
+
+    fn next_merge(&self, plan: &mut MergePlan, busy: &[GroupId]) -> Option<(LevelMerge, bool)> {
+        let (redb, snapshot) = (self.redb(), self.redb().snapshot());
+        let may_change = |group| {
+            !is_gift(group)
+                && !busy.contains(&group)
+                && redb.health().damage(group, snapshot.generation(group)).is_none()
+        };
+        let file = |table| redb.files.folder.held(table);
+        let conditions = MergeConditions {
+            generation: &|group| snapshot.generation(group),
+            is_damaged: &|table| self.is_table_damaged(table),
+            is_shared: &|group, extent| {
+                snapshot.may_be_shared(group, extent) || redb.files.uses().is_shared(group, extent)
+            },
+            scarce: self.scarce_bytes(),
+            hidden: &|table| {
+                redb.known()
+                    .hidden(table)
+                    .or_else(|| Some(file(table)?.summary().ok()?.hidden.clone()))
+            },
+            piece_bytes: redb.options().piece_bytes,
+        };
+        let planned =
+            plan.next(snapshot.states().filter(|state| may_change(state.group)), &conditions);
+        let may_rewrite =
+            |group| may_change(group) && !plan.has_refused(group, snapshot.generation(group));
+        let next = match conditions.scarce {
+            // Until its file is gone, a merged row takes its space twice.
+            Some(_) => {
+                let is_urgent = planned.as_ref().is_some_and(|(_, is_urgent)| *is_urgent);
+                let sparse = self.sparse_file(&snapshot, SPARSE_PERCENT_IF_SCARCE, &may_rewrite);
+                sparse.filter(|_| self.may_merge(false)).map(|merge| (merge, is_urgent)).or(planned)
+            }
+            None => planned.or_else(|| {
+                Some((self.sparse_file(&snapshot, SPARSE_PERCENT, &may_rewrite)?, false))
+            }),
+        };
+        let next = next.or_else(|| Some((self.conversion(&snapshot, &may_rewrite)?, false)));
+        next.filter(|(_, is_urgent)| self.may_merge(*is_urgent))
+    }
+
+    fn is_table_damaged(&self, table: TableId) -> bool {
+        self.redb().known().is_damaged(table) || self.redb().files.folder.is_damaged(table)
+    }
+
+    /// The rewrite of an extent in the emptiest file that all its users can leave.
+    fn sparse_file(
+        &self,
+        snapshot: &ReadSnapshot,
+        percent: u64,
+        may_rewrite: &dyn Fn(GroupId) -> bool,
+    ) -> Option<LevelMerge> {
+        let uses = self.redb().files.uses();
+        let mut sparse = uses.sparse(percent).filter(|_| !planted(Mutation::KeepSparseFiles));
+        let (table, users) = sparse.find(|(_, users)| users.groups().all(may_rewrite))?;
+        LevelMerge::rewrite(snapshot.state(users.groups().next()?)?, table)
+    }
+
+    /// The rewrite of a large shard's table in redb.
+    fn conversion(
+        &self,
+        snapshot: &ReadSnapshot,
+        may_rewrite: &dyn Fn(GroupId) -> bool,
+    ) -> Option<LevelMerge> {
+        let redb = self.redb();
+        let first = |state: &Arc<ShardState>| {
+            LevelMerge::rewrite(state, state.extents_in_redb().next()?.table)
+        };
+        let merge =
+            redb.unconverted(snapshot).filter(|state| may_rewrite(state.group)).find_map(first)?;
+        let has_room =
+            redb.file.space().is_none_or(|space| space.free >= redb.conversion_reserve());
+        (has_room && redb.writes_files()).then_some(merge)
+    }
+}

@@ -1,0 +1,289 @@
+//! Reads one table file: lookups, scans in both directions, and the totals of a key range.
+//!
+//! A block that cannot be read fails every request for a key that it may have, and no other.
+
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
+
+use super::block::Block;
+use super::descriptor::Descriptor;
+use super::folder::TableFolder;
+use super::layout::{Address, Child, FOOTER_BYTES, Footer, Seal, decode_summary};
+use crate::GroupId;
+use crate::fs::read_exact_at;
+use crate::range::KeyRange;
+use crate::store::error::StoreError;
+use crate::store::table::summary::Summary;
+use crate::store::table::totals::Totals;
+use crate::store::table::{Entry, TableId, bloom};
+
+/// The root, an index and a block of rows.
+const DEPTH: usize = 3;
+/// A scan adds only its first blocks to the cache, so that merges and long scans do not displace what lookups need.
+const CACHED_BLOCKS_OF_SCAN: usize = 3;
+/// LZ4 cannot shrink its input further than by this factor.
+const COMPRESSION_MAX: u64 = 255;
+
+/// Why a part of a table file could not be read.
+#[derive(Debug)]
+pub(crate) enum ReadError {
+    /// The file is not what was written.
+    Damage(String),
+    /// The operating system failed, which says nothing about the content.
+    Io(io::Error),
+    /// The store is closed.
+    Closed,
+}
+
+impl From<io::Error> for ReadError {
+    fn from(error: io::Error) -> ReadError {
+        match error.kind() {
+            ErrorKind::NotFound => damage("the file is missing"),
+            ErrorKind::UnexpectedEof => damage("the file is shorter than its record says"),
+            _ => ReadError::Io(error),
+        }
+    }
+}
+
+fn damage(what: &str) -> ReadError {
+    ReadError::Damage(what.to_owned())
+}
+
+fn malformed() -> ReadError {
+    damage("a block is malformed")
+}
+
+/// A complete table file. It stays on the disk at least as long as this value lives.
+pub(crate) struct TableFile {
+    folder: Arc<TableFolder>,
+    pub(crate) id: TableId,
+    pub(crate) seal: Seal,
+    pub(super) descriptor: Descriptor,
+    /// Footer and root stay in memory from their first use: about 200 bytes for each MiB of rows.
+    top: OnceLock<(Footer, Arc<Block>)>,
+    summary: OnceLock<Summary>,
+}
+
+impl TableFile {
+    pub(super) fn new(folder: Arc<TableFolder>, id: TableId, seal: Seal) -> TableFile {
+        let (descriptor, top, summary) = Default::default();
+        TableFile { folder, id, seal, descriptor, top, summary }
+    }
+
+    /// The entry under `key`, whose [`bloom::hash`] is `hash`.
+    pub(crate) fn get(&self, key: &[u8], hash: u64) -> Result<Option<Entry>, ReadError> {
+        let section = child_for(&self.top()?.1, key)?;
+        match self.block(section.filter.ok_or_else(malformed)?, Block::of_bits, true) {
+            Ok(filter) if !bloom::may_have(filter.bytes(), hash) => return Ok(None),
+            Ok(_) => {}
+            // The rows can be found without the filter, and the next merge writes a new one.
+            Err(ReadError::Damage(_)) => self.folder.corruptions_total.inc(),
+            Err(error) => return Err(error),
+        }
+        let (rows, _) = self.rows_for(&section, key)?;
+        let at = rows.floor(key).filter(|at| rows.key(*at) == key);
+        Ok(at.map(|at| Entry::File(rows, at)))
+    }
+
+    /// False if a filter in memory shows that the file lacks `key`. Never reads the disk.
+    pub(crate) fn may_have(&self, key: &[u8], hash: u64) -> bool {
+        let address = self.top.get().and_then(|(_, root)| child_for(root, key).ok()?.filter);
+        let filter = address.and_then(|address| self.folder.cache.get(self.id, address));
+        filter.is_none_or(|filter| bloom::may_have(filter.bytes(), hash))
+    }
+
+    /// The entries in `range`.
+    pub(crate) fn walk(
+        self: &Arc<Self>,
+        range: KeyRange,
+        reverse: bool,
+    ) -> Result<FileWalk, ReadError> {
+        let root = &self.top()?.1;
+        let mut path = Vec::with_capacity(DEPTH);
+        path.push((root.clone(), root.span(&range, true)));
+        Ok(FileWalk { file: self.clone(), range, reverse, path, blocks: 0 })
+    }
+
+    /// The totals of the entries in `range`. Reads one block of rows for each bound.
+    pub(crate) fn totals_in(&self, range: &KeyRange) -> Result<Totals, ReadError> {
+        let mut totals = match &range.end {
+            Some(end) => self.totals_below(end)?,
+            None => self.top()?.0.totals,
+        };
+        totals.remove_all(&self.totals_below(&range.start)?);
+        Ok(totals)
+    }
+
+    fn totals_below(&self, key: &[u8]) -> Result<Totals, ReadError> {
+        if key.is_empty() {
+            return Ok(Totals::default());
+        }
+        let (rows, mut totals) = self.rows_for(&child_for(&self.top()?.1, key)?, key)?;
+        (0..rows.count_below(key)).for_each(|at| totals.add(rows.key(at), rows.value(at)));
+        Ok(totals)
+    }
+
+    /// The block of `section` that may have `key`, and the totals before it.
+    fn rows_for(&self, section: &Child, key: &[u8]) -> Result<(Arc<Block>, Totals), ReadError> {
+        let child = child_for(&*self.block(section.address, Block::parse, true)?, key)?;
+        Ok((self.block(child.address, Block::parse, true)?, child.before))
+    }
+
+    /// What the entries do to older levels, as estimated when they were written.
+    pub(crate) fn summary(&self) -> Result<&Summary, ReadError> {
+        if let Some(summary) = self.summary.get() {
+            return Ok(summary);
+        }
+        let summary = decode_summary(&self.read(self.footer()?.summary)?).ok_or_else(malformed)?;
+        Ok(self.summary.get_or_init(|| summary))
+    }
+
+    /// Reads every block past the cache, which verifies it.
+    pub(crate) fn check(&self) -> Result<(), ReadError> {
+        let parsed = |address| Block::parse(self.read(address)?).ok_or_else(malformed);
+        let footer = self.footer()?;
+        self.read(footer.summary)?;
+        let root = parsed(footer.root)?;
+        (0..root.len()).try_for_each(|at| {
+            let section = child_at(&root, at)?;
+            self.read(section.filter.ok_or_else(malformed)?)?;
+            let index = parsed(section.address)?;
+            (0..index.len()).try_for_each(|at| parsed(child_at(&index, at)?.address).map(drop))
+        })
+    }
+
+    /// Counts a failure of a reader of `group`, and returns the error that names shard and file.
+    pub(crate) fn failed(&self, group: GroupId, error: ReadError) -> StoreError {
+        match error {
+            ReadError::Damage(what) => {
+                self.folder.mark_damaged(self.id);
+                self.folder.corruptions_total.inc();
+                StoreError::Corrupt { group, table: self.id.name(), what }
+            }
+            ReadError::Io(error) => self.folder.file_error(self.id, error),
+            ReadError::Closed => StoreError::Reopened,
+        }
+    }
+
+    fn top(&self) -> Result<&(Footer, Arc<Block>), ReadError> {
+        if let Some(top) = self.top.get() {
+            return Ok(top);
+        }
+        let footer = self.footer()?;
+        let root = Block::parse(self.read(footer.root)?).ok_or_else(malformed)?;
+        Ok(self.top.get_or_init(|| (footer, Arc::new(root))))
+    }
+
+    fn footer(&self) -> Result<Footer, ReadError> {
+        let offset = self.seal.file_bytes.saturating_sub(FOOTER_BYTES as u64);
+        let bytes = self.read_bytes(offset, FOOTER_BYTES)?;
+        let footer = Footer::decode(&bytes).filter(|_| has_checksum(&bytes, self.seal.checksum));
+        footer.ok_or_else(|| damage("the footer is damaged, or the file is from another directory"))
+    }
+
+    /// A block from the cache or from the disk. `keeps`: add it to the cache.
+    fn block(
+        &self,
+        address: Address,
+        parse: fn(Vec<u8>) -> Option<Block>,
+        keeps: bool,
+    ) -> Result<Arc<Block>, ReadError> {
+        let TableFolder { cache, metrics, .. } = &*self.folder;
+        if let Some(block) = cache.get(self.id, address) {
+            metrics.cache_hits_total.inc_by(u64::from(keeps));
+            return Ok(block);
+        }
+        let block = Arc::new(parse(self.read(address)?).ok_or_else(malformed)?);
+        if keeps {
+            metrics.cache_misses_total.inc();
+            cache.insert(self.id, address, block.clone());
+        }
+        Ok(block)
+    }
+
+    /// The verified and decompressed bytes of a block.
+    fn read(&self, address: Address) -> Result<Vec<u8>, ReadError> {
+        let Address { offset, stored_bytes, plain_bytes, checksum } = address;
+        if offset.saturating_add(stored_bytes.into()) > self.seal.file_bytes
+            || u64::from(plain_bytes) > u64::from(stored_bytes) * COMPRESSION_MAX
+        {
+            return Err(malformed());
+        }
+        let stored = self.read_bytes(offset, stored_bytes as usize)?;
+        if !has_checksum(&stored, checksum) {
+            return Err(ReadError::Damage(format!(
+                "the block at byte {offset} fails its checksum"
+            )));
+        }
+        if stored_bytes == plain_bytes {
+            return Ok(stored);
+        }
+        let plain = lz4_flex::block::decompress(&stored, plain_bytes as usize).ok();
+        plain.filter(|plain| plain.len() == plain_bytes as usize).ok_or_else(malformed)
+    }
+
+    fn read_bytes(&self, offset: u64, len: usize) -> Result<Vec<u8>, ReadError> {
+        let mut bytes = vec![0; len];
+        read_exact_at(&*self.folder.open(self)?, &mut bytes, offset)?;
+        self.folder.metrics.read_bytes_total.inc_by(len as u64);
+        Ok(bytes)
+    }
+}
+
+impl Drop for TableFile {
+    fn drop(&mut self) {
+        // Windows removes only closed files.
+        self.descriptor.close();
+        self.folder.release(self.id);
+    }
+}
+
+/// A fuzzer cannot guess checksums, and would never reach the decoders behind them.
+fn has_checksum(bytes: &[u8], checksum: u32) -> bool {
+    crc32c::crc32c(bytes) == checksum || cfg!(fuzzing)
+}
+
+fn child_at(index: &Block, at: usize) -> Result<Child, ReadError> {
+    Child::decode(index.value(at)).ok_or_else(malformed)
+}
+
+fn child_for(index: &Block, key: &[u8]) -> Result<Child, ReadError> {
+    child_at(index, index.floor(key).ok_or_else(malformed)?)
+}
+
+/// A scan of a table file. It reads no block that lies wholly outside of its range.
+pub(crate) struct FileWalk {
+    pub(crate) file: Arc<TableFile>,
+    range: KeyRange,
+    reverse: bool,
+    /// The blocks from the root to the current one, each with the entries that are left.
+    path: Vec<(Arc<Block>, Range<usize>)>,
+    blocks: usize,
+}
+
+impl FileWalk {
+    /// The next entry. After an error the scan stays before the block that failed.
+    #[inline]
+    pub(crate) fn next(&mut self) -> Result<Option<Entry>, ReadError> {
+        loop {
+            let depth = self.path.len();
+            let Some((block, left)) = self.path.last_mut() else { return Ok(None) };
+            let mut rest = left.clone();
+            let Some(at) = (if self.reverse { rest.next_back() } else { rest.next() }) else {
+                self.path.pop();
+                continue;
+            };
+            if depth == DEPTH {
+                *left = rest;
+                return Ok(Some(Entry::File(block.clone(), at)));
+            }
+            let keeps = self.blocks < CACHED_BLOCKS_OF_SCAN;
+            let child = self.file.block(child_at(block, at)?.address, Block::parse, keeps)?;
+            *left = rest;
+            self.blocks += 1;
+            let span = child.span(&self.range, depth + 1 < DEPTH);
+            self.path.push((child, span));
+        }
+    }
+}

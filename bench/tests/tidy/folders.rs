@@ -20,11 +20,9 @@ use crate::tidy::tree::Tree;
 const USES_SHOWN: usize = 6;
 
 /// Sibling folders that may use each other, because they are aspects of one type.
-const ASPECTS: [(&str, &[&str]); 4] = [
+const ASPECTS: [(&str, &[&str]); 3] = [
     // The methods of a Raft node, by the chapters of the Raft thesis.
     ("shard/raft/src/", &["log", "quorum", "replication", "role"]),
-    // The store's file, and the maintenance that replaces the file while the store is open.
-    ("shard/storage/src/store/", &["file", "maintenance"]),
     // The checkpoint thread, which also runs the steps of an import.
     ("shard/storage/src/store/", &["checkpoint", "transfer"]),
     // A request, whose attempt may be a transaction, each step of which is a request again.

@@ -78,6 +78,8 @@ pub(crate) struct DiskReading {
     pub(crate) is_shared: bool,
     /// Memory of the rows that no checkpoint has written yet.
     pub(crate) unwritten_bytes: u64,
+    /// What merges of table files need once the memtables are written.
+    pub(crate) merge_bytes: u64,
     /// The journal has no space, or uses its reserve.
     pub(crate) journal_is_full: bool,
     /// The last checkpoint found no space.
@@ -170,7 +172,8 @@ impl DiskJudge {
     fn judge_room(&mut self, reading: &DiskReading, events: &mut Vec<DiskEvent>) {
         let reserve = self.options.reserve_bytes;
         // Add a quarter, because the store's pages are not completely filled.
-        let needed = reserve.max(reading.unwritten_bytes + reading.unwritten_bytes / 4);
+        let needed = reserve
+            .max(reading.unwritten_bytes + reading.unwritten_bytes / 4 + reading.merge_bytes);
         let enough = if self.is_full { needed.saturating_add(reserve / 2) } else { needed };
         // Unknown free space counts as enough while nothing fails. The journal takes its reserve out of the
         // free space as soon as it may.
@@ -415,7 +418,8 @@ pub(crate) fn probe(
             is_shared,
             unwritten_bytes,
             journal_is_full: journal.is_full(),
-            store_is_full: room.is_full(),
+            store_is_full: room.is_full() || store.lacks_merge_space(),
+            merge_bytes: store.merge_space_bytes(),
             oldest_wait_ms: journal.oldest_wait_ms(),
             syncs: {
                 let (count, seconds) = metrics.syncs();

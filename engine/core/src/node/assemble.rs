@@ -570,6 +570,9 @@ fn open_disk(
     // A merge thread buffers about 1 MiB, or two copies of a large row for each level.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     store.set_merge_threads((cores / 4).min(options.cache_bytes >> 25));
+    if options.alone.is_some() {
+        store.skip_conversion();
+    }
     let opened =
         crash_recovery::recover(options, directory, bootstrap, journal, recovery, store, states)?;
     let files = NeededFiles::new(directory, folder, opened.store.clone()).map_err(failed)?;

@@ -89,6 +89,8 @@ pub(crate) struct RedbFile {
     records_peak: AtomicBool,
     /// The node refuses writes for lack of disk space.
     pub(super) is_disk_full: AtomicBool,
+    /// The last merge step found no space for its file.
+    pub(super) is_starved: AtomicBool,
     /// A snapshot of the file system holds blocks of the file.
     pub(super) is_shared: AtomicBool,
     /// While a checkpoint is being written: the [`RedbFile::growth_mark`] before it, and the
@@ -193,6 +195,7 @@ impl RedbFile {
             uses_levels: AtomicBool::new(has_levels || store_id.is_some()),
             records_peak: AtomicBool::new(peak.is_some()),
             is_disk_full: AtomicBool::new(false),
+            is_starved: AtomicBool::new(false),
             is_shared: AtomicBool::new(false),
             writing: Mutex::new(None),
             file_io,
@@ -359,6 +362,7 @@ impl RedbFile {
         write: impl FnOnce(&WriteTransaction, &ReadSnapshot) -> Result<Committed, StoreError>,
     ) -> Result<(), StoreError> {
         let current = self.snapshot();
+        let first_file = self.files.folder.next_id();
         let (transaction, committed) = guarded("write a checkpoint", || {
             self.check_cache()?;
             let transaction = database::begin_durable(database)?;
@@ -373,6 +377,10 @@ impl RedbFile {
                 Ok(committed)
             })?;
             Ok((transaction, committed))
+        })
+        .inspect_err(|_| {
+            // No commit has named these files, and reopening the store on a full disk may need their space.
+            while self.files.folder.remove_unused(|file| file >= first_file) {}
         })?;
         finish(transaction)?;
 

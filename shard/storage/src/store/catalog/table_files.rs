@@ -45,10 +45,12 @@ pub(crate) struct TableFiles {
     /// The store's id is committed.
     is_switched: AtomicBool,
     has_warned: AtomicBool,
-    /// Files that records referred to when the store was opened, but that were not there.
+    /// False for a short-lived copy, whose disk has better uses than a conversion.
+    pub(crate) converts: AtomicBool,
+    /// Files that records referred to when the store was opened, but that were not there, or cut.
     missing: BTreeSet<TableId>,
-    /// A damaged record may refer to any file below this one.
-    preserved_below: Mutex<TableId>,
+    /// The files that stay while any record is damaged.
+    preserved: Mutex<BTreeSet<TableId>>,
     uses: Mutex<FileUses>,
 }
 
@@ -81,15 +83,17 @@ impl TableFiles {
             return Err(StoreError::Format { found, supported: FORMAT_WITH_LEVELS });
         }
         let folder = TableFolder::new(place, loaded.store_id, options.cache_bytes, metrics)?;
-        let tables =
-            loaded.states.iter().flat_map(|state| &state.extents).map(|extent| extent.table);
+        let extents = loaded.states.iter().flat_map(|state| &state.extents);
+        let missing =
+            extents.filter(|it| it.seal.is_some_and(|seal| !folder.claim(it.table, seal)));
         let files = TableFiles {
-            missing: tables.filter(|table| table.is_file() && !folder.claim(*table)).collect(),
+            missing: missing.map(|extent| extent.table).collect(),
             folder,
             is_allowed: AtomicBool::new(false),
             is_switched: AtomicBool::new(loaded.store_id.is_some()),
             has_warned: AtomicBool::new(false),
-            preserved_below: Mutex::new(TableId::FIRST_FILE),
+            preserved: Mutex::default(),
+            converts: AtomicBool::new(true),
             uses: Mutex::default(),
         };
         files.note_damage(loaded, &BTreeSet::new());
@@ -97,22 +101,37 @@ impl TableFiles {
         Ok(files)
     }
 
-    /// Moves the records with missing files to the damaged ones. All present files are preserved if a record is damaged
-    /// that is not among those `known` to be.
+    /// Moves the records with missing files to the damaged ones. Preserves what the damaged records may need,
+    /// unless they are among those `known` to be damaged.
     pub(super) fn note_damage(&self, loaded: &mut Catalog, known: &BTreeSet<crate::GroupId>) {
+        let is_new = |shard: &DamagedShard| !known.contains(&shard.group);
+        // An unreadable record may share any file.
+        let may_share_all = loaded.damaged.iter().any(is_new);
+        let mut preserved = self.preserved.lock();
         loaded.states.retain(|state| {
             let Some(extent) = state.extents.iter().find(|it| self.missing.contains(&it.table))
             else {
                 return true;
             };
-            let what = format!("{} is missing", self.folder.path_of(extent.table).display());
+            preserved.extend(state.extents.iter().map(|extent| extent.table));
+            let what = format!(
+                "{} is missing, or has a wrong length",
+                self.folder.path_of(extent.table).display()
+            );
             let error =
                 StoreError::Corrupt { group: state.group, table: extent.table.name(), what };
             loaded.damaged.push(DamagedShard { group: state.group, error });
             false
         });
-        if loaded.damaged.iter().any(|shard| !known.contains(&shard.group)) {
-            *self.preserved_below.lock() = self.folder.new_id();
+        if loaded.damaged.iter().any(is_new) {
+            // If the catalogue is an old copy, the files that it does not know have the newer rows.
+            let mut files = self.folder.ids();
+            let sound =
+                loaded.states.iter().flat_map(|state| &state.extents).filter(|_| !may_share_all);
+            for extent in sound {
+                files.remove(&extent.table);
+            }
+            preserved.extend(files);
         }
     }
 
@@ -148,8 +167,8 @@ impl RedbFile {
     /// As [`RedbFile::commit`].
     pub(crate) fn switch_to_files(&self) -> Result<(), StoreError> {
         let files = &self.files;
-        let is_allowed =
-            files.is_allowed.load(Relaxed) || planted(Mutation::TableFilesBeforeUpgrade);
+        let is_allowed = files.is_allowed.load(Relaxed) && files.converts.load(Relaxed)
+            || planted(Mutation::TableFilesBeforeUpgrade);
         let Some(place) = files.folder.place().filter(|_| is_allowed && files.store_id().is_none())
         else {
             return Ok(());
@@ -230,6 +249,13 @@ impl RedbFile {
         }
     }
 
+    /// The size by which merges judge whether an extent is small.
+    pub(crate) fn usual_table_bytes(&self) -> u64 {
+        let of_files =
+            self.files.store_id().map_or(u64::MAX, |_| self.table_bytes(Destination::File));
+        self.options.piece_bytes.min(of_files)
+    }
+
     pub(crate) fn begin_file(&self) -> FileWriter {
         FileWriter::new(&self.files.folder, self.table_bytes(Destination::File))
     }
@@ -278,11 +304,14 @@ impl RedbFile {
         if !is_certain || !self.files.folder.has_unused() || self.file.lost_file().is_some() {
             return false;
         }
-        let preserves =
-            self.health.any_record_damaged() && !planted(Mutation::RemoveFilesOfDamagedRecord);
-        let first =
-            if preserves { *self.files.preserved_below.lock() } else { TableId::FIRST_FILE };
-        self.files.folder.remove_unused(first)
+        self.files.folder.remove_unused(|file| {
+            !self.is_file_preserved(file) || planted(Mutation::RemoveFilesOfDamagedRecord)
+        })
+    }
+
+    /// True if a damaged record may need `file`, so that merging it frees nothing.
+    pub(crate) fn is_file_preserved(&self, file: TableId) -> bool {
+        self.health.any_record_damaged() && self.files.preserved.lock().contains(&file)
     }
 
     /// Updates the metrics of table files, and gives their blocks the part of the cache that redb cannot fill.

@@ -74,7 +74,8 @@ fn has_bytes(rows: &ShardRows, range: &KeyRange, bytes_min: u64) -> Result<bool,
     let mut bytes = 0;
     for position in 0..rows.state.extents.len() {
         if rows.is_file(position) {
-            bytes += rows.totals_in(position, range)?.bytes;
+            bytes +=
+                unless_damaged(rows.totals_in(position, range))?.map_or(0, |totals| totals.bytes);
             continue;
         }
         let mut entries = rows.walk(position, range)?.into_iter().flatten();
@@ -101,15 +102,21 @@ fn cut(
     let kept: Vec<KeyRange> =
         KeyRange::gaps_between(deleted.iter()).iter().filter_map(inside).collect();
     let totals = match extent.table.is_file() {
-        true => {
-            Some(kept.iter().map(|part| rows.totals_in(position, part)).collect::<Result<_, _>>()?)
-        }
+        true => unless_damaged(kept.iter().map(|part| rows.totals_in(position, part)).collect())?,
         false => read_parts(rows, (position, whole), &kept, &deleted, piece_bytes)?,
     };
     let Some(totals) = totals else { return Ok(None) };
     let kept = kept.into_iter().zip(totals).filter(|(_, totals)| totals.rows > 0);
     let part = |(clip, totals)| extent.part(clip, Some(totals));
     Ok(Some(kept.map(part).collect()))
+}
+
+/// A bad block at a bound of a clip may lie far from the deleted rows, which then get tombstones.
+fn unless_damaged<T>(totals: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+    match totals {
+        Err(StoreError::Corrupt { .. }) => Ok(None),
+        totals => totals.map(Some),
+    }
 }
 
 #[cfg(test)]

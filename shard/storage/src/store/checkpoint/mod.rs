@@ -328,7 +328,7 @@ impl Store {
             Ok(is_tree && are_decoded)
         };
         // The checksums of a file leave no doubt where the damage lies.
-        let is_guilty = state.has_file_of(error)
+        let is_guilty = state.file_of(error).is_some()
             || tables.iter().map(is_sound).any(|found| match found {
                 Ok(is_sound) => !is_sound,
                 // redb refuses all reads because of a failure elsewhere.

@@ -95,6 +95,8 @@ pub(super) struct Worker {
     merge_plan: MergePlan,
     step_room: StepRoom,
     long_checks: LongChecks,
+    /// Shards with a file that could not be opened or read. They are merged again after the next checkpoint.
+    resting: Vec<GroupId>,
     /// There may be levels to merge.
     merges_levels: bool,
     /// There may be more table files to remove.
@@ -148,6 +150,7 @@ impl Worker {
             merge_plan: MergePlan::new(levels_max),
             step_room: StepRoom::default(),
             long_checks: LongChecks::new(),
+            resting: Vec::new(),
             // The previous run may have left levels to merge and orphaned tables.
             merges_levels: true,
             removes_files: false,
@@ -543,6 +546,7 @@ impl Worker {
                 .values()
                 .filter(|it| it.is_swapping())
                 .map(ImportTask::group)
+                .chain(self.resting.iter().copied())
                 .collect();
             let next = self.store.next_merges(&mut self.merge_plan, busy);
             self.merges_levels = next.is_some();
@@ -589,6 +593,12 @@ impl Worker {
         error: StoreError,
     ) -> bool {
         tracing::warn!(group = merge.group.0, %error, "merging the levels of a shard failed");
+        let is_of_input =
+            self.store.state(merge.group).is_some_and(|state| state.file_of(&error).is_some());
+        if is_of_input && !error.is_structural() && !error.is_io() {
+            self.resting.push(merge.group);
+            return true;
+        }
         if matches!(error, StoreError::Corrupt { .. }) {
             // The damage affects only one shard, and is no reason to rewrite the file.
             self.store.redb().clear_failures();
@@ -686,6 +696,7 @@ impl Worker {
         let written_before = self.store.redb().file_io.written_bytes();
         self.last_flushed =
             self.pending.iter().map(|(_, frozen)| frozen.memtable.memory_bytes()).sum();
+        self.resting.clear();
         let mut slices = self.slices();
         while let Some(slice) = slices.pop_front() {
             if !self.checkpoint_slice(slice) {

@@ -27,6 +27,12 @@ impl Store {
         self.shared.merge_threads.store(threads, Ordering::Relaxed);
     }
 
+    /// Leaves the tables that are in redb where they are, for a store that is only a short-lived copy.
+    #[doc(hidden)]
+    pub fn skip_conversion(&self) {
+        self.redb().files.converts.store(false, Ordering::Relaxed);
+    }
+
     /// The next steps, each of another shard, and whether checkpoints have to wait for them. The shards in `busy` are
     /// left out.
     pub(crate) fn next_merges(
@@ -59,7 +65,9 @@ impl Store {
             generation: &|group| snapshot.generation(group),
             is_damaged: &|table| self.is_table_damaged(table),
             is_shared: &|group, extent| {
-                snapshot.may_be_shared(group, extent) || redb.files.uses().is_shared(group, extent)
+                snapshot.may_be_shared(group, extent)
+                    || redb.files.uses().is_shared(group, extent)
+                    || redb.is_file_preserved(extent.table)
             },
             scarce: self.scarce_bytes(),
             hidden: &|table| {
@@ -67,7 +75,7 @@ impl Store {
                     .hidden(table)
                     .or_else(|| Some(file(table)?.summary().ok()?.hidden.clone()))
             },
-            piece_bytes: redb.options().piece_bytes,
+            piece_bytes: redb.usual_table_bytes(),
         };
         let planned =
             plan.next(snapshot.states().filter(|state| may_change(state.group)), &conditions);
@@ -101,7 +109,9 @@ impl Store {
     ) -> Option<LevelMerge> {
         let uses = self.redb().files.uses();
         let mut sparse = uses.sparse(percent).filter(|_| !planted(Mutation::KeepSparseFiles));
-        let (table, users) = sparse.find(|(_, users)| users.groups().all(may_rewrite))?;
+        let (table, users) = sparse.find(|(file, users)| {
+            users.groups().all(may_rewrite) && !self.redb().is_file_preserved(*file)
+        })?;
         LevelMerge::rewrite(snapshot.state(users.groups().next()?)?, table)
     }
 
@@ -119,6 +129,7 @@ impl Store {
             redb.unconverted(snapshot).filter(|state| may_rewrite(state.group)).find_map(first)?;
         let has_room =
             redb.file.space().is_none_or(|space| space.free >= redb.conversion_reserve());
-        (has_room && redb.writes_files()).then_some(merge)
+        (has_room && redb.files.converts.load(Ordering::Relaxed) && redb.writes_files())
+            .then_some(merge)
     }
 }

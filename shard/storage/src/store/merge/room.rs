@@ -44,6 +44,20 @@ impl Store {
         self.redb().is_shared.store(is_shared, Ordering::Relaxed);
     }
 
+    /// True if the disk is below its reserve, and a merge of table files waits for space. The journal should release its own
+    /// reserve then.
+    #[doc(hidden)]
+    pub fn lacks_merge_space(&self) -> bool {
+        self.redb().is_starved.load(Ordering::Relaxed)
+            && self.free_bytes().is_some_and(|free| free < self.redb().options().free_bytes_min)
+    }
+
+    /// The space that must be left after a flush, because merges write table files before they free any.
+    #[doc(hidden)]
+    pub fn merge_space_bytes(&self) -> u64 {
+        self.redb().files.store_id().map_or(0, |_| self.redb().options().free_bytes_min / 2)
+    }
+
     pub(crate) fn is_file_shared(&self) -> bool {
         self.redb().is_shared.load(Ordering::Relaxed)
     }
@@ -84,6 +98,7 @@ impl StepRoom {
         let grown = self.bytes_max.map(|bytes| bytes + bytes.div_ceil(4));
         self.bytes_max = grown.filter(|bytes| *bytes < store.redb().options().piece_bytes);
         self.starved_at = None;
+        store.redb().is_starved.store(false, Ordering::Relaxed);
     }
 
     /// Records that a step limited to `step_bytes` ran out of space. Returns true if a smaller step
@@ -95,6 +110,7 @@ impl StepRoom {
         let is_starved =
             tried <= smallest(store) || step_bytes.is_some() && store.redb().writes_files();
         self.starved_at = is_starved.then(|| store.free_bytes().unwrap_or(0));
+        store.redb().is_starved.store(is_starved && store.redb().writes_files(), Ordering::Relaxed);
         !is_starved
     }
 

@@ -183,7 +183,7 @@ impl<'a> Step<'a> {
         let mut step = Step {
             redb,
             merge,
-            borders: borders(levels, &region.start, redb.options().piece_bytes)
+            borders: borders(levels, &region.start, redb.usual_table_bytes())
                 .into_iter()
                 .peekable(),
             region,
@@ -200,9 +200,16 @@ impl<'a> Step<'a> {
             // Verify rows before the transaction begins, so that their damage does not count as a failure of the file.
             false => step.scan().peek().map(drop),
         });
+        if let Err(error @ StoreError::Corrupt { .. }) = &prepared
+            && let Some(file) = step.record.file_of(error)
+        {
+            redb.files.folder.mark_damaged(file);
+        }
         match prepared {
             // A failure to write says nothing about the shard's rows.
-            Err(error @ StoreError::File { .. }) if !step.record.has_file_of(&error) => Err(error),
+            Err(error @ StoreError::File { .. }) if step.record.file_of(&error).is_none() => {
+                Err(error)
+            }
             prepared => step.rows.report(None, prepared).map(|()| Some(step)),
         }
     }
@@ -273,14 +280,15 @@ impl<'a> Step<'a> {
     /// The end of the region, if it ends before `key` now that `written` bytes are in the table.
     fn end_before(&mut self, key: &[u8], written: u64, table_bytes: u64) -> Option<Bytes> {
         let target = self.scarce_bytes.map_or(table_bytes, |scarce| scarce.min(table_bytes));
+        let completes =
+            self.writes_file && (self.scarce_bytes.is_some() || self.merge.is_rewrite());
         while let Some(border) = self.borders.next_if(|border| &border.end[..] <= key) {
-            if border.must_stop || written >= target / 2 {
+            // A file is freed only as a whole, so a step that is to free space covers exactly one extent.
+            if border.must_stop || completes && self.taken_bytes > 0 || written >= target / 2 {
                 return Some(border.end);
             }
         }
-        // A file is freed only as a whole, so a step that is to free space goes on to the end of its extent.
-        let completes =
-            self.writes_file && (self.scarce_bytes.is_some() || self.merge.is_rewrite());
+
         let is_full = written >= if completes { table_bytes + table_bytes / 4 } else { target };
         let is_long = self.taken_bytes >= table_bytes * READ_TABLES_MAX;
         // A shutdown, a gift or an adoption ends the region early, at any key but its first.

@@ -133,9 +133,12 @@ impl ShardState {
         self.extents.iter().any(|extent| extent.table.is_file())
     }
 
-    /// True if `error` is about one of the record's files.
-    pub(crate) fn has_file_of(&self, error: &StoreError) -> bool {
-        self.extents.iter().any(|it| it.table.is_file() && error.is_about(&it.table.name()))
+    /// The file of this record that `error` is about, if any.
+    pub(crate) fn file_of(&self, error: &StoreError) -> Option<TableId> {
+        self.extents
+            .iter()
+            .map(|extent| extent.table)
+            .find(|it| it.is_file() && error.is_about(&it.name()))
     }
 
     pub(crate) fn extents_in_redb(&self) -> impl Iterator<Item = &Extent> {

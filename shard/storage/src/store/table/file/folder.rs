@@ -110,15 +110,27 @@ impl TableFolder {
         self.place.as_ref()
     }
 
-    /// True if the file was listed or written, and not removed since. No later file gets this id in either case.
-    pub(crate) fn claim(&self, id: TableId) -> bool {
+    /// False if the file of a record is certainly missing or has another length. No later file gets its id in either case.
+    pub(crate) fn claim(&self, id: TableId, seal: Seal) -> bool {
         self.next_id.fetch_max(id.0.saturating_add(1), SeqCst);
-        let files = self.files.lock();
-        files.held.contains_key(&id) || files.unused.contains(&id)
+        match self.fs().and_then(|fs| fs.open_to_read(&self.path_of(id))?.len()) {
+            Ok(len) => len == seal.file_bytes,
+            Err(error) => error.kind() != ErrorKind::NotFound,
+        }
     }
 
-    /// An id above those of all files so far.
-    pub(crate) fn new_id(&self) -> TableId {
+    /// All files, held or not.
+    pub(crate) fn ids(&self) -> BTreeSet<TableId> {
+        let files = self.files.lock();
+        files.held.keys().chain(&files.unused).copied().collect()
+    }
+
+    /// The id of the next file, which is above all so far.
+    pub(crate) fn next_id(&self) -> TableId {
+        TableId(self.next_id.load(SeqCst))
+    }
+
+    pub(super) fn new_id(&self) -> TableId {
         TableId(self.next_id.fetch_add(1, SeqCst))
     }
 
@@ -144,11 +156,11 @@ impl TableFolder {
         self.files.lock().held.get(&id)?.upgrade()
     }
 
-    pub(super) fn mark_damaged(&self, id: TableId) {
+    pub(crate) fn mark_damaged(&self, id: TableId) {
         self.files.lock().damaged.insert(id);
     }
 
-    /// True once a reader has met damage in the file, so that a merge would meet it too.
+    /// True once a merge has met damage in the file.
     pub(crate) fn is_damaged(&self, id: TableId) -> bool {
         self.files.lock().damaged.contains(&id)
     }
@@ -185,10 +197,14 @@ impl TableFolder {
         !self.files.lock().unused.is_empty()
     }
 
-    /// Removes some unused files from `first` on. Returns true if more may follow at once.
-    pub(crate) fn remove_unused(&self, first: TableId) -> bool {
-        let unused: Vec<TableId> = self.files.lock().unused.range(first..).copied().collect();
-        unused.into_iter().filter(|id| self.remove(*id)).take(REMOVED_AT_ONCE).count()
+    /// Removes some of the unused files that `may_go`. Returns true if more may follow at once.
+    pub(crate) fn remove_unused(&self, may_go: impl Fn(TableId) -> bool) -> bool {
+        let unused: Vec<TableId> = self.files.lock().unused.iter().copied().collect();
+        unused
+            .into_iter()
+            .filter(|id| may_go(*id) && self.remove(*id))
+            .take(REMOVED_AT_ONCE)
+            .count()
             == REMOVED_AT_ONCE
     }
 

@@ -157,7 +157,6 @@ impl TableFile {
     pub(crate) fn failed(&self, group: GroupId, error: ReadError) -> StoreError {
         match error {
             ReadError::Damage(what) => {
-                self.folder.mark_damaged(self.id);
                 self.folder.corruptions_total.inc();
                 StoreError::Corrupt { group, table: self.id.name(), what }
             }

@@ -13,13 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
-use crate::measure::unescape_mount;
-
-/// The beginning of the name of each group.
-const PREFIX: &str = "flotilla-bench-";
-
-/// The file of version 2 that lists the controllers of a group's children.
-const SUBTREE_CONTROL: &str = "cgroup.subtree_control";
+use super::control_groups::{PREFIX, SUBTREE_CONTROL, Version, lists, own_group, read, write};
 
 /// The CPU time that a group may use in each period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,12 +39,6 @@ impl Quota {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Version {
-    One,
-    Two,
-}
-
 /// Control groups with equal quotas, each for one process.
 #[derive(Debug)]
 pub struct CpuGroups {
@@ -68,10 +56,7 @@ impl CpuGroups {
     ///
     /// If there is no CPU controller, or this process may not use it. Nothing is left behind.
     pub fn create(count: u64, quota: Quota) -> anyhow::Result<CpuGroups> {
-        let own = read(Path::new("/proc/self/cgroup"))?;
-        let mounts = read(Path::new("/proc/self/mountinfo"))?;
-        let (version, parent) =
-            own_group(&own, &mounts).context("the control group of this process is not mounted")?;
+        let (version, parent) = own_group("cpu")?;
         CpuGroups::create_below(parent, version, count, quota)
     }
 
@@ -95,10 +80,7 @@ impl CpuGroups {
     }
 
     fn enable_controller(&mut self) -> anyhow::Result<()> {
-        let lists_cpu = |file: &str| {
-            let text = read(&self.parent.join(file))?;
-            anyhow::Ok(text.split_whitespace().any(|controller| controller == "cpu"))
-        };
+        let lists_cpu = |file: &str| lists(&self.parent.join(file), "cpu");
         ensure!(
             lists_cpu("cgroup.controllers")?,
             "{} has no CPU controller",
@@ -166,42 +148,6 @@ fn set_quota(group: &Path, version: Version, quota: Quota) -> anyhow::Result<()>
     }
 }
 
-/// The directory of this process's group in the hierarchy with the CPU controller. `own` and
-/// `mounts` are the files `cgroup` and `mountinfo` of the process.
-fn own_group(own: &str, mounts: &str) -> Option<(Version, PathBuf)> {
-    let has_cpu = |list: &str| list.split(',').any(|name| name == "cpu");
-    let memberships = || own.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-    // A controller that is bound to a hierarchy of version 1 is absent from that of version 2.
-    let (version, path) = match memberships().find(|(controllers, _)| has_cpu(controllers)) {
-        Some((_, path)) => (Version::One, path),
-        None => (Version::Two, memberships().find(|(controllers, _)| controllers.is_empty())?.1),
-    };
-    // The kernel writes a group outside of the process's namespace as a path that leads upwards.
-    if path.split('/').any(|part| part == "..") {
-        return None;
-    }
-    mounts.lines().find_map(|line| {
-        let (before, after) = line.split_once(" - ")?;
-        let (mut before, mut after) = (before.split(' ').skip(3), after.split(' '));
-        let (root, point) = (unescape_mount(before.next()?), unescape_mount(before.next()?));
-        let is_hierarchy = match (version, after.next()?) {
-            (Version::One, "cgroup") => has_cpu(after.nth(1)?),
-            (Version::Two, "cgroup2") => true,
-            _ => false,
-        };
-        let below = Path::new(path).strip_prefix(root).ok()?;
-        is_hierarchy.then(|| (version, Path::new(&point).join(below)))
-    })
-}
-
-fn read(file: &Path) -> anyhow::Result<String> {
-    fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))
-}
-
-fn write(file: &Path, text: &str) -> anyhow::Result<()> {
-    fs::write(file, text).with_context(|| format!("cannot write {text} to {}", file.display()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -215,25 +161,6 @@ mod tests {
         assert!(Quota::new(0.05, Duration::from_millis(20)).is_ok());
         assert!(Quota::new(0.04, Duration::from_millis(20)).is_err());
         assert!(Quota::new(0.5, Duration::from_secs(2)).is_err());
-    }
-
-    #[test]
-    fn the_group_of_this_process_is_found_in_both_versions() {
-        let hybrid = "38 36 0:34 / /cg/cpuset rw - cgroup cgroup rw,cpuset\n\
-                      39 36 0:35 / /cg/unified rw shared:9 - cgroup2 cgroup2 rw\n\
-                      37 36 0:33 / /cg/cpu rw - cgroup cgroup rw,cpu,cpuacct\n";
-        let container = "37 36 0:33 /docker/a /cg/cpu ro - cgroup cgroup rw,cpu\n";
-        for (own, mounts, want) in [
-            ("3:cpuset:/x\n2:cpu,cpuacct:/a\n0::/b\n", hybrid, Some((Version::One, "/cg/cpu/a"))),
-            ("3:cpuset:/x\n0::/b:c\n", hybrid, Some((Version::Two, "/cg/unified/b:c"))),
-            ("1:cpu:/docker/a\n", container, Some((Version::One, "/cg/cpu"))),
-            ("1:cpu:/docker/b\n", container, None),
-            ("0::/../b\n", hybrid, None),
-            ("0::/\n", container, None),
-        ] {
-            let want = want.map(|(version, path)| (version, PathBuf::from(path)));
-            assert_eq!(own_group(own, mounts), want, "{own}");
-        }
     }
 
     #[test]

@@ -11,6 +11,7 @@
 //! What is absent: clients.
 
 mod admin;
+mod control_groups;
 mod cpu_groups;
 pub mod handovers;
 mod members;

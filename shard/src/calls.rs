@@ -7,6 +7,8 @@
 
 pub mod allowance;
 pub(crate) mod chore;
+#[doc(hidden)]
+pub mod deadline;
 pub mod procedure;
 mod threads;
 
@@ -219,7 +221,7 @@ impl CallBatch {
             let end = match chore::run(call, &mut overlay) {
                 Some(end) => end,
                 None if runner.can_run(self.group, call) => {
-                    runner.run(call, &mut overlay, deadline)
+                    deadline::excusing_disk(|| runner.run(call, &mut overlay, deadline))
                 }
                 None => CallEnd::passed_back(),
             };

@@ -8,6 +8,7 @@
 
 use super::builder::Builder;
 use super::check::refuse;
+use super::memory_sizes::{available_bytes, read_threads_within};
 use super::node_options::NodeOptions;
 use crate::error::Error;
 
@@ -17,6 +18,9 @@ const NODE_BYTES_MIN: u64 = 96 << 20;
 /// A node's share must hold this many of the largest values, so that the budget for requests, which
 /// holds two of them, stays a small part of it.
 const VALUES_MIN: u64 = 12;
+
+/// The bound holds for values up to a node's share divided by this.
+const VALUE_PART: u64 = 100;
 
 /// Each size is at most a node's share divided by its part. Memtables grow to three times their
 /// size during a checkpoint, and the store buffers as many written bytes as it caches.
@@ -33,8 +37,8 @@ impl Builder {
     /// and each replica may take more than 1 GiB.
     ///
     /// It lowers the sizes of memtables, caches and requests in flight, also those that were set.
-    /// Writes then wait for more frequent checkpoints, more reads go to the disk, and a burst of
-    /// large requests gets [`Error::Busy`] sooner. Watches get a sixteenth for their history, so
+    /// Writes then wait for more frequent checkpoints, more reads go to the disk and fewer at once,
+    /// and a burst of large requests gets [`Error::Busy`] sooner. Watches get a sixteenth for their history, so
     /// slow ones [fall behind](Error::FellBehind) sooner.
     ///
     /// The bound holds for values and batches up to a hundredth of a replica's share. Checkpoints
@@ -84,6 +88,17 @@ impl NodeOptions {
         let budget_bytes = (share / BUDGET_PART).max(2 * self.value_bytes_max);
         self.budget_bytes = self.budget_bytes.min(budget_bytes);
         Ok(())
+    }
+
+    /// The most threads of the read pool, for one of `nodes` nodes in this process.
+    pub(crate) fn read_threads_max(&self, nodes: usize) -> usize {
+        match self.memory_bytes {
+            Some(share) => read_threads_within(share, self.value_bytes_max.min(share / VALUE_PART)),
+            None => read_threads_within(
+                available_bytes(nodes).unwrap_or(u64::MAX),
+                self.value_bytes_max,
+            ),
+        }
     }
 
     /// The most bytes of changes that all shards of the node keep for watches.

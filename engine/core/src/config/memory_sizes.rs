@@ -21,6 +21,17 @@ const SMALL_MERGED_PART: u64 = 16;
 const SMALL_CACHE_PART: u64 = 8;
 const SMALL_BUDGET_PART: u64 = 8;
 
+/// Rows that are being read get the memory divided by this. Their size is not known before, so
+/// only the number of threads bounds them.
+const READING_PART: u64 = 4;
+/// A thread holds a value and its page, which may be twice as large.
+const COPIES_PER_READ: u64 = 3;
+/// However small the values are, a thread may hold a page of a scan.
+const READ_BYTES_MIN: u64 = 1 << 20;
+/// One thread each for sweeps, multi-key reads and all other reads.
+const READ_THREADS_MIN: u64 = 3;
+const READ_THREADS_MAX: u64 = 64;
+
 /// A restart replays at most this much log, or the size of the memtables if that is larger.
 const REPLAYED_BYTES: u64 = 256 << 20;
 /// The log may grow to this many times the size of the memtables before they are merged.
@@ -70,6 +81,17 @@ impl Sizes {
     }
 }
 
+/// The memory for each of `nodes` nodes that share this process, if it is known.
+pub(super) fn available_bytes(nodes: usize) -> Option<u64> {
+    memory_bytes(Path::new("/")).map(|bytes| bytes / (nodes as u64).max(1))
+}
+
+/// How many threads of a node with `memory_bytes` may read values of `value_bytes` at once.
+pub(super) fn read_threads_within(memory_bytes: u64, value_bytes: u64) -> usize {
+    let thread_bytes = value_bytes.saturating_mul(COPIES_PER_READ).max(READ_BYTES_MIN);
+    (memory_bytes / READING_PART / thread_bytes).clamp(READ_THREADS_MIN, READ_THREADS_MAX) as usize
+}
+
 /// The weight of one byte of log relative to one byte of memtables, chosen so that the memtables
 /// count as full when the log reaches its replay limit.
 pub(crate) fn replay_weight(memtable_bytes: u64) -> f64 {
@@ -111,6 +133,15 @@ mod tests {
                 + sizes.cache_bytes
                 + sizes.budget_bytes;
             assert!(most <= (memory_mib << 20) / 10 * 7, "{} of {memory_mib} MiB", most >> 20);
+        }
+    }
+
+    #[test]
+    fn read_threads_follow_the_memory_and_the_largest_value() {
+        for (memory_mib, value_kib, threads) in
+            [(128, 8192, 3), (1024, 8192, 10), (6144, 8192, 64), (1024, 1024, 64), (96, 1, 24)]
+        {
+            assert_eq!(read_threads_within(memory_mib << 20, value_kib << 10), threads);
         }
     }
 

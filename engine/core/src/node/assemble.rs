@@ -58,8 +58,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Threads for reads that miss the memtables.
-const READ_THREADS: usize = 2;
+/// Reads of cached rows get a thread for each lane, and at least this many.
+const CACHED_READS_MIN: usize = 2;
 
 /// The reason why a node with a slow journal does not lead.
 const DISK_SLOW: &str = "its disk is slow";
@@ -105,7 +105,7 @@ pub(super) async fn assemble(
     let (reader, syncs) = (journal.reader(), metrics.journal.clone());
     let (handle, journal) = JournalThread::start(journal, to_journal, metrics.journal);
     let checkpointer = Checkpointer::start(store.clone(), to_store).map_err(failed)?;
-    let pool = Arc::new(ReadPool::start(READ_THREADS, metrics.store).map_err(failed)?);
+    let pool = start_read_pool(&options, &bootstrap, metrics.store)?;
 
     let slot = TransportSlot::new();
     let budget = Budget::paced(options.budget_bytes, Pace::of_budget(options.budget_bytes));
@@ -192,6 +192,19 @@ fn fatal_errors(lanes: &Lanes) -> (watch::Sender<Option<String>>, watch::Receive
     let halted = sender.clone();
     lanes.on_halt(move |reason| drop(halted.send_replace(Some(reason.to_owned()))));
     (sender, receiver)
+}
+
+fn start_read_pool(
+    options: &NodeOptions,
+    bootstrap: &BootstrapRecord,
+    metrics: StoreMetrics,
+) -> Result<Arc<ReadPool>, Error> {
+    let nodes =
+        if matches!(options.network, Network::Local(_)) { bootstrap.nodes.len() } else { 1 };
+    let narrow = options.lanes.max(CACHED_READS_MIN);
+    ReadPool::elastic(narrow, options.read_threads_max(nodes), metrics)
+        .map(Arc::new)
+        .map_err(failed)
 }
 
 fn start_interpreter(

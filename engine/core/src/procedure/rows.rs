@@ -10,6 +10,7 @@ use crate::error::{Error, unexpected};
 use crate::keys::Keys;
 use crate::options::{Limits, PutOptions};
 use bytes::Bytes;
+use flotilla_shard::calls::deadline;
 use flotilla_shard::machine::{Overlay, OverlayError, READ_BYTES_MAX};
 use flotilla_shard::{BatchChange, KeyRange, Step, StepOutcome, Write, WriteOutcome, pages};
 use std::fmt;
@@ -201,7 +202,7 @@ impl<'a> Rows<'a> {
     ) -> Result<T, Error> {
         self.interruption = Some(match self.interruption.take() {
             Some(earlier) => earlier,
-            None if Instant::now() >= self.until => OverlayError::TooLong,
+            None if deadline::has_passed(self.until) => OverlayError::TooLong,
             None => match step(self.overlay) {
                 Ok(_) if self.overlay.lacks_locks() => {
                     OverlayError::Unread("a key is not locked yet".to_owned())

@@ -3,7 +3,7 @@
 use crate::error::CommandError;
 use crate::limit::Limit;
 use bytes::Bytes;
-use flotilla_shard::calls::allowance;
+use flotilla_shard::calls::{allowance, deadline};
 use flotilla_shard::collection::{self, Source};
 use flotilla_shard::machine::{Overlay, OverlayError};
 use std::cell::{Cell, RefCell};
@@ -96,7 +96,7 @@ impl<'a> RowAccess<'a> {
     pub(super) fn check_time(&self) -> RunResult {
         let bytes =
             (self.steps.get() as usize).saturating_mul(BYTES_PER_STEP).min(WORKING_BYTES_MAX);
-        if Instant::now() >= self.until || !allowance::allows_work(bytes) {
+        if deadline::has_passed(self.until) || !allowance::allows_work(bytes) {
             Err(OverlayError::TooLong.into())
         } else {
             Ok(())

@@ -15,6 +15,7 @@ use crate::glob::Glob;
 use crate::info::UserScoping;
 use crate::limit::Limit;
 use bytes::Bytes;
+use flotilla_shard::calls::deadline;
 use flotilla_shard::machine::OverlayError;
 use flotilla_shard::{KeyRange, pages};
 use futures_util::future::BoxFuture;
@@ -104,7 +105,7 @@ fn list(
             here => here.unwrap_or_else(|| range.clone()),
         };
         let mut visit = |stored: &Bytes| -> Result<bool, RunError> {
-            if Instant::now() >= execution.until {
+            if deadline::has_passed(execution.until) {
                 return Err(OverlayError::TooLong.into());
             }
             let key = scan.database.shown(stored.clone());

@@ -5,6 +5,7 @@
 //! call no further function.
 
 use crate::limit::Limit;
+use flotilla_shard::calls::deadline;
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -79,7 +80,7 @@ pub fn is_over() -> bool {
         }
         if running.kills.load(Relaxed) != *kills {
             STOPPED.set(StopReason::Killed);
-        } else if Instant::now() >= *until {
+        } else if deadline::has_passed(*until) {
             STOPPED.set(StopReason::TooLong);
         }
         STOPPED.get() != StopReason::No

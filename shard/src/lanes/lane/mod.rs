@@ -12,6 +12,7 @@
 //! | `slot` | the lane's copy of a replica's state |
 //! | `postponed` | events that do not wake their replica yet |
 //! | `perform` | performing effects, and the services that this needs |
+//! | `prefetch` | the keys that are read ahead for a job |
 //! | `tick` | the lane's timer, and its periodic work |
 //! | `schedule`, `elections` | when groups are due; the rate limit for campaigns |
 //! | `eligibility` | telling replicas whether the node may lead |
@@ -32,6 +33,7 @@ mod inbox;
 pub(crate) mod lifecycle;
 pub(crate) mod perform;
 mod postponed;
+mod prefetch;
 mod schedule;
 mod slot;
 mod tick;

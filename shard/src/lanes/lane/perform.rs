@@ -5,7 +5,7 @@
 //! so no message waits for it here. Messages that must wait for the disk are still held back by
 //! Raft.
 
-use super::{Inbox, LaneEvent};
+use super::{Inbox, LaneEvent, prefetch};
 use crate::admission::{Budget, Part};
 use crate::calls::{CallBatch, RunCalls};
 use crate::descriptor::{META_GROUP, NodeId};
@@ -19,8 +19,9 @@ use crate::replica::reads::responses::{LargeResponse, charge_response, is_large}
 use crate::replica::reads::{ColdRead, ColdReadOutcome};
 use crate::request::{Operation, Refusal};
 use crate::snapshot::SnapshotHandle;
+use flotilla_storage::fs::DiskWait;
 use flotilla_storage::journal::{JournalHandle, JournalReader};
-use flotilla_storage::store::{CheckpointHandle, ReadPool};
+use flotilla_storage::store::{CheckpointHandle, Prefetch, ReadHandle, ReadPool};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,8 +140,9 @@ fn read_log(inbox: &Arc<Inbox>, wiring: &Wiring, read: LogRead) {
 }
 
 fn read_rows(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<RowRead>) {
-    let inbox = inbox.clone();
+    let (inbox, pool) = (inbox.clone(), wiring.pool.handle().clone());
     wiring.pool.spawn(move || {
+        let _prefetch = prefetch::for_writes(&pool, &reads);
         for read in reads {
             inbox.put(LaneEvent::Replica(read.group, read.perform()));
         }
@@ -153,16 +155,20 @@ fn run_calls(inbox: &Arc<Inbox>, wiring: &Wiring, batch: CallBatch) {
         inbox.put(LaneEvent::Replica(group, Event::CallsRan { serial, ran: None }));
         return;
     };
-    let (inbox, threads) = (inbox.clone(), runner.clone());
+    let (inbox, threads, pool) = (inbox.clone(), runner.clone(), wiring.pool.handle().clone());
     threads.spawn(Box::new(move || {
-        inbox.put(LaneEvent::Replica(group, batch.perform(&*runner)));
+        let (prefetch, wait) = (prefetch::for_calls(&pool, &batch), DiskWait::start());
+        let event = batch.perform(&*runner);
+        drop(prefetch);
+        pool.note_wait(wait);
+        inbox.put(LaneEvent::Replica(group, event));
     }));
 }
 
 /// Searches a page of rows for expired ones.
 fn search_expired(inbox: &Arc<Inbox>, wiring: &Wiring, scan: ExpiredScan) {
     let (inbox, counter) = (inbox.clone(), wiring.metrics.expired_keys.clone());
-    wiring.pool.spawn(move || {
+    wiring.pool.spawn_long(move || {
         let (group, event) = (scan.group, scan.perform(SCANNED_ROWS_MAX));
         if let Event::Expired { keys, .. } = &event {
             counter.inc_by(keys.len() as u64);
@@ -174,7 +180,7 @@ fn search_expired(inbox: &Arc<Inbox>, wiring: &Wiring, scan: ExpiredScan) {
 /// Searches some collections for dead pages.
 fn search_pages(inbox: &Arc<Inbox>, wiring: &Wiring, scan: PageScan) {
     let (inbox, counter) = (inbox.clone(), wiring.metrics.swept_pages.clone());
-    wiring.pool.spawn(move || {
+    wiring.pool.spawn_long(move || {
         let (group, event) = (scan.group, scan.perform());
         if let Event::Swept(Ok(dead)) = &event {
             counter.inc_by(dead.pages.len() as u64);
@@ -212,13 +218,18 @@ pub(crate) fn answer_cold(
     budget: &Budget,
     was_deferred: bool,
 ) -> Option<ColdReadOutcome> {
-    let decision = LargeResponse::decide(budget, read.request.entered.elapsed(), was_deferred);
+    let waited = read.request.entered.elapsed();
+    let mut decision = LargeResponse::decide(budget, waited, was_deferred);
     if decision == LargeResponse::Allowed || !read.is_large {
         let answer = match read.run() {
             ColdReadOutcome::Answered(Ok(answer)) => answer,
             other => return Some(other),
         };
         read.is_large = is_large(&answer);
+        if read.is_large && !was_deferred {
+            // All threads that have read meanwhile have seen the same room.
+            decision = LargeResponse::decide(budget, waited, false);
+        }
         if decision == LargeResponse::Allowed || !read.is_large {
             return Some(ColdReadOutcome::Answered(Ok(charge_response(
                 answer,
@@ -235,40 +246,86 @@ pub(crate) fn answer_cold(
 }
 
 fn spawn_cold(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<ColdRead>, were_deferred: bool) {
-    let inbox = inbox.clone();
-    let (outbox, metrics): (Arc<dyn Outbox>, _) = (wiring.outbox.clone(), wiring.metrics.clone());
-    let budget = wiring.budget.clone();
+    let reader = ColdReader {
+        inbox: inbox.clone(),
+        outbox: wiring.outbox.clone(),
+        pool: wiring.pool.handle().clone(),
+        budget: wiring.budget.clone(),
+        read_duration: wiring.metrics.read_duration.clone(),
+        were_deferred,
+    };
     // Only reads of unbounded length run as long jobs.
-    let is_long = reads.iter().any(|read| read.is_long());
-    let work = move || {
-        let mut effects = Effects::default();
-        for mut read in reads {
-            if read.request.reply.is_abandoned() {
-                read.request.permit.note_unserved();
-                continue;
-            }
-            let Some(outcome) = answer_cold(&mut read, &budget, were_deferred) else {
-                inbox.put(LaneEvent::ReadDeferred(Box::new(read)));
-                continue;
-            };
-            if matches!(outcome, ColdReadOutcome::Answered(_)) {
-                let duration = read.request.entered.elapsed();
-                metrics.read_duration.observe(duration.as_secs_f64());
-            }
-            let group = read.group;
-            if let Some(event) = read.end(outcome, &mut effects) {
-                inbox.put(LaneEvent::Replica(group, event));
+    if reads.iter().any(|read| read.is_long()) {
+        wiring.pool.spawn_long(move || reader.answer_all(reads, None));
+    } else if reads.iter().any(prefetch::is_multi_key) {
+        let prefetch = prefetch::for_queued_read(&reader.pool, &reads[0]);
+        wiring.pool.spawn_large(move || reader.answer_all(reads, prefetch));
+    } else {
+        wiring.pool.spawn(move || reader.answer_all(reads, None));
+    }
+}
+
+/// Answers the reads of clients on a thread of the read pool.
+#[derive(Clone)]
+struct ColdReader {
+    inbox: Arc<Inbox>,
+    outbox: Arc<dyn Outbox>,
+    pool: ReadHandle,
+    budget: Budget,
+    read_duration: prometheus::Histogram,
+    were_deferred: bool,
+}
+
+impl ColdReader {
+    /// Answers `reads` in order until one has waited for the disk, and shares the rest among other
+    /// threads. Deferred reads keep their order. `prefetch` belongs to the first read.
+    fn answer_all(&self, reads: Vec<ColdRead>, mut prefetch: Option<Prefetch>) {
+        let (mut effects, wait) = (Effects::default(), DiskWait::start());
+        let (count, mut reads) = (reads.len(), reads.into_iter());
+        for read in reads.by_ref() {
+            self.answer(read, prefetch.take(), &mut effects);
+            if wait.has_waited() && !self.were_deferred {
+                break;
             }
         }
-        if were_deferred {
+        // A share of this size probably waits once, too.
+        let share = count - reads.len();
+        while !reads.as_slice().is_empty() {
+            let (reader, reads) = (self.clone(), reads.by_ref().take(share).collect());
+            self.pool.spawn(move || reader.answer_all(reads, None));
+        }
+        if self.were_deferred {
             // This event is sent last, so that it arrives after the reads that were deferred again.
-            inbox.put(LaneEvent::DeferredReadsTried);
+            self.inbox.put(LaneEvent::DeferredReadsTried);
         }
         for (node, outbound) in by_node(effects.outbound) {
-            outbox.send(node, outbound);
+            self.outbox.send(node, outbound);
         }
-    };
-    if is_long { wiring.pool.spawn_long(work) } else { wiring.pool.spawn(work) }
+    }
+
+    fn answer(&self, mut read: ColdRead, mut prefetch: Option<Prefetch>, effects: &mut Effects) {
+        if read.request.reply.is_abandoned() {
+            read.request.permit.note_unserved();
+            return;
+        }
+        // A read whose size is known has read its rows before.
+        if prefetch.is_none() && !read.is_large {
+            prefetch = prefetch::for_read(&self.pool, &read);
+        }
+        let outcome = answer_cold(&mut read, &self.budget, self.were_deferred);
+        drop(prefetch);
+        let Some(outcome) = outcome else {
+            self.inbox.put(LaneEvent::ReadDeferred(Box::new(read)));
+            return;
+        };
+        if matches!(outcome, ColdReadOutcome::Answered(_)) {
+            self.read_duration.observe(read.request.entered.elapsed().as_secs_f64());
+        }
+        let group = read.group;
+        if let Some(event) = read.end(outcome, effects) {
+            self.inbox.put(LaneEvent::Replica(group, event));
+        }
+    }
 }
 
 /// Groups messages by destination, in order.

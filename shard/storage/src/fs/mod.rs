@@ -14,12 +14,14 @@
 //! | --- | --- |
 //! | `real`, `lock` | the operating system's files; locking directories |
 //! | `sectors` | reading around bad sectors |
+//! | `disk_wait` | how long a thread has waited for reads |
 //! | `watched` | open files that another program has deleted or replaced |
 //! | `database`, `overlay` | redb's access to a file; changes that stay in memory |
 //!
 //! What is absent: caching, retries, formats.
 
 mod database;
+mod disk_wait;
 mod durable;
 mod lock;
 mod overlay;
@@ -33,6 +35,8 @@ use std::sync::Arc;
 
 pub(crate) use database::DatabaseFile;
 pub use database::OpenBackend;
+#[doc(hidden)]
+pub use disk_wait::DiskWait;
 #[doc(hidden)]
 pub use durable::{rename_durably, replace_file};
 pub use lock::{DirectoryLock, LOCK_FILE, LockError};

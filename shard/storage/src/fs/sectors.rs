@@ -9,6 +9,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use super::disk_wait::timed;
 use crate::platform::{self, BAD_SECTOR};
 
 /// Size of the page-by-page reads that follow a failed read.
@@ -26,7 +27,7 @@ const CACHED_BYTES_MAX: u64 = 2 << 20;
 /// causes no error.
 pub(crate) fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     let has_dropped = Cell::new(false);
-    let read = |buffer: &mut [u8], offset| fill(file, buffer, offset);
+    let read = |buffer: &mut [u8], offset| timed(buffer.len(), || fill(file, buffer, offset));
     let result = read_beside(buffer, offset, read, |start, len| {
         // Disable read-ahead, which would combine the bad sector with its neighbours again.
         advise(file, start, len, Advice::Random);

@@ -34,9 +34,30 @@ pub struct StoreMetrics {
     pub(crate) reads_from_redb: IntCounter,
     pub(crate) scanned_deletions_total: IntCounter,
     pub(crate) corruptions_total: IntCounter,
-    pub(crate) read_pool_panics_total: IntCounter,
+    pub(crate) read_pool: ReadPoolMetrics,
     /// Progress of checkpoints. Not exported to Prometheus.
     pub(crate) progress: CheckpointProgress,
+}
+
+/// Metrics of the read pool.
+#[derive(Clone, Debug)]
+pub(crate) struct ReadPoolMetrics {
+    pub(crate) panics_total: IntCounter,
+    pub(crate) threads: IntGauge,
+    pub(crate) in_flight: IntGauge,
+}
+
+impl ReadPoolMetrics {
+    fn new() -> ReadPoolMetrics {
+        ReadPoolMetrics {
+            panics_total: counter(
+                "flotilla_store_read_pool_panics_total",
+                "Jobs of the read pool that panicked.",
+            ),
+            threads: gauge("flotilla_store_read_threads", "Threads of the read pool."),
+            in_flight: gauge("flotilla_store_reads_in_flight", "Running jobs of the read pool."),
+        }
+    }
 }
 
 /// Memory held by memtables, by whether redb holds their rows too.
@@ -174,10 +195,7 @@ impl StoreMetrics {
                 "flotilla_store_corruptions_total",
                 "Rows and records that failed their checksum when read.",
             ),
-            read_pool_panics_total: counter(
-                "flotilla_store_read_pool_panics_total",
-                "Jobs of the read pool that panicked.",
-            ),
+            read_pool: ReadPoolMetrics::new(),
             progress: CheckpointProgress::default(),
         }
     }
@@ -193,7 +211,7 @@ impl StoreMetrics {
     ///
     /// If one of the names is registered there already, for example by another node's metrics.
     pub fn register(&self, registry: &Registry) -> prometheus::Result<()> {
-        let collectors: [Box<dyn Collector>; 25] = [
+        let collectors: [Box<dyn Collector>; 27] = [
             Box::new(self.checkpoint_duration_seconds.clone()),
             Box::new(self.checkpoint_rows.clone()),
             Box::new(self.checkpoint_bytes_total.clone()),
@@ -218,7 +236,9 @@ impl StoreMetrics {
             Box::new(self.reads_total.clone()),
             Box::new(self.scanned_deletions_total.clone()),
             Box::new(self.corruptions_total.clone()),
-            Box::new(self.read_pool_panics_total.clone()),
+            Box::new(self.read_pool.panics_total.clone()),
+            Box::new(self.read_pool.threads.clone()),
+            Box::new(self.read_pool.in_flight.clone()),
         ];
         self.files.register(registry)?;
         registry.register(Box::new(self.levels.above_bytes.clone()))?;

@@ -107,6 +107,8 @@ pub use metrics::StoreMetrics;
 pub use options::StoreOptions;
 pub use read::pinned_rows::{PinnedChunk, PinnedRows, RowsSum};
 pub use read::read_pool::ReadPool;
+#[doc(hidden)]
+pub use read::read_pool::{Prefetch, ReadHandle};
 pub use read::view::{Page, PageOptions, View};
 pub use record::{Extent, ShardState};
 pub use row::{Lookup, Row, RowChange};

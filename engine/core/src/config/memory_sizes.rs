@@ -21,6 +21,9 @@ const SMALL_MERGED_PART: u64 = 16;
 const SMALL_CACHE_PART: u64 = 8;
 const SMALL_BUDGET_PART: u64 = 8;
 
+/// The cache of a server is the memory divided by this.
+const SERVER_CACHE_PART: u64 = 8;
+
 /// Rows that are being read get the memory divided by this. Their size is not known before, so
 /// only the number of threads bounds them.
 const READING_PART: u64 = 4;
@@ -63,6 +66,12 @@ impl Sizes {
     /// The sizes for each of `nodes` nodes that share this process.
     pub fn here(nodes: usize) -> Sizes {
         memory_bytes(Path::new("/")).map_or(Sizes::USUAL, |bytes| Sizes::within(bytes, nodes))
+    }
+
+    /// The default cache of a server, which shares its memory with no program.
+    #[doc(hidden)]
+    pub fn server_cache_bytes() -> u64 {
+        available_bytes(1).map_or(Sizes::USUAL.cache_bytes, |bytes| bytes / SERVER_CACHE_PART)
     }
 
     fn within(memory_bytes: u64, nodes: usize) -> Sizes {

@@ -331,7 +331,9 @@ impl Settings {
             let key = "storage.memtable_bytes (0: by the machine's memory)";
             within(key, self.storage.memtable_bytes, Size::mib(1), terabyte);
         }
-        within("storage.cache_bytes", self.storage.cache_bytes, Size::mib(1), terabyte);
+        if self.storage.cache_bytes.get() > 0 {
+            within("storage.cache_bytes", self.storage.cache_bytes, Size::mib(1), terabyte);
+        }
         within("storage.segment_bytes", self.storage.segment_bytes, Size::mib(1), Size::mib(1024));
         let segment_bytes_min = segment_bytes_min(limits.value_bytes_max.get());
         if self.storage.segment_bytes.get() < segment_bytes_min {

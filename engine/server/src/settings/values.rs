@@ -157,7 +157,7 @@ pub struct StorageSettings {
     pub memtable_bytes: Size,
     /// Size of merged memtables that stay in memory for faster reads. 0 keeps none.
     pub merged_memtable_bytes: Size,
-    /// Size of the cache of the store file.
+    /// Size of the cache of the store file. 0: an eighth of the memory.
     pub cache_bytes: Size,
     /// Size of one journal file.
     pub segment_bytes: Size,
@@ -383,13 +383,25 @@ impl Default for RaftSettings {
     }
 }
 
+impl StorageSettings {
+    /// The size of the cache; `None` leaves it to the engine.
+    fn chosen_cache_bytes(&self) -> Option<u64> {
+        match self.cache_bytes.get() {
+            0 => Some(Sizes::server_cache_bytes()),
+            // Files of earlier releases spell out this default, and rely on it to shrink with the memory.
+            bytes if bytes == Sizes::USUAL.cache_bytes => None,
+            bytes => Some(bytes),
+        }
+    }
+}
+
 impl Default for StorageSettings {
     fn default() -> Self {
         let engine = engine_defaults();
         StorageSettings {
             memtable_bytes: Size::bytes(0),
             merged_memtable_bytes: Size::bytes(Sizes::USUAL.merged_memtable_bytes),
-            cache_bytes: Size::bytes(Sizes::USUAL.cache_bytes),
+            cache_bytes: Size::bytes(0),
             segment_bytes: Size::bytes(engine.segment_bytes),
             checkpoint_age: engine.checkpoint_age,
             disk_reserve: Size::bytes(engine.disk_reserve_bytes),
@@ -534,8 +546,8 @@ impl Settings {
         if storage.merged_memtable_bytes != usual.merged_memtable_bytes {
             builder = builder.merged_memtable_bytes(storage.merged_memtable_bytes.get());
         }
-        if storage.cache_bytes != usual.cache_bytes {
-            let bytes = usize::try_from(storage.cache_bytes.get())
+        if let Some(bytes) = storage.chosen_cache_bytes() {
+            let bytes = usize::try_from(bytes)
                 .map_err(|_| "storage.cache_bytes is more than this machine can address")?;
             builder = builder.cache_bytes(bytes);
         }
@@ -543,5 +555,18 @@ impl Settings {
             builder = builder.budget_bytes(self.limits.budget_bytes.get());
         }
         Ok(builder)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cache_follows_the_memory_unless_it_is_set() {
+        let usual = StorageSettings::default;
+        let chosen = |cache_bytes| StorageSettings { cache_bytes, ..usual() }.chosen_cache_bytes();
+        assert_eq!(usual().chosen_cache_bytes(), Some(Sizes::server_cache_bytes()));
+        assert_eq!([chosen(Size::mib(8)), chosen(Size::mib(128))], [Some(8 << 20), None]);
     }
 }

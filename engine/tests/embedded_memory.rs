@@ -60,6 +60,37 @@ async fn replicas_share_the_bound() {
     }
 }
 
+/// A reply is charged only after its row was read, so the number of read threads must keep the bound.
+#[cfg(target_env = "gnu")]
+#[tokio::test]
+async fn cold_readers_of_large_values_stay_within_the_least_bound() {
+    use crate::kit::slow_disk::SlowDisk;
+    const BOUND: usize = 96 << 20;
+    let name = "embedded_memory::cold_readers_of_large_values_stay_within_the_least_bound";
+    let mut disks = Vec::new();
+    if !runs_alone(name, |command| disks.push(SlowDisk::below(command))) {
+        return;
+    }
+    let (directory, disk) = (tempfile::tempdir().unwrap(), SlowDisk::inherited());
+    let db = start_engine(builder_in(directory.path()).lanes(2).memory_bytes(BOUND as u64)).await;
+    for key in 0..128_u8 {
+        db.put([key], vec![key; BOUND / 100]).await.unwrap();
+    }
+    disk.slow_down();
+    let reader = async |first: u8| {
+        for key in (0..6).map(|round| (first + round * 37) % 128) {
+            let value = db.get([key]).await.unwrap().unwrap();
+            assert_eq!((value.len(), value[0]), (BOUND / 100, key));
+        }
+    };
+    join_all((0..64).map(reader)).await;
+    let overlap = disk.overlap();
+    disk.speed_up();
+    db.shutdown().await.unwrap();
+    assert!(peak_mib() <= 96, "the engine took {} MiB", peak_mib());
+    assert!((3..=8).contains(&overlap), "{overlap} reads at once");
+}
+
 /// The root page of each shard's table is then as large as its value.
 #[tokio::test]
 async fn shards_with_one_long_value_each_stay_within_the_bound() {

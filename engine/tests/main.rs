@@ -10,6 +10,7 @@ mod cells;
 #[cfg(feature = "server")]
 mod certificates;
 mod cli;
+mod cold_reads;
 mod config;
 #[cfg(feature = "server")]
 mod console;

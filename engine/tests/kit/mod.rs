@@ -13,6 +13,8 @@ mod engines;
 mod ports;
 #[cfg(unix)]
 mod signals;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+pub mod slow_disk;
 
 #[cfg(feature = "server")]
 pub mod http;

@@ -14,7 +14,7 @@ use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand};
 use flotilla::server::process::{ServeArgs, arguments, outlives_terminal, serve};
 use flotilla_bench::benchmark::interrupt::Interrupt;
-use flotilla_bench::benchmark::{compare, embedded, idle, peers, run, scale};
+use flotilla_bench::benchmark::{compare, embedded, idle, peers, run, scale, size};
 use flotilla_bench::cluster::{Cluster, ClusterArgs};
 use flotilla_bench::faults::{
     absence, backups, chaos, crash, edges, elastic, endurance, failover, increments, overload,
@@ -46,6 +46,11 @@ enum Command {
     Peers(Box<peers::PeersArgs>),
     /// Measure one workload over numbers of shards and of clients, or of nodes.
     Scale(Box<scale::ScaleArgs>),
+    /// Measure data larger than memory: rates, CPU time, bytes read and written, memory and disk.
+    Size(size::SizeArgs),
+    /// Make the requests of `size`, which starts this command.
+    #[command(hide = true)]
+    SizeWorker,
     /// Measure the CPU time and memory of idle shards: after the start, later, and with a dead node.
     Idle(idle::IdleArgs),
     /// Compare the embedded engine with redb and fjall, or check its watches.
@@ -190,6 +195,7 @@ fn start(command: Command) -> anyhow::Result<ExitCode> {
         Command::Check(args) => return Ok(check::run(args)),
         Command::ServeNode(args) => return Ok(serve_node(args)),
         Command::SpecTrace(args) => return flotilla_bench::spec_trace::run(args),
+        Command::SizeWorker => return size::work().map(|()| ExitCode::SUCCESS),
         Command::Sim(args) => return sim::run(args),
         Command::Placement(args) => return placement::run(args).map(|()| ExitCode::SUCCESS),
         _ => {}
@@ -264,6 +270,7 @@ async fn run(command: Command, interrupt: &Interrupt) -> anyhow::Result<ExitCode
             }
         },
         Command::Scale(args) => scale::run(&args, interrupt).await,
+        Command::Size(args) => size::run(&args).await.map(|()| true),
         Command::Idle(args) => idle::run(&args).await,
         Command::Embedded(args) => embedded::run(&args).await,
         Command::Peers(args) => peers::run(&args, interrupt).await,
@@ -282,10 +289,14 @@ async fn run(command: Command, interrupt: &Interrupt) -> anyhow::Result<ExitCode
         Command::Backup(args) => backups::run(&args).await,
         Command::Edges(args) => edges::run(&args).await,
         Command::Alerts(args) => alerts::run(&args).await,
-        Command::Check(_) | Command::Placement(_) | Command::ServeNode(_) | Command::Sim(_) => {
+        Command::Check(_)
+        | Command::Placement(_)
+        | Command::ServeNode(_)
+        | Command::Sim(_)
+        | Command::SizeWorker
+        | Command::SpecTrace(_) => {
             unreachable!("these commands need no runtime")
         }
-        Command::SpecTrace(_) => unreachable!("this command needs no runtime"),
         Command::ProbeDisk(args) => disk::run(&args).map(|()| true),
     };
     Ok(if well? { ExitCode::SUCCESS } else { ExitCode::FAILURE })

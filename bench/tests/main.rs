@@ -5,5 +5,6 @@ mod linearizable;
 mod scale;
 mod serializable;
 mod simulation;
+mod size;
 mod spec_trace;
 mod tidy;

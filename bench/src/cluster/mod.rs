@@ -15,6 +15,7 @@ mod control_groups;
 mod cpu_groups;
 pub mod handovers;
 mod members;
+mod memory_groups;
 mod options;
 mod placement;
 mod ports;
@@ -23,6 +24,7 @@ pub mod proxy;
 mod rest;
 
 pub use cpu_groups::{CpuGroups, Quota};
+pub use memory_groups::MemoryGroups;
 pub use options::{ClusterArgs, Layout};
 pub use placement::{NodePlace, Placement};
 pub(crate) use ports::free_ports;

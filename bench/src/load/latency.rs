@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// The upper bound of the histogram: longer latencies count as this.
 const LATENCY_MAX: Duration = Duration::from_secs(120);
@@ -15,7 +15,7 @@ pub struct Latencies {
 }
 
 /// Percentiles in milliseconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
     /// Number of operations.
     pub operations: u64,

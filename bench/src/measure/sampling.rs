@@ -43,11 +43,25 @@ impl Sample {
 ///
 /// If there is no such process, or no `/proc`.
 pub fn resident_bytes(process: u32) -> anyhow::Result<u64> {
-    let path = format!("/proc/{process}/status");
+    let [kibibytes] = process_fields(process, "status", ["VmRSS"])?;
+    Ok(kibibytes << 10)
+}
+
+/// The numbers in the lines `NAME: NUMBER` of `/proc/PROCESS/FILE`.
+pub(crate) fn process_fields<const N: usize>(
+    process: u32,
+    file: &str,
+    names: [&str; N],
+) -> anyhow::Result<[u64; N]> {
+    let path = format!("/proc/{process}/{file}");
     let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kibibytes = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-    Ok(kibibytes.with_context(|| format!("{path} has no VmRSS"))? << 10)
+    let mut numbers = [0; N];
+    for (number, name) in numbers.iter_mut().zip(names) {
+        let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        let found = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
+        *number = found.with_context(|| format!("{path} has no {name}"))?;
+    }
+    Ok(numbers)
 }
 
 /// Bytes of the disk blocks of all files below `directory`. Files that are removed in the meantime

@@ -31,7 +31,7 @@ pub use grid::Grid;
 pub use hgrm::hgrm;
 pub use live::Live;
 pub use page::html;
-pub use table::{background, grid_text, table, table_of_width, terminal_width};
+pub use table::{background, grid_text, machine, table, table_of_width, terminal_width};
 pub use timeline::write_timeline;
 
 use std::fs;

@@ -12,7 +12,7 @@ use crate::codec;
 use crate::codec::{Codec, DecodeError};
 use crate::descriptor::{Descriptor, Epoch, NodeId, ReplicaDescriptor};
 use bytes::Bytes;
-use flotilla_raft::{Configuration, Position, ReplicaId};
+use flotilla_raft::{Configuration, Index, Position, ReplicaId};
 use flotilla_storage::GroupId;
 
 /// The replicas of a shard, as of one entry of its log. Each list is in ascending order of ids.
@@ -189,6 +189,17 @@ pub enum ReplicaNews {
         /// True if the replica has the adopted rows.
         has_adopted: bool,
     },
+    /// From the leader of a shard that is about to split to a voter: begin a checkpoint, or answer
+    /// with [`ReplicaNews::Checkpointed`]. From format 21 on, like the answer.
+    CheckpointThrough {
+        /// The entry that the checkpoint must include.
+        index: Index,
+    },
+    /// From the replica to its leader.
+    Checkpointed {
+        /// An entry that the replica's checkpoint includes.
+        index: Index,
+    },
 }
 
 codec! {
@@ -201,6 +212,8 @@ codec! {
         [6] => Checkpoint,
         [7] => GiftQuestion { clock_ms },
         [8] => GiftReport { given_at, has_adopted },
+        [9] => CheckpointThrough { index },
+        [10] => Checkpointed { index },
     }
 }
 

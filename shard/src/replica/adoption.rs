@@ -160,10 +160,7 @@ impl Replica {
         checkpoints: bool,
         effects: &mut Effects,
     ) -> HandoverSummary {
-        if checkpoints && self.format() >= FORMAT_20 {
-            self.freeze_unless_merging();
-            self.tell_members(&ReplicaNews::Checkpoint, effects);
-        }
+        let is_merging = self.preflush(now, checkpoints && self.format() >= FORMAT_20, effects);
         self.needs_turn = true;
         let clock_ms = self.stamp_ms(now);
         let are_members_ready = match self.placement_for_gift() {
@@ -176,7 +173,7 @@ impl Replica {
             bytes: shard.rows_estimate().saturating_mul(shard.row_bytes_estimate()),
             clock_ms,
             ahead_ms: self.ahead_ms(now, clock_ms),
-            is_merging: self.is_merging(),
+            is_merging,
             may_have_pages: self.machine.may_have_pages(),
             gift: self.machine.gift_state(),
             are_members_ready,
@@ -234,7 +231,7 @@ impl Replica {
         false
     }
 
-    fn tell_members(&self, news: &ReplicaNews, effects: &mut Effects) {
+    pub(super) fn tell_members(&self, news: &ReplicaNews, effects: &mut Effects) {
         for member in self.members().all().into_iter().filter(|it| it.replica != self.id) {
             self.send_note(member.node, member.replica, news.clone(), effects);
         }
@@ -303,6 +300,18 @@ impl Replica {
         let is_from_leader = self.raft.leader().and_then(|it| self.node_of(it)) == Some(node);
         match note.news {
             ReplicaNews::Checkpoint if is_own => self.freeze_unless_merging(),
+            ReplicaNews::CheckpointThrough { index } if is_own => {
+                if self.checkpointed >= index {
+                    self.send_note(node, self.id, ReplicaNews::Checkpointed { index }, effects);
+                } else {
+                    self.freeze_through(index);
+                }
+            }
+            ReplicaNews::Checkpointed { index } if self.node_of(note.replica) == Some(node) => {
+                if let Some(round) = &mut self.preflush {
+                    round.reports.insert(note.replica, index);
+                }
+            }
             ReplicaNews::GiftQuestion { clock_ms } if is_own && is_from_leader => {
                 let mut given_at = Position::default();
                 if self.machine.gift_state() == GiftState::Expected {
@@ -339,6 +348,7 @@ impl Replica {
         if self.handover_role().before_giving().is_none() {
             return;
         }
+        self.preflush = None;
         self.end_gift(None, effects);
         self.submit_frozen(effects);
         if self.frozen.is_none() && self.machine.shard().frozen_count() <= FROZEN_BEFORE_GIFT_MAX {

@@ -327,6 +327,7 @@ impl Replica {
         self.read_points.end_holds();
         self.handover.given_at = Index(0);
         self.gifts.forget_leadership();
+        self.preflush = None;
         let refusal = self.not_leader(change.leader);
         self.locks.reset(&refusal, effects);
         self.watchers.refuse_all(&refusal, effects);

@@ -16,7 +16,7 @@
 //! | `read_points` | rows that are pinned for snapshots and read-only transactions |
 //! | `comparison` | sums of rows, by which replicas are compared |
 //! | `handovers` | keys that move to or from a neighbour in a split or merge |
-//! | `adoption` | a split that passes tables instead of rows |
+//! | `adoption`, `preflush` | a split that passes tables instead of rows; the checkpoints before it |
 //! | `expiry`, `sweep`, `chores` | the shard's clock and expired rows; garbage collection of pages, and within collections |
 //! | `compaction`, `catch_up`, `log_size` | checkpoints, log compaction, snapshots |
 //! | `membership` | membership changes, including forced recovery |
@@ -60,6 +60,7 @@ mod locks;
 mod log_size;
 mod lost_files;
 mod membership;
+mod preflush;
 mod quiescence;
 mod read_clock;
 mod read_points;
@@ -144,6 +145,7 @@ pub struct Replica {
     row_checks: RowChecks,
     /// The shard's write allowance while memtables are above their limit.
     share: WriteShare,
+    preflush: Option<preflush::Preflush>,
     /// Applying is paused until there is memory. Only on a follower, or a leader that has not
     /// caught up yet.
     holds_apply: bool,
@@ -227,6 +229,7 @@ impl Replica {
             queued_writes: VecDeque::new(),
             row_checks: RowChecks::default(),
             share: WriteShare::default(),
+            preflush: None,
             holds_apply: false,
             frozen: None,
             checkpointed: applied.index,
@@ -558,6 +561,7 @@ impl Replica {
         if !self.queued_writes.is_empty() || self.calls.has_waiting() || self.locks.has_waiting() {
             self.share.renew();
         }
+        self.limit_preflush_writes(now);
         self.propose_queued(now, effects);
         self.start_calls(now, effects);
         self.start_read_round(now, effects);

@@ -47,7 +47,7 @@ pub enum HandoverQuery {
     },
     /// The shard's size, clock and progress with a gift. From format 20 on, like the next query.
     Summary {
-        /// True if all replicas should begin a checkpoint.
+        /// True if all replicas should flush their memtables for a gift.
         checkpoints: bool,
     },
     /// As [`HandoverQuery::Middle`], and how many bytes the search has counted.
@@ -156,7 +156,7 @@ pub struct HandoverSummary {
     pub clock_ms: u64,
     /// The offset of that clock from the nodes' wall clocks.
     pub ahead_ms: i64,
-    /// A memtable of the leader waits for its checkpoint.
+    /// A gift would have to wait for a long checkpoint.
     pub is_merging: bool,
     /// False only if the shard certainly stores no pages.
     pub may_have_pages: bool,

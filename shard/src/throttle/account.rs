@@ -51,6 +51,10 @@ pub(crate) struct WriteShare {
     /// The remaining bytes of the shard's two allowances: one for all writes, and one for deletes
     /// and calls only.
     left: [i64; 2],
+    /// The bytes of all writes so far.
+    written: u64,
+    /// Writes wait while `written` exceeds this, whatever the account allows.
+    written_max: Option<u64>,
 }
 
 impl WriteShare {
@@ -70,8 +74,26 @@ impl WriteShare {
         }
     }
 
+    /// The bytes of all writes so far.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.written
+    }
+
+    /// Makes writes wait while [`Self::written_bytes`] exceeds `bytes_max`.
+    pub(crate) fn limit_written(&mut self, bytes_max: Option<u64>) {
+        self.written_max = bytes_max;
+    }
+
+    fn is_within_limit(&self) -> bool {
+        self.written_max.is_none_or(|max| self.written <= max)
+    }
+
     /// True if the shard may do any kind of write now.
     pub(crate) fn allows_writes(&self) -> bool {
+        self.is_within_limit() && self.has_allowance()
+    }
+
+    fn has_allowance(&self) -> bool {
         !self.account.is_limited.load(Relaxed)
             || self.account.balance.load(Relaxed) > 0
             || self.left[0] > 0
@@ -79,14 +101,15 @@ impl WriteShare {
 
     /// True if the shard may at least delete and run calls.
     pub(crate) fn allows_releases(&self) -> bool {
-        self.allows_writes() || self.left[1] > 0
+        self.is_within_limit() && (self.has_allowance() || self.left[1] > 0)
     }
 
     /// Charges a write of `rows` rows with `bytes` bytes in total.
     pub(crate) fn take(&mut self, rows: usize, bytes: u64) {
+        let bytes = bytes.saturating_add(rows as u64 * ROW_OVERHEAD_BYTES);
+        self.written = self.written.saturating_add(bytes);
         if self.account.is_limited.load(Relaxed) {
-            let part = usize::from(!self.allows_writes());
-            let bytes = bytes.saturating_add(rows as u64 * ROW_OVERHEAD_BYTES);
+            let part = usize::from(!self.has_allowance());
             let bytes = i64::try_from(bytes).unwrap_or(i64::MAX / 64);
             self.account.balance.fetch_sub(bytes, Relaxed);
             self.left[part] = self.left[part].saturating_sub(bytes);

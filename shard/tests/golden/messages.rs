@@ -99,13 +99,26 @@ fn notes() -> Samples<ReplicaNote> {
         ("gone", ReplicaNews::Gone),
         ("question", ReplicaNews::Question),
         ("checkpoint", ReplicaNews::Checkpoint),
+        ("checkpoint_through", ReplicaNews::CheckpointThrough { index: given_at.index }),
+        ("checkpointed", ReplicaNews::Checkpointed { index: given_at.index }),
         ("gift_question", ReplicaNews::GiftQuestion { clock_ms: 3 }),
         ("gift_report", ReplicaNews::GiftReport { given_at, has_adopted: true }),
     ]);
     every_variant!(
         samples,
         ReplicaNews,
-        [Unborn, Lost, Birth, Gone, Question, Checkpoint, GiftQuestion, GiftReport]
+        [
+            Unborn,
+            Lost,
+            Birth,
+            Gone,
+            Question,
+            Checkpoint,
+            GiftQuestion,
+            GiftReport,
+            CheckpointThrough,
+            Checkpointed
+        ]
     )
     .map(|news| ReplicaNote { group: GroupId(1), replica: ReplicaId(2), news })
 }

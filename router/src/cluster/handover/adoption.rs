@@ -14,7 +14,8 @@ use super::requests;
 use crate::error::RouteError;
 use flotilla_shard::raft::Position;
 use flotilla_shard::{
-    Descriptor, GiftState, HandoverOutcome, HandoverState, HandoverStep, NodeId, OfferedGift,
+    Descriptor, FORMAT_21, GiftState, HandoverOutcome, HandoverState, HandoverStep, NodeId,
+    OfferedGift,
 };
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -25,8 +26,8 @@ const GIFTS_MAX: Duration = Duration::from_secs(2);
 /// The pause between two requests to adopt.
 const GIFTS_PAUSE: Duration = Duration::from_millis(5);
 
-/// How long the keys stay with the source for its last checkpoint before the gift.
-const CHECKPOINT_MAX: Duration = Duration::from_secs(5);
+/// How long the keys stay with the source for its checkpoints before the gift.
+const CHECKPOINT_MAX: Duration = Duration::from_secs(15);
 
 /// The progress of one driver with an adoption.
 #[derive(Default)]
@@ -71,8 +72,9 @@ impl HandoverDriver {
             return Ok(WAITING_PAUSE);
         }
         // The keys wait for the checkpoint of the source's memtable, so that should be small.
-        let is_first = self.adoption.checkpoint_at.is_none();
-        let giver = requests::summary_of(&core, &self.giver, is_first).await?;
+        // A leader of an earlier release would begin another checkpoint at each request.
+        let flushes = self.adoption.checkpoint_at.is_none() || core.cluster.has_format(FORMAT_21);
+        let giver = requests::summary_of(&core, &self.giver, flushes).await?;
         let asked_at = *self.adoption.checkpoint_at.get_or_insert(now);
         if giver.is_merging
             && now < asked_at + CHECKPOINT_MAX

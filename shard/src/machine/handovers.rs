@@ -309,6 +309,10 @@ impl Machine {
 
     pub(super) fn change_range(&mut self, range: KeyRange, version: u64) {
         debug_assert!(version > self.descriptor.epoch.version, "the version of a range only grows");
+        if self.may_hold_expired() && !self.descriptor.range.covers(&range) {
+            // Given keys may return with rows that the last search has left out.
+            self.earliest_expiry.note(Some(0));
+        }
         let before = std::mem::replace(&mut self.descriptor.range, range);
         self.handovers.first.get_or_insert((before, self.descriptor.epoch.version));
         self.descriptor.epoch.version = version;

@@ -12,6 +12,7 @@
 //! | `strings`, `keys` | the single kinds of writes |
 //! | `collections` | moving and copying the pages of collections |
 //! | `head_index` | which collections may have died, for the leader's sweep |
+//! | `earliest_expiry` | when the leader must search for expired rows |
 //! | `float`, `big_uint` | decimal numbers as Redis computes them |
 //! | `sessions` | recognizing retries |
 //! | `damaged_rows` | damaged rows that no other replica has |
@@ -41,6 +42,7 @@ mod big_uint;
 mod borrowed_pages;
 mod collections;
 mod damaged_rows;
+mod earliest_expiry;
 mod execution;
 mod float;
 #[cfg(test)]
@@ -89,6 +91,7 @@ use crate::descriptor::Descriptor;
 use crate::format::{FORMAT_10, FORMAT_19, FORMAT_20, FORMAT_NEWEST, Format};
 use crate::members::Members;
 use bytes::{Bytes, BytesMut};
+use earliest_expiry::EarliestExpiry;
 use execution::{Execution, MissingRows};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::Index;
@@ -130,6 +133,7 @@ pub struct Machine {
     ceiling_ms: u64,
     ahead_ms: i64,
     expiring_until_ms: u64,
+    pub(crate) earliest_expiry: EarliestExpiry,
     members: Option<(Index, Members)>,
     restores: Restores,
     sessions: SessionTable,
@@ -167,6 +171,7 @@ impl Machine {
             ceiling_ms: meta.ceiling_ms,
             ahead_ms: meta.ahead_ms,
             expiring_until_ms: meta.expiring_until_ms,
+            earliest_expiry: EarliestExpiry::new(meta.expiring_until_ms > 0),
             members: meta.members,
             restores: meta.restores,
             sessions: meta.sessions,
@@ -540,6 +545,12 @@ impl Machine {
             RowChange::Put { key, .. } | RowChange::Restore { key, .. } => Some(key),
             RowChange::Delete { .. } | RowChange::DeleteRange(_) => None,
         }));
+        let expiries = changes.iter().filter_map(|change| match change {
+            RowChange::Put { expires_at_ms, .. } => *expires_at_ms,
+            RowChange::Restore { row, .. } => row.expires_at_ms,
+            RowChange::Delete { .. } | RowChange::DeleteRange(_) => None,
+        });
+        self.earliest_expiry.note(expiries.min());
         self.changed_keys.note(&changes);
         self.note_heads(&changes);
         self.history.stage(&changes);
@@ -589,6 +600,7 @@ impl Machine {
             None => self.shard.version(),
             Some(part) if part == self.descriptor.range && !keeps_other_rows => {
                 self.expiring_until_ms = 0;
+                self.earliest_expiry = EarliestExpiry::new(false);
                 self.handovers.reservations.clear();
                 self.changed_keys.note_range(&part);
                 let version = self.shard.clear();

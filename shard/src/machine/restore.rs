@@ -137,7 +137,7 @@ impl Machine {
         }
     }
 
-    /// The changes that store `rows` with their versions. Also records the latest expiry time among
+    /// The changes that store `rows` with their versions. Also records the expiry times of
     /// the rows.
     pub(super) fn restoring_changes(
         &mut self,
@@ -145,6 +145,7 @@ impl Machine {
         stamp_ms: u64,
     ) -> Vec<RowChange> {
         let expiries = rows.iter().filter_map(|(_, row)| row.expires_at_ms);
+        self.earliest_expiry.note(expiries.clone().min());
         self.expiring_until_ms = expiries.fold(self.expiring_until_ms, u64::max);
         self.note_pages(rows.iter().map(|(key, _)| key));
         let lasting = rows.iter().filter(|(_, row)| !row.is_expired(stamp_ms));

@@ -495,11 +495,11 @@ impl Replica {
                 self.sweep(now, effects);
             }
             Event::Swept(found) => self.swept(now, found, effects),
-            Event::Expired { keys, rest, damaged } => {
+            Event::Expired { keys, earliest_ms, rest, damaged } => {
                 if let Some(generation) = damaged {
                     self.rows_damaged(now, generation, DAMAGE_FOUND, effects);
                 }
-                self.expired(now, keys, rest);
+                self.expired(now, keys, earliest_ms, rest);
             }
         }
     }
@@ -577,6 +577,7 @@ impl Replica {
         self.do_chores(now, effects);
         // The entries that waiting calls depended on may be applied now.
         self.start_calls(now, effects);
+        self.schedule_search(now);
         self.poll_gifts(now, effects);
         self.poll_handover(now, effects);
         self.submit_frozen(effects);

@@ -13,6 +13,7 @@
 //!   replicas were restarted, from the wall clocks of the nodes.
 //! * Only the log removes rows. A search merely proposes a removal; rows that were rewritten
 //!   meanwhile stay.
+//! * No row is read before one may have expired: see `machine::earliest_expiry`.
 //!
 //! What is absent: the rules for expired rows in commands (`machine`), and the search itself
 //! (`lanes`).
@@ -49,6 +50,9 @@ const AHEAD_CHANGE_MS: u64 = 100;
 /// How often a leader checks the offset while rows can expire.
 const AHEAD_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A search begins this long after the first expiry, so that it also finds the rows that follow soon.
+const DELAY_MS: u64 = 1000;
+
 /// Pause after a search through the whole shard that found nothing.
 const IDLE_PAUSE: Duration = Duration::from_secs(30);
 
@@ -74,6 +78,8 @@ pub(super) struct ExpiryState {
     removed_at: Index,
     /// The end of the pause after a search; `None`: there is no pause.
     search_at: Option<Time>,
+    /// When the first expiry calls for a search, if that lies ahead.
+    needed_at: Option<Time>,
 }
 
 impl ExpiryState {
@@ -257,6 +263,7 @@ impl Replica {
             }
             _ => Time::NEVER,
         };
+        let clock = clock.min(self.expiry.needed_at.unwrap_or(Time::NEVER));
         let clock = clock.min(self.chores.resume_at.unwrap_or(Time::NEVER));
         clock.min(self.expiry.search_at.unwrap_or(Time::NEVER)).min(self.page_sweep.next_tick())
     }
@@ -269,6 +276,7 @@ impl Replica {
     /// True if a tick needs a turn because of the clock, or because the next search is due.
     pub(super) fn clock_needs_turn(&mut self, now: &Now) -> bool {
         let searches = self.expiry.search_at.take_if(|at| *at <= now.time).is_some()
+            | self.expiry.needed_at.take_if(|at| *at <= now.time).is_some()
             | self.chores.resume_at.take_if(|at| *at <= now.time).is_some()
             | self.page_sweep.search_at.take_if(|at| *at <= now.time).is_some();
         searches || self.leads() && !self.expiry.knows_time() || self.must_log_offset(now)
@@ -279,8 +287,23 @@ impl Replica {
         self.wants_expired(now) || self.wants_to_sweep(now)
     }
 
+    /// The time until a search is needed; `None` if no row expires, or if this replica does not lead.
+    fn until_search(&self, now: &Now) -> Option<Duration> {
+        let at_ms = self.machine.earliest_expiry.bound_ms().filter(|_| self.leads())?;
+        let mut clock = self.expiry.clock;
+        let clock_ms = clock.read(now, self.machine.clock_floor_ms())?;
+        Some(Duration::from_millis(at_ms.saturating_add(DELAY_MS).saturating_sub(clock_ms)))
+    }
+
+    /// Sets the timer for the first expiry. A distant one is looked at again in between, because the
+    /// shard's clock may be corrected.
+    pub(super) fn schedule_search(&mut self, now: &Now) {
+        let left = self.until_search(now).filter(|left| !left.is_zero());
+        self.expiry.needed_at = left.map(|left| now.time + left.min(IDLE_PAUSE));
+    }
+
     fn wants_expired(&self, now: &Now) -> bool {
-        self.machine.may_hold_expired()
+        self.until_search(now) == Some(Duration::ZERO)
             && !self.expiry.is_searching
             && self.expiry.search_at.is_none_or(|at| now.time >= at)
             && self.apply_queue.applied().index >= self.expiry.removed_at
@@ -295,6 +318,9 @@ impl Replica {
             return;
         }
         self.expiry.is_searching = true;
+        if self.expiry.rest.is_none() {
+            self.machine.earliest_expiry.begin_pass();
+        }
         let whole = || self.machine.descriptor().range.clone();
         let range = self.expiry.rest.take().unwrap_or_else(whole);
         let view = self.machine.shard().view();
@@ -302,9 +328,16 @@ impl Replica {
         effects.expired_scans.push(ExpiredScan { group: self.group, view, range, now_ms });
     }
 
-    /// Handles the result of a search: the expired keys, if any, and the rest of the shard.
-    pub(super) fn expired(&mut self, now: &Now, keys: Vec<Bytes>, rest: Option<KeyRange>) {
+    /// Handles the result of a search: the expired keys, the earliest expiry, and the rest of the shard.
+    pub(super) fn expired(
+        &mut self,
+        now: &Now,
+        keys: Vec<Bytes>,
+        earliest_ms: Option<u64>,
+        rest: Option<KeyRange>,
+    ) {
         self.expiry.is_searching = false;
+        self.machine.earliest_expiry.note(earliest_ms);
         if !self.leads_settled() {
             return;
         }
@@ -315,6 +348,7 @@ impl Replica {
         let keys: Vec<Bytes> = keys.into_iter().filter(is_addressable).map(pages::alias).collect();
         self.expiry.found += keys.len();
         if rest.is_none() {
+            self.machine.earliest_expiry.complete_pass();
             let found = std::mem::take(&mut self.expiry.found);
             self.expiry.search_at = Some(now.time + if found > 0 { PAUSE } else { IDLE_PAUSE });
         }

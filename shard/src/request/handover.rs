@@ -14,7 +14,7 @@ use flotilla_storage::store::Row;
 pub enum HandoverQuery {
     /// The shard's range, members and part in handovers.
     State,
-    /// The key that divides the shard's bytes in halves. Reads all rows.
+    /// The key that divides the shard's bytes about in halves. May read all rows.
     Middle,
     /// The next piece of a range that the shard has given away.
     Piece {

@@ -71,7 +71,7 @@ pub(crate) struct HandoverTasks {
 pub enum SplitAt {
     /// This is the first key of the new shard.
     Key(Bytes),
-    /// Each part gets half of the bytes.
+    /// Each part gets about half of the bytes.
     Middle,
 }
 
@@ -294,7 +294,7 @@ impl Router {
         self.await_handover(&handover, child, deadline).await.map(|()| handover.taker)
     }
 
-    /// True if the shard has a middle key at which it could be split. Reads all its keys.
+    /// True if the shard has a middle key at which it could be split. May read all its keys.
     ///
     /// # Errors
     ///

@@ -11,12 +11,6 @@ use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, PageId};
 use flotilla_storage::store::{Page, PageOptions, Row, StoreError, View};
 
-/// Maximum number of evenly spaced keys that are sampled to find the middle of a shard.
-const SAMPLES_MAX: usize = 1024;
-
-/// The overhead that is counted for a row, on top of its key and value.
-const ROW_BYTES: u64 = 16;
-
 /// The most rows in a piece: applying them delays the destination shard's other requests.
 const PIECE_ROWS_MAX: usize = 8192;
 
@@ -151,41 +145,9 @@ pub(super) fn read_changed(
     Ok(Some(changed))
 }
 
-fn paged_bytes(row: &Row) -> u64 {
+/// The bytes of the pages that belong to `row`.
+pub(super) fn paged_bytes(row: &Row) -> u64 {
     pages::number_in(row).and_then(|_| Head::read(&row.value)).map_or(0, |head| head.stored_bytes())
-}
-
-/// The key that splits `range` into halves by bytes; `None` for fewer than two rows, or if
-/// `goes_on` returns false. Also returns the bytes that were counted.
-pub(super) fn find_middle(
-    view: &View,
-    range: &KeyRange,
-    goes_on: impl Fn() -> bool,
-) -> Result<(Option<Bytes>, u64), StoreError> {
-    // Sampled keys, each with the total bytes before it.
-    let mut samples: Vec<(u64, Bytes)> = Vec::new();
-    let (mut total, mut gap, mut rest) = (0, 1, Some(range.clone()));
-    while let Some(left) = rest {
-        let page = view.page(&left, PageOptions::default())?;
-        for (key, row) in &page.rows {
-            // A shard boundary must not look like the key of a page.
-            let is_due = total >= samples.last().map_or(1, |(before, _)| before + gap);
-            if is_due && !pages::has_marker(key) {
-                samples.push((total, Bytes::copy_from_slice(key)));
-            }
-            total += (key.len() + row.value.len()) as u64 + ROW_BYTES + paged_bytes(row);
-            if samples.len() == SAMPLES_MAX {
-                samples = samples.into_iter().step_by(2).collect();
-                gap = total / samples.len() as u64;
-            }
-        }
-        if !goes_on() {
-            return Ok((None, total));
-        }
-        rest = page.more;
-    }
-    let middle = samples.into_iter().min_by_key(|(before, _)| before.abs_diff(total / 2));
-    Ok((middle.map(|(_, key)| key), total))
 }
 
 #[cfg(test)]

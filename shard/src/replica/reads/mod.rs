@@ -5,6 +5,7 @@
 //! | `queue` | linearizable reads that wait for a ReadIndex round, or for an index to be applied |
 //! | `serve` | looking up rows |
 //! | `handover_pieces` | reading the rows that move in a split or merge |
+//! | `middle` | the key at which a shard splits |
 //! | `responses` | memory accounting for large responses |
 //!
 //! Invariants:
@@ -29,6 +30,7 @@
 //! * While a grant is valid, no message reports a committed entry that the rows lack.
 
 mod handover_pieces;
+mod middle;
 pub(super) mod queue;
 pub(crate) mod responses;
 pub(super) mod serve;

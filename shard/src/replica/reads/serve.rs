@@ -10,7 +10,8 @@ use crate::admission::Part;
 use crate::command::{Entry, Guard, HandedPiece};
 use crate::machine::Machine;
 use crate::replica::read_clock::ReadClock;
-use crate::replica::reads::handover_pieces::{find_middle, read_changed, read_pages, read_piece};
+use crate::replica::reads::handover_pieces::{read_changed, read_pages, read_piece};
+use crate::replica::reads::middle::find_middle;
 use crate::replica::reads::queue::{LockPolicy, ReadRequest};
 use crate::replica::reads::responses::{LargeResponse, charge_response, is_large};
 use crate::request::{

@@ -412,6 +412,22 @@ impl View {
         Ok(rows)
     }
 
+    /// A key that about halves the stored bytes in `range`, and these bytes. `None` if the shard has
+    /// too few tables to tell. Reads no table.
+    ///
+    /// # Errors
+    ///
+    /// As [`View::page`].
+    #[doc(hidden)]
+    pub fn estimate_middle(&self, range: &KeyRange) -> Result<Option<(Bytes, u64)>, StoreError> {
+        let ((pinned, true), Some(state)) = (self.pinned(), self.snapshot.state(self.shard.group))
+        else {
+            return Ok(None);
+        };
+        let mut in_memory = Cursor::new(pinned, None, range.clone(), false, false, usize::MAX);
+        super::middle::estimate(state, range, || in_memory.next())
+    }
+
     /// Pins all rows as they are now, whatever is written later. Must be called by the shard's
     /// writer, so that the pin includes all commands applied so far, and no partial command.
     pub fn pin_rows(&self) -> PinnedRows {

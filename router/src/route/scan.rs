@@ -22,8 +22,8 @@ use crate::router::Router;
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::{
-    Answer, Consistency, Entry, FORMAT_19, GroupId, KeyRange, Operation, Step, StepOutcome, Write,
-    WriteOutcome,
+    Answer, Consistency, CutAnswer, CutStep, Entry, FORMAT_19, FORMAT_21, GroupId, KeyRange,
+    Operation, Step, StepOutcome, Write, WriteOutcome,
 };
 use futures_util::future::Either;
 use std::collections::{BTreeMap, BTreeSet};
@@ -134,7 +134,8 @@ impl Router {
         Some((part, Operation::Page { range, rows_max, bytes_max, reverse, keys_only }))
     }
 
-    /// Counts the keys in `range`, over all shards; not one snapshot.
+    /// Counts the keys in `range`, over all shards; not one snapshot. From format 21 on a long count continues in
+    /// slices, each of which gets as much time as the first has until `deadline`.
     ///
     /// # Errors
     ///
@@ -144,17 +145,33 @@ impl Router {
         range: KeyRange,
         deadline: Instant,
     ) -> impl Future<Output = Result<u64, RouteError>> + Send + 'static {
-        let operation = |range| Operation::Count { range };
-        let parts = self.fan_out_range(range, operation, deadline);
+        let timeout = deadline.saturating_duration_since(self.core.environment.now());
+        let operation = match self.core.cluster.has_format(FORMAT_21) {
+            true => |range| Operation::Cut { cut: 0, range, step: CutStep::CountSlice },
+            false => |range| Operation::Count { range },
+        };
+        let (router, mut parts) =
+            (self.clone(), self.fan_out_ranges(vec![range], operation, deadline));
         async move {
             let mut total = 0;
-            for answer in parts.await? {
-                match answer {
-                    Answer::Count(count) => total += count,
-                    other => unexpected(&other),
+            loop {
+                let mut left = Vec::new();
+                for answer in parts.await? {
+                    match answer {
+                        Answer::Count(keys) => total += keys,
+                        Answer::Cut(CutAnswer::Counted { keys, rest }) => {
+                            total += keys;
+                            left.extend(rest);
+                        }
+                        other => unexpected(&other),
+                    }
                 }
+                if left.is_empty() {
+                    return Ok(total);
+                }
+                parts =
+                    router.fan_out_ranges(left, operation, router.core.environment.now() + timeout);
             }
-            Ok(total)
         }
     }
 
@@ -170,7 +187,7 @@ impl Router {
         deadline: Instant,
     ) -> impl Future<Output = Result<(), RouteError>> + Send + 'static {
         let operation = |range| Operation::Write(Write::DeleteRange { range });
-        let parts = self.fan_out_range(range, operation, deadline);
+        let parts = self.fan_out_ranges(vec![range], operation, deadline);
         async move {
             for answer in parts.await? {
                 match answer {
@@ -423,21 +440,21 @@ impl Router {
         }
     }
 
-    /// Runs an operation on all shards of `range` in parallel.
-    fn fan_out_range(
+    /// Runs an operation on all shards of `ranges` in parallel.
+    fn fan_out_ranges(
         &self,
-        range: KeyRange,
-        operation: impl Fn(KeyRange) -> Operation + Send + 'static,
+        ranges: Vec<KeyRange>,
+        operation: fn(KeyRange) -> Operation,
         deadline: Instant,
-    ) -> impl Future<Output = Result<Vec<Answer>, RouteError>> + Send + 'static {
+    ) -> impl Future<Output = Result<Vec<Answer>, RouteError>> + Send + use<> {
         let router = self.clone();
         let cut = move |ranges: &[KeyRange]| -> Vec<(KeyRange, Pending)> {
             let map = router.map();
             let parts: Vec<KeyRange> = ranges.iter().flat_map(|range| map.split(range)).collect();
-            let operations = parts.iter().cloned().map(&operation).collect();
+            let operations = parts.iter().cloned().map(operation).collect();
             parts.into_iter().zip(router.start_all(operations, deadline)).collect()
         };
-        let started = cut(&[range]);
+        let started = cut(&ranges);
         async move { Ok(gather(started, cut).await?.into_iter().map(|(_, answer)| answer).collect()) }
     }
 

@@ -63,6 +63,15 @@ async fn deletions_are_counted_over_all_shards() {
 }
 
 #[tokio::test]
+async fn a_count_continues_where_each_slice_has_ended() {
+    let world = filled(&["p"]);
+    world.router(2).cluster().note_risen(flotilla_shard::FORMAT_21);
+    world.split("h", 7);
+    assert_eq!(world.router(2).count(KeyRange::whole(), late()).await, Ok(26));
+    assert!(world.shared.lock().seen.len() >= 10, "a slice has three keys");
+}
+
+#[tokio::test]
 async fn pages_walk_the_shards_both_ways() {
     let world = filled(&["h", "p"]);
     let all: String = ('a'..='z').collect();

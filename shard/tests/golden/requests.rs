@@ -27,6 +27,7 @@ fn backup_steps() -> Samples<CutStep> {
         ("chunk.first", chunk(None)),
         ("chunk.next", chunk(Some(key()))),
         ("keep", CutStep::Keep),
+        ("count_slice", CutStep::CountSlice),
         ("release", CutStep::Release),
         (
             "locked_page_back",
@@ -37,7 +38,7 @@ fn backup_steps() -> Samples<CutStep> {
     every_variant!(
         samples,
         CutStep,
-        [Drain, Pin, Confirm, Record, Chunk, Keep, Release, ReadPoint, LockedPageBack]
+        [Drain, Pin, Confirm, Record, Chunk, Keep, Release, ReadPoint, LockedPageBack, CountSlice]
     )
 }
 
@@ -171,10 +172,11 @@ fn backup_answers() -> Samples<CutAnswer> {
         ("chunk", CutAnswer::Chunk(chunk(Some(key())))),
         ("chunk.last", CutAnswer::Chunk(chunk(None))),
         ("over", CutAnswer::Over),
+        ("counted", CutAnswer::Counted { keys: 3, rest: Some(range()) }),
         ("moment", CutAnswer::Moment(Box::new(moment))),
         ("owed", CutAnswer::Owed(vec![(key(), Some(entry())), (key(), None)])),
     ]);
-    every_variant!(samples, CutAnswer, [Pinned, Done, Record, Chunk, Over, Moment, Owed])
+    every_variant!(samples, CutAnswer, [Pinned, Done, Record, Chunk, Over, Moment, Owed, Counted])
 }
 
 fn handover_answers() -> Samples<HandoverAnswer> {

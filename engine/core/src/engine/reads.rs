@@ -252,7 +252,8 @@ impl Engine {
     }
 
     /// The number of keys in `range`. Each shard counts its own keys as of one moment, at a few
-    /// million keys per second.
+    /// million keys per second. A count that needs more than half of the request timeout continues in
+    /// slices, each with its own moment and timeout. Drop the future to cancel it.
     ///
     /// # Errors
     ///

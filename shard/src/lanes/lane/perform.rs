@@ -221,7 +221,7 @@ pub(crate) fn answer_cold(
     let waited = read.request.entered.elapsed();
     let mut decision = LargeResponse::decide(budget, waited, was_deferred);
     if decision == LargeResponse::Allowed || !read.is_large {
-        let answer = match read.run() {
+        let answer = match read.run_by(&std::time::Instant::now) {
             ColdReadOutcome::Answered(Ok(answer)) => answer,
             other => return Some(other),
         };

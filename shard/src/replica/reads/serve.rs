@@ -35,6 +35,10 @@ const CHUNK_BYTES_MAX: usize = 4 << 20;
 /// A read of more keys than this goes to the read pool, so that it does not block the lane.
 const HOT_KEYS_MAX: usize = 4096;
 
+/// The fewest and the most rows that a slice of a count reads between two looks at the clock.
+const COUNTED_ROWS_MIN: usize = 16;
+const COUNTED_ROWS_MAX: usize = 4096;
+
 /// A read that needs rows below the memtables.
 pub struct ColdRead {
     /// The group.
@@ -284,7 +288,13 @@ impl ColdRead {
 
     /// Runs the read. May block on the disk.
     pub fn run(&self) -> ColdReadOutcome {
-        match self.find() {
+        self.run_by(&|| self.request.entered)
+    }
+
+    /// As [`ColdRead::run`], with the clock that ends a slice of a count.
+    #[doc(hidden)]
+    pub fn run_by(&self, now: &dyn Fn() -> Instant) -> ColdReadOutcome {
+        match self.find(now) {
             // A read point has no other rows to go back to.
             Ok(Some(answer)) if self.view.is_lasting() => ColdReadOutcome::Answered(Ok(answer)),
             Ok(None) | Err(Refusal::Storage(_)) if self.view.is_lasting() => {
@@ -303,7 +313,7 @@ impl ColdRead {
     }
 
     /// Looks up the answer; `None` if the read must go back to its replica.
-    fn find(&self) -> Result<Option<Answer>, Refusal> {
+    fn find(&self, now: &dyn Fn() -> Instant) -> Result<Option<Answer>, Refusal> {
         let clock = self.clock;
         Ok(Some(match &self.request.operation {
             Operation::Get { key } => match self.view.get(key)? {
@@ -334,6 +344,9 @@ impl ColdRead {
                 let rows = rows.filter_map(|(key, row)| Some((key, entry(row, clock)?)));
                 Answer::Page { rows: rows.collect(), rest: page.more }
             }
+            Operation::Count { range } if self.request.is_slice => {
+                Answer::Cut(self.count_slice(range, now)?)
+            }
             Operation::Count { range } => match range.clip(&self.range) {
                 Some(part) => {
                     // After the deadline the result is no longer needed.
@@ -361,6 +374,33 @@ impl ColdRead {
                 unreachable!("the replica serves or proposes it")
             }
         }))
+    }
+
+    /// Counts keys until half of the request's time has passed. The wait for a thread is included, so
+    /// the slices that queue behind this one are in time too.
+    fn count_slice(
+        &self,
+        range: &KeyRange,
+        now: &dyn Fn() -> Instant,
+    ) -> Result<CutAnswer, StoreError> {
+        let ReadRequest { entered, deadline, .. } = self.request;
+        let until = entered + deadline.saturating_duration_since(entered) / 2;
+        // A page would skip any number of expired rows, so the view shows them.
+        let view = self.view.clone().at(0);
+        let (mut keys, mut rows, mut rest) = (0, 0, range.clip(&self.range));
+        while let Some(left) = &rest {
+            // Rows may be large, so a page adds only an eighth to the time so far.
+            let rows_max = usize::clamp(rows / 8, COUNTED_ROWS_MIN, COUNTED_ROWS_MAX);
+            let page = view
+                .page(left, PageOptions { rows_max, keys_only: true, ..PageOptions::default() })?;
+            rows += page.rows.len();
+            keys += page.rows.iter().filter(|(_, row)| !self.clock.has_expired(row)).count() as u64;
+            rest = page.more;
+            if now() >= until || self.request.reply.is_abandoned() {
+                break;
+            }
+        }
+        Ok(CutAnswer::Counted { keys, rest })
     }
 
     fn find_for_handover(&self, query: &HandoverQuery) -> Result<HandoverAnswer, StoreError> {
@@ -478,6 +518,7 @@ mod tests {
             watched_at: None,
             at_locks: LockPolicy::Wait,
             marks: None,
+            is_slice: false,
         }
     }
 

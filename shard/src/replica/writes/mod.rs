@@ -82,7 +82,7 @@ fn is_past_pin(operation: &Operation) -> bool {
     match operation {
         Operation::Cut { step: CutStep::ReadPoint(step), .. } => step.is_past_pin(),
         Operation::Cut { step, .. } => {
-            !matches!(step, CutStep::Pin | CutStep::LockedPageBack { .. })
+            !matches!(step, CutStep::Pin | CutStep::LockedPageBack { .. } | CutStep::CountSlice)
         }
         _ => false,
     }

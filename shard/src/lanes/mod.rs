@@ -46,7 +46,7 @@ use crate::replica::ReplicaStart;
 use crate::replica::effects::Event;
 use crate::request::{Answer, Operation, Request};
 use crate::snapshot::{SnapshotEvent, SnapshotHandle, SnapshotSink};
-use crate::status::{Role, ShardLag, ShardStatus, SharedStatus};
+use crate::status::{Role, SampledKey, ShardLag, ShardStatus, SharedStatus};
 use bytes::Bytes;
 use flotilla_raft::ReplicaId;
 use flotilla_storage::GroupId;
@@ -483,9 +483,17 @@ impl Lanes {
         led.filter(|entry| entry.is_shard()).map(reading).collect()
     }
 
+    /// The local replicas that may store pages of collections.
+    #[doc(hidden)]
+    pub fn with_pages(&self) -> Vec<GroupId> {
+        let statuses = self.inner.shared.statuses.load();
+        let found = statuses.values().filter(|entry| entry.status.may_have_pages.load(Relaxed));
+        found.map(|entry| entry.descriptor.group).collect()
+    }
+
     /// Returns the keys of requests to `group` that were sampled since the last call, and starts a
     /// new sample of `next` keys.
-    pub fn sample_keys(&self, group: GroupId, next: u32) -> Vec<Bytes> {
+    pub fn sample_keys(&self, group: GroupId, next: u32) -> Vec<SampledKey> {
         let statuses = self.inner.shared.statuses.load();
         statuses.get(&group).map_or_else(Vec::new, |entry| entry.status.requests.sample(next))
     }

@@ -718,6 +718,7 @@ impl Replica {
             (self.raft.installing().is_some(), self.machine.restoring().is_some());
         self.status.publish_rows(self.rows_lost, is_installing, is_restoring);
         self.status.publish_handover(self.is_handing_over());
+        self.status.publish_pages(self.machine.may_have_pages());
         self.status.publish_lock(self.oldest_lock());
         self.status.publish_format(self.machine.format());
         self.status.publish_pending(

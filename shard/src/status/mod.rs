@@ -7,6 +7,9 @@
 pub(crate) mod direct_reads;
 mod request_counters;
 
+#[doc(hidden)]
+pub use request_counters::SampledKey;
+
 use crate::descriptor::{Descriptor, Epoch, META_GROUP, NodeId};
 use crate::format::Format;
 use crate::members::{Members, ShardReport};
@@ -121,6 +124,7 @@ pub struct PublishedStatus {
     installing: AtomicBool,
     restoring: AtomicBool,
     handing_over: AtomicBool,
+    pub(crate) may_have_pages: AtomicBool,
     leased: AtomicBool,
     has_pending: AtomicBool,
     stalled: AtomicBool,
@@ -280,6 +284,10 @@ impl PublishedStatus {
 
     pub(crate) fn publish_handover(&self, is_handing_over: bool) {
         self.handing_over.store(is_handing_over, Relaxed);
+    }
+
+    pub(crate) fn publish_pages(&self, may_have_pages: bool) {
+        self.may_have_pages.store(may_have_pages, Relaxed);
     }
 
     pub(crate) fn publish_lock(&self, since: Option<Time>) {

@@ -9,6 +9,24 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
+/// A key of a request.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct SampledKey {
+    /// The key.
+    pub key: Bytes,
+    /// For a write, the lowest and the highest of all its keys.
+    pub write: Option<(Bytes, Bytes)>,
+}
+
+/// The lowest and the highest key of a write.
+fn bounds(operation: &Operation) -> Option<(Bytes, Bytes)> {
+    let Target::Write(write) = operation.target() else { return None };
+    let mut keys = Vec::new();
+    write.for_each_key(|key| keys.push(key.clone()));
+    Some((Bytes::copy_from_slice(keys.iter().min()?), Bytes::copy_from_slice(keys.iter().max()?)))
+}
+
 /// Counts and samples the keys of the requests to one replica.
 #[derive(Debug, Default)]
 pub(crate) struct RequestCounters {
@@ -16,17 +34,17 @@ pub(crate) struct RequestCounters {
     written: AtomicU64,
     /// Number of keys that are still to be sampled.
     wanted: AtomicU32,
-    sample: Mutex<Vec<Bytes>>,
+    sample: Mutex<Vec<SampledKey>>,
 }
 
 impl RequestCounters {
     /// Counts the keys of a request. A range counts as its first key.
     pub(crate) fn count(&self, operation: &Operation) {
-        let mut keys = 0;
+        let (mut keys, mut write) = (0, None);
         let mut count = |key: &Bytes| {
             keys += 1;
             if self.wanted.load(Relaxed) > 0 {
-                self.keep(key);
+                self.keep(key, write.get_or_insert_with(|| bounds(operation)).clone());
             }
         };
         match operation.target() {
@@ -39,12 +57,12 @@ impl RequestCounters {
     }
 
     #[cold]
-    fn keep(&self, key: &[u8]) {
+    fn keep(&self, key: &[u8], write: Option<(Bytes, Bytes)>) {
         let mut sample = self.sample.lock();
         if let Some(wanted) = self.wanted.load(Relaxed).checked_sub(1) {
             self.wanted.store(wanted, Relaxed);
             // A slice would keep the whole request in memory.
-            sample.push(Bytes::copy_from_slice(key));
+            sample.push(SampledKey { key: Bytes::copy_from_slice(key), write });
         }
     }
 
@@ -55,7 +73,7 @@ impl RequestCounters {
 
     /// Returns the keys that were sampled since the last call, and starts a new sample of `next`
     /// keys.
-    pub(crate) fn sample(&self, next: u32) -> Vec<Bytes> {
+    pub(crate) fn sample(&self, next: u32) -> Vec<SampledKey> {
         let mut sample = self.sample.lock();
         self.wanted.store(next, Relaxed);
         std::mem::take(&mut sample)

@@ -199,6 +199,7 @@ pub struct PlacementSettings {
     pub zone: String,
     /// A shard with more bytes of keys and values than this is split. 0 disables splits by size,
     /// and merges. If it is not set, the limit grows from this default with the data, up to 2 GiB.
+    /// On a lone node it is then 32 GiB.
     pub split_bytes: Size,
     /// Whether `split_bytes` was given. Its default value then holds like any other.
     #[serde(skip)]

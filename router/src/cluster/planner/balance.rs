@@ -7,6 +7,7 @@
 //! Invariants:
 //!
 //! * A shard gets one step at most.
+//! * Only the shards that have grown on a lone node split before their repair.
 //! * While placement is paused the plan has repairs only, and no node counts as dead.
 
 use super::replicas::Spread;
@@ -15,7 +16,7 @@ use super::step::{Action, Hold, Reason, Step};
 use super::voter_sets::voters;
 use super::zones::Zones;
 use super::{Cell, Layout, PlanView, form_cells, leaders, ranges};
-use crate::cluster::planner::policy::Policy;
+use crate::cluster::planner::policy::{GROWN_BYTES_MAX, Policy};
 use crate::cluster::verify::Disputes;
 use crate::metadata::load_stats::{LoadStats, ShardStats};
 use crate::metadata::node_list::{MemberState, NodeList};
@@ -88,6 +89,8 @@ impl<'v> PlannerInput<'v> {
         let full = self.figures.nodes.iter().filter(|(_, stats)| !stats.takes_replicas);
         planner.full = full.map(|(node, _)| *node).collect();
         let mut repairs = planner.hold(disputes);
+        let splitting = ranges::before_copies(self, &planner);
+        planner.placed.extend(&splitting);
         let undisputed =
             || self.view.shards.values().filter(|it| !disputes.contains_key(&it.descriptor.group));
         let moving: Vec<&ShardReport> = match is_automatic {
@@ -116,7 +119,10 @@ impl<'v> PlannerInput<'v> {
             steady.retain(|shard| !taken.contains(&shard.report.descriptor.group));
             steps.extend(new);
         };
-        let new = ranges::plan(self, &planner, &steady);
+        let first = splitting.iter().filter_map(|group| self.measured(&self.view.shards[group]));
+        let first = first.filter(|shard| shard.figures.bytes > GROWN_BYTES_MAX);
+        let candidates: Vec<StableShard<'v>> = steady.iter().copied().chain(first).collect();
+        let new = ranges::plan(self, &planner, &candidates);
         add(&mut steady, new);
         let new = leaders::plan(self, &planner, &steady, &layout.preference);
         add(&mut steady, new);
@@ -186,13 +192,17 @@ impl<'v> PlannerInput<'v> {
     }
 
     fn steady(&self, planner: &Planner<'_>, report: &'v ShardReport) -> Option<StableShard<'v>> {
+        self.measured(report).filter(|_| planner.is_at_rest(report))
+    }
+
+    /// The shard with its leader and statistics, if those describe its current range.
+    fn measured(&self, report: &'v ShardReport) -> Option<StableShard<'v>> {
         let descriptor = &report.descriptor;
         let figures = self.figures.shards.get(&descriptor.group)?;
         let leader = *self.leaders.get(&descriptor.group)?;
-        let is_steady = figures.version == descriptor.epoch.version
-            && !descriptor.range.is_empty()
-            && planner.is_at_rest(report);
-        is_steady.then_some(StableShard { report, figures, leader })
+        let is_current =
+            figures.version == descriptor.epoch.version && !descriptor.range.is_empty();
+        is_current.then_some(StableShard { report, figures, leader })
     }
 
     /// Wraps a repair in a step, with the reason for it.
@@ -239,6 +249,8 @@ pub struct PlannerInput<'v> {
     pub borders: &'v [Bytes],
     /// The thresholds.
     pub policy: &'v Policy,
+    /// The shards that split at another size than that of `policy`.
+    pub size_limits: &'v BTreeMap<GroupId, u64>,
     /// True if only repairs are wanted.
     pub is_paused: bool,
 }

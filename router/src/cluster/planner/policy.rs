@@ -11,7 +11,11 @@ use std::time::Duration;
 const SHARDS_PER_LANE: u64 = 2;
 
 /// The size limit grows no further, because a split or a move copies the shard's rows.
-const GROWN_BYTES_MAX: u64 = 2 << 30;
+pub(super) const GROWN_BYTES_MAX: u64 = 2 << 30;
+
+/// The size limit on a lone node, where nothing moves and writes across shards only cost more. It is
+/// no higher because a shard has one lane and one merge at a time, and is lost or sent whole.
+const LONE_BYTES: u64 = 32 << 30;
 
 /// The thresholds at which shards split, merge and move automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +73,16 @@ impl Policy {
                 Policy { split_bytes: self.split_bytes.max(share.min(GROWN_BYTES_MAX)), ..self }
             }
             _ => self,
+        }
+    }
+
+    /// This policy with the size limit of a lone node. A limit of 0 stays.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn alone(self) -> Policy {
+        match self.split_bytes {
+            0 => self,
+            bytes => Policy { split_bytes: bytes.max(LONE_BYTES), ..self },
         }
     }
 

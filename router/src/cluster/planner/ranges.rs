@@ -7,10 +7,12 @@
 //! What is absent: the key at which a shard splits (its leader chooses it), and handing keys over.
 
 use super::balance::{PlannerInput, StableShard};
+use super::policy::GROWN_BYTES_MAX;
 use super::state::Planner;
 use super::step::{Action, Hold, Reason, Step};
+use crate::metadata::load_stats::ShardStats;
 use crate::metadata::order::{Order, OrderKind};
-use flotilla_shard::{GroupId, NodeId, ShardReport};
+use flotilla_shard::{GroupId, META_GROUP, NodeId, ShardReport};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -47,7 +49,7 @@ pub(super) fn held(outlook: &PlannerInput<'_>) -> Vec<(GroupId, Hold)> {
         let figures = outlook.figures.shards.get(&report.descriptor.group)?;
         let (bytes, declined) = (figures.bytes, figures.declined);
         if figures.version != report.descriptor.epoch.version
-            || !(1..bytes).contains(&outlook.policy.split_bytes)
+            || !is_large(outlook, figures)
             || declined.is_handing_over()
         {
             return None;
@@ -63,6 +65,45 @@ pub(super) fn held(outlook: &PlannerInput<'_>) -> Vec<(GroupId, Hold)> {
         Some((figures.group, hold))
     };
     outlook.view.shards.values().filter_map(hold).collect()
+}
+
+/// The shards that get no further replica yet, because they have grown on a lone node and split
+/// first. A snapshot is sent whole, and begins again after any failure.
+pub(super) fn before_copies(outlook: &PlannerInput<'_>, planner: &Planner<'_>) -> Vec<GroupId> {
+    let has_room = |node| outlook.figures.nodes.get(&node).is_some_and(|it| it.takes_replicas);
+    let may_wait = |report: &&ShardReport| {
+        let members = &report.members;
+        matches!(members.voters[..], [only] if planner.is_ready(only.node) && has_room(only.node))
+            && members.learners.is_empty()
+            && !members.is_joint()
+            && report.descriptor.group != META_GROUP
+            && !planner.placed.contains(&report.descriptor.group)
+            && !planner.is_at_rest(report)
+            && !outlook.is_paused
+    };
+    let will_split = |figures: &ShardStats| {
+        figures.bytes > GROWN_BYTES_MAX
+            && is_large(outlook, figures)
+            && (!figures.declined.handover || figures.declined.is_handing_over())
+    };
+    let (mut large, mut unmeasured) = (Vec::new(), Vec::new());
+    for group in outlook.view.shards.values().filter(may_wait).map(|it| it.descriptor.group) {
+        match outlook.figures.shards.get(&group) {
+            Some(figures) if will_split(figures) => large.push(group),
+            Some(_) => {}
+            None => unmeasured.push(group),
+        }
+    }
+    // For one period after a split, the lower half has the size of the whole, and the upper has none.
+    if !large.is_empty() {
+        large.extend(unmeasured);
+    }
+    large
+}
+
+fn is_large(outlook: &PlannerInput<'_>, figures: &ShardStats) -> bool {
+    let limit = outlook.size_limits.get(&figures.group).unwrap_or(&outlook.policy.split_bytes);
+    (1..figures.bytes).contains(limit)
 }
 
 fn due_splits<'s, 'v>(
@@ -85,8 +126,7 @@ fn due_splits<'s, 'v>(
         if figures.load > load_max && !figures.declined.split_by_load {
             return Some((OrderKind::SplitByLoad, Reason::Hot(figures.load)));
         }
-        let is_large = (1..figures.bytes).contains(&policy.split_bytes);
-        is_large.then_some((OrderKind::SplitBySize, Reason::Large(figures.bytes)))
+        is_large(outlook, figures).then_some((OrderKind::SplitBySize, Reason::Large(figures.bytes)))
     };
     let due = shards.iter().filter_map(|shard| Some((shard, split(shard)?)));
     // A split needs free space, because rows are copied before the originals are deleted.

@@ -42,7 +42,7 @@ pub(crate) struct PlacementState {
     pub(crate) changes: NodeChanges,
     pub(in crate::node) lanes: Lanes,
     pub(in crate::node) policy: Policy,
-    /// True if the plan uses [`Policy::grown`].
+    /// True if the plan uses [`Policy::grown`], and a higher limit on a lone node.
     pub(in crate::node) split_bytes_grow: bool,
 }
 
@@ -54,6 +54,7 @@ pub(crate) struct PlacementSnapshot<'p> {
     figures: LoadStats,
     dead: BTreeSet<NodeId>,
     policy: Policy,
+    size_limits: BTreeMap<GroupId, u64>,
 }
 
 impl PlacementState {
@@ -67,11 +68,31 @@ impl PlacementState {
         leaders.extend(here.filter_map(|shard| Some((shard.group, shard.leader?))));
         let (figures, dead) = (cluster.survey().figures(), cluster.survey().dead());
         let shards = cluster.shards();
-        let policy = match self.split_bytes_grow {
+        let mut policy = match self.split_bytes_grow {
             true => self.policy.grown(&self.changes.known(), &shards, &figures),
             false => self.policy,
         };
-        PlacementSnapshot { placement_state: self, shards, leaders, figures, dead, policy }
+        let mut size_limits = BTreeMap::new();
+        if self.split_bytes_grow && self.is_alone() {
+            // The split of a shard with pages scans its keys, and sweeps half of the pages twice.
+            let with_pages = self.lanes.with_pages().into_iter();
+            size_limits.extend(with_pages.map(|group| (group, policy.split_bytes)));
+            policy = policy.alone();
+        }
+        PlacementSnapshot {
+            placement_state: self,
+            shards,
+            leaders,
+            figures,
+            dead,
+            policy,
+            size_limits,
+        }
+    }
+
+    /// True if the cluster has no other node.
+    pub(super) fn is_alone(&self) -> bool {
+        self.changes.known().nodes.values().filter(|it| !it.state.has_left()).count() == 1
     }
 
     /// True once the cluster is upgraded to the data format that automatic placement needs.
@@ -205,6 +226,7 @@ impl PlacementSnapshot<'_> {
             dead: &self.dead,
             borders: self.placement_state.changes.record.borders(),
             policy: &self.policy,
+            size_limits: &self.size_limits,
             is_paused,
         }
     }
@@ -244,10 +266,21 @@ mod tests {
         }
     }
 
-    /// One lane should have two shards, so the limit is half of the data.
+    #[tokio::test]
+    async fn a_lone_node_has_a_higher_limit_unless_one_is_set() {
+        for (builder, limit) in
+            [(Builder::temporary(), 32 << 30), (Builder::temporary().split_bytes(1000), 1000)]
+        {
+            let engine = builder.request_timeout(DEADLINE).start().await.unwrap();
+            assert_eq!(engine.placement_plan().await.unwrap().split_bytes, limit);
+            engine.shutdown().await.unwrap();
+        }
+    }
+
+    /// Three lanes should have six shards, so the limit is a sixth of the data.
     #[tokio::test]
     async fn the_plan_uses_a_limit_that_grows_with_the_data() {
-        let builder = Builder::temporary().lanes(1).load_period(Duration::from_secs(1));
+        let builder = Builder::temporary().replicas(3).lanes(1).load_period(Duration::from_secs(1));
         let mut builder = builder.request_timeout(DEADLINE);
         // The setter would also end the growth.
         builder.options.placement.split_bytes = 1000;
@@ -261,7 +294,7 @@ mod tests {
         }
         engine.write(rows).await.unwrap();
         eventually_async("the limit has grown", async || {
-            such_that(limit().await, |bytes| (25_000..100_000).contains(bytes))
+            such_that(limit().await, |bytes| (8_000..33_000).contains(bytes))
         })
         .await;
         engine.shutdown().await.unwrap();

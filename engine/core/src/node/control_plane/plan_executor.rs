@@ -167,7 +167,7 @@ async fn execute(
         }
         OrderKind::SplitBySize => router.split_large(group, version, deadline).await.map(drop),
         OrderKind::SplitByLoad => {
-            let key = dividing_key(&placement_state.lanes, group)
+            let key = dividing_key(&placement_state.lanes, group, placement_state.is_alone())
                 .await
                 .ok_or(OrderFailure::Indivisible)?;
             router.split(group, SplitAt::Key(key), deadline).await.map(drop)

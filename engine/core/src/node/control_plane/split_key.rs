@@ -1,6 +1,7 @@
 //! Finds a split key that divides a shard's load, from a sample of its requests.
 
 use bytes::Bytes;
+use flotilla_shard::status::SampledKey;
 use flotilla_shard::{GroupId, Lanes};
 use std::time::Duration;
 
@@ -11,13 +12,24 @@ const ROUND_KEYS: u32 = 64;
 const ROUND_TIME: Duration = Duration::from_millis(100);
 
 /// A key that leaves at least a quarter of the requests to `group` on each side; `None` if there is
-/// none.
-pub(super) async fn dividing_key(lanes: &Lanes, group: GroupId) -> Option<Bytes> {
+/// none. If the node `is_alone`, the key must also leave most writes whole: as transactions over two
+/// shards they would cost more than a second lane gains.
+pub(super) async fn dividing_key(lanes: &Lanes, group: GroupId, is_alone: bool) -> Option<Bytes> {
     let earlier = sample(lanes, group).await;
-    divide(earlier, &sample(lanes, group).await)
+    let later = sample(lanes, group).await;
+    let keys = |sample: &[SampledKey]| sample.iter().map(|it| it.key.clone()).collect::<Vec<_>>();
+    let key = divide(keys(&earlier), &keys(&later))?;
+    let writes: Vec<_> = later.into_iter().map(|it| it.write).collect();
+    (!is_alone || !cuts_most(&writes, &key)).then_some(key)
 }
 
-async fn sample(lanes: &Lanes, group: GroupId) -> Vec<Bytes> {
+/// True if most sampled keys belong to writes with keys on both sides of `border`. `None` is a read.
+fn cuts_most(writes: &[Option<(Bytes, Bytes)>], border: &Bytes) -> bool {
+    let cut = writes.iter().flatten().filter(|(first, last)| first < border && border <= last);
+    cut.count() * 2 > writes.len()
+}
+
+async fn sample(lanes: &Lanes, group: GroupId) -> Vec<SampledKey> {
     let mut keys = Vec::new();
     for _ in 0..ROUNDS {
         lanes.sample_keys(group, ROUND_KEYS);
@@ -45,6 +57,15 @@ mod tests {
     fn divided(earlier: &str, later: &str) -> Option<char> {
         let keys = |text: &str| text.bytes().map(|key| Bytes::from(vec![key])).collect::<Vec<_>>();
         divide(keys(earlier), &keys(later)).map(|key| char::from(key[0]))
+    }
+
+    #[test]
+    fn a_lone_node_keeps_most_writes_whole() {
+        let write = |first: &'static str, last: &'static str| Some((first.into(), last.into()));
+        let border = Bytes::from("m");
+        assert!(cuts_most(&[write("a", "z"), write("a", "m"), None], &border));
+        assert!(!cuts_most(&[write("a", "z"), write("m", "z"), write("a", "a")], &border));
+        assert!(!cuts_most(&[write("a", "z"), None, None], &border), "most of the load is reads");
     }
 
     #[test]

@@ -63,7 +63,16 @@ impl Measured {
         let Measured { figures, leaders, dead, borders, is_paused, .. } = self;
         let (policy, is_paused) = (&self.policy(), *is_paused);
         self.cluster.view(|view| {
-            look(&PlannerInput { view: *view, leaders, figures, dead, borders, policy, is_paused })
+            look(&PlannerInput {
+                view: *view,
+                leaders,
+                figures,
+                dead,
+                borders,
+                policy,
+                size_limits: &BTreeMap::new(),
+                is_paused,
+            })
         })
     }
 
@@ -259,6 +268,40 @@ fn each_node_splits_one_shard_at_a_time_by_current_figures() {
     measured.node(2).takes_replicas = true;
     measured.cluster.shards.get_mut(&GroupId(1)).unwrap().descriptor.epoch.version += 1;
     assert_eq!(measured.plan(), [""; 0], "it was measured with another range");
+}
+
+#[test]
+fn the_shards_of_a_lone_node_split_before_they_are_copied_unless_they_cannot() {
+    let mut measured = Measured::new(3, 2);
+    (1..=2).for_each(|shard| measured.cluster.set(shard, &[1], &[]));
+    let copied = |measured: &mut Measured| -> Vec<u64> {
+        let steps = measured.steps().into_iter();
+        steps.filter(|it| matches!(it.action, Action::Place(_))).map(|it| it.group.0).collect()
+    };
+    (measured.shard(1).bytes, measured.shard(2).bytes) = (8000 * MIB, 2000 * MIB);
+    assert_eq!(copied(&mut measured), [2]);
+    assert_eq!(measured.plan()[1], "1: split: it has 8000.0 MiB, more than placement.split_bytes");
+    measured.figures.shards.remove(&GroupId(2));
+    measured.shard(1).declined = DeclinedOrders::ALL;
+    assert_eq!(copied(&mut measured), [0; 0], "the new half may be large too");
+    measured.is_paused = true;
+    assert_eq!(copied(&mut measured), [1, 2]);
+    (measured.is_paused, measured.node(1).takes_replicas) = (false, false);
+    assert_eq!(copied(&mut measured), [1, 2]);
+    measured.node(1).takes_replicas = true;
+    measured.shard(1).declined = DeclinedOrders::SINGLE_KEY;
+    assert_eq!(copied(&mut measured), [1, 2]);
+}
+
+#[test]
+fn a_lone_node_splits_late_except_for_shards_with_a_limit_of_their_own() {
+    let mut measured = Measured::new(3, 3);
+    for (shard, gib) in [(1, 33), (2, 31), (3, 3)] {
+        measured.shard(shard).bytes = gib << 30;
+    }
+    let (policy, size_limits) = (&measured.policy().alone(), &[(GroupId(3), 2 << 30)].into());
+    let steps = measured.look(|it| PlannerInput { policy, size_limits, ..*it }.steps());
+    assert_eq!(steps.iter().map(|it| it.group.0).collect::<Vec<_>>(), [1, 3]);
 }
 
 #[test]

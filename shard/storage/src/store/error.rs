@@ -102,6 +102,11 @@ pub enum StoreError {
     },
 }
 
+/// The error of reading an open table file. File systems have many codes for a sector or an extent that is bad.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(crate) struct FailedRead(pub(crate) io::Error);
+
 impl StoreError {
     /// True if the same request may succeed on a new view, without any change by the caller.
     pub fn is_retryable(&self) -> bool {
@@ -142,7 +147,10 @@ impl StoreError {
         match self {
             Self::Database { source, .. } => matches!(**source, redb::Error::Io(_)),
             // A lack of descriptors or permissions must never count as a bad sector.
-            Self::File { source, .. } => source.raw_os_error() == Some(crate::platform::BAD_SECTOR),
+            Self::File { source, .. } => {
+                source.raw_os_error() == Some(crate::platform::BAD_SECTOR)
+                    || source.get_ref().is_some_and(|inner| inner.is::<FailedRead>())
+            }
             _ => false,
         }
     }

@@ -13,7 +13,7 @@ use super::layout::{Address, Child, FOOTER_BYTES, Footer, Seal, decode_summary};
 use crate::GroupId;
 use crate::fs::read_exact_at;
 use crate::range::KeyRange;
-use crate::store::error::StoreError;
+use crate::store::error::{FailedRead, StoreError};
 use crate::store::table::summary::Summary;
 use crate::store::table::totals::Totals;
 use crate::store::table::{Entry, TableId, bloom};
@@ -224,7 +224,8 @@ impl TableFile {
 
     fn read_bytes(&self, offset: u64, len: usize) -> Result<Vec<u8>, ReadError> {
         let mut bytes = vec![0; len];
-        read_exact_at(&*self.folder.open(self)?, &mut bytes, offset)?;
+        read_exact_at(&*self.folder.open(self)?, &mut bytes, offset)
+            .map_err(|error| io::Error::new(error.kind(), FailedRead(error)))?;
         self.folder.metrics.read_bytes_total.inc_by(len as u64);
         Ok(bytes)
     }

@@ -6,7 +6,7 @@
 //! What is absent: the disk's faults (`flotilla_storage::sim`), and their times (`world/faults.rs`).
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
@@ -36,6 +36,28 @@ const LISTS: &str = "/lists";
 const INVENTORY: &str = "/lists/replicas";
 /// The name of a new list of replicas that will replace the current one.
 const INVENTORY_BESIDE: &str = "/lists/replicas.new";
+
+/// The files in `folder` and below it, with their lengths.
+pub fn files(fs: &SimFs, folder: &Path) -> Vec<(PathBuf, u64)> {
+    let below = |name: String| {
+        let path = folder.join(name);
+        match fs.open(&path).and_then(|file| file.len()) {
+            Ok(len) => vec![(path, len)],
+            Err(_) => files(fs, &path),
+        }
+    };
+    fs.list(folder).unwrap_or_default().into_iter().flat_map(below).collect()
+}
+
+/// True for the path of a table file.
+pub fn is_table_file(path: &Path) -> bool {
+    path.extension().is_some_and(|suffix| suffix == "table")
+}
+
+/// The table files on the disk, with their lengths.
+pub fn table_files(fs: &SimFs) -> impl Iterator<Item = (PathBuf, u64)> {
+    files(fs, Path::new(STORE)).into_iter().filter(|(path, _)| is_table_file(path))
+}
 
 /// Reads the list of the replicas that the disk has held; an empty list if there is no file.
 pub fn load_inventory(fs: &SimFs) -> io::Result<Inventory> {

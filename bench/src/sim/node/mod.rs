@@ -396,15 +396,9 @@ impl Node {
 
     /// The node's files that may be damaged, with their lengths.
     pub fn files(&self, folder: &str) -> Vec<(std::path::PathBuf, u64)> {
-        use flotilla_storage::fs::FileSystem;
-        let Ok(names) = self.fs.list(Path::new(folder)) else { return Vec::new() };
-        let paths = names.into_iter().map(|name| Path::new(folder).join(name));
-        paths
-            .filter_map(|path| {
-                let len = self.fs.open(&path).ok()?.len().ok()?;
-                (len > 0).then_some((path, len))
-            })
-            .collect()
+        let mut files = disk::files(&self.fs, Path::new(folder));
+        files.retain(|(_, len)| *len > 0);
+        files
     }
 }
 

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use super::{Death, World};
-use crate::sim::node::disk::{JOURNAL, STORE};
+use crate::sim::node::disk::{JOURNAL, STORE, is_table_file};
 use crate::sim::state::{FaultEnd, SimEvent, name};
 
 /// The longest duration of a fault.
@@ -165,6 +165,9 @@ impl World {
             files.sort();
             files.truncate(files.len().saturating_sub(2));
         }
+        // However many table files there are, the redb file gets half of the store's damage.
+        let hits_table = random & 16 == 0 && files.iter().any(|(path, _)| is_table_file(path));
+        files.retain(|(path, _)| is_table_file(path) == hits_table);
         if files.is_empty() {
             return false;
         }
@@ -174,6 +177,9 @@ impl World {
             return false;
         }
         node.is_rotten = true;
+        if hits_table {
+            self.sim.count("bits flipped in table files");
+        }
         true
     }
 

@@ -22,6 +22,7 @@ use crate::sim::clients::bank::ACCOUNTS;
 use crate::sim::clock::nanos;
 use crate::sim::judges::{Group, Replica, Rule, Violation};
 use crate::sim::node::HostedReplica;
+use crate::sim::node::disk;
 use crate::sim::options::Options;
 use crate::sim::state::{Phase, SimEvent};
 use crate::sim::trace::Trace;
@@ -70,6 +71,9 @@ impl World {
             if node.place.replacements() > 0 {
                 self.sim.add("stores written anew", node.place.replacements());
             }
+        }
+        if self.nodes.iter().any(|node| disk::table_files(&node.fs).next().is_some()) {
+            self.sim.count("lives with table files");
         }
         self.judge_history()
     }

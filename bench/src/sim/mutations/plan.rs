@@ -122,6 +122,25 @@ pub fn of(mutation: Mutation) -> Plan {
         Mutation::ExpireByClock => lives_or(renewals, timing::a_renewal_commits_late),
         Mutation::StampByWallClock => lives(wrong_clocks),
         Mutation::SuspectVotes => lives(rot),
+        other => of_table_files(other),
+    }
+}
+
+/// The plans for mutations of table files.
+fn of_table_files(mutation: Mutation) -> Plan {
+    use super::scenes::table_files::{damage, faults, interleaving, space, switch};
+    match mutation {
+        Mutation::CommitUnsyncedTableFile => scene(faults::the_machine_stops_at_each_operation),
+        Mutation::CommitUnsyncedTableName => {
+            scene(interleaving::a_record_changes_between_merge_steps)
+        }
+        Mutation::RemoveFilesInDoubt => scene(faults::the_disk_fails_at_each_operation),
+        Mutation::RemoveFilesOfDamagedRecord => scene(damage::a_damaged_record_keeps_its_files),
+        Mutation::LoneFileLosesLevels => scene(space::a_taker_shrinks_to_one_file),
+        Mutation::ReaderHoldsAllFiles => scene(interleaving::readers_keep_their_own_files),
+        Mutation::ReadBelowBadBlock => scene(damage::a_bad_block_hides_older_rows),
+        Mutation::KeepSparseFiles => scene(space::deleted_rows_free_the_disk),
+        Mutation::TableFilesBeforeUpgrade => scene(switch::files_wait_for_the_upgrade),
         other => of_requests(other),
     }
 }

@@ -11,6 +11,7 @@
 //!   replica that was already removed.
 //! * `gifts`: a shard writes while a gift shares its tables. `later_member`: a replica that is
 //!   added after an adoption.
+//! * `table_files`: one store with table files, on a disk that fails, fills up or is damaged.
 //! * `quorum_loss`: the choice of a survivor when most voters are lost.
 //! * `cells`: the planner, with more nodes than simulated runs have.
 //! * `comparison`: the sums of replicas that drop expired rows at different times.
@@ -45,6 +46,7 @@ pub mod read_points;
 pub mod reads;
 pub mod sessions;
 pub mod snapshot_install;
+pub mod table_files;
 pub mod timing;
 mod trio;
 pub mod upgrade;

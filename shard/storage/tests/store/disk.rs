@@ -1,11 +1,14 @@
 //! A disk in memory behind redb's `StorageBackend`: it loses unsynced data, tears writes, fails
-//! syncs as kernels do, and can lose power at any operation.
+//! syncs as kernels do, and can lose power at any operation. Table files, if a test allows them, lie on a
+//! simulated file system that shares only the power cycles.
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use flotilla_storage::store::{Space, StoreFile};
+use flotilla_storage::sim::SimFs;
+use flotilla_storage::store::{Space, StoreFile, TablePlace};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use redb::StorageBackend;
@@ -16,13 +19,12 @@ const SECTOR_BYTES: usize = 512;
 /// The unit in which a sparse file takes space.
 const BLOCK_BYTES: usize = 4096;
 
-#[derive(Debug)]
 enum Unsynced {
     Write { offset: usize, data: Vec<u8> },
     Length(usize),
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct State {
     /// Content that survives every power loss.
     durable: Vec<u8>,
@@ -53,6 +55,13 @@ struct State {
     panics: bool,
     /// Bytes that cannot be read until they are written again.
     unreadable: Vec<usize>,
+    tables: Option<SimFs>,
+}
+
+impl std::fmt::Debug for State {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "a file of {} bytes", self.cached.len())
+    }
 }
 
 /// The disk; clones are the same disk.
@@ -62,6 +71,22 @@ pub struct Disk(Arc<Mutex<State>>);
 impl Disk {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap()
+    }
+
+    /// A disk for a store that keeps all rows in redb, and one for a store with table files.
+    pub fn of_both_kinds() -> [Disk; 2] {
+        let disks = [Disk::default(), Disk::default()];
+        disks[1].allow_table_files();
+        disks
+    }
+
+    /// Stores that are opened from now on use table files.
+    pub fn allow_table_files(&self) {
+        self.state().tables.get_or_insert_with(|| SimFs::new(1));
+    }
+
+    pub fn allows_table_files(&self) -> bool {
+        self.state().tables.is_some()
     }
 
     pub fn file(&self) -> Box<dyn StoreFile> {
@@ -156,9 +181,10 @@ impl Disk {
         state.power_left = None;
         (state.failing_syncs, state.skipped_syncs) = (0, 0);
         state.boot += 1;
+        state.tables.iter().for_each(SimFs::crash);
     }
 
-    /// A copy of the disk whose content is fully synced.
+    /// A copy of the redb file whose content is fully synced.
     pub fn fork(&self) -> Disk {
         let image = self.state().cached.clone();
         let state = State { durable: image.clone(), cached: image, ..State::default() };
@@ -237,6 +263,10 @@ impl StoreFile for Disk {
         }
         let free = if state.full { 0 } else { u64::MAX };
         Some(Space { taken: state.cached.len() as u64, free })
+    }
+
+    fn table_place(&self) -> Option<TablePlace> {
+        Some(TablePlace::simulated(Arc::new(self.state().tables.clone()?), Path::new("/store")))
     }
 
     fn create_sibling(&self) -> io::Result<Box<dyn StorageBackend>> {

@@ -9,7 +9,7 @@ use crossbeam_channel::Receiver;
 use flotilla_storage::store::{
     Adoption, CheckpointCompletion, CheckpointHandle, CheckpointReport, CheckpointWork,
     Checkpointed, Checkpointer, Frozen, NextTurn, RowChange, Shard, Store, StoreError,
-    StoreMetrics, StoreOptions, push_row, stored_form,
+    StoreOptions, push_row, stored_form,
 };
 use flotilla_storage::{GroupId, KeyRange, pages};
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::store::disk::Disk;
 use crate::store::import::{checkpointer, everything, transfer};
-use crate::store::support::{PIECE_BYTES, delete, metric, put};
+use crate::store::support::{PIECE_BYTES, delete, metric, open_with, put};
 
 const GIVER: GroupId = GroupId(1);
 const TAKER: GroupId = GroupId(2);
@@ -105,7 +105,7 @@ impl Node {
             levels_max: 2,
             ..StoreOptions::default()
         };
-        let (store, states) = Store::open_file(disk.file(), options, StoreMetrics::new()).unwrap();
+        let (store, states) = open_with(&disk, options).unwrap();
         let told = Arc::new(Told::default());
         let (handle, work) = Checkpointer::without_thread(store.clone(), vec![told.clone()]);
         let mut shards = BTreeMap::new();
@@ -145,6 +145,12 @@ impl Node {
         node.split(100);
         node.store.abandon(TAKER).unwrap();
         node.without_compaction()
+    }
+
+    /// Starts again with table files, into which the next turns convert the tables.
+    fn with_files(self) -> Node {
+        self.disk.allow_table_files();
+        self.restart(&mut StdRng::seed_from_u64(0))
     }
 
     /// Loses power, and starts again.
@@ -290,10 +296,14 @@ fn random_changes(rng: &mut StdRng) -> Vec<RowChange> {
 
 #[test]
 fn shards_that_share_tables_agree_with_the_model() {
-    for seed in 0..24 {
+    for seed in 0..42 {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut node = Node::with_giver([20, 300, 300][seed as usize % 3], seed % 2 == 0);
         for taker in (2..50).map(GroupId) {
+            // Later seeds switch to table files, each at another point.
+            if seed == 22 + taker.0 {
+                node = node.with_files();
+            }
             let groups: Vec<GroupId> = node.shards.keys().copied().collect();
             let group = groups[rng.random_range(0..groups.len())];
             match (rng.random_range(0..16), node.store.gifts().first().copied()) {
@@ -440,8 +450,11 @@ fn a_power_loss_leaves_the_gift_or_the_taker() {
 
 #[test]
 fn gift_and_adoption_outlast_a_failing_or_full_disk() {
-    for fault in 0..8 {
+    for (fault, uses_files) in (0..8).flat_map(|fault| [(fault, false), (fault, true)]) {
         let mut node = Node::with_giver(100, true);
+        if uses_files {
+            node = node.with_files();
+        }
         let fail = |node: &mut Node| {
             match fault {
                 0 => node.disk.set_without_a_block(true),
@@ -523,6 +536,28 @@ fn overlapping_clips_survive_a_compaction_and_a_rewrite() {
         node.adopt(GroupId(3));
         node.check();
     }
+}
+
+#[test]
+fn a_rewrite_of_redb_keeps_shared_files_and_reads_none() {
+    let mut node = Node::with_giver(600, true).with_files();
+    node.settle();
+    node.split(300);
+    node.submit(GIVER, Vec::new(), Some(GroupId(3)));
+    node.settle();
+    // The rewrite is provoked with a row from a scan of the taker, whose reads are subtracted.
+    let scan = |node: &Node| {
+        everything(&node.shards[&TAKER].0.view());
+        node.metric("table_read_bytes_total")
+    };
+    let (first, second) = (scan(&node), scan(&node));
+    node.rewrite_file();
+    assert!(node.metric("table_read_bytes_total") - second <= second - first);
+    node.check();
+    let mut node = node.restart(&mut StdRng::seed_from_u64(0));
+    node.adopt(GroupId(3));
+    assert_eq!(node.store.redb_live_bytes(), 0);
+    node.check();
 }
 
 #[test]

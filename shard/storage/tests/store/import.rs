@@ -122,11 +122,11 @@ fn random_shard(store: &Store, group: GroupId, rng: &mut StdRng) -> Shard {
 
 #[test]
 fn a_shard_arrives_as_it_left_whatever_it_held() {
-    for seed in 0..25 {
+    for seed in 0..32 {
         let mut rng = StdRng::seed_from_u64(seed);
-        let (source, _) = open(&Disk::default()).unwrap();
+        let (source, _) = open(&Disk::of_both_kinds()[seed as usize / 4 % 2]).unwrap();
         let sent = random_shard(&source, GROUP, &mut rng);
-        let disk = Disk::default();
+        let disk = Disk::of_both_kinds()[seed as usize / 8 % 2].clone();
         let (store, _) = open(&disk).unwrap();
         if rng.random() {
             random_shard(&store, GROUP, &mut rng);
@@ -166,40 +166,42 @@ fn a_shard_arrives_as_it_left_whatever_it_held() {
 
 #[test]
 fn an_export_can_go_back_and_hands_out_one_moment() {
-    let (store, _) = open(&Disk::default()).unwrap();
-    assert!(store.export(GROUP).unwrap().is_none(), "no checkpoint yet");
-    let mut shard = store.create_shard(GROUP, KeyRange::whole(), Bytes::new());
-    shard.apply((0..500).map(|row| put(format!("key-{row:03}"), "old")).collect());
-    store.checkpoint(&[shard.freeze((1, 1), Bytes::new(), 0)]).unwrap();
+    for disk in Disk::of_both_kinds() {
+        let (store, _) = open(&disk).unwrap();
+        assert!(store.export(GROUP).unwrap().is_none(), "no checkpoint yet");
+        let mut shard = store.create_shard(GROUP, KeyRange::whole(), Bytes::new());
+        shard.apply((0..500).map(|row| put(format!("key-{row:03}"), "old")).collect());
+        store.checkpoint(&[shard.freeze((1, 1), Bytes::new(), 0)]).unwrap();
 
-    let mut export = store.export(GROUP).unwrap().unwrap();
-    assert_eq!(export.rows_estimate(), 500);
-    let mut chunks = Vec::new();
-    let mut ends = vec![(None, 0, 0)];
-    while let Some(chunk) = export.next(1000).unwrap() {
-        assert!(chunk.len() <= 1000);
-        chunks.push(chunk);
-        ends.push((export.last_key().cloned(), export.rows(), export.digest()));
-        // Later checkpoints do not change the export.
-        shard.apply((0..500).map(|row| put(format!("key-{row:03}x"), "new")).collect());
-        store.checkpoint(&[shard.freeze((chunks.len() as u64 + 1, 1), "".into(), 0)]).unwrap();
-    }
-    assert_eq!(export.rows(), 500);
-    assert!(export.next(1000).unwrap().is_none());
-    for (number, (key, rows, digest)) in ends.iter().enumerate().rev() {
-        export.rewind_to(key.as_deref()).unwrap();
-        assert_eq!((export.rows(), export.digest()), (*rows, *digest));
-        for chunk in &chunks[number..] {
-            assert_eq!(export.next(1000).unwrap().as_ref(), Some(chunk));
+        let mut export = store.export(GROUP).unwrap().unwrap();
+        assert_eq!(export.rows_estimate(), 500);
+        let mut chunks = Vec::new();
+        let mut ends = vec![(None, 0, 0)];
+        while let Some(chunk) = export.next(1000).unwrap() {
+            assert!(chunk.len() <= 1000);
+            chunks.push(chunk);
+            ends.push((export.last_key().cloned(), export.rows(), export.digest()));
+            // Later checkpoints do not change the export.
+            shard.apply((0..500).map(|row| put(format!("key-{row:03}x"), "new")).collect());
+            store.checkpoint(&[shard.freeze((chunks.len() as u64 + 1, 1), "".into(), 0)]).unwrap();
         }
+        assert_eq!(export.rows(), 500);
         assert!(export.next(1000).unwrap().is_none());
-    }
-    // Rewind to a key inside of a chunk, and to keys that do not exist.
-    for (after, rows) in [("key-100", 101), ("key-100x", 101), ("a", 0), ("z", 500)] {
-        export.rewind_to(Some(after.as_bytes())).unwrap();
-        assert_eq!(export.rows(), rows);
-        let first = export.next(1).unwrap();
-        assert_eq!(first.is_some(), rows < 500);
+        for (number, (key, rows, digest)) in ends.iter().enumerate().rev() {
+            export.rewind_to(key.as_deref()).unwrap();
+            assert_eq!((export.rows(), export.digest()), (*rows, *digest));
+            for chunk in &chunks[number..] {
+                assert_eq!(export.next(1000).unwrap().as_ref(), Some(chunk));
+            }
+            assert!(export.next(1000).unwrap().is_none());
+        }
+        // Rewind to a key inside of a chunk, and to keys that do not exist.
+        for (after, rows) in [("key-100", 101), ("key-100x", 101), ("a", 0), ("z", 500)] {
+            export.rewind_to(Some(after.as_bytes())).unwrap();
+            assert_eq!(export.rows(), rows);
+            let first = export.next(1).unwrap();
+            assert_eq!(first.is_some(), rows < 500);
+        }
     }
 }
 
@@ -286,39 +288,41 @@ fn readers_during_a_swap_see_old_or_new() {
         shard
     };
     let _sent = filled(&source, "new", 3000);
-    let (store, _) = open(&Disk::default()).unwrap();
-    let mut shard = filled(&store, "old", 1000);
-    // A part of the old state is in memory only.
-    shard.apply(vec![put("key-0500", "old"), put("key-1000", "old")]);
-    let (checkpointer, _told) = checkpointer(&store);
-    let stop = AtomicBool::new(false);
-    let check = |reader: ShardReader, value: &str, keys: u64| {
-        let mut rounds = 0;
-        while !stop.load(Ordering::SeqCst) {
-            let view = reader.view();
-            let rows = everything(&view);
-            assert_eq!(rows.len() as u64, keys);
-            assert!(rows.values().all(|row| row.value == value));
-            let row = view.get(b"key-0700").unwrap().unwrap();
-            assert_eq!(row.value, value);
-            assert_eq!(view.get(b"key-2000").unwrap().is_some(), keys > 2000);
-            rounds += 1;
-        }
-        rounds
-    };
-    thread::scope(|scope| {
-        let old = shard.reader();
-        let old = scope.spawn(|| check(old, "old", 1001));
-        let new = transfer(&source, &checkpointer.handle(), GROUP, 4000).unwrap();
-        let reader = new.reader();
-        let reader = scope.spawn(|| check(reader, "new", 3000));
-        let again = transfer(&source, &checkpointer.handle(), GROUP, 50_000).unwrap();
-        assert_eq!(again.generation(), 2);
-        stop.store(true, Ordering::SeqCst);
-        assert!(old.join().unwrap() > 0);
-        reader.join().unwrap();
-    });
-    checkpointer.shutdown().unwrap();
+    for disk in Disk::of_both_kinds() {
+        let (store, _) = open(&disk).unwrap();
+        let mut shard = filled(&store, "old", 1000);
+        // A part of the old state is in memory only.
+        shard.apply(vec![put("key-0500", "old"), put("key-1000", "old")]);
+        let (checkpointer, _told) = checkpointer(&store);
+        let stop = AtomicBool::new(false);
+        let check = |reader: ShardReader, value: &str, keys: u64| {
+            let mut rounds = 0;
+            while !stop.load(Ordering::SeqCst) {
+                let view = reader.view();
+                let rows = everything(&view);
+                assert_eq!(rows.len() as u64, keys);
+                assert!(rows.values().all(|row| row.value == value));
+                let row = view.get(b"key-0700").unwrap().unwrap();
+                assert_eq!(row.value, value);
+                assert_eq!(view.get(b"key-2000").unwrap().is_some(), keys > 2000);
+                rounds += 1;
+            }
+            rounds
+        };
+        thread::scope(|scope| {
+            let old = shard.reader();
+            let old = scope.spawn(|| check(old, "old", 1001));
+            let new = transfer(&source, &checkpointer.handle(), GROUP, 4000).unwrap();
+            let reader = new.reader();
+            let reader = scope.spawn(|| check(reader, "new", 3000));
+            let again = transfer(&source, &checkpointer.handle(), GROUP, 50_000).unwrap();
+            assert_eq!(again.generation(), 2);
+            stop.store(true, Ordering::SeqCst);
+            assert!(old.join().unwrap() > 0);
+            reader.join().unwrap();
+        });
+        checkpointer.shutdown().unwrap();
+    }
 }
 
 /// While one shard is imported, checkpoints of other shards continue: each waits for at most one

@@ -22,8 +22,12 @@ fn checkpoint(store: &Store, shard: &mut Shard) {
 
 #[test]
 fn pages_are_not_keys_in_memory_on_disk_after_a_restart_or_after_an_import() {
-    for uses_levels in [false, true] {
-        let disk = Disk::default();
+    for (uses_levels, uses_files) in [(false, false), (true, false), (true, true)] {
+        let (disk, other) = (Disk::default(), Disk::default());
+        if uses_files {
+            disk.allow_table_files();
+            other.allow_table_files();
+        }
         let (store, _) = open(&disk).unwrap();
         let mut shard = store.create_shard(GROUP, KeyRange::whole(), Bytes::new());
         if uses_levels {
@@ -43,18 +47,20 @@ fn pages_are_not_keys_in_memory_on_disk_after_a_restart_or_after_an_import() {
         shard.apply(rows(100..150, 0..0).map(|key| put(key, "v")).collect());
         shard.apply(rows(0..30, 0..300).map(delete).collect());
         checkpoint(&store, &mut shard);
-        assert_eq!(shard.keys_estimate(), 120);
+        // A file takes the share of new keys among its puts from a sample.
+        let keys = shard.keys_estimate();
+        assert!(keys.abs_diff(120) <= if uses_files { 12 } else { 0 }, "{keys} keys");
 
         drop((shard, store));
         let (store, states) = open(&disk).unwrap();
         let mut shard = store.open_shard(&states[0], KeyRange::whole());
         let gauge = shard.keys_gauge();
         merge_levels(&store, 1);
-        assert_eq!(gauge.get(), 120);
+        assert_eq!(gauge.get(), keys);
 
-        let (other, _) = open(&Disk::default()).unwrap();
+        let (other, _) = open(&other).unwrap();
         let (thread, _told) = checkpointer(&other);
-        let imported = transfer(&store, &thread.handle(), GROUP, 1 << 20).unwrap();
+        let imported = transfer(&store, &thread.handle(), GROUP, 5000).unwrap();
         assert_eq!(imported.keys_estimate(), 120);
 
         shard.clear();

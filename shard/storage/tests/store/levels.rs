@@ -43,65 +43,67 @@ fn large(store: &Store) -> Modelled {
 
 #[test]
 fn a_checkpoint_writes_what_has_changed_and_merging_makes_one_level_of_it() {
-    let disk = Disk::default();
-    let (store, _) = open(&disk).unwrap();
-    let mut modelled = large(&store);
-    let written = || metric(&store, "flotilla_store_checkpoint_bytes_total");
-    let before = written();
-    modelled.apply(rows((0..2000).step_by(100), "new"));
-    modelled.apply(Command::Changes(vec![delete(key(7)), delete("an absent key")]));
-    checkpoint(&store, &mut modelled);
-    assert_eq!(metric(&store, "flotilla_store_levels_max"), 1.0);
-    let live = store.live_bytes() as f64;
-    assert!(written() - before < live / 3.0, "{} bytes written for {live}", written() - before);
+    for disk in Disk::of_both_kinds() {
+        let (store, _) = open(&disk).unwrap();
+        let mut modelled = large(&store);
+        let written = || metric(&store, "flotilla_store_checkpoint_bytes_total");
+        let before = written();
+        modelled.apply(rows((0..2000).step_by(100), "new"));
+        modelled.apply(Command::Changes(vec![delete(key(7)), delete("an absent key")]));
+        checkpoint(&store, &mut modelled);
+        assert_eq!(metric(&store, "flotilla_store_levels_max"), 1.0);
+        let live = store.live_bytes() as f64;
+        assert!(written() - before < live / 3.0, "{} bytes written for {live}", written() - before);
 
-    for value in ["a", "b", "c", "d"] {
-        modelled.apply(rows((0..2000).step_by(7), value));
+        for value in ["a", "b", "c", "d"] {
+            modelled.apply(rows((0..2000).step_by(7), value));
+            checkpoint(&store, &mut modelled);
+            assert!(!merge_levels(&store, 1000), "merging ends");
+            modelled.check();
+        }
+        assert!(metric(&store, "flotilla_store_level_merges_total") > 10.0);
+        modelled.apply(rows(0..2000, "last"));
         checkpoint(&store, &mut modelled);
         assert!(!merge_levels(&store, 1000), "merging ends");
         modelled.check();
+        // Each step merges a part of the key space, until the rest is less than half of the base.
+        let tables = store.state(GROUP).unwrap().extents;
+        assert!(tables.len() > 20, "{} tables", tables.len());
     }
-    assert!(metric(&store, "flotilla_store_level_merges_total") > 10.0);
-    modelled.apply(rows(0..2000, "last"));
-    checkpoint(&store, &mut modelled);
-    assert!(!merge_levels(&store, 1000), "merging ends");
-    modelled.check();
-    // Each step merges a part of the key space, until the rest is less than half of the base.
-    let tables = store.state(GROUP).unwrap().extents;
-    assert!(tables.len() > 20, "{} tables", tables.len());
 }
 
 /// An expired row hides the older row of its key permanently, through every kind of merge.
 #[test]
 fn an_expired_row_never_brings_back_the_one_below() {
-    let disk = Disk::default();
-    let (store, _) = open(&disk).unwrap();
-    let mut shard = store.create_shard(GROUP, KeyRange::whole(), Bytes::new());
-    shard.use_levels();
-    let filled: Vec<RowChange> = (0..500).map(|row| put(key(row), "value".repeat(9))).collect();
-    shard.apply(filled);
-    store.checkpoint(&[shard.freeze((1, 1), Bytes::new(), 0)]).unwrap();
-    let expiring = RowChange::Put {
-        key: key(5).into(),
-        value: "short".into(),
-        flags: 0,
-        expires_at_ms: Some(1000),
-    };
-    shard.apply(vec![expiring]);
-    store.checkpoint(&[shard.freeze((2, 1), Bytes::new(), 900)]).unwrap();
-    let is_absent = |shard: &flotilla_storage::store::Shard| {
-        store.release_merged_memtables();
-        let view = shard.view().at(1000);
-        view.get(key(5).as_bytes()).unwrap().is_none()
-            && view.count(&KeyRange::whole()).unwrap() == 499
-    };
-    assert!(is_absent(&shard));
-    for (index, now_ms) in (3..12).zip(1000..) {
-        shard.apply(vec![put(key(400), format!("written by {index}"))]);
-        store.checkpoint(&[shard.freeze((index, 1), Bytes::new(), now_ms)]).unwrap();
-        assert!(is_absent(&shard), "after checkpoint {index}");
-        merge_levels(&store, 2);
-        assert!(is_absent(&shard), "after merging behind checkpoint {index}");
+    for disk in Disk::of_both_kinds() {
+        let (store, _) = open(&disk).unwrap();
+        let mut shard = store.create_shard(GROUP, KeyRange::whole(), Bytes::new());
+        shard.use_levels();
+        let filled: Vec<RowChange> = (0..500).map(|row| put(key(row), "value".repeat(9))).collect();
+        shard.apply(filled);
+        store.checkpoint(&[shard.freeze((1, 1), Bytes::new(), 0)]).unwrap();
+        let expiring = RowChange::Put {
+            key: key(5).into(),
+            value: "short".into(),
+            flags: 0,
+            expires_at_ms: Some(1000),
+        };
+        shard.apply(vec![expiring]);
+        store.checkpoint(&[shard.freeze((2, 1), Bytes::new(), 900)]).unwrap();
+        let is_absent = |shard: &flotilla_storage::store::Shard| {
+            store.release_merged_memtables();
+            let view = shard.view().at(1000);
+            view.get(key(5).as_bytes()).unwrap().is_none()
+                && view.count(&KeyRange::whole()).unwrap() == 499
+        };
+        assert!(is_absent(&shard));
+        for (index, now_ms) in (3..12).zip(1000..) {
+            shard.apply(vec![put(key(400), format!("written by {index}"))]);
+            store.checkpoint(&[shard.freeze((index, 1), Bytes::new(), now_ms)]).unwrap();
+            assert!(is_absent(&shard), "after checkpoint {index}");
+            merge_levels(&store, 2);
+            assert!(is_absent(&shard), "after merging behind checkpoint {index}");
+        }
     }
 }
 
@@ -137,23 +139,24 @@ fn deleted_rows_make_room_for_others() {
 /// A small range deletion costs a tombstone for each row in the range, and a large one none.
 #[test]
 fn deleted_ranges_hide_the_rows_of_all_levels() {
-    let disk = Disk::default();
-    let (store, _) = open(&disk).unwrap();
-    let mut modelled = large(&store);
-    modelled.apply(rows((0..2000).step_by(3), "newer"));
-    checkpoint(&store, &mut modelled);
-    let range = |start: u32, end: u32| {
-        RowChange::DeleteRange(KeyRange::new(key(start), Some(key(end).into())))
-    };
-    modelled.apply(Command::Changes((0..300).map(|at| range(at * 5, at * 5 + 2)).collect()));
-    checkpoint(&store, &mut modelled);
-    let before = metric(&store, "flotilla_store_checkpoint_bytes_total");
-    modelled.apply(Command::Changes(vec![range(3, 1900), put(key(800), "back")]));
-    checkpoint(&store, &mut modelled);
-    let written = metric(&store, "flotilla_store_checkpoint_bytes_total") - before;
-    assert!(written < 200_000.0, "{written} bytes written to delete a range");
-    merge_levels(&store, 1000);
-    modelled.check();
+    for disk in Disk::of_both_kinds() {
+        let (store, _) = open(&disk).unwrap();
+        let mut modelled = large(&store);
+        modelled.apply(rows((0..2000).step_by(3), "newer"));
+        checkpoint(&store, &mut modelled);
+        let range = |start: u32, end: u32| {
+            RowChange::DeleteRange(KeyRange::new(key(start), Some(key(end).into())))
+        };
+        modelled.apply(Command::Changes((0..300).map(|at| range(at * 5, at * 5 + 2)).collect()));
+        checkpoint(&store, &mut modelled);
+        let before = metric(&store, "flotilla_store_checkpoint_bytes_total");
+        modelled.apply(Command::Changes(vec![range(3, 1900), put(key(800), "back")]));
+        checkpoint(&store, &mut modelled);
+        let written = metric(&store, "flotilla_store_checkpoint_bytes_total") - before;
+        assert!(written < 200_000.0, "{written} bytes written to delete a range");
+        merge_levels(&store, 1000);
+        modelled.check();
+    }
 }
 
 /// Imported rows lie in one table, which merge steps split into small tables, freeing its space as
@@ -194,19 +197,20 @@ fn an_imported_table_is_merged_in_steps() {
 /// Two shards of one file do not disturb each other.
 #[test]
 fn small_shards_have_no_levels() {
-    let disk = Disk::default();
-    let (store, _) = open(&disk).unwrap();
-    let mut large = large(&store);
-    let mut small = Modelled::create(&store, GroupId(8));
-    for value in ["a", "b", "c"] {
-        small.apply(rows(0..5, value));
-        large.apply(rows(0..10, value));
-        store.checkpoint(&[small.freeze(), large.freeze()]).unwrap();
-        assert_eq!(store.state(GroupId(8)).unwrap().extents.len(), 1);
+    for disk in Disk::of_both_kinds() {
+        let (store, _) = open(&disk).unwrap();
+        let mut large = large(&store);
+        let mut small = Modelled::create(&store, GroupId(8));
+        for value in ["a", "b", "c"] {
+            small.apply(rows(0..5, value));
+            large.apply(rows(0..10, value));
+            store.checkpoint(&[small.freeze(), large.freeze()]).unwrap();
+            assert_eq!(store.state(GroupId(8)).unwrap().extents.len(), 1);
+        }
+        merge_levels(&store, 1000);
+        small.check();
+        large.check();
     }
-    merge_levels(&store, 1000);
-    small.check();
-    large.check();
 }
 
 /// A shard with one level above a base of one table, as releases without levels left it. In the row

@@ -22,4 +22,5 @@ mod removal;
 mod room;
 mod size;
 mod support;
+mod table_files;
 mod unwritable;

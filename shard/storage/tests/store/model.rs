@@ -24,6 +24,8 @@ enum Step {
     /// Merges levels, or a part of them.
     Merge(usize),
     Reopen,
+    /// From the next opening on, new tables are files and old ones are converted.
+    AllowFiles,
     /// Keeps a view of the current state; drops the oldest one if there are too many.
     Hold,
     Scan(KeyRange, PageOptions),
@@ -87,16 +89,20 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 96,
+        cases: 144,
         failure_persistence: None,
         ..ProptestConfig::default()
     })]
 
     #[test]
     fn every_way_of_reading_agrees_with_the_model(
-        steps in vec(step(), 1..80),
+        mut steps in vec(step(), 1..80),
         uses_levels in any::<bool>(),
+        files_from in proptest::option::of(prop_oneof![Just(0), 0..50_usize]),
     ) {
+        if let Some(at) = files_from.filter(|at| *at < steps.len()) {
+            steps.splice(at..at, [Step::AllowFiles, Step::Reopen]);
+        }
         let disk = Disk::default();
         let (mut store, _) = open(&disk).unwrap();
         let mut modelled = Modelled::create(&store, GROUP);
@@ -116,6 +122,10 @@ proptest! {
                 Step::Merge(steps) => drop(merge_levels(&store, steps)),
                 Step::Scan(range, options) => {
                     check_scan(&modelled.shard.view(), &range, options, &modelled.rows);
+                }
+                Step::AllowFiles => {
+                    disk.allow_table_files();
+                    modelled.uses_levels = true;
                 }
                 Step::Hold => {
                     held.push_back((modelled.shard.view(), modelled.log.len()));

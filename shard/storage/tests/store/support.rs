@@ -23,7 +23,20 @@ pub fn open(disk: &Disk) -> Result<(Store, Vec<ShardState>), StoreError> {
         levels_max: 2,
         ..StoreOptions::default()
     };
-    Store::open_file(disk.file(), options, StoreMetrics::new())
+    open_with(disk, options)
+}
+
+/// Opens a store, with table files and several merge threads if the disk allows them.
+pub fn open_with(
+    disk: &Disk,
+    options: StoreOptions,
+) -> Result<(Store, Vec<ShardState>), StoreError> {
+    let (store, states) = Store::open_file(disk.file(), options, StoreMetrics::new())?;
+    if disk.allows_table_files() {
+        store.use_table_files();
+        store.set_merge_threads(3);
+    }
+    Ok((store, states))
 }
 
 /// Makes up to `steps` steps of the checkpoint thread's work: merging levels, dropping orphaned tables.

@@ -348,6 +348,25 @@ mod tests {
         state
     }
 
+    /// A record with a file above tables in redb.
+    fn with_file() -> ShardState {
+        let mut state = levelled();
+        state.extents[0].table = TableId(TableId::FIRST_FILE.0 + 6);
+        state.extents[0].seal =
+            Some(Seal { file_bytes: 300, row_bytes: 80, checksum: 0x0102_0304 });
+        state
+    }
+
+    #[test]
+    fn a_record_with_files_keeps_its_bytes() {
+        let path = "src/store/record/golden.txt";
+        flotilla_testkit::golden::check(env!("CARGO_MANIFEST_DIR"), path, |file| {
+            let stored = file.bytes("record.layout_5", with_file().encode());
+            assert_eq!(ShardState::decode(GroupId(3), &stored), Ok(with_file()));
+        });
+        assert_eq!(with_file().extents[0].table.name(), "000000000006.table");
+    }
+
     #[test]
     fn a_record_survives_the_round_trip() {
         let empty = ShardState { extents: Vec::new(), meta: Bytes::new(), ..state() };
@@ -359,7 +378,7 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_and_every_cut_is_noticed() {
-        for stored in [state().encode(), levelled().encode()] {
+        for stored in [state().encode(), levelled().encode(), with_file().encode()] {
             for bit in 0..stored.len() * 8 {
                 let mut damaged = stored.clone();
                 damaged[bit / 8] ^= 1 << (bit % 8);

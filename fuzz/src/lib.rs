@@ -19,13 +19,15 @@ pub mod seeds;
 pub mod settings;
 pub mod snapshot_chunks;
 mod snapshot_import;
+pub mod table_file;
 
 /// All targets by name.
-pub const TARGETS: [(&str, fn(&[u8])); 6] = [
+pub const TARGETS: [(&str, fn(&[u8])); 7] = [
     ("resp_requests", resp_requests::run),
     ("peer_frames", peer_frames::run),
     ("journal_recovery", journal_recovery::run),
     ("snapshot_chunks", snapshot_chunks::run),
+    ("table_file", table_file::run),
     ("rdb_values", rdb_values::run),
     ("settings", settings::run),
 ];

@@ -33,6 +33,8 @@ pub fn all() -> Vec<Seed> {
     journal_recovery(&mut seeds);
     snapshot_chunks(&mut seeds);
     settings(&mut seeds);
+    let tables = crate::table_file::seeds().into_iter();
+    seeds.extend(tables.map(|(name, seed)| ("table_file", name, seed)));
     seeds
 }
 

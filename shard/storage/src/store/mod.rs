@@ -115,6 +115,8 @@ pub use row::{Lookup, Row, RowChange};
 pub use shard::{Frozen, KeysGauge, Shard, ShardReader};
 pub use table::TableId;
 #[doc(hidden)]
+pub use table::file::lone::LoneTable;
+#[doc(hidden)]
 pub use table_place::TablePlace;
 pub use transfer::check::{
     RowsCheck, changes_of, collection_in, push_row, row_of, rows_of, stored_form,

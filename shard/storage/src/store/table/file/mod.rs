@@ -9,7 +9,7 @@
 //! this record, and no file has to be verified as a whole.
 //!
 //! * `block`, `layout`: the bytes, which `docs/internals/formats/table-file.md` describes.
-//! * `writer`, `reader`: one file.
+//! * `writer`, `reader`: one file. `lone` opens them to the fuzzer.
 //! * `folder`: all files of a store, who holds them, and their removal.
 //! * `cache`, `descriptor`: the blocks that stay in memory, and the files that stay open.
 //!
@@ -20,6 +20,7 @@ mod cache;
 mod descriptor;
 pub(crate) mod folder;
 pub(crate) mod layout;
+pub(crate) mod lone;
 pub(crate) mod reader;
 #[cfg(test)]
 mod tests;

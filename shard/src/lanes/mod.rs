@@ -493,7 +493,13 @@ impl Lanes {
 
     /// Returns the keys of requests to `group` that were sampled since the last call, and starts a
     /// new sample of `next` keys.
-    pub fn sample_keys(&self, group: GroupId, next: u32) -> Vec<SampledKey> {
+    pub fn sample_keys(&self, group: GroupId, next: u32) -> Vec<Bytes> {
+        self.sample_requests(group, next).into_iter().map(|it| it.key).collect()
+    }
+
+    /// As [`Lanes::sample_keys`], with the bounds of the writes that the keys belong to.
+    #[doc(hidden)]
+    pub fn sample_requests(&self, group: GroupId, next: u32) -> Vec<SampledKey> {
         let statuses = self.inner.shared.statuses.load();
         statuses.get(&group).map_or_else(Vec::new, |entry| entry.status.requests.sample(next))
     }

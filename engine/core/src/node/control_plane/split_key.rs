@@ -32,9 +32,9 @@ fn cuts_most(writes: &[Option<(Bytes, Bytes)>], border: &Bytes) -> bool {
 async fn sample(lanes: &Lanes, group: GroupId) -> Vec<SampledKey> {
     let mut keys = Vec::new();
     for _ in 0..ROUNDS {
-        lanes.sample_keys(group, ROUND_KEYS);
+        lanes.sample_requests(group, ROUND_KEYS);
         tokio::time::sleep(ROUND_TIME).await;
-        keys.extend(lanes.sample_keys(group, 0));
+        keys.extend(lanes.sample_requests(group, 0));
     }
     keys
 }

@@ -5,7 +5,6 @@ use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::pages::{self, PageId};
 use flotilla_shard::{GroupId, META_GROUP, Row};
 use flotilla_storage::store::{PageOptions, ShardState, Store, StoreMetrics, StoreOptions, View};
-use std::fs;
 use std::path::Path;
 use tempfile::TempDir;
 
@@ -26,7 +25,7 @@ impl Stored {
     /// Opens a copy of the store, since opening may write to it.
     pub fn of(directory: &Path) -> Stored {
         let copy = tempfile::tempdir().unwrap();
-        fs::copy(directory.join("store/store.redb"), copy.path().join("store.redb")).unwrap();
+        crate::kit::engines::copy_directory(&directory.join("store"), copy.path());
         let options = StoreOptions { must_exist: true, ..StoreOptions::default() };
         let (store, states) = Store::open(copy.path(), options, StoreMetrics::new()).unwrap();
         let shards = states.into_iter().map(|state| {

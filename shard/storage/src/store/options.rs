@@ -19,7 +19,7 @@ pub struct StoreOptions {
     /// All rows of a file up to this length are verified when it is opened.
     pub scrub_file_bytes_max: u64,
     /// Target size of a table in an LSM level; only shards larger than this get levels. Keep it
-    /// below a third of `cache_bytes`: within a transaction, redb writes whatever exceeds that twice.
+    /// below half of `cache_bytes`: within a transaction, redb writes whatever exceeds that twice.
     pub piece_bytes: u64,
     /// Maximum number of levels above the base of a shard; more are merged with each other.
     pub levels_max: usize,

@@ -84,7 +84,7 @@ fn files_of_others_are_refused() {
     for must_exist in [false, true] {
         let options = StoreOptions { must_exist, ..StoreOptions::default() };
         let error = Store::open(dir.path(), options, StoreMetrics::new()).err().unwrap();
-        let message = "store format is 1, or a redb file of another program, this program reads 3";
+        let message = "store format is 1, or a redb file of another program, this program reads 4";
         assert!(error.to_string().starts_with(message), "{error}");
     }
     std::fs::remove_file(&file).unwrap();
@@ -99,7 +99,7 @@ fn files_of_others_are_refused() {
     assert!(matches!(error, StoreError::Unreadable { .. }), "it took a store's place: {error}");
     write(raw(&file), TableDefinition::new("store"), &4u32.to_le_bytes());
     let error = open(dir.path()).err().unwrap();
-    assert!(error.to_string().starts_with("store format is 4, this program reads 3"), "{error}");
+    assert!(error.to_string().starts_with("store format is 4, this program reads 4"), "{error}");
 
     std::fs::write(&file, vec![7; 100_000]).unwrap();
     assert!(open(dir.path()).is_err(), "not a redb file at all");

@@ -17,8 +17,8 @@ use redb::WriteTransaction;
 use super::RedbFile;
 use super::contents::{self, Catalog, DamagedShard};
 use crate::store::StoreOptions;
+use crate::store::database::FORMAT_WITH_LEVELS;
 use crate::store::database::location::{Space, StoreFile};
-use crate::store::database::{self, FORMAT_WITH_LEVELS};
 use crate::store::error::StoreError;
 use crate::store::metrics::StoreMetrics;
 use crate::store::record::file_uses::FileUses;
@@ -322,7 +322,7 @@ impl RedbFile {
         metrics.row_bytes.set(sizes.row_bytes as i64);
         metrics.unconverted_bytes.set(self.unconverted_bytes() as i64);
         // The pages of a row take up to twice its size.
-        let of_redb = (2 * redb_live_bytes).min(database::cache_bytes(self.options) as u64);
+        let of_redb = (2 * redb_live_bytes).min(self.options.cache_bytes as u64 / 4 * 3);
         self.files.folder.resize_cache(self.options.cache_bytes as u64 - of_redb);
     }
 }

@@ -176,15 +176,7 @@ impl Store {
         frozen: &[&Frozen],
         report: &mut CheckpointReport,
     ) -> Result<MergeResult, StoreError> {
-        let mut batches: BTreeMap<GroupId, Vec<&Frozen>> = BTreeMap::new();
-        let mut gifts = BTreeSet::new();
-        for frozen in frozen {
-            let batch = batches.entry(frozen.group()).or_default();
-            let follows_gift = batch.last().is_some_and(|older| older.gift.is_some());
-            assert!(!follows_gift || planted(Mutation::GiveNewerRows), "a gift is merged alone");
-            assert!(frozen.gift.is_none_or(|gift| gifts.insert(gift)), "a taker gets one gift");
-            batch.push(frozen);
-        }
+        let mut batches = by_shard(frozen);
         if batches.values().any(|batch| preload::is_large(self.redb(), batch)) {
             self.switch_to_files();
         }
@@ -371,4 +363,18 @@ impl Store {
     pub fn state(&self, group: GroupId) -> Option<ShardState> {
         self.redb().snapshot().state(group).map(|state: &Arc<ShardState>| ShardState::clone(state))
     }
+}
+
+/// The memtables of each shard, in their order.
+fn by_shard<'a>(frozen: &[&'a Frozen]) -> BTreeMap<GroupId, Vec<&'a Frozen>> {
+    let mut batches: BTreeMap<GroupId, Vec<&Frozen>> = BTreeMap::new();
+    let mut gifts = BTreeSet::new();
+    for frozen in frozen {
+        let batch = batches.entry(frozen.group()).or_default();
+        let follows_gift = batch.last().is_some_and(|older| older.gift.is_some());
+        assert!(!follows_gift || planted(Mutation::GiveNewerRows), "a gift is merged alone");
+        assert!(frozen.gift.is_none_or(|gift| gifts.insert(gift)), "a taker gets one gift");
+        batch.push(frozen);
+    }
+    batches
 }

@@ -39,8 +39,11 @@ pub(crate) const FORMAT_WITH_LEVELS: u32 = 3;
 pub(crate) const FORMAT_WITHOUT_LEVELS: u32 = 2;
 
 /// The most that redb may cache. It is fixed while the file is open, and table files may appear at any time.
-pub(crate) fn cache_bytes(options: StoreOptions) -> usize {
-    options.cache_bytes - options.cache_bytes / 4
+fn cache_bytes(options: StoreOptions) -> usize {
+    let StoreOptions { cache_bytes, piece_bytes, .. } = options;
+    // redb writes a table twice whose pages exceed half of its cache.
+    let for_table = piece_bytes.saturating_mul(3).min(cache_bytes as u64) as usize;
+    for_table.max(cache_bytes - cache_bytes / 4)
 }
 
 pub(crate) fn open(

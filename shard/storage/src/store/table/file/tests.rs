@@ -106,15 +106,6 @@ fn every_flipped_byte_and_every_cut_is_found_and_gives_no_wrong_row() {
 #[test]
 fn a_file_of_format_21_is_read_whole() {
     let (fs, id) = (SimFs::new(1), TableId::FIRST_FILE);
-    {
-        let f = SimFs::new(1);
-        write(&f, &sample());
-        std::fs::write(
-            "src/store/table/file/format_21.table",
-            f.content(&folder(&f).path_of(id)).unwrap(),
-        )
-        .unwrap();
-    }
     let bytes = include_bytes!("format_21.table");
     let checksum = crc32c::crc32c(&bytes[bytes.len() - 72..]);
     let seal = super::layout::Seal { file_bytes: bytes.len() as u64, row_bytes: 0, checksum };

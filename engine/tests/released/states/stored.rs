@@ -25,7 +25,7 @@ impl Stored {
     /// Opens a copy of the store, since opening may write to it.
     pub fn of(directory: &Path) -> Stored {
         let copy = tempfile::tempdir().unwrap();
-        crate::kit::engines::copy_directory(&directory.join("store"), copy.path());
+        crate::kit::copy_directory(&directory.join("store"), copy.path());
         let options = StoreOptions { must_exist: true, ..StoreOptions::default() };
         let (store, states) = Store::open(copy.path(), options, StoreMetrics::new()).unwrap();
         let shards = states.into_iter().map(|state| {

@@ -97,9 +97,9 @@ fn files_of_others_are_refused() {
     let known = StoreOptions { must_exist: true, ..StoreOptions::default() };
     let error = Store::open(dir.path(), known, StoreMetrics::new()).err().unwrap();
     assert!(matches!(error, StoreError::Unreadable { .. }), "it took a store's place: {error}");
-    write(raw(&file), TableDefinition::new("store"), &4u32.to_le_bytes());
+    write(raw(&file), TableDefinition::new("store"), &5u32.to_le_bytes());
     let error = open(dir.path()).err().unwrap();
-    assert!(error.to_string().starts_with("store format is 4, this program reads 4"), "{error}");
+    assert!(error.to_string().starts_with("store format is 5, this program reads 4"), "{error}");
 
     std::fs::write(&file, vec![7; 100_000]).unwrap();
     assert!(open(dir.path()).is_err(), "not a redb file at all");

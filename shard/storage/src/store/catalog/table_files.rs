@@ -321,7 +321,8 @@ impl RedbFile {
         metrics.file_bytes.set(sizes.file_bytes as i64);
         metrics.row_bytes.set(sizes.row_bytes as i64);
         metrics.unconverted_bytes.set(self.unconverted_bytes() as i64);
-        // The pages of a row take up to twice its size.
+        // The pages of a row take up to twice its size. redb's cache cannot shrink while its file is open, so the last quarter
+        // may be used twice.
         let of_redb = (2 * redb_live_bytes).min(self.options.cache_bytes as u64 / 4 * 3);
         self.files.folder.resize_cache(self.options.cache_bytes as u64 - of_redb);
     }

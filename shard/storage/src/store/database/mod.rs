@@ -38,14 +38,6 @@ pub(crate) const FORMAT_WITH_LEVELS: u32 = 3;
 /// The format of a file without levels, which earlier releases read, too.
 pub(crate) const FORMAT_WITHOUT_LEVELS: u32 = 2;
 
-/// The most that redb may cache. It is fixed while the file is open, and table files may appear at any time.
-fn cache_bytes(options: StoreOptions) -> usize {
-    let StoreOptions { cache_bytes, piece_bytes, .. } = options;
-    // redb writes a table twice whose pages exceed half of its cache.
-    let for_table = piece_bytes.saturating_mul(3).min(cache_bytes as u64) as usize;
-    for_table.max(cache_bytes - cache_bytes / 4)
-}
-
 pub(crate) fn open(
     file: &dyn StoreFile,
     options: StoreOptions,
@@ -62,7 +54,7 @@ pub(crate) fn open_with(
     file_io: &Arc<FileIo>,
 ) -> Result<(Database, Access), StoreError> {
     let open_sound = || {
-        let database = create(&open_backend, cache_bytes(options), file_io, Access::Full)?;
+        let database = create(&open_backend, options.cache_bytes, file_io, Access::Full)?;
         list_tables(&begin_read(&database)?)?;
         Ok(database)
     };

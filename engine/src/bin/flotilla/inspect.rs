@@ -374,9 +374,8 @@ impl ShardReport {
                 Err(error) => damage = Some(error.to_string()),
             }
         }
-        // No scan reads the filters.
-        let damage =
-            damage.or_else(|| Some(store.check_table_files(state.group).err()?.to_string()));
+        // This also reads the filters, and names the keys of a bad block.
+        let damage = store.check_table_files(state.group).err().map(|it| it.to_string()).or(damage);
         ShardReport { state, range: format!("[{from}, {to})"), rows_read, damage }
     }
 }

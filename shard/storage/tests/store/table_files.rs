@@ -278,3 +278,27 @@ fn a_store_with_files_is_not_opened_by_its_redb_file_alone() {
     let opened = Store::open_with_backend(file, options(), StoreMetrics::new());
     assert!(matches!(opened, Err(StoreError::Format { .. })));
 }
+
+/// Without another replica, this is the way back to scans, backups and merges.
+#[test]
+fn deleting_the_range_of_a_bad_block_saves_all_other_rows() {
+    let node = Node::large();
+    let mut rows = everything(&node.shard.view());
+    let dir = node.close();
+    let oldest = tables(dir.path()).into_iter().min().unwrap();
+    let mut bytes = fs::read(&oldest).unwrap();
+    bytes[100_000] ^= 1;
+    fs::write(oldest, bytes).unwrap();
+
+    let mut node = Node::open(dir);
+    let error = node.store.check_table_files(GROUP).unwrap_err().to_string();
+    let [_, start, _, end, _] = error.split('"').collect::<Vec<_>>()[..] else { panic!("{error}") };
+    let lost = KeyRange::new(start.to_owned(), Some(end.to_owned().into()));
+    node.flush(vec![RowChange::DeleteRange(lost.clone())]);
+
+    let node = node.restart();
+    node.store.check_table_files(GROUP).unwrap();
+    rows.retain(|key, _| !lost.contains(key));
+    assert!(rows.len() > ROWS as usize - 30);
+    assert!(everything(&node.shard.view()) == rows);
+}

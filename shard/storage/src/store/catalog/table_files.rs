@@ -115,7 +115,7 @@ impl TableFiles {
             };
             preserved.extend(state.extents.iter().map(|extent| extent.table));
             let what = format!(
-                "{} is missing, or has a wrong length",
+                "{} is missing, or has a wrong length (put it back if you can)",
                 self.folder.path_of(extent.table).display()
             );
             let error =

@@ -43,7 +43,9 @@ pub(super) fn remaining(
 ) -> Result<Remaining, StoreError> {
     let mut large = Vec::new();
     for range in ranges {
-        if guarded("walk over rows", || has_bytes(rows, range, piece_bytes / CUT_SHARE))? {
+        if guarded("walk over rows", || has_bytes(rows, range, piece_bytes / CUT_SHARE))?
+            || has_bad_block(rows, range)?
+        {
             large.push(range.clone());
         }
     }
@@ -86,6 +88,15 @@ fn has_bytes(rows: &ShardRows, range: &KeyRange, bytes_min: u64) -> Result<bool,
         }
     }
     Ok(bytes > bytes_min)
+}
+
+/// True if a file is damaged in the small `range`. The keys there are unknown, so they cannot get tombstones.
+fn has_bad_block(rows: &ShardRows, range: &KeyRange) -> Result<bool, StoreError> {
+    let read = |position| {
+        rows.walk(position, range)?.into_iter().flatten().try_for_each(|entry| entry.map(drop))
+    };
+    let mut files = (0..rows.state.extents.len()).filter(|position| rows.is_file(*position));
+    Ok(unless_damaged(files.try_for_each(read))?.is_none())
 }
 
 /// The parts of `extent` that have rows and lie outside of `ranges`; `None` if it stays whole.

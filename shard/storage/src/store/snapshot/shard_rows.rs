@@ -145,10 +145,12 @@ impl ShardRows {
         self.read_file(position, |file| file.summary()).transpose()
     }
 
-    /// Reads all blocks of all files.
+    /// Reads all blocks of files that lie within clips.
     pub(crate) fn check_files(&self) -> Result<(), StoreError> {
         (0..self.files.len())
-            .filter_map(|position| self.read_file(position, |file| file.check()))
+            .filter_map(|position| {
+                self.read_file(position, |file| file.check(&self.state.extents[position].clip))
+            })
             .collect()
     }
 

@@ -45,7 +45,7 @@ impl LoneTable {
 
     /// Reads the summary and every block.
     pub fn check(&self) -> Option<()> {
-        self.0.summary().and(self.0.check()).ok()
+        self.0.summary().and(self.0.check(&KeyRange::whole())).ok()
     }
 
     /// The entry under `key`.

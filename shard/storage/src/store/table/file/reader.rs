@@ -6,6 +6,8 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
+
 use super::block::Block;
 use super::descriptor::Descriptor;
 use super::folder::TableFolder;
@@ -34,6 +36,19 @@ pub(crate) enum ReadError {
     Io(io::Error),
     /// The store is closed.
     Closed,
+}
+
+impl ReadError {
+    /// Adds the range of the lost rows to a description of damage. Not for clients, who may lack the right to see keys.
+    fn losing(self, keys: &KeyRange) -> ReadError {
+        let ReadError::Damage(what) = self else { return self };
+        let quoted = |key: &Bytes| format!("\"{}\"", key.escape_ascii());
+        let end = keys.end.as_ref().map_or("the end".to_owned(), quoted);
+        ReadError::Damage(format!(
+            "{what}, which loses the keys from {} up to {end}",
+            quoted(&keys.start)
+        ))
+    }
 }
 
 impl From<io::Error> for ReadError {
@@ -81,7 +96,8 @@ impl TableFile {
             Err(ReadError::Damage(_)) => self.folder.corruptions_total.inc(),
             Err(error) => return Err(error),
         }
-        let (rows, _) = self.rows_for(&section, key)?;
+        let index = self.block(section.address, Block::parse, true)?;
+        let rows = self.block(child_for(&index, key)?.address, Block::parse, true)?;
         let at = rows.floor(key).filter(|at| rows.key(*at) == key);
         Ok(at.map(|at| Entry::File(rows, at)))
     }
@@ -116,18 +132,18 @@ impl TableFile {
     }
 
     fn totals_below(&self, key: &[u8]) -> Result<Totals, ReadError> {
-        if key.is_empty() {
-            return Ok(Totals::default());
+        let (mut rows, mut totals) = (self.top()?.1.clone(), Totals::default());
+        for _ in 1..DEPTH {
+            let at = rows.floor(key).ok_or_else(malformed)?;
+            let child = child_at(&rows, at)?;
+            // At its first key a block is not read, so that a bad one can be cut out of a clip.
+            if rows.key(at) == key {
+                return Ok(child.before);
+            }
+            (rows, totals) = (self.block(child.address, Block::parse, true)?, child.before);
         }
-        let (rows, mut totals) = self.rows_for(&child_for(&self.top()?.1, key)?, key)?;
         (0..rows.count_below(key)).for_each(|at| totals.add(rows.key(at), rows.value(at)));
         Ok(totals)
-    }
-
-    /// The block of `section` that may have `key`, and the totals before it.
-    fn rows_for(&self, section: &Child, key: &[u8]) -> Result<(Arc<Block>, Totals), ReadError> {
-        let child = child_for(&*self.block(section.address, Block::parse, true)?, key)?;
-        Ok((self.block(child.address, Block::parse, true)?, child.before))
     }
 
     /// What the entries do to older levels, as estimated when they were written.
@@ -139,18 +155,30 @@ impl TableFile {
         Ok(self.summary.get_or_init(|| summary))
     }
 
-    /// Reads every block past the cache, which verifies it.
-    pub(crate) fn check(&self) -> Result<(), ReadError> {
-        let parsed = |address| Block::parse(self.read(address)?).ok_or_else(malformed);
-        let footer = self.footer()?;
-        self.read(footer.summary)?;
-        let root = parsed(footer.root)?;
-        (0..root.len()).try_for_each(|at| {
-            let section = child_at(&root, at)?;
-            self.read(section.filter.ok_or_else(malformed)?)?;
-            let index = parsed(section.address)?;
-            (0..index.len()).try_for_each(|at| parsed(child_at(&index, at)?.address).map(drop))
-        })
+    /// Reads every block for `clip` past the cache, which verifies it. Damage that loses rows names their range.
+    pub(crate) fn check(&self, clip: &KeyRange) -> Result<(), ReadError> {
+        let footer = self.footer().map_err(|error| error.losing(clip))?;
+        self.check_block(footer.root, 1, clip)?;
+        self.read(footer.summary).map(drop)
+    }
+
+    fn check_block(
+        &self,
+        address: Address,
+        depth: usize,
+        keys: &KeyRange,
+    ) -> Result<(), ReadError> {
+        let block = self.read(address).map_err(|error| error.losing(keys))?;
+        let block = Block::parse(block).ok_or_else(malformed)?;
+        let separator = |at| Bytes::copy_from_slice(block.key(at));
+        for at in block.span(keys, true).filter(|_| depth < DEPTH) {
+            let own =
+                KeyRange::new(separator(at), (at + 1 < block.len()).then(|| separator(at + 1)));
+            let child = child_at(&block, at)?;
+            self.check_block(child.address, depth + 1, &own.clip(keys).ok_or_else(malformed)?)?;
+            child.filter.map(|filter| self.read(filter)).transpose()?;
+        }
+        Ok(())
     }
 
     /// Counts a failure of a reader of `group`, and returns the error that names shard and file.

@@ -88,7 +88,10 @@ fn every_flipped_byte_and_every_cut_is_found_and_gives_no_wrong_row() {
         for content in [&flipped, &sound[..at]] {
             fs.put(&path, content);
             let file = folder(&fs).hold(id, seal);
-            assert!(matches!(file.check(), Err(ReadError::Damage(_))), "byte {at}");
+            assert!(
+                matches!(file.check(&KeyRange::whole()), Err(ReadError::Damage(_))),
+                "byte {at}"
+            );
             for (key, value) in &rows {
                 let Ok(found) = get(&file, key) else { continue };
                 assert_eq!(found.as_ref(), Some(value), "byte {at}");

@@ -71,6 +71,7 @@ impl SlowDisk {
     }
 
     /// The number of reads that have met the lock.
+    #[cfg(feature = "server")]
     pub fn hanging(&self) -> usize {
         std::fs::read(&self.log).unwrap().into_iter().filter(|count| *count == 0).count()
     }

@@ -140,6 +140,14 @@ pub trait File: Send + Sync {
     /// Errors of the disk.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
+    /// A hint that reads through this handle should fetch no more than they ask for.
+    #[doc(hidden)]
+    fn disable_read_ahead(&self) {}
+
+    /// A hint that these bytes will be read soon. Does not wait for them.
+    #[doc(hidden)]
+    fn prefetch(&self, _offset: u64, _len: u64) {}
+
     /// Writes all of `bytes` at `offset`, growing the file where needed.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::lock::LOCK_FILE;
-use super::sectors::read_at;
+use super::sectors::{Advice, advise, read_at};
 use super::{DirectoryLock, File, FileSystem, LockError, parent_of};
 use crate::platform;
 
@@ -151,6 +151,14 @@ pub(super) struct RealFile {
 impl File for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         read_at(&self.file, buffer, offset)
+    }
+
+    fn disable_read_ahead(&self) {
+        advise(&self.file, 0, 0, Advice::Random);
+    }
+
+    fn prefetch(&self, offset: u64, len: u64) {
+        advise(&self.file, offset, len, Advice::WillNeed);
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -106,25 +106,30 @@ fn fill(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
 /// Advises the operating system how to cache a part of a file; `len` 0: up to its end. Data that is
 /// not on disk yet stays cached in any case.
 #[cfg(target_os = "linux")]
-fn advise(file: &File, start: u64, len: u64, advice: Advice) {
+pub(super) fn advise(file: &File, start: u64, len: u64, advice: Advice) {
+    let is_needed = matches!(advice, Advice::DontNeed);
     let advice = match advice {
         Advice::Normal => rustix::fs::Advice::Normal,
         Advice::Random => rustix::fs::Advice::Random,
+        Advice::WillNeed => rustix::fs::Advice::WillNeed,
         Advice::DontNeed => rustix::fs::Advice::DontNeed,
     };
-    if let Err(error) = rustix::fs::fadvise(file, start, std::num::NonZero::new(len), advice) {
+    if let Err(error) = rustix::fs::fadvise(file, start, std::num::NonZero::new(len), advice)
+        && is_needed
+    {
         tracing::warn!(%error, "the operating system did not accept the request to drop cached pages");
     }
 }
 
 #[cfg(not(target_os = "linux"))]
-fn advise(_file: &File, _start: u64, _len: u64, _advice: Advice) {}
+pub(super) fn advise(_file: &File, _start: u64, _len: u64, _advice: Advice) {}
 
 /// Page cache advice, as for `fadvise`.
 #[derive(Clone, Copy)]
-enum Advice {
+pub(super) enum Advice {
     Normal,
     Random,
+    WillNeed,
     DontNeed,
 }
 

@@ -275,6 +275,7 @@ impl TableFolder {
             return Ok(open);
         }
         let open = self.fs()?.open_to_read(&self.path_of(file.id))?;
+        open.disable_read_ahead();
         file.descriptor.keep(&open, self.open_max());
         Ok(open)
     }

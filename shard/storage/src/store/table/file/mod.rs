@@ -21,6 +21,7 @@ mod descriptor;
 pub(crate) mod folder;
 pub(crate) mod layout;
 pub(crate) mod lone;
+mod read_ahead;
 pub(crate) mod reader;
 #[cfg(test)]
 mod tests;

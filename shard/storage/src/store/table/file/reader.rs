@@ -12,6 +12,7 @@ use super::block::Block;
 use super::descriptor::Descriptor;
 use super::folder::TableFolder;
 use super::layout::{Address, Child, FOOTER_BYTES, Footer, Seal, decode_summary};
+use super::read_ahead::ReadAhead;
 use crate::GroupId;
 use crate::fs::read_exact_at;
 use crate::range::KeyRange;
@@ -118,7 +119,14 @@ impl TableFile {
         let root = &self.top()?.1;
         let mut path = Vec::with_capacity(DEPTH);
         path.push((root.clone(), root.span(&range, true)));
-        Ok(FileWalk { file: self.clone(), range, reverse, path, blocks: 0 })
+        Ok(FileWalk {
+            file: self.clone(),
+            range,
+            reverse,
+            path,
+            blocks: 0,
+            ahead: ReadAhead::default(),
+        })
     }
 
     /// The totals of the entries in `range`. Reads one block of rows for each bound.
@@ -171,10 +179,14 @@ impl TableFile {
         let block = self.read(address).map_err(|error| error.losing(keys))?;
         let block = Block::parse(block).ok_or_else(malformed)?;
         let separator = |at| Bytes::copy_from_slice(block.key(at));
+        let mut ahead = ReadAhead::default();
         for at in block.span(keys, true).filter(|_| depth < DEPTH) {
             let own =
                 KeyRange::new(separator(at), (at + 1 < block.len()).then(|| separator(at + 1)));
             let child = child_at(&block, at)?;
+            if depth + 1 == DEPTH {
+                self.prefetch(ahead.window(child.address, false));
+            }
             self.check_block(child.address, depth + 1, &own.clip(keys).ok_or_else(malformed)?)?;
             child.filter.map(|filter| self.read(filter)).transpose()?;
         }
@@ -250,6 +262,15 @@ impl TableFile {
         plain.filter(|plain| plain.len() == plain_bytes as usize).ok_or_else(malformed)
     }
 
+    /// Only a hint: the read that follows reports a file that cannot be opened.
+    fn prefetch(&self, window: Option<Range<u64>>) {
+        if let Some(window) = window
+            && let Ok(file) = self.folder.open(self)
+        {
+            file.prefetch(window.start, window.end - window.start);
+        }
+    }
+
     fn read_bytes(&self, offset: u64, len: usize) -> Result<Vec<u8>, ReadError> {
         let mut bytes = vec![0; len];
         read_exact_at(&*self.folder.open(self)?, &mut bytes, offset)
@@ -288,6 +309,7 @@ pub(crate) struct FileWalk {
     /// The blocks from the root to the current one, each with the entries that are left.
     path: Vec<(Arc<Block>, Range<usize>)>,
     blocks: usize,
+    ahead: ReadAhead,
 }
 
 impl FileWalk {
@@ -307,7 +329,11 @@ impl FileWalk {
                 return Ok(Some(Entry::File(block.clone(), at)));
             }
             let keeps = self.blocks < CACHED_BLOCKS_OF_SCAN;
-            let child = self.file.block(child_at(block, at)?.address, Block::parse, keeps)?;
+            let address = child_at(block, at)?.address;
+            if !keeps && depth + 1 == DEPTH {
+                self.file.prefetch(self.ahead.window(address, self.reverse));
+            }
+            let child = self.file.block(address, Block::parse, keeps)?;
             *left = rest;
             self.blocks += 1;
             let span = child.span(&self.range, depth + 1 < DEPTH);

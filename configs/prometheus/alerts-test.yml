@@ -586,3 +586,45 @@ tests:
             value: 1
           - labels: 'ALERTS{alertname="FlotillaReplicasUncompared", alertstate="firing", cluster="c", severity="ticket"}'
             value: 1
+
+  # Programs with state machines and locks: `a` has each problem, and `b` only their harmless forms.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_machine_stopped_copies{job="flotilla", cluster="c", instance="a"}'
+        values: '1x20'
+      - series: 'flotilla_machine_stopped_copies{job="flotilla", cluster="c", instance="b"}'
+        values: '0x20'
+      - series: 'flotilla_machine_lag_seconds{job="flotilla", cluster="c", instance="a"}'
+        values: '0+60x20'
+      - series: 'flotilla_machine_lag_seconds{job="flotilla", cluster="c", instance="b"}'
+        values: '2x20'
+      - series: 'flotilla_machine_trim_failures_total{job="flotilla", cluster="c", instance="a"}'
+        values: '0+2x20'
+      - series: 'flotilla_machine_trim_failures_total{job="flotilla", cluster="c", instance="b"}'
+        values: '0 1x19'
+      - series: 'flotilla_lock_wait_seconds_sum{job="flotilla", cluster="c", instance="a"}'
+        values: '0+600x20'
+      - series: 'flotilla_lock_wait_seconds_sum{job="flotilla", cluster="c", instance="b"}'
+        values: '0+6x20'
+      - series: 'flotilla_lock_wait_seconds_count{job="flotilla", cluster="c", instance="a"}'
+        values: '0+20x20'
+      - series: 'flotilla_lock_wait_seconds_count{job="flotilla", cluster="c", instance="b"}'
+        values: '0+20x20'
+      - series: 'flotilla_locks_lost_total{job="flotilla", cluster="c", instance="a"}'
+        values: '0+1x20'
+      - series: 'flotilla_locks_lost_total{job="flotilla", cluster="c", instance="b"}'
+        values: '0x10 1x9'
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaMachineStopped", alertstate="firing", instance="a", severity="page"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaMachineLagging", alertstate="firing", instance="a", severity="ticket"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaMachineTrimsFail", alertstate="firing", instance="a", severity="ticket"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaLockWaitsLong", alertstate="firing", instance="a", severity="ticket"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaLocksLost", alertstate="firing", instance="a", severity="ticket"}'
+            value: 1

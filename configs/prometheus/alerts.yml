@@ -436,3 +436,48 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has used 80 % of its file descriptors"
           description: "Raise LimitNOFILE, or lower limits.connections_max."
+
+      - alert: FlotillaMachineStopped
+        expr: max by (instance) (flotilla_machine_stopped_copies > 0 or increase(flotilla_machine_stops_total[10m]) > 0)
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "a copy of a state machine on {{ $labels.instance }} has stopped"
+          description: "It answers nothing until it is opened again. The program's log names the machine and the way out."
+
+      - alert: FlotillaMachineLagging
+        expr: max by (instance) (max_over_time(flotilla_machine_lag_seconds[2m]) > 30)
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "a copy of a state machine on {{ $labels.instance }} is far behind its log"
+          description: "Its reads are stale or time out. Its code is too slow for the commands, or it cannot reach its shard."
+
+      - alert: FlotillaMachineTrimsFail
+        expr: max by (instance) (increase(flotilla_machine_trim_failures_total[3m]) > 0)
+        for: 10m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "{{ $labels.instance }} cannot trim the log of a state machine"
+          description: "The log grows, and new copies take ever longer. The program's log gives the reason."
+
+      - alert: FlotillaLockWaitsLong
+        expr: max by (instance) (rate(flotilla_lock_wait_seconds_sum[5m]) / rate(flotilla_lock_wait_seconds_count[5m]) > 10)
+        for: 10m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "callers on {{ $labels.instance }} wait long for their locks"
+          description: "They wait over ten seconds on average. Hold locks more briefly, or divide them."
+
+      - alert: FlotillaLocksLost
+        expr: max by (instance) (increase(flotilla_locks_lost_total[10m]) > 2)
+        for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "{{ $labels.instance }} keeps losing locks that it holds"
+          description: "Renewals fail or come too late. Look for pauses of the program, and choose a time to live that outlasts an election."

@@ -1,7 +1,10 @@
 //! Replicated state machines: order, outputs, refusals, and the ways in which a copy ends.
 
+mod deployments;
+mod habits;
 #[cfg(feature = "server")]
 mod processes;
+mod recovery;
 mod trims;
 
 use crate::kit::{
@@ -218,7 +221,7 @@ async fn foreign_and_damaged_rows_are_refused_and_left_alone() {
         (record, b"mine".to_vec(), record),
         (record, row(&[4, 0xbb, 137, 0xaa], b"\xff\xff\xff\xff"), record),
         (record, row(&[4, 0xbb, 137, 0xaa], b"\0\0\0\x017"), "command 3"),
-        (record, row(&[4, 0xbb, 137, 0xcc], b"\0\0\0\x017\0\0\0\x018"), "initial state"),
+        (record, row(&[4, 0xbb, 137, 0xcc], b"\0\0\0\x017\0\0\0\x018"), "salvage"),
         (record, row(&[4, 0xbb, 137, 0xaa], b"\0\0\0\x017\0\0\0\x01\xff"), "decode command 4"),
         ("m/head", row(&[u64::MAX, 1, 1], b""), "command 5"),
         ("m/snapshot", b"mine".to_vec(), "m/snapshot"),

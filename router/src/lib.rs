@@ -51,6 +51,8 @@ pub use compat::*;
 pub use environment::Environment;
 pub use error::RouteError;
 pub use local_shards::LocalShards;
+#[doc(hidden)]
+pub use metadata::machine_names;
 pub use metrics::RouterMetrics;
 pub use route::leaders::LeaderHints;
 pub use route::map::{Piece, RangeMap};

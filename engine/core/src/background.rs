@@ -15,7 +15,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, Wake, Waker};
-use std::thread::Thread;
+use std::thread::{JoinHandle, Thread};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
@@ -184,6 +184,17 @@ pub(crate) async fn within<F: Future>(
     }
 }
 
+/// The engine uses only the blocking threads of this runtime. While idle, it has no threads or files.
+static POOL: LazyLock<Runtime> = LazyLock::new(|| {
+    tokio::runtime::Builder::new_current_thread()
+        .thread_name("flotilla-apply")
+        .max_blocking_threads(POOL_THREADS_MAX)
+        .thread_keep_alive(POOL_IDLE_MAX)
+        .enable_time()
+        .build()
+        .expect("a runtime without IO needs no resources")
+});
+
 /// Runs `work`, which may block, on a thread of the pool. It continues if the future is dropped.
 ///
 /// # Errors
@@ -192,19 +203,33 @@ pub(crate) async fn within<F: Future>(
 pub(crate) async fn on_pool<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    // Only the blocking threads of this runtime are used. While idle, it has no threads or files.
-    static POOL: LazyLock<Runtime> = LazyLock::new(|| {
-        tokio::runtime::Builder::new_current_thread()
-            .thread_name("flotilla-apply")
-            .max_blocking_threads(POOL_THREADS_MAX)
-            .thread_keep_alive(POOL_IDLE_MAX)
-            .build()
-            .expect("a runtime without drivers needs no resources")
-    });
     // Tokio panics if the system refuses a thread.
     let started = catch_unwind(AssertUnwindSafe(|| POOL.spawn_blocking(work)))
         .map_err(|_| Error::Storage("cannot start a thread".to_owned()))?;
     started.await.map_err(|error| Error::Storage(error.to_string()))?
+}
+
+/// As [`on_pool`], for code of the program. The tasks that it spawns run on `runtime`. Without one they run on that of the pool,
+/// which gets a thread for them when it has the first.
+pub(crate) async fn on_pool_within<T: Send + 'static>(
+    runtime: Option<Handle>,
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    static DRIVER: Mutex<Option<JoinHandle<()>>> = Mutex::new(None);
+    on_pool(move || {
+        let _entered = runtime.as_ref().map(Handle::enter);
+        let result = work();
+        if POOL.metrics().num_alive_tasks() > 0
+            && let driver @ None = &mut *DRIVER.lock()
+        {
+            let thread = std::thread::Builder::new().name("flotilla-tasks".to_owned());
+            let started = thread.spawn(|| POOL.block_on(std::future::pending()));
+            *driver =
+                started.inspect_err(|error| tracing::error!(%error, "cannot start a thread")).ok();
+        }
+        result
+    })
+    .await
 }
 
 #[cfg(test)]

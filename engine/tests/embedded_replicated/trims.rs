@@ -18,13 +18,13 @@ pub(super) async fn await_snapshot(db: &Engine, name: &str, index: u64) {
 }
 
 /// Lets a new copy trim the log once.
-async fn trim(db: &Engine, name: &str) {
+pub(super) async fn trim(db: &Engine, name: &str) {
     let trimmer = db.replicated(name, Trimming::default()).await.unwrap();
     await_snapshot(db, name, trimmer.applied()).await;
 }
 
 /// Appends about 1.2 KB of state and 6 KB of log.
-async fn grow(list: &Replicated<Plain>) {
+pub(super) async fn grow(list: &Replicated<Plain>) {
     let first = (1 << 60) + numbers(list).await.len() as u64;
     let append = async |number: u64| list.start(&format!("{number:<100}")).await.unwrap();
     join_all((first..first + 60).map(append)).await;

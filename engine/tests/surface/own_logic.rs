@@ -157,6 +157,8 @@ fn state_machines(db: &Engine, copy: &Replicated<Logic>) -> Outcome<[bool; 3]> {
     future::<Outcome<bool>>(copy.local(|_: &Logic| true));
     let blocking: BlockingReplicated<Logic> = db.blocking().replicated("name", Logic)?;
     is::<[u64; 3]>([copy.applied(), blocking.applied(), blocking.clone().start(&1)?]);
+    future::<Outcome<u64>>(db.salvage("name", Logic));
+    is::<u64>(db.blocking().salvage("name", Logic)?);
     future::<()>(copy.close());
     blocking.close();
     Ok([blocking.execute(&1)?, blocking.read(|_| true)?, blocking.local(|_| true)?])

@@ -8,6 +8,7 @@
 //! | --- | --- | --- |
 //! | `bootstrap_record` | the cluster's id, first nodes and first shards | every data directory |
 //! | `node_list`, `user_list`, `group_list` | nodes, users, ids of Raft groups | one row each in the meta group |
+//! | `machine_names` | the names that state machines have had | one row each in the meta group |
 //! | `cells` | the sets of nodes that hold shards together | the bootstrap record, then a row in the meta group |
 //! | `load_stats` | sizes and load of shards and nodes | the node that measures them |
 //! | `order` | what the planner asks of a shard's leader | none: the planner repeats them |
@@ -24,6 +25,7 @@ pub(crate) mod cluster_view;
 pub(crate) mod format_report;
 pub(crate) mod group_list;
 pub(crate) mod load_stats;
+pub mod machine_names;
 pub(crate) mod node_list;
 pub(crate) mod order;
 pub(crate) mod user_list;

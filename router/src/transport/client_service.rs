@@ -6,6 +6,7 @@
 use super::wire::handshake::HandshakeRefusal;
 use super::wire::message::{ForwardedRequest, PeerMessage};
 use crate::metadata::group_list;
+use crate::metadata::machine_names;
 use crate::metadata::node_list::NodeList;
 use flotilla_shard::calls::procedure;
 use flotilla_shard::{
@@ -77,9 +78,10 @@ impl Layout {
 }
 
 /// True if a client may send `request`: it reads or writes keys, or queries the state of shards.
-/// The meta group holds the users and nodes, so a client may read only its list of ended groups.
+/// The meta group holds the users and nodes, so a client may only read its list of ended groups, and use the names of state machines.
 pub(super) fn is_for_clients(request: &ForwardedRequest) -> bool {
     match &request.operation {
+        operation if request.group == META_GROUP && machine_names::includes(operation) => true,
         Operation::Get { key } if request.group == META_GROUP => *key == group_list::ROW,
         _ if request.group == META_GROUP => false,
         Operation::Handover(query) => matches!(query, HandoverQuery::State),

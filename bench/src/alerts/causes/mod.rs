@@ -29,8 +29,16 @@ pub(super) static SCENES: [&Scene; 13] = [
     &nodes::CLOCK,
 ];
 
+const IN_A_PROGRAM: &str =
+    "its cause lies in a program that embeds the engine, and the scenes run servers";
+
 /// Alerts that no scene triggers, each with the reason.
-pub(super) const NOT_MADE: [(&str, &str); 7] = [
+pub(super) const NOT_MADE: [(&str, &str); 12] = [
+    ("FlotillaMachineStopped", IN_A_PROGRAM),
+    ("FlotillaMachineLagging", IN_A_PROGRAM),
+    ("FlotillaMachineTrimsFail", IN_A_PROGRAM),
+    ("FlotillaLockWaitsLong", IN_A_PROGRAM),
+    ("FlotillaLocksLost", IN_A_PROGRAM),
     ("FlotillaReplicasDiffer", "its cause is a bug, or rows that are forged with right checksums"),
     ("FlotillaReplicaRebuilt", "its cause is a bug, or rows that are forged with right checksums"),
     ("FlotillaReplicasUncompared", "its cause is a node that is away during the weekly comparison"),

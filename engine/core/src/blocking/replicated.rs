@@ -46,6 +46,11 @@ impl BlockingEngine {
     ) -> Result<BlockingReplicated<S>, Error> {
         Ok(BlockingReplicated { machine: wait(self.engine.replicated(name, initial))? })
     }
+
+    /// As [`Engine::salvage`](crate::Engine::salvage).
+    pub fn salvage<S: StateMachine>(&self, name: &str, state: S) -> Result<u64, Error> {
+        wait(self.engine.salvage(name, state))
+    }
 }
 
 impl<S: StateMachine> BlockingReplicated<S> {

@@ -10,6 +10,7 @@ use super::subscribers::Subscribers;
 use crate::background::on_own_thread;
 use crate::error::Error;
 use crate::identity::takeover::ShutdownNotice;
+use crate::metrics::machines::MachineMetrics;
 use crate::node::Node;
 use crate::status::{NodeState, Status};
 use prometheus::Registry;
@@ -28,6 +29,7 @@ pub(super) struct LocalNodes {
     client: Option<RunningClient>,
     phase: watch::Sender<Phase>,
     pub(super) subscribers: Subscribers,
+    pub(super) machine_metrics: MachineMetrics,
 }
 
 /// Progress of the engine's shutdown.
@@ -41,7 +43,17 @@ impl LocalNodes {
     pub(super) fn new(members: Vec<LocalNode>, client: Option<RunningClient>) -> Arc<LocalNodes> {
         assert_eq!(members.is_empty(), client.is_some(), "an engine has either nodes or a client");
         let (phase, _) = watch::channel(Phase::Running);
-        Arc::new(LocalNodes { members, client, phase, subscribers: Subscribers::default() })
+        let registry =
+            client.as_ref().map_or_else(|| &members[0].registry, |client| &client.registry);
+        let machine_metrics =
+            MachineMetrics::register(registry).expect("a registry serves one engine");
+        Arc::new(LocalNodes {
+            members,
+            client,
+            phase,
+            machine_metrics,
+            subscribers: Subscribers::default(),
+        })
     }
 
     pub(super) fn members(&self) -> &[LocalNode] {

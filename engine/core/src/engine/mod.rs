@@ -45,6 +45,7 @@ pub(crate) use crate::entry::outcome_of;
 use crate::error::Error;
 use crate::identity::takeover::ShutdownNotice;
 use crate::keyspace::Keyspace;
+use crate::metrics::machines::MachineMetrics;
 use crate::node::Node;
 use crate::options::{Limits, deadline_after};
 use crate::session::{Session, SessionName};
@@ -346,6 +347,10 @@ impl Engine {
 
     pub(crate) fn router(&self) -> &Router {
         &self.shared.router
+    }
+
+    pub(crate) fn machine_metrics(&self) -> &MachineMetrics {
+        &self.shared.nodes.machine_metrics
     }
 
     pub(crate) fn deadline(&self, timeout: Option<Duration>) -> Instant {

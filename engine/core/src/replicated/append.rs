@@ -3,14 +3,14 @@
 //! A copy has one append in flight, and the commands that arrive meanwhile form its next record. So they share a
 //! commit even where calls cannot: at a leader that lacks the procedure, or while a wide watch covers the head.
 
-use super::StateMachine;
-use super::format::{LENGTH_BYTES, Position, Proposal};
+use super::format::{LENGTH_BYTES, Position, Proposal, new_id};
 use super::log::{Log, NO_HEAD};
 use super::state::LocalState;
+use super::{StateMachine, follow, repair, trim};
 use crate::error::Error;
 use crate::procedure::{Abort, Procedure, Rows};
 use bytes::Bytes;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
 /// The limit for a record with one command, however large values may be. It must fit into a transaction.
@@ -18,6 +18,10 @@ pub(super) const COMMAND_BYTES_MAX: u64 = 16 << 20;
 
 /// The limit for a record with several commands.
 const BATCH_BYTES_MAX: u64 = 256 << 10;
+
+/// If the last successful append began longer ago, the rows are checked before the next. No forced recovery fits into this time,
+/// and a command that followed a head that was set back would be lost in its repair.
+const UNCHECKED_MAX: Duration = Duration::from_secs(1);
 
 /// Writes a record and advances the head. Returns the index of the record's first command, or fails if there is no
 /// valid head.
@@ -61,7 +65,7 @@ pub(super) async fn run<S: StateMachine>(
     mut queue: mpsc::Receiver<Submission<S::Output>>,
 ) {
     let bytes_max = BATCH_BYTES_MAX.min(log.engine.limits().value_bytes_max) as usize;
-    let mut next = queue.recv().await;
+    let (mut next, mut last_success) = (queue.recv().await, None::<Instant>);
     while next.is_some() {
         let (mut batch, mut bytes, now) = (Vec::new(), log.layout.overhead_bytes(), Instant::now());
         while let Some(submission) = next
@@ -76,7 +80,9 @@ pub(super) async fn run<S: StateMachine>(
             next = queue.try_recv().ok();
         }
         if !batch.is_empty() {
-            let first = append(log, state, &mut batch).await;
+            let is_checked = last_success.is_some_and(|at| now - at < UNCHECKED_MAX);
+            let first = append(log, state, &mut batch, is_checked).await;
+            last_success = first.is_ok().then_some(now);
             for (place, submission) in (0u64..).zip(batch) {
                 // The caller may have left.
                 let _ = submission.index.send(first.clone().map(|first| first + place));
@@ -93,9 +99,18 @@ async fn append<S: StateMachine>(
     log: &Log,
     state: &LocalState<S>,
     batch: &mut [Submission<S::Output>],
+    is_checked: bool,
 ) -> Result<u64, Error> {
     state.check_running()?;
-    let id = rand::random::<u64>().max(1);
+    if !is_checked {
+        // These steps may write, but the commands were not sent.
+        let not_sent = |error: Error| {
+            if error.maybe_committed() { Error::Timeout { maybe_committed: false } } else { error }
+        };
+        follow::checked(state, repair::mended_head(log)).await.map_err(not_sent)?;
+        trim::raise_version::<S>(log).await.map_err(not_sent)?;
+    }
+    let id = new_id();
     state.add_waiters(id, batch.iter_mut().map(|it| it.output.take()).collect());
     let commands =
         batch.iter_mut().map(|it| Bytes::from(std::mem::take(&mut it.command))).collect();

@@ -44,6 +44,21 @@ impl Layout {
         KeyRange::new(self.record(through), Some(self.record(after)))
     }
 
+    /// This row asks for a snapshot. It lies next to the records, so that one watch covers both, but outside of the range
+    /// that copies of 0.2.2 read.
+    pub(super) fn request(&self) -> Bytes {
+        self.record(0)
+    }
+
+    /// All records, and the request.
+    pub(super) fn watched(&self) -> KeyRange {
+        KeyRange::new(self.record(u64::MAX), Some(KeyRange::successor(&self.request())))
+    }
+
+    pub(super) fn rewound(&self) -> Bytes {
+        self.key("rewound")
+    }
+
     pub(super) fn manifest(&self) -> Bytes {
         self.key("snapshot")
     }
@@ -63,12 +78,17 @@ impl Layout {
     }
 }
 
-/// The end of a record. The head holds that of the last record.
+/// An id for a new record.
+pub(super) fn new_id() -> u64 {
+    rand::random::<u64>().max(1)
+}
+
+/// A place in the log. Rows hold only the ends of records, but a copy may be within one.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Position {
     /// The index of the last command; 0 in an empty log.
     pub(super) index: u64,
-    /// The record's random id; 0 in an empty log, and if a copy knows only the index.
+    /// The random id of that command's record; 0 in an empty log, and if a copy knows only the index.
     pub(super) id: u64,
     /// The size of all records so far, with their keys, including deleted ones.
     pub(super) bytes: u64,
@@ -112,6 +132,16 @@ impl Record {
         self.end.index - self.commands.len() as u64
     }
 
+    /// How this record, which ends after `applied`, relates to that position.
+    pub(super) fn fit(&self, applied: Position) -> Fit {
+        match applied.index.checked_sub(self.previous_index()) {
+            None => Fit::Gap,
+            Some(0) if applied.may_be(self.previous_id) => Fit::Continuation,
+            Some(1..) if applied.may_be(self.end.id) => Fit::Continuation,
+            Some(_) => Fit::Fork,
+        }
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = self.end.encode();
         out.put_u64(self.previous_id);
@@ -126,27 +156,61 @@ impl Record {
     }
 }
 
-/// Describes the published snapshot. The default stands for none.
+/// Whether a copy can apply a record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fit {
+    Continuation,
+    /// Commands before the record are missing.
+    Gap,
+    /// The record follows other commands than the copy has applied.
+    Fork,
+}
+
+/// Describes the chunks of a snapshot.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Manifest {
+pub(super) struct StoredSnapshot {
     pub(super) position: Position,
     pub(super) size: u64,
     /// The CRC-32C of the whole snapshot.
     pub(super) checksum: u32,
+    /// The version of the program that took it.
+    pub(super) version: u32,
+}
+
+/// The default stands for an absent row. Versions are stored only above 0, and then make the row undecodable for 0.2.2, which
+/// would otherwise replace the snapshot.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Manifest {
+    pub(super) snapshot: Option<StoredSnapshot>,
+    /// The highest version of a program that has appended a command or published a snapshot.
+    pub(super) newest_version: u32,
 }
 
 impl Manifest {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = self.position.encode();
-        out.put_u64(self.size);
-        out.put_u32(self.checksum);
+        let Some(snapshot) = self.snapshot else {
+            return [MARK, &self.newest_version.to_be_bytes()].concat();
+        };
+        let mut out = snapshot.position.encode();
+        out.put_u64(snapshot.size);
+        out.put_u32(snapshot.checksum);
+        if self.newest_version > 0 {
+            out.put_u32(snapshot.version);
+            out.put_u32(self.newest_version);
+        }
         out
     }
 
-    pub(super) fn decode(mut input: Bytes) -> Option<Manifest> {
-        let position = Position::take(&mut input)?;
-        let (size, checksum) = (input.try_get_u64().ok()?, input.try_get_u32().ok()?);
-        input.is_empty().then_some(Manifest { position, size, checksum })
+    pub(super) fn decode(bytes: Bytes) -> Option<Manifest> {
+        let (mut input, mut snapshot) = (bytes.clone(), None);
+        if let Some(position) = Position::take(&mut input) {
+            let (size, checksum) = (input.try_get_u64().ok()?, input.try_get_u32().ok()?);
+            let version = input.try_get_u32().unwrap_or(0);
+            snapshot = Some(StoredSnapshot { position, size, checksum, version });
+        }
+        let manifest = Manifest { snapshot, newest_version: input.try_get_u32().unwrap_or(0) };
+        // A manifest has one encoding, since its replacement compares the bytes.
+        (manifest != Manifest::default() && manifest.encode() == bytes).then_some(manifest)
     }
 }
 

@@ -1,16 +1,19 @@
 //! The program's own state machines, replicated through a log that consists of ordinary rows.
 //!
 //! The shard that holds the rows replicates them, so moves, backups and repair need nothing of their own. Each
-//! [`Replicated`] is one copy of the state, and runs three loops in one task. `docs/internals/state-machines.md`
+//! [`Replicated`] is one copy of the state, and runs its loops in one task. `docs/internals/state-machines.md`
 //! describes the protocol and the rows.
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `format`, `log` | the keys and values of the rows; reading them |
+//! | `format`, `log`, `chunks` | the keys and values of the rows; reading and writing them; those of snapshots |
+//! | `identity` | creating a log, and telling it from earlier ones |
 //! | `state` | a copy's state and progress, and all calls of the program's code |
 //! | `append` | the loop that appends commands in batches, and its procedure |
 //! | `follow` | the loop that applies the log, and restores snapshots |
 //! | `trim` | the loop that stores snapshots, and deletes old records |
+//! | `repair`, `salvage` | rows that no longer fit together; giving up commands that cannot be reached |
+//! | `lag` | the loop that measures the lag |
 //!
 //! Invariants:
 //!
@@ -22,9 +25,14 @@
 //! What is absent: a list of the copies. Nobody waits for a copy, however far it is behind.
 
 mod append;
+mod chunks;
 mod follow;
 mod format;
+mod identity;
+mod lag;
 mod log;
+mod repair;
+mod salvage;
 mod state;
 mod trim;
 
@@ -36,18 +44,24 @@ use crate::engine::Engine;
 use crate::error::Error;
 use crate::typed::Value;
 pub(crate) use append::Append;
+use futures_util::future::join3;
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 
 /// The most commands that are queued for the next append. Further callers wait.
 const QUEUED_MAX: usize = 1024;
 
+/// Opening waits this long for a trim that is due, and four times as long as it took to catch up. Otherwise a program that ends
+/// soon would never trim.
+const FIRST_TRIM_WAIT: Duration = Duration::from_secs(2);
+
 /// A deterministic state machine that [`Engine::replicated`] keeps equal in any number of processes.
 ///
 /// `apply`, `snapshot` and `restore` may block. They run on a pool of up to 16 threads that all state machines of the
-/// process share, so they must not wait for another state machine.
+/// process share, so they must not wait for another state machine. Tasks that they start with `tokio::spawn` run on the
+/// runtime that opened the copy, or else on one that has timers, but no IO.
 ///
 /// ```
 /// # use flotilla_engine as flotilla;
@@ -85,7 +99,7 @@ const QUEUED_MAX: usize = 1024;
 /// # }).unwrap();
 /// ```
 pub trait StateMachine: Send + Sync + 'static {
-    /// What the log stores. A copy stops at a command that it cannot decode.
+    /// What the log stores. A command that its sender cannot decode is refused. Another copy that cannot decode it stops.
     type Command: Value;
 
     /// The result of a command, for [`Replicated::execute`]. It is neither stored nor sent.
@@ -93,6 +107,11 @@ pub trait StateMachine: Send + Sync + 'static {
 
     /// A snapshot is taken when the log has grown by this many bytes, and by the size of the last snapshot.
     const SNAPSHOT_AFTER_BYTES: u64 = 16 << 20;
+
+    /// Raise this whenever the state or a command gains something that the previous program would overlook. Once a copy has
+    /// appended a command or taken a snapshot, copies of lower versions publish no snapshots, and they stop rather than restore one
+    /// of a higher version. So a rollback erases nothing.
+    const SNAPSHOT_VERSION: u32 = 0;
 
     /// Applies the command with this index. Indexes count from 1, without gaps. The new state must depend only on
     /// the old state and the arguments. A panic stops this copy.
@@ -112,13 +131,39 @@ pub trait StateMachine: Send + Sync + 'static {
     /// An error stops this copy.
     fn restore(&mut self, index: u64, from: &mut dyn io::Read) -> io::Result<()>;
 
+    /// As [`StateMachine::restore`], which it calls by default, for a snapshot of a lower [`StateMachine::SNAPSHOT_VERSION`].
+    ///
+    /// # Errors
+    ///
+    /// An error stops this copy.
+    fn restore_older(
+        &mut self,
+        _version: u32,
+        index: u64,
+        from: &mut dyn io::Read,
+    ) -> io::Result<()> {
+        self.restore(index, from)
+    }
+
     /// The index of the last command that the initial state includes; asked once, when the copy is opened.
     ///
-    /// Implement it if the program stores the state itself, atomically with that index. Discard such a state after
-    /// a restored backup or a forced recovery: the same index may then stand for another command.
+    /// Implement it, and [`StateMachine::applied_id`], if the program stores the state itself, atomically with both numbers.
     fn applied(&self) -> u64 {
         0
     }
+
+    /// The id that was stored with [`StateMachine::applied`]; 0 if there is none. It shows whether that index still stands for the
+    /// same command, so that a state of another log is refused.
+    ///
+    /// Discard a state without an id after a restored backup or a forced recovery. If the machine was deleted and created again,
+    /// such a state is rebuilt by `restore` whenever it is opened.
+    fn applied_id(&self) -> u64 {
+        0
+    }
+
+    /// Called before each `apply` and `restore`, with the id to store together with the index of that call. Only keep it in
+    /// memory here.
+    fn set_applied_id(&mut self, _id: u64) {}
 }
 
 /// One copy of a [`StateMachine`], which follows the machine's log in the background; see there for an example.
@@ -146,14 +191,26 @@ impl Engine {
         name: &str,
         initial: S,
     ) -> Result<Replicated<S>, Error> {
-        let log = Log::open(self, name).await?;
-        let state = Arc::new(LocalState::new(name, initial));
+        let (log, begun) = (Log::new(self, name)?, Instant::now());
+        let state = Arc::new(LocalState::new(name, initial, self.machine_metrics()));
         let stop = StopOnDrop(state.clone());
-        follow::catch_up(&log, &state).await?;
+        Box::pin(open(&log, &state)).await.inspect_err(|error| {
+            if matches!(error, Error::StateMachine { .. }) {
+                state.stop(error.clone());
+            }
+        })?;
         let (queue, submissions) = mpsc::channel(QUEUED_MAX);
-        let task = Task::spawn(self.runtimes(), run(log.clone(), stop, submissions));
+        let (first_trim, trimmed) = oneshot::channel();
+        let task = Task::spawn(self.runtimes(), run(log.clone(), stop, submissions, first_trim));
+        within(self.runtimes(), FIRST_TRIM_WAIT + 4 * begun.elapsed(), trimmed).await;
         Ok(Replicated { _task: Arc::new(task), queue, state, log })
     }
+}
+
+async fn open<S: StateMachine>(log: &Log, state: &Arc<LocalState<S>>) -> Result<(), Error> {
+    identity::establish(log).await?;
+    follow::verify_stored_state(log, state).await?;
+    follow::catch_up(log, state).await
 }
 
 /// Stops a copy when its task ends.
@@ -169,26 +226,31 @@ async fn run<S: StateMachine>(
     log: Log,
     stop: StopOnDrop<S>,
     submissions: mpsc::Receiver<Submission<S::Output>>,
+    first_trim: oneshot::Sender<()>,
 ) {
     let state = &stop.0;
-    tokio::join!(
-        append::run(&log, state, submissions),
-        follow::run(&log, state),
-        trim::run(&log, state)
-    );
+    let until_stopped = async {
+        tokio::select! {
+            _ = join3(follow::run(&log, state), lag::run(&log, state), identity::run(&log)) => {}
+            _ = state.wait_for(|_| false) => {}
+        }
+    };
+    // An append or a trim that has begun is completed.
+    join3(append::run(&log, state, submissions), trim::run(&log, state, first_trim), until_stopped)
+        .await;
 }
 
 impl<S: StateMachine> Replicated<S> {
     /// Appends `command` to the log, and returns its index. The command is then committed, and every copy will
     /// include it. Concurrent calls share their commits.
     ///
-    /// A call may wait one request timeout for earlier calls, and another for its own commit. Dropping the future
+    /// A call may wait one request timeout each for earlier calls, for a check of the log, and for its commit. Dropping the future
     /// does not cancel the command; see [Dropping a future](Engine#dropping-a-future).
     ///
     /// # Errors
     ///
-    /// [`Error::TooLarge`] for a command that does not fit into a value, [`Error::StateMachine`] if this copy has
-    /// stopped, or another [`Error`], which says whether the command may be committed.
+    /// [`Error::TooLarge`] for a command that does not fit into a value, [`Error::InvalidArgument`] for one whose bytes cannot be
+    /// decoded, [`Error::StateMachine`] if this copy has stopped, or another [`Error`], which says whether the command may be committed.
     pub async fn start(&self, command: &S::Command) -> Result<u64, Error> {
         self.submit(command.encode(), None).await
     }
@@ -215,8 +277,8 @@ impl<S: StateMachine> Replicated<S> {
     /// As [`Replicated::local`] and [`Engine::get`].
     pub async fn read<T>(&self, query: impl FnOnce(&S) -> T) -> Result<T, Error> {
         let deadline = self.log.engine.deadline(None);
-        let head = follow::checked_head(&self.log, &self.state).await?;
-        self.await_applied(head, deadline).await?;
+        let head = follow::checked(&self.state, self.log.head()).await?;
+        self.await_applied(head.index, deadline).await?;
         self.query(query, deadline).await
     }
 
@@ -235,8 +297,8 @@ impl<S: StateMachine> Replicated<S> {
         self.state.applied().index
     }
 
-    /// Ends the copy for all clones, and waits until no method of the state runs. If you store the state yourself, call this
-    /// before you open it again.
+    /// Ends the copy for all clones, and waits until no method of the state runs and its trim is complete. If you store the state
+    /// yourself, call this before you open it again.
     pub async fn close(&self) {
         self.state.close().await;
     }
@@ -254,6 +316,11 @@ impl<S: StateMachine> Replicated<S> {
         if command.len() as u64 > bytes_max {
             return Err(Error::TooLarge { bytes: command.len() as u64, bytes_max });
         }
+        <S::Command as Value>::decode(&command).map_err(|why| {
+            Error::InvalidArgument(format!(
+                "the command was not appended, because `decode` refuses what `encode` made of it: {why}"
+            ))
+})?;
         let (index, committed) = oneshot::channel();
         let submission = Submission { command, deadline: engine.deadline(None), index, output };
         self.queue.send(submission).await.map_err(|_| Error::Shutdown)?;

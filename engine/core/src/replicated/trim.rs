@@ -4,31 +4,25 @@
 //!
 //! Invariants:
 //!
-//! * Every write and deletion is fenced by the lock, and each attempt takes a new lock.
-//! * The manifest's index only rises, and its chunks are complete and never change.
+//! * Every write and deletion of a trim is fenced by the lock, and each attempt takes a new lock.
+//! * An intact snapshot is replaced only by one with a higher index, and its chunks never change.
+//! * No snapshot includes a command of a program with a higher version than that which took it.
 //! * Chunks of at most two snapshots exist: an attempt first deletes what earlier ones have left.
 
 use super::StateMachine;
-use super::format::{Manifest, Position, Record};
-use super::log::{Log, spool_error};
+use super::chunks::{delete_chunks_except, download, upload};
+use super::format::{Manifest, Position, StoredSnapshot};
+use super::log::Log;
 use super::state::LocalState;
-use crate::background::on_pool;
 use crate::batch::WriteBatch;
 use crate::error::Error;
 use crate::lock::Lock;
-use bytes::Bytes;
-use flotilla_shard::KeyRange;
-use std::io::Read;
 use std::time::Duration;
 use tempfile::SpooledTempFile;
+use tokio::sync::oneshot;
 
 /// A trimmer that dies keeps the others from trimming for this long.
-const LOCK_TTL: Duration = Duration::from_secs(10);
-
-const CHUNK_BYTES_MAX: u64 = 1 << 20;
-
-/// The most rows that one batch deletes.
-const DELETIONS_MAX: u64 = 512;
+pub(super) const LOCK_TTL: Duration = Duration::from_secs(10);
 
 /// A copy stops if it takes longer for a snapshot. It would otherwise keep the lock, and the log would grow without end.
 const SNAPSHOT_TIME_MAX: Duration = Duration::from_secs(30 * 60);
@@ -37,133 +31,156 @@ const SNAPSHOT_TIME_MAX: Duration = Duration::from_secs(30 * 60);
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Trims the log whenever that is due, until the copy stops.
-pub(super) async fn run<S: StateMachine>(log: &Log, state: &LocalState<S>) {
-    let (mut due, mut pause) = (due_after::<S>(Manifest::default()), PAUSE_MIN);
-    while state.wait_for(move |applied| applied.bytes >= due).await.is_ok() {
-        match trim_if_due(log, state).await {
-            Ok(Some(published)) => {
-                (due, pause) = (due_after::<S>(published), PAUSE_MIN);
+/// Trims the log whenever that is due or requested, until the copy stops. Drops `first_attempt` when that is over.
+pub(super) async fn run<S: StateMachine>(
+    log: &Log,
+    state: &LocalState<S>,
+    first_attempt: oneshot::Sender<()>,
+) {
+    let (mut first_attempt, mut pause) = (Some(first_attempt), PAUSE_MIN);
+    while state.check_running().is_ok() {
+        let attempt = trim_if_due(log, state).await;
+        first_attempt.take();
+        match attempt {
+            Ok(Some(due)) => {
+                tokio::select! {
+                    _ = state.wait_for(move |applied| applied.bytes >= due) => {}
+                    () = state.snapshot_request.notified() => {}
+                }
+                pause = PAUSE_MIN;
                 continue;
             }
             Ok(None) => {}
             Err(Error::Shutdown) => return,
             Err(error) => {
+                state.metrics.trim_failures_total.inc();
                 tracing::warn!(name = &*log.name, %error, "cannot trim the log of a state machine")
             }
         }
-        tokio::time::sleep(pause).await;
+        let _ = tokio::time::timeout(pause, state.snapshot_request.notified()).await;
         pause = PAUSE_MAX.min(pause * 2);
     }
 }
 
 /// The [`Position::bytes`] at which the next snapshot is due. Large states wait longer, so that snapshots write no
 /// more than the log does.
-fn due_after<S: StateMachine>(published: Manifest) -> u64 {
-    published.position.bytes.saturating_add(S::SNAPSHOT_AFTER_BYTES.max(published.size).max(1))
+fn due_after<S: StateMachine>(published: Option<StoredSnapshot>) -> u64 {
+    let StoredSnapshot { position, size, .. } = published.unwrap_or_default();
+    position.bytes.saturating_add(S::SNAPSHOT_AFTER_BYTES.max(size).max(1))
 }
 
-/// Returns the manifest that is published afterwards; `None` if another copy is trimming.
+/// Returns when the next trim is due; `None` if another copy is trimming.
 async fn trim_if_due<S: StateMachine>(
     log: &Log,
     state: &LocalState<S>,
-) -> Result<Option<Manifest>, Error> {
-    let is_due = |published: Manifest| state.applied().bytes >= due_after::<S>(published);
-    let mut published = log.manifest().await?;
-    if is_due(published) {
-        let Some(lock) = log.engine.try_lock(log.layout.trimmer(), LOCK_TTL).await? else {
-            return Ok(None);
-        };
-        published = log.manifest().await?;
-        if is_due(published) {
-            published = trim(log, state, &lock, published.position.index).await?;
-        }
-        lock.release().await?;
+) -> Result<Option<u64>, Error> {
+    let is_due = |manifest: Manifest| state.applied().bytes >= due_after::<S>(manifest.snapshot);
+    let (manifest, is_requested) = tokio::try_join!(log.manifest(), log.is_snapshot_requested())?;
+    if !is_requested && !is_due(manifest) {
+        return Ok(Some(due_after::<S>(manifest.snapshot)));
     }
-    Ok(Some(published))
+    check_version::<S>(log, manifest)?;
+    if is_requested {
+        // Only a copy that is past the missing commands can help.
+        let head = log.head().await?;
+        state.wait_for(move |applied| applied.index >= head.index).await?;
+    }
+    let _running = state.trim.lock().await;
+    state.check_running()?;
+    let Some(lock) = log.engine.try_lock(log.layout.trimmer(), LOCK_TTL).await? else {
+        return Ok(None);
+    };
+    let mut manifest = log.manifest().await?;
+    if is_due(manifest) || is_requested && log.is_snapshot_requested().await? {
+        // What a dead trimmer has left may take the space that the spool needs.
+        delete_chunks_except(log, &lock, manifest.snapshot.unwrap_or_default().position.index)
+            .await?;
+        let (position, spool) = take_snapshot(log, state).await?;
+        manifest.snapshot = Some(publish::<S>(log, &lock, position, spool).await?);
+        if is_requested {
+            let mut batch = WriteBatch::new();
+            batch.fence(&lock).delete(log.layout.request());
+            log.engine.write(batch).await?;
+        }
+    }
+    lock.release().await?;
+    Ok(Some(due_after::<S>(manifest.snapshot)))
 }
 
-/// Replaces the snapshot at the index `previous`.
-async fn trim<S: StateMachine>(
+async fn take_snapshot<S: StateMachine>(
     log: &Log,
     state: &LocalState<S>,
-    lock: &Lock,
-    previous: u64,
-) -> Result<Manifest, Error> {
-    delete_chunks_except(log, lock, previous).await?;
+) -> Result<(Position, SpooledTempFile), Error> {
     let taken = tokio::time::timeout(SNAPSHOT_TIME_MAX, state.snapshot(log.spool())).await;
     let hangs =
         |_| log.error("`snapshot` or `apply` has not returned for 30 minutes; restart the program");
     let (position, spool) =
         taken.map_err(hangs).inspect_err(|error| state.stop(error.clone()))??;
     // A copy that has not yet noticed a restored backup must not pass its state on.
-    let last = log.get(log.layout.record(position.index)).await?.and_then(Record::decode);
-    if last.is_none_or(|record| record.end != position) {
+    if !log.has(position).await? {
         return Err(log.error(format!(
             "the record of command {} was trimmed or replaced meanwhile",
             position.index
         )));
     }
-    let uploaded = upload(log, lock, position, spool).await;
+    Ok((position, spool))
+}
+
+/// Publishes the snapshot in `spool`, unless an intact one is as new. Returns the one that is published afterwards.
+pub(super) async fn publish<S: StateMachine>(
+    log: &Log,
+    lock: &Lock,
+    position: Position,
+    spool: SpooledTempFile,
+) -> Result<StoredSnapshot, Error> {
+    // Read after the snapshot was taken: a newer program raises the version before its first command.
+    let old = log.manifest().await?;
+    check_version::<S>(log, old)?;
+    let previous = old.snapshot.unwrap_or_default().position.index;
+    if let Some(snapshot) = old.snapshot
+        && previous >= position.index
+        && download(log, snapshot).await?.is_some()
+    {
+        return Ok(snapshot);
+    }
+    let uploaded = upload(log, lock, position, S::SNAPSHOT_VERSION, spool).await;
     if uploaded.is_err() {
         // The chunks may be what has filled the disk. If this fails too, the next attempt deletes them.
         let _ = delete_chunks_except(log, lock, previous).await;
     }
-    let manifest = uploaded?;
-    put(log, lock, log.layout.manifest(), manifest.encode()).await?;
+    let snapshot = uploaded?;
+    let mut batch = log.manifest_swap(
+        old,
+        Manifest { snapshot: Some(snapshot), newest_version: S::SNAPSHOT_VERSION },
+    );
+    batch.fence(lock);
+    log.engine.write(batch).await?;
+    log.engine.machine_metrics().trims_total.inc();
     delete_chunks_except(log, lock, position.index).await?;
     // Later records stay, so that copies that lag a little need no snapshot.
-    delete(log, lock, log.layout.records(0, previous)).await?;
-    Ok(manifest)
+    log.delete(lock, log.layout.records(0, previous.min(position.index))).await?;
+    Ok(snapshot)
 }
 
-async fn upload(
-    log: &Log,
-    lock: &Lock,
-    position: Position,
-    mut spool: SpooledTempFile,
-) -> Result<Manifest, Error> {
-    let bytes_max = CHUNK_BYTES_MAX.min(log.engine.limits().value_bytes_max);
-    let (mut size, mut checksum) = (0, 0);
+/// Keeps programs of lower versions from publishing snapshots. They may overlook a part of this program's commands.
+pub(super) async fn raise_version<S: StateMachine>(log: &Log) -> Result<(), Error> {
+    if S::SNAPSHOT_VERSION == 0 {
+        return Ok(());
+    }
     loop {
-        let mut chunk = Vec::new();
-        (checksum, spool, chunk) = on_pool(move || {
-            (&mut spool).take(bytes_max).read_to_end(&mut chunk).map_err(spool_error)?;
-            Ok((crc32c::crc32c_append(checksum, &chunk), spool, chunk))
-        })
-        .await?;
-        if chunk.is_empty() {
-            return Ok(Manifest { position, size, checksum });
+        let old = log.manifest().await?;
+        let new = Manifest { newest_version: S::SNAPSHOT_VERSION, ..old };
+        if old.newest_version >= S::SNAPSHOT_VERSION
+            || log.write_if_met(log.manifest_swap(old, new)).await?
+        {
+            return Ok(());
         }
-        let key = log.layout.chunk(position.index, size);
-        size += chunk.len() as u64;
-        put(log, lock, key, chunk).await?;
     }
 }
 
-async fn put(log: &Log, lock: &Lock, key: Bytes, value: Vec<u8>) -> Result<(), Error> {
-    let mut batch = WriteBatch::new();
-    batch.fence(lock).put_bytes(key, value.into());
-    log.engine.write(batch).await.map(drop)
-}
-
-/// Deletes all chunks but those of the snapshot at `index`.
-async fn delete_chunks_except(log: &Log, lock: &Lock, index: u64) -> Result<(), Error> {
-    delete(log, lock, log.layout.chunks(0, index)).await?;
-    delete(log, lock, log.layout.chunks(index.saturating_add(1), u64::MAX)).await
-}
-
-/// Deletes the rows of `range` in fenced batches. A late deletion without a fence could hit a log that was created anew.
-async fn delete(log: &Log, lock: &Lock, mut range: KeyRange) -> Result<(), Error> {
-    loop {
-        let rows = log.scan(range.clone()).keys_only().limit(DELETIONS_MAX).into_vec().await?;
-        let Some(last) = rows.last() else { return Ok(()) };
-        range.start = KeyRange::successor(&last.key);
-        let mut batch = WriteBatch::new();
-        batch.fence(lock);
-        for row in rows {
-            batch.delete(row.key);
-        }
-        log.engine.write(batch).await?;
+fn check_version<S: StateMachine>(log: &Log, manifest: Manifest) -> Result<(), Error> {
+    if manifest.newest_version <= S::SNAPSHOT_VERSION {
+        return Ok(());
     }
+    Err(log.outdated("it was changed", manifest.newest_version, S::SNAPSHOT_VERSION))
 }

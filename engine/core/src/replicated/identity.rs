@@ -1,0 +1,89 @@
+//! Creates a machine's log, and finds out whether its name has had another one.
+//!
+//! A state that knows the id of its last record needs none of this. One that knows only its index cannot tell two logs
+//! apart, and a deletion of all keys leaves no trace in any shard. So the meta group remembers the names that have been used,
+//! and a log under a used name is marked as *rewound*.
+//!
+//! Invariant: a name is registered only after its head exists, so concurrent creators of a first log do not mark it.
+
+use super::format::Position;
+use super::log::Log;
+use super::repair;
+use crate::batch::WriteBatch;
+use crate::entry::Expect;
+use crate::error::Error;
+use flotilla_router::machine_names;
+use flotilla_shard::{Answer, FORMAT_21, KeyRange};
+use std::time::Duration;
+
+/// A deletion of several shards may reach the head first. It gets this long to remove the other rows.
+const DELETION_GRACE: Duration = Duration::from_secs(2);
+
+/// The pause before the next attempt to register a name.
+const REGISTRATION_PAUSE: Duration = Duration::from_secs(5);
+
+/// Makes sure that the log has a head.
+pub(super) async fn establish(log: &Log) -> Result<(), Error> {
+    if log.get(log.layout.head()).await?.is_none() {
+        create_if_empty(log).await?;
+    }
+    if log.get(log.layout.head()).await?.is_none() && repair::has_remains(log).await? {
+        log.pause(DELETION_GRACE).await;
+        repair::restore_head(log).await?;
+        create_if_empty(log).await?;
+    }
+    if log.get(log.layout.head()).await?.and_then(Position::decode).is_some() {
+        return Ok(());
+    }
+    Err(match repair::has_remains(log).await? {
+        true => log.foreign(&log.layout.head()),
+        false => log.error("its keyspace holds other rows; choose another name, or delete them"),
+    })
+}
+
+async fn create_if_empty(log: &Log) -> Result<(), Error> {
+    let layout = &log.layout;
+    let was_used = keeps_names(log) && is_registered(log).await?;
+    // A copy may write these just after its machine was deleted.
+    let leftovers = [layout.request(), layout.trimmer()];
+    let rows = log.scan(KeyRange::prefix(layout.0.clone())).keys_only().limit(3).into_vec().await?;
+    if rows.iter().any(|row| !leftovers.contains(&row.key)) {
+        return Ok(());
+    }
+    let mut batch = WriteBatch::new();
+    batch.require(layout.head(), Expect::Absent).put(layout.head(), Position::default().encode());
+    if was_used {
+        repair::mark_rewound(log, &mut batch);
+    }
+    log.write_if_met(batch).await?;
+    register(log).await.map(drop)
+}
+
+/// Registers the name of a machine that an earlier release has created, or that came from a backup. Ends when that is done.
+pub(super) async fn run(log: &Log) {
+    while register(log).await != Ok(true) {
+        tokio::time::sleep(REGISTRATION_PAUSE).await;
+    }
+}
+
+/// False if that has to wait for an upgrade.
+async fn register(log: &Log) -> Result<bool, Error> {
+    if !keeps_names(log) {
+        return Ok(false);
+    }
+    if !is_registered(log).await? {
+        let write = machine_names::registration(&log.name);
+        log.engine.router().start_meta(write, log.engine.deadline(None)).await?;
+    }
+    Ok(true)
+}
+
+async fn is_registered(log: &Log) -> Result<bool, Error> {
+    let read = machine_names::lookup(&log.name);
+    let answer = log.engine.router().start_meta(read, log.engine.deadline(None)).await?;
+    Ok(matches!(answer, Answer::Value(Some(_))))
+}
+
+fn keeps_names(log: &Log) -> bool {
+    log.engine.router().cluster().may_have_format(FORMAT_21)
+}

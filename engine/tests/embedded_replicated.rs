@@ -27,7 +27,8 @@ struct List<const BYTES: u64> {
     in_snapshot: Arc<Gate>,
 }
 
-type Plain = List<{ u64::MAX }>;
+/// Takes snapshots only on request.
+type Plain = List<{ 1 << 60 }>;
 type Trimming = List<200>;
 
 impl<const BYTES: u64> StateMachine for List<BYTES> {

@@ -209,27 +209,41 @@ pub(crate) async fn on_pool<T: Send + 'static>(
     started.await.map_err(|error| Error::Storage(error.to_string()))?
 }
 
-/// As [`on_pool`], for code of the program. The tasks that it spawns run on `runtime`. Without one they run on that of the pool,
-/// which gets a thread for them when it has the first.
-pub(crate) async fn on_pool_within<T: Send + 'static>(
-    runtime: Option<Handle>,
-    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    static DRIVER: Mutex<Option<JoinHandle<()>>> = Mutex::new(None);
-    on_pool(move || {
-        let _entered = runtime.as_ref().map(Handle::enter);
-        let result = work();
-        if POOL.metrics().num_alive_tasks() > 0
-            && let driver @ None = &mut *DRIVER.lock()
-        {
-            let thread = std::thread::Builder::new().name("flotilla-tasks".to_owned());
-            let started = thread.spawn(|| POOL.block_on(std::future::pending()));
-            *driver =
-                started.inspect_err(|error| tracing::error!(%error, "cannot start a thread")).ok();
-        }
-        result
-    })
-    .await
+/// The runtime of a caller, if it has one, and a task that shows whether it still exists.
+pub(crate) struct ProgramRuntime(Option<(Handle, Task)>);
+
+impl ProgramRuntime {
+    pub(crate) fn current() -> ProgramRuntime {
+        let watched =
+            |handle: Handle| (handle.clone(), Task::spawn(&[handle], std::future::pending()));
+        ProgramRuntime(Handle::try_current().ok().map(watched))
+    }
+
+    /// As [`on_pool`], for code of the program. The tasks that it spawns run on this runtime. If there is none, they run on that of
+    /// the pool, which gets a thread for them when it has the first.
+    pub(crate) async fn on_pool<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        static DRIVER: Mutex<Option<JoinHandle<()>>> = Mutex::new(None);
+        let alive = self.0.as_ref().filter(|(_, task)| !task.abort.is_finished());
+        let runtime = alive.map(|(handle, _)| handle.clone());
+        on_pool(move || {
+            let _entered = runtime.as_ref().map(Handle::enter);
+            let result = work();
+            if POOL.metrics().num_alive_tasks() > 0
+                && let driver @ None = &mut *DRIVER.lock()
+            {
+                let thread = std::thread::Builder::new().name("flotilla-tasks".to_owned());
+                let started = thread.spawn(|| POOL.block_on(std::future::pending()));
+                *driver = started
+                    .inspect_err(|error| tracing::error!(%error, "cannot start a thread"))
+                    .ok();
+            }
+            result
+        })
+        .await
+    }
 }
 
 #[cfg(test)]

@@ -69,8 +69,12 @@ async fn a_stored_id_is_checked_before_within_and_after_a_record() {
         let copy = db.replicated("m", stored).await.unwrap();
         assert_eq!(copy.read(|it| (it.sum, it.id)).await, Ok((sum, 0xbb)));
         assert_stopped(db.replicated("m", Sum { id: 0xcc, ..stored }).await, "initial state");
+        assert_stopped(
+            db.replicated("m", Sum::<1> { index, id, ..Sum::default() }).await,
+            "another version",
+        );
     }
-    assert_eq!(metric(&db, "stops_total"), 3.0);
+    assert_eq!(metric(&db, "stops_total"), 6.0);
 }
 
 #[tokio::test]
@@ -123,15 +127,29 @@ async fn the_first_command_stores_the_version() {
     let db = start_engine(temporary_builder()).await;
     let copy = db.replicated("m", Sum::<7>::default()).await.unwrap();
     assert_eq!(db.get("m/snapshot").await, Ok(None));
+    let trimmer = db.lock("m/trimmer", crate::kit::DEADLINE).await.unwrap();
     copy.execute(&1).await.unwrap();
     assert_eq!(db.get("m/snapshot").await.unwrap().unwrap(), row(&[], b"\0\0\0\x07"));
     let old = db.replicated("m", Sum::<0>::default()).await.unwrap();
     assert_eq!(old.execute(&1).await, Ok(2));
+    assert_eq!(
+        trimmer.release().await,
+        Ok(false),
+        "an older trimmer would have erased the version"
+    );
+    db.replicated("m", copy.read(|it| *it).await.unwrap()).await.unwrap();
+
+    // A deletion has missed the version and a trimmer.
+    drop((old, copy));
+    let trimmer = db.lock("m/trimmer", crate::kit::DEADLINE).await.unwrap();
+    db.delete_range("m/".."m/s").await.unwrap();
+    let new = db.replicated("m", Sum::<7>::default()).await.unwrap();
+    assert_eq!((new.execute(&1).await, trimmer.release().await), (Ok(1), Ok(false)));
 }
 
 #[tokio::test]
 async fn a_salvage_gives_up_only_what_its_state_cannot_reach() {
-    for (stored, kept) in [(0, 120), (150, 150), (200, 240)] {
+    let salvage = async |stored: usize, kept: usize| {
         let db = start_engine(temporary_builder().split_at(["m/s"])).await;
         let (list, past) = machine_with_a_past(&db).await;
         let all = numbers(&list).await;
@@ -144,7 +162,8 @@ async fn a_salvage_gives_up_only_what_its_state_cannot_reach() {
         push(&list, [1]).await;
         assert_eq!(db.salvage("m", Plain::default()).await, Ok(0));
         assert_eq!(numbers(&open(&db, "m").await).await, [&all[..kept], &[1]].concat());
-    }
+    };
+    tokio::join!(salvage(0, 120), salvage(150, 150), salvage(200, 240));
 }
 
 #[tokio::test]

@@ -65,10 +65,15 @@ fn tasks_of_apply_run_with_and_without_a_runtime_of_the_program() {
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let copy = runtime.block_on(db.engine().replicated("b", Spawner(sender))).unwrap();
+    let tasks = runtime.metrics().num_alive_tasks();
     db.replicated("b", Spawner(mpsc::channel().0)).unwrap().start(&Even(4)).unwrap();
     crate::kit::eventually("the command is applied", || copy.applied() == 1);
-    assert_eq!(runtime.metrics().num_alive_tasks(), 1);
+    assert_eq!(runtime.metrics().num_alive_tasks(), tasks + 1);
     assert_eq!(runtime.block_on(eventually_async("the task runs", async || sent.try_recv())), 4);
+
+    drop(runtime);
+    db.replicated("b", Spawner(mpsc::channel().0)).unwrap().start(&Even(6)).unwrap();
+    assert_eq!(sent.recv_timeout(DEADLINE), Ok(6));
 }
 
 #[tokio::test]

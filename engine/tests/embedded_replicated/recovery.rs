@@ -59,8 +59,13 @@ async fn a_copy_that_has_missed_a_recovery_appends_after_the_snapshot() {
     let present = db.scan_prefix("m/").into_vec().await.unwrap();
     set_back(&db, "m/", "n", &past).await;
     let behind = open(&db, "m").await;
+    // Its follower is held, so that only the append can notice.
+    let (arrived, resume) = behind.local(|state| state.in_apply.close()).await.unwrap();
+    push(&open(&db, "m").await, [0]).await;
+    super::soon(arrived).await.unwrap();
     set_back(&db, "m/s", "n", &present).await;
     assert_eq!(behind.start(&"1".to_owned()).await, Ok(241));
+    drop(resume);
     assert_eq!(numbers(&behind).await[240..], [1]);
 }
 
@@ -133,4 +138,32 @@ async fn a_state_with_only_an_index_is_rebuilt_if_its_name_has_had_another_log()
     db.delete("m/rewound").await.unwrap();
     assert_eq!(reopen().await.1, 0);
     shut_down([db, node]).await;
+}
+
+#[tokio::test]
+async fn a_complete_log_is_kept_although_a_snapshot_is_ahead() {
+    let db = start_engine(temporary_builder()).await;
+    push(&open(&db, "m").await, [1, 2]).await;
+    let short = db.scan_prefix("m/").into_vec().await.unwrap();
+    grow(&open(&db, "m").await).await;
+    trim(&db, "m").await;
+    set_back(&db, "m/", "m/s", &short).await;
+    let list = open(&db, "m").await;
+    assert_eq!(list.execute(&format!("{:<20000}", 3)).await, Ok((3, 3)));
+    trim(&db, "m").await;
+    assert_eq!(numbers(&open(&db, "m").await).await, [1, 2, 3]);
+}
+
+#[tokio::test]
+async fn a_stored_state_is_not_overwritten_by_a_snapshot_that_leads_nowhere() {
+    let db = start_engine(temporary_builder()).await;
+    let (list, past) = machine_with_a_past(&db).await;
+    let all = numbers(&list).await;
+    list.close().await;
+    set_back(&db, "m/s", "n", &past).await;
+    db.put("m/rewound", "").await.unwrap();
+    let stored = || Plain { numbers: all.clone(), ..Plain::default() };
+    assert_stopped(db.replicated("m", stored()).await, "delete the row `m/rewound`");
+    db.delete("m/rewound").await.unwrap();
+    assert_eq!(numbers(&db.replicated("m", stored()).await.unwrap()).await, all);
 }

@@ -19,7 +19,7 @@ pub(super) const COMMAND_BYTES_MAX: u64 = 16 << 20;
 /// The limit for a record with several commands.
 const BATCH_BYTES_MAX: u64 = 256 << 10;
 
-/// If the last successful append began longer ago, the rows are checked before the next. No forced recovery fits into this time,
+/// The rows are checked before an append, unless that was done so recently. No forced recovery fits into this time,
 /// and a command that followed a head that was set back would be lost in its repair.
 const UNCHECKED_MAX: Duration = Duration::from_secs(1);
 
@@ -65,7 +65,7 @@ pub(super) async fn run<S: StateMachine>(
     mut queue: mpsc::Receiver<Submission<S::Output>>,
 ) {
     let bytes_max = BATCH_BYTES_MAX.min(log.engine.limits().value_bytes_max) as usize;
-    let (mut next, mut last_success) = (queue.recv().await, None::<Instant>);
+    let (mut next, mut checked_at) = (queue.recv().await, None::<Instant>);
     while next.is_some() {
         let (mut batch, mut bytes, now) = (Vec::new(), log.layout.overhead_bytes(), Instant::now());
         while let Some(submission) = next
@@ -80,9 +80,9 @@ pub(super) async fn run<S: StateMachine>(
             next = queue.try_recv().ok();
         }
         if !batch.is_empty() {
-            let is_checked = last_success.is_some_and(|at| now - at < UNCHECKED_MAX);
+            let is_checked = checked_at.is_some_and(|at| now - at < UNCHECKED_MAX);
             let first = append(log, state, &mut batch, is_checked).await;
-            last_success = first.is_ok().then_some(now);
+            checked_at = first.as_ref().ok().and(if is_checked { checked_at } else { Some(now) });
             for (place, submission) in (0u64..).zip(batch) {
                 // The caller may have left.
                 let _ = submission.index.send(first.clone().map(|first| first + place));

@@ -26,6 +26,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The pause after an error that is logged.
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 
+/// If no copy has begun a requested snapshot within this time, probably none is running.
+const REQUEST_GRACE: Duration = Duration::from_secs(1);
+
 /// Follows the log until that stops the copy.
 pub(super) async fn run<S: StateMachine>(log: &Log, state: &Arc<LocalState<S>>) {
     loop {
@@ -137,13 +140,17 @@ pub(super) async fn verify_stored_state<S: StateMachine>(
         name = &*log.name,
         "a stored state may belong to an earlier log, and is rebuilt; implement `StateMachine::applied_id` to avoid that"
     );
-    if restore(log, state, 0).await? {
+    // Unless the rows lead to the head, this state may be the last one that does.
+    if let Some(snapshot) = log.manifest().await?.snapshot
+        && log.continues(snapshot.position).await?
+        && restore(log, state, 0).await?
+    {
         return Ok(());
     }
     let key = log.layout.rewound();
     Err(log.error(format!(
-        "the stored state may belong to an earlier log; open it again with the initial state, or delete the row `{}` if no \
-         state of that log is left",
+        "the stored state may belong to an earlier log; delete the row `{}` if no state of such a log is left, or else open \
+         it again with the initial state",
         key.escape_ascii()
     )))
 }
@@ -156,7 +163,7 @@ pub(super) async fn catch_up<S: StateMachine>(
     if advance(log, state).await?.is_none() {
         return Ok(());
     }
-    repair::request_snapshot(log).await?;
+    repair::request_snapshot(log, REQUEST_GRACE).await?;
     let Some(obstacle) = advance(log, state).await? else { return Ok(()) };
     Err(log.error(obstacle))
 }
@@ -181,13 +188,11 @@ pub(super) async fn advance<S: StateMachine>(
 fn gap(next: u64, last: u64) -> String {
     let last_resort = match next {
         1 => "delete its keyspace to begin anew".to_owned(),
-        _ => format!(
-            "call `salvage` with the initial state to give up the commands {next} to {last}"
-        ),
+        _ => format!("call `salvage` with this state to give up the commands {next} to {last}"),
     };
     format!(
         "neither the log nor an intact snapshot has command {next}; open it again while a copy that has this command is running, \
-         or restore a backup, or {last_resort}"
+         or with a newer stored state; else restore a backup, or {last_resort}"
     )
 }
 

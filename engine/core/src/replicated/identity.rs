@@ -12,6 +12,7 @@ use super::repair;
 use crate::batch::WriteBatch;
 use crate::entry::Expect;
 use crate::error::Error;
+use bytes::Bytes;
 use flotilla_router::machine_names;
 use flotilla_shard::{Answer, FORMAT_21, KeyRange};
 use std::time::Duration;
@@ -44,19 +45,34 @@ pub(super) async fn establish(log: &Log) -> Result<(), Error> {
 async fn create_if_empty(log: &Log) -> Result<(), Error> {
     let layout = &log.layout;
     let was_used = keeps_names(log) && is_registered(log).await?;
-    // A copy may write these just after its machine was deleted.
-    let leftovers = [layout.request(), layout.trimmer()];
-    let rows = log.scan(KeyRange::prefix(layout.0.clone())).keys_only().limit(3).into_vec().await?;
-    if rows.iter().any(|row| !leftovers.contains(&row.key)) {
-        return Ok(());
+    let rows = log.scan(KeyRange::prefix(layout.0.clone())).keys_only().limit(5).into_vec().await?;
+    for row in rows {
+        if !is_leftover(log, row.key).await? {
+            return Ok(());
+        }
     }
     let mut batch = WriteBatch::new();
+    // This ends the trim of a deleted log, whose snapshot would otherwise supersede the new one.
+    batch.delete(layout.trimmer());
     batch.require(layout.head(), Expect::Absent).put(layout.head(), Position::default().encode());
     if was_used {
         repair::mark_rewound(log, &mut batch);
     }
     log.write_if_met(batch).await?;
     register(log).await.map(drop)
+}
+
+/// True for a row without commands or state, which may remain when a machine is deleted while its copies run.
+async fn is_leftover(log: &Log, key: Bytes) -> Result<bool, Error> {
+    let layout = &log.layout;
+    if key == layout.trimmer() {
+        return Ok(log.engine.leader(key).await.is_ok());
+    }
+    if key == layout.manifest() {
+        return Ok(log.manifest().await.is_ok_and(|it| it.snapshot.is_none()));
+    }
+    Ok([layout.request(), layout.rewound()].contains(&key)
+        && log.get(key).await?.is_none_or(|value| value.is_empty()))
 }
 
 /// Registers the name of a machine that an earlier release has created, or that came from a backup. Ends when that is done.

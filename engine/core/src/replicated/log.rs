@@ -2,7 +2,7 @@
 //!
 //! All reads have a timeout of their own, because such reads never block their thread, which is usually a lane.
 
-use super::format::{Layout, Manifest, Position, Record};
+use super::format::{Fit, Layout, Manifest, Position, Record};
 use crate::background::within;
 use crate::batch::WriteBatch;
 use crate::engine::Engine;
@@ -29,7 +29,8 @@ pub(super) const NO_HEAD: &str =
 
 /// Why a copy stops whose state is not the result of the stored log.
 pub(super) const DIVERGED: &str = "the log no longer has the commands that this copy has applied, as after a restored \
-    backup, a forced recovery or the deletion of its keys; open it again with the initial state";
+    backup, a forced recovery or the deletion of its keys, or another version has stored its state; open it again \
+    with the initial state";
 
 #[derive(Clone)]
 pub(super) struct Log {
@@ -80,6 +81,16 @@ impl Log {
         let record = self.get(self.layout.record(position.index)).await?.and_then(Record::decode);
         Ok(record.is_some_and(|it| is_same(it.end))
             || self.manifest().await?.snapshot.is_some_and(|it| is_same(it.position)))
+    }
+
+    /// True if the first record after `position` continues it, or it is the head.
+    pub(super) async fn continues(&self, position: Position) -> Result<bool, Error> {
+        if self.head().await? == position {
+            return Ok(true);
+        }
+        let mut later = self.scan(self.layout.records(position.index, u64::MAX)).reverse().limit(1);
+        let next = later.next().await.transpose()?.and_then(|row| self.record_of(Ok(row)).ok());
+        Ok(next.is_some_and(|record| record.fit(position) == Fit::Continuation))
     }
 
     pub(super) fn record_of(&self, row: Result<KeyValue, Error>) -> Result<Record, Error> {

@@ -105,7 +105,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// The result of a command, for [`Replicated::execute`]. It is neither stored nor sent.
     type Output: Send + 'static;
 
-    /// A snapshot is taken when the log has grown by this many bytes, and by the size of the last snapshot.
+    /// A snapshot is taken when the log has grown by this many bytes, and by the size of the last snapshot, and
+    /// if another copy lacks one. With `u64::MAX` this copy takes none.
     const SNAPSHOT_AFTER_BYTES: u64 = 16 << 20;
 
     /// Raise this whenever the state or a command gains something that the previous program would overlook. Once a copy has
@@ -153,7 +154,7 @@ pub trait StateMachine: Send + Sync + 'static {
     }
 
     /// The id that was stored with [`StateMachine::applied`]; 0 if there is none. It shows whether that index still stands for the
-    /// same command, so that a state of another log is refused.
+    /// same command, so that a state of another log or [`StateMachine::SNAPSHOT_VERSION`] is refused.
     ///
     /// Discard a state without an id after a restored backup or a forced recovery. If the machine was deleted and created again,
     /// such a state is rebuilt by `restore` whenever it is opened.

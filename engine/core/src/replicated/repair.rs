@@ -12,9 +12,6 @@ use crate::error::Error;
 use bytes::Bytes;
 use std::time::{Duration, Instant};
 
-/// If no copy has begun a requested snapshot within this time, probably none is running.
-const REQUEST_GRACE: Duration = Duration::from_secs(1);
-
 const POLL_PAUSE: Duration = Duration::from_millis(25);
 
 /// Returns the head, after advancing it if other rows are ahead of it.
@@ -54,6 +51,7 @@ async fn advance(log: &Log, head: Option<Position>) -> Result<bool, Error> {
     let mut end = head.into_iter().chain(newest_record(log).await?).max_by_key(|it| it.index);
     if let Some(snapshot) = published(log).await?
         && end.is_none_or(|end| supersedes(snapshot.position, end))
+        && !is_complete(log, head).await?
         && download(log, snapshot).await?.is_some()
     {
         end = Some(snapshot.position);
@@ -74,6 +72,11 @@ async fn advance(log: &Log, head: Option<Position>) -> Result<bool, Error> {
     Ok(is_written)
 }
 
+/// A log that has all its records needs no snapshot, and stays: copies of 0.2.2 may have continued it since the recovery.
+async fn is_complete(log: &Log, head: Option<Position>) -> Result<bool, Error> {
+    Ok(head.is_some_and(|it| it.index > 0) && log.continues(Position::default()).await?)
+}
+
 fn supersedes(snapshot: Position, head: Position) -> bool {
     snapshot.index >= head.index && snapshot.id != head.id
 }
@@ -84,17 +87,16 @@ pub(super) fn mark_rewound(log: &Log, batch: &mut WriteBatch) {
     batch.put(log.layout.rewound(), "").put(log.layout.request(), "");
 }
 
-/// Asks the running copies for a new snapshot, and waits while one of them may be writing it.
-pub(super) async fn request_snapshot(log: &Log) -> Result<(), Error> {
+/// Asks the running copies for a new snapshot, and waits while one of them is writing it. They get `grace` to begin.
+pub(super) async fn request_snapshot(log: &Log, grace: Duration) -> Result<(), Error> {
     log.get(log.layout.head()).await?.ok_or_else(|| log.error(NO_HEAD))?;
     log.engine.put(log.layout.request(), "").await?;
     let asked = Instant::now();
     while log.is_snapshot_requested().await?
-        && (asked.elapsed() < REQUEST_GRACE
-            || log.engine.leader(log.layout.trimmer()).await?.is_some())
+        && (asked.elapsed() < grace || log.engine.leader(log.layout.trimmer()).await?.is_some())
     {
         log.pause(POLL_PAUSE).await;
-        if asked.elapsed() > log.engine.request_timeout().max(2 * REQUEST_GRACE) {
+        if asked.elapsed() > log.engine.request_timeout() + grace {
             return Err(Error::Timeout { maybe_committed: false });
         }
     }

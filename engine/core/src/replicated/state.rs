@@ -12,7 +12,7 @@
 use super::StateMachine;
 use super::format::{Fit, Position, Record, StoredSnapshot};
 use super::log::spool_error;
-use crate::background::on_pool_within;
+use crate::background::ProgramRuntime;
 use crate::error::Error;
 use crate::metrics::machines::{CopyHealth, MachineMetrics};
 use crate::typed::Value;
@@ -23,7 +23,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tempfile::SpooledTempFile;
-use tokio::runtime::Handle;
+
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedRwLockReadGuard, RwLock, oneshot, watch};
 
 /// Waiting queries get their turn when commands have been applied for this long.
@@ -38,7 +38,7 @@ pub(super) struct LocalState<S: StateMachine> {
     /// Taken before `state` by all but queries. A change that waited for `state` behind a snapshot would keep queries out.
     turn: AsyncMutex<()>,
     /// The runtime that opened the copy, on which the program's code spawns its tasks.
-    runtime: Option<Handle>,
+    runtime: ProgramRuntime,
     progress: watch::Sender<Progress>,
     /// By the id of their record, because it may be applied before its append returns the index.
     waiters: Mutex<HashMap<u64, Waiters<S::Output>>>,
@@ -61,13 +61,16 @@ struct Progress {
 impl<S: StateMachine> LocalState<S> {
     pub(super) fn new(name: &str, state: S, metrics: &MachineMetrics) -> Self {
         let index = state.applied();
-        let applied =
-            Position { index, id: if index == 0 { 0 } else { state.applied_id() }, bytes: 0 };
+        let applied = Position {
+            index,
+            id: if index == 0 { 0 } else { masked::<S>(state.applied_id()) },
+            bytes: 0,
+        };
         LocalState {
             name: name.to_owned(),
             state: Arc::new(RwLock::new(state)),
             turn: AsyncMutex::default(),
-            runtime: Handle::try_current().ok(),
+            runtime: ProgramRuntime::current(),
             progress: watch::Sender::new(Progress { applied, stopped: None }),
             waiters: Mutex::default(),
             trim: AsyncMutex::default(),
@@ -195,7 +198,7 @@ impl<S: StateMachine> LocalState<S> {
             ))
         })?;
         let apply = || {
-            state.set_applied_id(id);
+            state.set_applied_id(masked::<S>(id));
             state.apply(index, command)
         };
         caught(apply).map_err(|why| {
@@ -218,7 +221,7 @@ impl<S: StateMachine> LocalState<S> {
             let restore = || {
                 spool.rewind()?;
                 let from = &mut BufReader::new(spool);
-                state.set_applied_id(id);
+                state.set_applied_id(masked::<S>(id));
                 if version < S::SNAPSHOT_VERSION { state.restore_older(version, index, from) } else { state.restore(index, from) }
             };
             let restored = caught(restore).and_then(|it| it.map_err(|error| error.to_string()));
@@ -240,16 +243,17 @@ impl<S: StateMachine> LocalState<S> {
         let _turn = self.turn.lock().await;
         let state = self.read().await?;
         let position = self.applied();
-        on_pool_within(self.runtime.clone(), move || {
-            let mut buffered = BufWriter::new(&mut spool);
-            let failed = |error| Error::Storage(format!("`snapshot` has failed: {error}"));
-            state.snapshot(&mut buffered).map_err(failed)?;
-            buffered.flush().map_err(spool_error)?;
-            drop(buffered);
-            spool.rewind().map_err(spool_error)?;
-            Ok((position, spool))
-        })
-        .await
+        self.runtime
+            .on_pool(move || {
+                let mut buffered = BufWriter::new(&mut spool);
+                let failed = |error| Error::Storage(format!("`snapshot` has failed: {error}"));
+                state.snapshot(&mut buffered).map_err(failed)?;
+                buffered.flush().map_err(spool_error)?;
+                drop(buffered);
+                spool.rewind().map_err(spool_error)?;
+                Ok((position, spool))
+            })
+            .await
     }
 
     /// Runs `change` on the pool. It returns the state's new position.
@@ -259,21 +263,32 @@ impl<S: StateMachine> LocalState<S> {
     ) -> Result<(), Error> {
         let mut state = self.state.clone().write_owned().await;
         let own = self.clone();
-        on_pool_within(self.runtime.clone(), move || {
-            own.check_running()?;
-            match caught(|| change(&own, &mut state)) {
-                Ok(Ok(applied)) => own.progress.send_modify(|progress| progress.applied = applied),
-                Ok(Err(error)) => own.stop(error),
-                Err(why) => own.stop(own.error(format!("{why}; correct the `Drop` of its output"))),
-            }
-            own.check_running()
-        })
-        .await
+        self.runtime
+            .on_pool(move || {
+                own.check_running()?;
+                match caught(|| change(&own, &mut state)) {
+                    Ok(Ok(applied)) => {
+                        own.progress.send_modify(|progress| progress.applied = applied)
+                    }
+                    Ok(Err(error)) => own.stop(error),
+                    Err(why) => {
+                        own.stop(own.error(format!("{why}; correct the `Drop` of its output")))
+                    }
+                }
+                own.check_running()
+            })
+            .await
     }
 
     pub(super) fn error(&self, why: String) -> Error {
         Error::StateMachine { name: self.name.clone(), why }
     }
+}
+
+/// Converts between the id of a record and the id that the program stores. A state that another version has stored then fits no
+/// log: that version may have overlooked a part of the commands.
+fn masked<S: StateMachine>(id: u64) -> u64 {
+    if id == 0 { 0 } else { id ^ u64::from(S::SNAPSHOT_VERSION) }
 }
 
 /// The first of `records` that ends after `applied`.

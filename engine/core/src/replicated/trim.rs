@@ -5,7 +5,7 @@
 //! Invariants:
 //!
 //! * Every write and deletion of a trim is fenced by the lock, and each attempt takes a new lock.
-//! * An intact snapshot is replaced only by one with a higher index, and its chunks never change.
+//! * An intact snapshot of this log is replaced only by one with a higher index, and its chunks never change.
 //! * No snapshot includes a command of a program with a higher version than that which took it.
 //! * Chunks of at most two snapshots exist: an attempt first deletes what earlier ones have left.
 
@@ -76,6 +76,8 @@ async fn trim_if_due<S: StateMachine>(
 ) -> Result<Option<u64>, Error> {
     let is_due = |manifest: Manifest| state.applied().bytes >= due_after::<S>(manifest.snapshot);
     let (manifest, is_requested) = tokio::try_join!(log.manifest(), log.is_snapshot_requested())?;
+    // A program that never takes snapshots may have stubs for them.
+    let is_requested = is_requested && S::SNAPSHOT_AFTER_BYTES < u64::MAX;
     if !is_requested && !is_due(manifest) {
         return Ok(Some(due_after::<S>(manifest.snapshot)));
     }
@@ -139,6 +141,7 @@ pub(super) async fn publish<S: StateMachine>(
     let previous = old.snapshot.unwrap_or_default().position.index;
     if let Some(snapshot) = old.snapshot
         && previous >= position.index
+        && (snapshot.position.id == position.id || log.continues(snapshot.position).await?)
         && download(log, snapshot).await?.is_some()
     {
         return Ok(snapshot);
@@ -149,6 +152,8 @@ pub(super) async fn publish<S: StateMachine>(
         let _ = delete_chunks_except(log, lock, previous).await;
     }
     let snapshot = uploaded?;
+    // A manifest would bring back a machine whose other shards were deleted meanwhile.
+    log.head().await?;
     let mut batch = log.manifest_swap(
         old,
         Manifest { snapshot: Some(snapshot), newest_version: S::SNAPSHOT_VERSION },
@@ -170,9 +175,10 @@ pub(super) async fn raise_version<S: StateMachine>(log: &Log) -> Result<(), Erro
     loop {
         let old = log.manifest().await?;
         let new = Manifest { newest_version: S::SNAPSHOT_VERSION, ..old };
-        if old.newest_version >= S::SNAPSHOT_VERSION
-            || log.write_if_met(log.manifest_swap(old, new)).await?
-        {
+        let mut batch = log.manifest_swap(old, new);
+        // A trimmer of 0.2.2 compares nothing but its lock before it writes the manifest.
+        batch.delete(log.layout.trimmer());
+        if old.newest_version >= S::SNAPSHOT_VERSION || log.write_if_met(batch).await? {
             return Ok(());
         }
     }

@@ -115,7 +115,9 @@ impl World {
             let hosted = self.hosted(shard.group);
             let is_sound = hosted.iter().all(|(_, it)| !it.status.snapshot(&shard).suspect);
             let has_keys = (0..KEYS).all(|number| shard.range.contains(&key(&shard, number)));
-            if is_sound && has_keys && shard.replicas.len() >= 3 {
+            // The moves before a quorum loss go on even if that is called off, and may remove the follower.
+            let stays = self.is_placed_for_good(shard.group);
+            if is_sound && has_keys && stays && shard.replicas.len() >= 3 {
                 let followers = hosted.iter().filter(|(node, _)| *node != leader);
                 choices.extend(followers.map(|(node, _)| (shard.clone(), node.0 as usize - 1)));
             }

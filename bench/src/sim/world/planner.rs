@@ -264,6 +264,12 @@ impl World {
         }
     }
 
+    /// True if the replicas of a group are in place, and no earlier plan can still reach its leader.
+    pub(super) fn is_placed_for_good(&self, group: GroupId) -> bool {
+        self.planner.plans.get(&group).is_some_and(|plans| plans.len() == 1)
+            && self.misplaced(group).is_none()
+    }
+
     /// Describes how a group's replicas still differ from its planned placement; `None` if they do
     /// not.
     pub(super) fn misplaced(&self, group: GroupId) -> Option<String> {

@@ -22,8 +22,8 @@ use crate::router::Router;
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::{
-    Answer, Consistency, CutAnswer, CutStep, Entry, FORMAT_19, FORMAT_21, GroupId, KeyRange,
-    Operation, Step, StepOutcome, Write, WriteOutcome,
+    Answer, Consistency, Entry, FORMAT_19, FORMAT_21, GroupId, KeyRange, Operation, Step,
+    StepOutcome, Write, WriteOutcome,
 };
 use futures_util::future::Either;
 use std::collections::{BTreeMap, BTreeSet};
@@ -146,8 +146,8 @@ impl Router {
         deadline: Instant,
     ) -> impl Future<Output = Result<u64, RouteError>> + Send + 'static {
         let timeout = deadline.saturating_duration_since(self.core.environment.now());
-        let operation = match self.core.cluster.has_format(FORMAT_21) {
-            true => |range| Operation::Cut { cut: 0, range, step: CutStep::CountSlice },
+        let operation: fn(KeyRange) -> Operation = match self.core.cluster.has_format(FORMAT_21) {
+            true => Operation::count_slice,
             false => |range| Operation::Count { range },
         };
         let (router, mut parts) =
@@ -157,14 +157,9 @@ impl Router {
             loop {
                 let mut left = Vec::new();
                 for answer in parts.await? {
-                    match answer {
-                        Answer::Count(keys) => total += keys,
-                        Answer::Cut(CutAnswer::Counted { keys, rest }) => {
-                            total += keys;
-                            left.extend(rest);
-                        }
-                        other => unexpected(&other),
-                    }
+                    let Some((keys, rest)) = answer.as_counted() else { unexpected(&answer) };
+                    total += keys;
+                    left.extend(rest);
                 }
                 if left.is_empty() {
                     return Ok(total);

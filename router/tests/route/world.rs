@@ -5,10 +5,9 @@ use bytes::Bytes;
 use flotilla_router::transport::{Inbound, LocalNetwork};
 use flotilla_router::{LocalShards, Router, RouterMetrics, RouterOptions, TransportSlot};
 use flotilla_shard::{
-    Answer, Budget, CommandFailure, Condition, Consistency, CutAnswer, CutStep, Descriptor, Entry,
-    Epoch, FORMAT_10, GroupId, GroupMessage, KeyRange, LaneHeartbeat, NodeId, Operation, Origin,
-    OutboundMessage, Outbox, Refusal, ReplicaDescriptor, ReplicaId, Reply, Request, Write,
-    WriteOutcome,
+    Answer, Budget, CommandFailure, Condition, Consistency, Descriptor, Entry, Epoch, FORMAT_10,
+    GroupId, GroupMessage, KeyRange, LaneHeartbeat, NodeId, Operation, Origin, OutboundMessage,
+    Outbox, Refusal, ReplicaDescriptor, ReplicaId, Reply, Request, Write, WriteOutcome,
 };
 use flotilla_testkit::DEADLINE;
 use parking_lot::Mutex;
@@ -314,11 +313,11 @@ impl MockShards {
             Operation::Changes { .. } | Operation::Wait(_) => {
                 unreachable!("these shards keep no changes")
             }
-            Operation::Cut { range: asked, step: CutStep::CountSlice, .. } => {
+            slice @ Operation::Page { range: asked, .. } if slice.is_count_slice() => {
                 let rows = self.rows_of(&range, asked);
                 let rest =
                     rows.get(3).map(|(key, _)| KeyRange::new(key.clone(), asked.end.clone()));
-                Answer::Cut(CutAnswer::Counted { keys: rows.len().min(3) as u64, rest })
+                Answer::counted(rows.len().min(3) as u64, rest)
             }
             Operation::Cut { .. } | Operation::LockedPage { .. } => {
                 unreachable!("the simulation has backups and transactions")

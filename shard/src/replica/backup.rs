@@ -187,7 +187,7 @@ impl Replica {
             | CutStep::Chunk { .. }
             | CutStep::Keep
             | CutStep::Release => self.serve_backup_step(now, read, effects),
-            CutStep::ReadPoint(_) | CutStep::LockedPageBack { .. } | CutStep::CountSlice => {
+            CutStep::ReadPoint(_) | CutStep::LockedPageBack { .. } => {
                 unreachable!("it is no step of a backup")
             }
         }

@@ -335,7 +335,9 @@ impl Replica {
         let Some(blocker) = read.operation.find_claim(|claim| locks.holder(claim, |_| true)) else {
             return Some(read);
         };
-        if let (Operation::Page { range, .. }, false) = (&read.operation, has_looked) {
+        if let (Operation::Page { range, .. }, false) = (&read.operation, has_looked)
+            && !read.operation.is_count_slice()
+        {
             read.at_locks =
                 locks.span(range).map_or(LockPolicy::Wait, |it| LockPolicy::EndBefore(it.into()));
             return Some(read);

@@ -69,9 +69,6 @@ pub enum CutStep {
         /// Leave the values empty.
         keys_only: bool,
     },
-    /// As [`Operation::Count`](super::Operation::Count), but stops after half of the time until its
-    /// deadline. From format 21 on.
-    CountSlice,
 }
 
 codec! {
@@ -85,7 +82,6 @@ codec! {
         [7] => Drain { lost } size(0),
         [8] => ReadPoint(step),
         [9] => LockedPageBack { rows_max, bytes_max, keys_only },
-        [10] => CountSlice,
     }
 }
 
@@ -106,13 +102,6 @@ pub enum CutAnswer {
     Moment(Box<ShardMoment>),
     /// To [`ReadPointStep::Confirm`]: the rows that committed transactions owe to the given locks.
     Owed(Vec<OwedRow>),
-    /// To [`CutStep::CountSlice`].
-    Counted {
-        /// The number of keys before `rest`.
-        keys: u64,
-        /// The part of the range that was not counted.
-        rest: Option<KeyRange>,
-    },
 }
 
 codec! {
@@ -124,7 +113,6 @@ codec! {
         [5] => Over,
         [6] => Moment(moment),
         [7] => Owed(rows),
-        [8] => Counted { keys, rest },
     }
 }
 

@@ -14,6 +14,7 @@
 
 mod answer;
 mod backup;
+mod count_slice;
 mod handover;
 mod operation;
 mod read_point;

@@ -4,7 +4,7 @@
 //! What is absent: carrying them out (`replica`).
 
 use super::answer::Answer;
-use super::backup::{CutAnswer, CutStep};
+use super::backup::CutStep;
 use super::handover::HandoverQuery;
 use super::read_point::ReadPointStep;
 use super::wait::Wait;
@@ -247,6 +247,7 @@ impl Operation {
     /// checked.
     pub fn is_answered_by(&self, answer: &Answer) -> bool {
         match (self, answer) {
+            _ if self.is_count_slice() => answer.as_counted().is_some(),
             (Operation::Write(write), Answer::Written(outcome)) => write.is_answered_by(outcome),
             (
                 Operation::GetMany { keys }
@@ -260,7 +261,6 @@ impl Operation {
             (Operation::Get { .. }, Answer::Value(_))
             | (Operation::Page { .. } | Operation::LockedPage { .. }, Answer::Page { .. })
             | (Operation::Count { .. }, Answer::Count(_))
-            | (Operation::Cut { step: CutStep::CountSlice, .. }, Answer::Cut(CutAnswer::Counted { .. }))
             | (Operation::Changes { .. }, Answer::Changes(_))
             | (Operation::HasKeys { .. }, Answer::HasKeys(_))
             | (Operation::Restoring { .. }, Answer::Restoring { .. }) => true,
@@ -268,7 +268,6 @@ impl Operation {
             (Operation::Cut { step: CutStep::LockedPageBack { .. }, .. }, _) => {
                 matches!(answer, Answer::Page { .. })
             }
-            (Operation::Cut { step: CutStep::CountSlice, .. }, _) => false,
             (Operation::Cut { step, .. }, Answer::Cut(answer)) => step.is_answered_by(answer),
             (Operation::Wait(wait), Answer::Standing(standing)) => wait.is_answered_by(standing),
             (Operation::Handover(query), Answer::Handover(answer)) => query.is_answered_by(answer),
@@ -285,10 +284,9 @@ impl Operation {
             | Operation::GetWithin { .. }
             | Operation::GetMarked { .. }
             | Operation::Watch { .. } => Kind::GetMany,
+            Operation::Page { .. } if self.is_count_slice() => Kind::Count,
             Operation::Page { .. } | Operation::LockedPage { .. } => Kind::Page,
-            Operation::Count { .. } | Operation::Cut { step: CutStep::CountSlice, .. } => {
-                Kind::Count
-            }
+            Operation::Count { .. } => Kind::Count,
             Operation::Cut { step: CutStep::LockedPageBack { .. }, .. } => Kind::Page,
             Operation::Cut { .. } => match self.as_read_point() {
                 Some(ReadPointStep::Get { .. }) => Kind::GetMany,

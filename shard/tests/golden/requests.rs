@@ -27,7 +27,6 @@ fn backup_steps() -> Samples<CutStep> {
         ("chunk.first", chunk(None)),
         ("chunk.next", chunk(Some(key()))),
         ("keep", CutStep::Keep),
-        ("count_slice", CutStep::CountSlice),
         ("release", CutStep::Release),
         (
             "locked_page_back",
@@ -38,7 +37,7 @@ fn backup_steps() -> Samples<CutStep> {
     every_variant!(
         samples,
         CutStep,
-        [Drain, Pin, Confirm, Record, Chunk, Keep, Release, ReadPoint, LockedPageBack, CountSlice]
+        [Drain, Pin, Confirm, Record, Chunk, Keep, Release, ReadPoint, LockedPageBack]
     )
 }
 
@@ -116,6 +115,7 @@ fn reads() -> Samples<Operation> {
         ("watch", Operation::Watch { keys: keys() }),
         ("page.reverse", page(true, false)),
         ("page.keys_only", page(false, true)),
+        ("count_slice", Operation::count_slice(range())),
         ("count", Operation::Count { range: range() }),
         ("has_keys", Operation::HasKeys { range: range() }),
         ("restoring", Operation::Restoring { range: range() }),
@@ -172,11 +172,10 @@ fn backup_answers() -> Samples<CutAnswer> {
         ("chunk", CutAnswer::Chunk(chunk(Some(key())))),
         ("chunk.last", CutAnswer::Chunk(chunk(None))),
         ("over", CutAnswer::Over),
-        ("counted", CutAnswer::Counted { keys: 3, rest: Some(range()) }),
         ("moment", CutAnswer::Moment(Box::new(moment))),
         ("owed", CutAnswer::Owed(vec![(key(), Some(entry())), (key(), None)])),
     ]);
-    every_variant!(samples, CutAnswer, [Pinned, Done, Record, Chunk, Over, Moment, Owed, Counted])
+    every_variant!(samples, CutAnswer, [Pinned, Done, Record, Chunk, Over, Moment, Owed])
 }
 
 fn handover_answers() -> Samples<HandoverAnswer> {
@@ -285,6 +284,7 @@ fn answers() -> Samples<Answer> {
         ("marked", Answer::Marked { values: values(), marks }),
         ("page", Answer::Page { rows: vec![(key(), entry())], rest: Some(range()) }),
         ("page.last", Answer::Page { rows: Vec::new(), rest: None }),
+        ("counted", Answer::counted(3, Some(range()))),
         ("count", Answer::Count(VERSION)),
         ("has_keys", Answer::HasKeys(true)),
         ("has_keys.none", Answer::HasKeys(false)),

@@ -21,15 +21,12 @@ fn late_slices_of_a_count_advance_even_through_expired_rows() {
         let (mut counts, mut left) = (Vec::new(), Some(KeyRange::whole()));
         while let Some(range) = left {
             group.held_cold_reads = Some(Vec::new());
-            let _waiter = group.ask(1, Operation::Cut { cut: 0, range, step: CutStep::CountSlice });
+            let _waiter = group.ask(1, Operation::count_slice(range));
             group.settle();
             let (_, read) = group.held_cold_reads.take().unwrap().remove(0);
             let outcome = read.run_by(&|| read.request.entered + Duration::from_secs(waited));
-            let ColdReadOutcome::Answered(Ok(Answer::Cut(CutAnswer::Counted { keys, rest }))) =
-                outcome
-            else {
-                panic!("{outcome:?}")
-            };
+            let ColdReadOutcome::Answered(Ok(answer)) = outcome else { panic!("{outcome:?}") };
+            let (keys, rest) = answer.as_counted().unwrap();
             counts.push(keys);
             left = rest;
         }

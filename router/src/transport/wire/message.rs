@@ -363,7 +363,7 @@ fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
         | Operation::Cut { step: CutStep::ReadPoint(_) | CutStep::LockedPageBack { .. }, .. } => {
             reads >= FORMAT_20
         }
-        Operation::Cut { step: CutStep::CountSlice, .. } => reads >= flotilla_shard::FORMAT_21,
+        _ if operation.is_count_slice() => reads >= flotilla_shard::FORMAT_21,
         Operation::Changes { seen, .. } if seen.kind() != flotilla_shard::WatchKind::Values => {
             reads >= FORMAT_20
         }

@@ -39,8 +39,6 @@ pub struct ReadRequest {
     pub at_locks: LockPolicy,
     /// The consistency marks for [`Operation::GetMarked`], set when the read is served.
     pub marks: Option<Marks>,
-    /// For [`Operation::Count`]: it stands for a [`CutStep::CountSlice`].
-    pub is_slice: bool,
 }
 
 /// How a read handles locked keys.
@@ -61,7 +59,6 @@ impl ReadRequest {
     /// The read that a request asks for.
     pub fn of(request: Request) -> ReadRequest {
         let Request { operation, consistency, reply, deadline, entered, permit, .. } = request;
-        let is_slice = matches!(operation, Operation::Cut { step: CutStep::CountSlice, .. });
         let (operation, at_locks) = match operation {
             Operation::LockedPage { range, rows_max, bytes_max, keys_only } => {
                 let reverse = false;
@@ -78,9 +75,6 @@ impl ReadRequest {
                 let page = Operation::Page { range, rows_max, bytes_max, reverse: true, keys_only };
                 (page, LockPolicy::Pass)
             }
-            Operation::Cut { range, step: CutStep::CountSlice, .. } => {
-                (Operation::Count { range }, LockPolicy::Wait)
-            }
             other if consistency == Consistency::Local => (other, LockPolicy::Pass),
             other => (other, LockPolicy::Wait),
         };
@@ -95,7 +89,6 @@ impl ReadRequest {
             watched_at,
             at_locks,
             marks,
-            is_slice,
         }
     }
 
@@ -288,7 +281,6 @@ mod tests {
             watched_at: None,
             at_locks: LockPolicy::Wait,
             marks: None,
-            is_slice: false,
         };
         let mut reads = Reads::default();
         reads.wait_for_time(read("over"));

@@ -282,7 +282,7 @@ impl ColdRead {
             Operation::GetMany { keys }
             | Operation::GetWithin { keys, .. }
             | Operation::GetMarked { keys, .. } => keys.len() > HOT_KEYS_MAX,
-            _ => false,
+            other => other.is_count_slice(),
         }
     }
 
@@ -324,6 +324,9 @@ impl ColdRead {
             | Operation::GetWithin { keys, .. }
             | Operation::GetMarked { keys, .. }
             | Operation::Watch { keys } => return self.find_many(keys),
+            slice @ Operation::Page { range, .. } if slice.is_count_slice() => {
+                self.count_slice(range, now)?
+            }
             Operation::Page { range, rows_max, bytes_max, reverse, keys_only } => {
                 let Some(part) = range.clip(&self.range) else {
                     return Ok(Some(Answer::Page { rows: Vec::new(), rest: None }));
@@ -343,9 +346,6 @@ impl ColdRead {
                 let rows = page.rows.into_iter();
                 let rows = rows.filter_map(|(key, row)| Some((key, entry(row, clock)?)));
                 Answer::Page { rows: rows.collect(), rest: page.more }
-            }
-            Operation::Count { range } if self.request.is_slice => {
-                Answer::Cut(self.count_slice(range, now)?)
             }
             Operation::Count { range } => match range.clip(&self.range) {
                 Some(part) => {
@@ -382,7 +382,7 @@ impl ColdRead {
         &self,
         range: &KeyRange,
         now: &dyn Fn() -> Instant,
-    ) -> Result<CutAnswer, StoreError> {
+    ) -> Result<Answer, StoreError> {
         let ReadRequest { entered, deadline, .. } = self.request;
         let until = entered + deadline.saturating_duration_since(entered) / 2;
         // A page would skip any number of expired rows, so the view shows them.
@@ -400,7 +400,7 @@ impl ColdRead {
                 break;
             }
         }
-        Ok(CutAnswer::Counted { keys, rest })
+        Ok(Answer::counted(keys, rest))
     }
 
     fn find_for_handover(&self, query: &HandoverQuery) -> Result<HandoverAnswer, StoreError> {
@@ -518,7 +518,6 @@ mod tests {
             watched_at: None,
             at_locks: LockPolicy::Wait,
             marks: None,
-            is_slice: false,
         }
     }
 

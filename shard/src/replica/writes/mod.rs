@@ -82,7 +82,7 @@ fn is_past_pin(operation: &Operation) -> bool {
     match operation {
         Operation::Cut { step: CutStep::ReadPoint(step), .. } => step.is_past_pin(),
         Operation::Cut { step, .. } => {
-            !matches!(step, CutStep::Pin | CutStep::LockedPageBack { .. } | CutStep::CountSlice)
+            !matches!(step, CutStep::Pin | CutStep::LockedPageBack { .. })
         }
         _ => false,
     }

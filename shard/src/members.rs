@@ -189,17 +189,6 @@ pub enum ReplicaNews {
         /// True if the replica has the adopted rows.
         has_adopted: bool,
     },
-    /// From the leader of a shard that is about to split to a voter: begin a checkpoint, or answer
-    /// with [`ReplicaNews::Checkpointed`]. From format 21 on, like the answer.
-    CheckpointThrough {
-        /// The entry that the checkpoint must include.
-        index: Index,
-    },
-    /// From the replica to its leader.
-    Checkpointed {
-        /// An entry that the replica's checkpoint includes.
-        index: Index,
-    },
 }
 
 codec! {
@@ -212,8 +201,27 @@ codec! {
         [6] => Checkpoint,
         [7] => GiftQuestion { clock_ms },
         [8] => GiftReport { given_at, has_adopted },
-        [9] => CheckpointThrough { index },
-        [10] => Checkpointed { index },
+    }
+}
+
+/// The term of a [`ReplicaNews::GiftReport`] that is about a checkpoint. No entry has it.
+const CHECKPOINT_TERM: u64 = u64::MAX;
+
+impl ReplicaNews {
+    /// A leader's request for a checkpoint that includes `index`, or with `is_done` a voter's answer. From format 21 on.
+    /// Programs match on all variants, so this travels as a report that names no gift.
+    #[doc(hidden)]
+    pub fn checkpoint_through(index: Index, is_done: bool) -> ReplicaNews {
+        ReplicaNews::GiftReport {
+            given_at: Position::new(index.0, CHECKPOINT_TERM),
+            has_adopted: is_done,
+        }
+    }
+
+    /// The arguments of [`ReplicaNews::checkpoint_through`], if this is its result.
+    pub(crate) fn as_checkpoint_through(&self) -> Option<(Index, bool)> {
+        let ReplicaNews::GiftReport { given_at, has_adopted } = self else { return None };
+        (given_at.term.0 == CHECKPOINT_TERM).then_some((given_at.index, *has_adopted))
     }
 }
 

@@ -298,20 +298,18 @@ impl Replica {
     ) {
         let is_own = note.replica == self.id && !self.is_replacing_rows();
         let is_from_leader = self.raft.leader().and_then(|it| self.node_of(it)) == Some(node);
+        if let Some((index, is_done)) = note.news.as_checkpoint_through() {
+            match is_done {
+                false if is_own => self.checkpoint_for(node, index, effects),
+                true if self.node_of(note.replica) == Some(node) => {
+                    self.voter_checkpointed(note.replica, index)
+                }
+                _ => {}
+            }
+            return;
+        }
         match note.news {
             ReplicaNews::Checkpoint if is_own => self.freeze_unless_merging(),
-            ReplicaNews::CheckpointThrough { index } if is_own => {
-                if self.checkpointed >= index {
-                    self.send_note(node, self.id, ReplicaNews::Checkpointed { index }, effects);
-                } else {
-                    self.freeze_through(index);
-                }
-            }
-            ReplicaNews::Checkpointed { index } if self.node_of(note.replica) == Some(node) => {
-                if let Some(round) = &mut self.preflush {
-                    round.reports.insert(note.replica, index);
-                }
-            }
             ReplicaNews::GiftQuestion { clock_ms } if is_own && is_from_leader => {
                 let mut given_at = Position::default();
                 if self.machine.gift_state() == GiftState::Expected {

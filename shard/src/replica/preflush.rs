@@ -12,7 +12,7 @@
 //! What is absent: the gift (`adoption`), and how long a split waits for this (the router's `handover`).
 
 use super::Replica;
-use crate::descriptor::ReplicaDescriptor;
+use crate::descriptor::{NodeId, ReplicaDescriptor};
 use crate::format::FORMAT_21;
 use crate::members::ReplicaNews;
 use crate::replica::effects::{Effects, Now};
@@ -40,7 +40,7 @@ pub(super) struct Preflush {
     /// The limit for writes, in bytes per second.
     rate: Option<u64>,
     /// The checkpoints that followers have reported.
-    pub(super) reports: BTreeMap<ReplicaId, Index>,
+    reports: BTreeMap<ReplicaId, Index>,
 }
 
 impl Replica {
@@ -94,15 +94,30 @@ impl Replica {
                 && round.reports.get(&voter.replica).is_none_or(|index| *index < round.through)
         };
         for voter in self.members().voters.iter().filter(is_late) {
-            let news = ReplicaNews::CheckpointThrough { index: round.through };
+            let news = ReplicaNews::checkpoint_through(round.through, false);
             self.send_note(voter.node, voter.replica, news, effects);
             is_flushing = true;
         }
         is_flushing
     }
 
+    /// Tells `leader` that the checkpoint includes `index`, or begins one that does.
+    pub(super) fn checkpoint_for(&mut self, leader: NodeId, index: Index, effects: &mut Effects) {
+        if self.checkpointed >= index {
+            self.send_note(leader, self.id, ReplicaNews::checkpoint_through(index, true), effects);
+        } else {
+            self.freeze_through(index);
+        }
+    }
+
+    pub(super) fn voter_checkpointed(&mut self, voter: ReplicaId, index: Index) {
+        if let Some(round) = &mut self.preflush {
+            round.reports.insert(voter, index);
+        }
+    }
+
     /// Freezes the memtable if it has the entry at `index`. So a round adds only one level.
-    pub(super) fn freeze_through(&mut self, index: Index) {
+    fn freeze_through(&mut self, index: Index) {
         if self.frozen_through < index && index <= self.apply_queue.applied().index {
             self.freeze_unless_merging();
         }

@@ -99,26 +99,15 @@ fn notes() -> Samples<ReplicaNote> {
         ("gone", ReplicaNews::Gone),
         ("question", ReplicaNews::Question),
         ("checkpoint", ReplicaNews::Checkpoint),
-        ("checkpoint_through", ReplicaNews::CheckpointThrough { index: given_at.index }),
-        ("checkpointed", ReplicaNews::Checkpointed { index: given_at.index }),
+        ("checkpoint_through", ReplicaNews::checkpoint_through(given_at.index, false)),
+        ("checkpointed", ReplicaNews::checkpoint_through(given_at.index, true)),
         ("gift_question", ReplicaNews::GiftQuestion { clock_ms: 3 }),
         ("gift_report", ReplicaNews::GiftReport { given_at, has_adopted: true }),
     ]);
     every_variant!(
         samples,
         ReplicaNews,
-        [
-            Unborn,
-            Lost,
-            Birth,
-            Gone,
-            Question,
-            Checkpoint,
-            GiftQuestion,
-            GiftReport,
-            CheckpointThrough,
-            Checkpointed
-        ]
+        [Unborn, Lost, Birth, Gone, Question, Checkpoint, GiftQuestion, GiftReport]
     )
     .map(|news| ReplicaNote { group: GroupId(1), replica: ReplicaId(2), news })
 }

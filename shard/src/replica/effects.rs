@@ -173,8 +173,6 @@ pub enum Event {
     Expired {
         /// The keys of expired rows.
         keys: Vec<Bytes>,
-        /// The earliest expiry time among the searched rows; 0 if they could not be read.
-        earliest_ms: Option<u64>,
         /// The rest of the shard, which was not searched; `None` at its end.
         rest: Option<KeyRange>,
         /// The generation of the rows, if they are damaged.

@@ -66,11 +66,9 @@ impl ExpiredScan {
         let options = PageOptions { rows_max, bytes_max, reverse: false, keys_only: true };
         match view.page(&range, options) {
             Ok(page) => {
-                // Expired rows count too, since their removal may fail.
-                let earliest_ms = page.rows.iter().filter_map(|(_, row)| row.expires_at_ms).min();
                 let expired = page.rows.into_iter().filter(|(_, row)| row.is_expired(now_ms));
                 let keys = expired.map(|(key, _)| key).collect();
-                Event::Expired { keys, earliest_ms, rest: page.more, damaged: None }
+                Event::Expired { keys, rest: page.more, damaged: None }
             }
             Err(error) => {
                 let is_damage = matches!(error, StoreError::Corrupt { .. });
@@ -83,7 +81,7 @@ impl ExpiredScan {
                     }
                 }
                 let damaged = is_damage.then(|| view.generation());
-                Event::Expired { keys: Vec::new(), earliest_ms: Some(0), rest: None, damaged }
+                Event::Expired { keys: Vec::new(), rest: None, damaged }
             }
         }
     }

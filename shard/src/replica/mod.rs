@@ -495,11 +495,11 @@ impl Replica {
                 self.sweep(now, effects);
             }
             Event::Swept(found) => self.swept(now, found, effects),
-            Event::Expired { keys, earliest_ms, rest, damaged } => {
+            Event::Expired { keys, rest, damaged } => {
                 if let Some(generation) = damaged {
                     self.rows_damaged(now, generation, DAMAGE_FOUND, effects);
                 }
-                self.expired(now, keys, earliest_ms, rest);
+                self.expired(now, keys, rest);
             }
         }
     }

@@ -31,6 +31,7 @@ use crate::request::Operation;
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, Time};
+use flotilla_storage::store::MetExpiries;
 use flotilla_storage::{KeyRange, pages};
 use log_clock::LogClock;
 use std::time::Duration;
@@ -74,6 +75,8 @@ pub(super) struct ExpiryState {
     /// The keys that the next search starts with; `None`: the whole shard.
     pub(super) rest: Option<KeyRange>,
     found: usize,
+    /// The expiry times that the running search has met.
+    met: MetExpiries,
     /// The log index of the last proposed removal.
     removed_at: Index,
     /// The end of the pause after a search; `None`: there is no pause.
@@ -323,21 +326,16 @@ impl Replica {
         }
         let whole = || self.machine.descriptor().range.clone();
         let range = self.expiry.rest.take().unwrap_or_else(whole);
-        let view = self.machine.shard().view();
+        // Expired rows count too, since their removal may fail.
+        let view = self.machine.shard().view().noting(self.expiry.met.clone());
         let now_ms = self.stamp_ms(now);
         effects.expired_scans.push(ExpiredScan { group: self.group, view, range, now_ms });
     }
 
-    /// Handles the result of a search: the expired keys, the earliest expiry, and the rest of the shard.
-    pub(super) fn expired(
-        &mut self,
-        now: &Now,
-        keys: Vec<Bytes>,
-        earliest_ms: Option<u64>,
-        rest: Option<KeyRange>,
-    ) {
+    /// Handles the result of a search: the expired keys, if any, and the rest of the shard.
+    pub(super) fn expired(&mut self, now: &Now, keys: Vec<Bytes>, rest: Option<KeyRange>) {
         self.expiry.is_searching = false;
-        self.machine.earliest_expiry.note(earliest_ms);
+        self.machine.earliest_expiry.note(self.expiry.met.take_earliest_ms());
         if !self.leads_settled() {
             return;
         }

@@ -105,6 +105,8 @@ pub use error::StoreError;
 pub use gift::Adoption;
 pub use metrics::StoreMetrics;
 pub use options::StoreOptions;
+#[doc(hidden)]
+pub use read::met_expiries::MetExpiries;
 pub use read::pinned_rows::{PinnedChunk, PinnedRows, RowsSum};
 pub use read::read_pool::ReadPool;
 #[doc(hidden)]

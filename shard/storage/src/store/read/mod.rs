@@ -10,6 +10,7 @@ mod cursor;
 mod gap_finder;
 pub(super) mod gaps;
 mod keys_cursor;
+pub(super) mod met_expiries;
 mod middle;
 pub(super) mod pinned_rows;
 pub(super) mod read_pool;

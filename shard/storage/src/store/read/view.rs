@@ -19,6 +19,7 @@ use super::cursor::Cursor;
 use super::gap_finder::GapFinder;
 use super::gaps::Moment;
 use super::keys_cursor::KeysCursor;
+use super::met_expiries::MetExpiries;
 use super::pinned_rows::PinnedRows;
 use crate::pages::{self, PageId};
 use crate::range::KeyRange;
@@ -79,6 +80,7 @@ pub struct View {
     /// The number of memtables that were frozen before the view was loaded.
     freezes: u64,
     is_lasting: bool,
+    met: Option<MetExpiries>,
 }
 
 impl View {
@@ -113,6 +115,7 @@ impl View {
                     evictions,
                     freezes,
                     is_lasting: false,
+                    met: None,
                 };
             }
         }
@@ -122,6 +125,12 @@ impl View {
     /// that expire then or earlier are hidden. Without this call no row is hidden.
     pub fn at(self, now_ms: u64) -> View {
         View { now_ms, ..self }
+    }
+
+    /// The view whose [pages](View::page) note their expiry times in `met`.
+    #[doc(hidden)]
+    pub fn noting(self, met: MetExpiries) -> View {
+        View { met: Some(met), ..self }
     }
 
     /// Fixes the view at the current version: its reads see that version, however late they run. If
@@ -346,7 +355,16 @@ impl View {
     /// As [`View::get`]. A damaged row fails the whole page, so that no caller skips it unnoticed.
     pub fn page(&self, range: &KeyRange, options: PageOptions) -> Result<Page, StoreError> {
         let Some(range) = range.clip(&self.shard.range) else { return Ok(Page::default()) };
-        self.retry_reopened(|view| view.verified(|| view.walk_page(range.clone(), options)))
+        let page =
+            self.retry_reopened(|view| view.verified(|| view.walk_page(range.clone(), options)));
+        match (&self.met, &page) {
+            (Some(met), Ok(page)) => {
+                met.note(page.rows.iter().filter_map(|(_, row)| row.expires_at_ms))
+            }
+            (Some(met), Err(_)) => met.note([0]),
+            (None, _) => {}
+        }
+        page
     }
 
     fn walk_page(&self, range: KeyRange, options: PageOptions) -> Result<Page, StoreError> {

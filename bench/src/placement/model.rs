@@ -183,7 +183,6 @@ impl Model {
     pub(super) fn plan(&mut self) -> Vec<Step> {
         let (nodes, shards, reachable) = (&self.list, &self.shards, &self.reachable);
         let outlook = PlannerInput {
-            size_limits: &BTreeMap::new(),
             view: PlanView { nodes, shards, reachable, catching_up: 0 },
             leaders: &self.leaders,
             figures: &self.figures,

@@ -482,12 +482,14 @@ impl PlacementPlan {
         };
         let layout =
             stored.map(|it| Layout { cells: outlook.cells(&it.cells), ..it }).unwrap_or_default();
-        let steps = outlook.steps_around(&layout, &disputes).into_iter().map(step).collect();
+        let steps = outlook
+            .steps_around(&layout, &disputes, &situation.size_limits)
+            .into_iter()
+            .map(step)
+            .collect();
         let dead = outlook.dead.iter().copied().collect();
-        let held = outlook.held().into_iter().map(|(shard, hold)| PlacementStep {
-            shard,
-            action: "split".to_owned(),
-            reason: hold.to_string(),
+        let held = outlook.held_at(&situation.size_limits).into_iter().map(|(shard, hold)| {
+            PlacementStep { shard, action: "split".to_owned(), reason: hold.to_string() }
         });
         let split_bytes = outlook.policy.split_bytes;
         let (held, Layout { cells, preference }) = (held.collect(), layout);

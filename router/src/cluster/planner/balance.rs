@@ -16,7 +16,7 @@ use super::step::{Action, Hold, Reason, Step};
 use super::voter_sets::voters;
 use super::zones::Zones;
 use super::{Cell, Layout, PlanView, form_cells, leaders, ranges};
-use crate::cluster::planner::policy::{GROWN_BYTES_MAX, Policy};
+use crate::cluster::planner::policy::{GROWN_BYTES_MAX, Policy, SizeLimits};
 use crate::cluster::verify::Disputes;
 use crate::metadata::load_stats::{LoadStats, ShardStats};
 use crate::metadata::node_list::{MemberState, NodeList};
@@ -71,16 +71,23 @@ impl<'v> PlannerInput<'v> {
 
     /// As [`PlannerInput::steps`], but keeps replicas and leaders where `layout` wants them.
     pub fn steps_towards(&self, layout: &Layout) -> Vec<Step> {
-        self.steps_around(layout, &Disputes::new())
+        self.steps_around(layout, &Disputes::new(), &SizeLimits::new())
     }
 
     /// As [`PlannerInput::steps_towards`], but the shards of `disputes` only get back the copies that they lack.
+    /// Those of `size_limits` split at their own size.
     #[doc(hidden)]
-    pub fn steps_around(&self, layout: &Layout, disputes: &Disputes) -> Vec<Step> {
+    pub fn steps_around(
+        &self,
+        layout: &Layout,
+        disputes: &Disputes,
+        size_limits: &SizeLimits,
+    ) -> Vec<Step> {
         let zones = Zones::new(self.figures);
         let nodes = self.nodes(&zones);
         let mut planner = Planner::new(PlanView { nodes: &nodes, ..self.view });
         planner.zones = zones;
+        planner.size_limits.clone_from(size_limits);
         let is_automatic = !self.is_paused && self.silent().is_empty();
         planner.is_automatic = is_automatic;
         for cell in &layout.cells {
@@ -138,7 +145,13 @@ impl<'v> PlannerInput<'v> {
 
     /// The shards that exceed the size limit but cannot split now, with the reasons.
     pub fn held(&self) -> Vec<(GroupId, Hold)> {
-        ranges::held(self)
+        self.held_at(&SizeLimits::new())
+    }
+
+    /// As [`PlannerInput::held`], but the shards of `size_limits` split at their own size.
+    #[doc(hidden)]
+    pub fn held_at(&self, size_limits: &SizeLimits) -> Vec<(GroupId, Hold)> {
+        ranges::held(self, size_limits)
     }
 
     /// The joining nodes that are ready to become members.
@@ -249,8 +262,6 @@ pub struct PlannerInput<'v> {
     pub borders: &'v [Bytes],
     /// The thresholds.
     pub policy: &'v Policy,
-    /// The shards that split at another size than that of `policy`.
-    pub size_limits: &'v BTreeMap<GroupId, u64>,
     /// True if only repairs are wanted.
     pub is_paused: bool,
 }

@@ -17,6 +17,9 @@ pub(super) const GROWN_BYTES_MAX: u64 = 2 << 30;
 /// no higher because a shard has one lane and one merge at a time, and is lost or sent whole.
 const LONE_BYTES: u64 = 32 << 30;
 
+/// The shards that split at another size than that of the [`Policy`].
+pub(super) type SizeLimits = BTreeMap<GroupId, u64>;
+
 /// The thresholds at which shards split, merge and move automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {

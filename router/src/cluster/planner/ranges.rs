@@ -7,7 +7,7 @@
 //! What is absent: the key at which a shard splits (its leader chooses it), and handing keys over.
 
 use super::balance::{PlannerInput, StableShard};
-use super::policy::GROWN_BYTES_MAX;
+use super::policy::{GROWN_BYTES_MAX, SizeLimits};
 use super::state::Planner;
 use super::step::{Action, Hold, Reason, Step};
 use crate::metadata::load_stats::ShardStats;
@@ -44,12 +44,12 @@ pub(super) fn waiting(
 }
 
 /// The shards above the limit of bytes that cannot split now.
-pub(super) fn held(outlook: &PlannerInput<'_>) -> Vec<(GroupId, Hold)> {
+pub(super) fn held(outlook: &PlannerInput<'_>, limits: &SizeLimits) -> Vec<(GroupId, Hold)> {
     let hold = |report: &ShardReport| {
         let figures = outlook.figures.shards.get(&report.descriptor.group)?;
         let (bytes, declined) = (figures.bytes, figures.declined);
         if figures.version != report.descriptor.epoch.version
-            || !is_large(outlook, figures)
+            || !is_large(outlook, limits, figures)
             || declined.is_handing_over()
         {
             return None;
@@ -83,7 +83,7 @@ pub(super) fn before_copies(outlook: &PlannerInput<'_>, planner: &Planner<'_>) -
     };
     let will_split = |figures: &ShardStats| {
         figures.bytes > GROWN_BYTES_MAX
-            && is_large(outlook, figures)
+            && is_large(outlook, &planner.size_limits, figures)
             && (!figures.declined.handover || figures.declined.is_handing_over())
     };
     let (mut large, mut unmeasured) = (Vec::new(), Vec::new());
@@ -101,8 +101,8 @@ pub(super) fn before_copies(outlook: &PlannerInput<'_>, planner: &Planner<'_>) -
     large
 }
 
-fn is_large(outlook: &PlannerInput<'_>, figures: &ShardStats) -> bool {
-    let limit = outlook.size_limits.get(&figures.group).unwrap_or(&outlook.policy.split_bytes);
+fn is_large(outlook: &PlannerInput<'_>, limits: &SizeLimits, figures: &ShardStats) -> bool {
+    let limit = limits.get(&figures.group).unwrap_or(&outlook.policy.split_bytes);
     (1..figures.bytes).contains(limit)
 }
 
@@ -126,7 +126,8 @@ fn due_splits<'s, 'v>(
         if figures.load > load_max && !figures.declined.split_by_load {
             return Some((OrderKind::SplitByLoad, Reason::Hot(figures.load)));
         }
-        is_large(outlook, figures).then_some((OrderKind::SplitBySize, Reason::Large(figures.bytes)))
+        is_large(outlook, &planner.size_limits, figures)
+            .then_some((OrderKind::SplitBySize, Reason::Large(figures.bytes)))
     };
     let due = shards.iter().filter_map(|shard| Some((shard, split(shard)?)));
     // A split needs free space, because rows are copied before the originals are deleted.

@@ -2,6 +2,7 @@
 //!
 //! What is absent: decisions. The other files extend [`Planner`] with them.
 
+use super::policy::SizeLimits;
 use super::voter_sets::{added, mix, odd_up_to};
 use super::zones::Zones;
 use super::{Cell, PlanView};
@@ -55,6 +56,7 @@ pub(super) struct Planner<'v> {
     /// The shards that already have a placement in this plan.
     pub(super) placed: BTreeSet<GroupId>,
     pub(super) zones: Zones,
+    pub(super) size_limits: SizeLimits,
     /// The cells of each node. Empty if shards may be on any nodes.
     pub(super) cells: BTreeMap<NodeId, Vec<&'v Cell>>,
     /// The nodes whose disks have no room for more replicas.
@@ -98,6 +100,7 @@ impl<'v> Planner<'v> {
             ready,
             wanted,
             wanted_of_meta,
+            size_limits: SizeLimits::new(),
             share: None,
             arriving_max: usize::MAX,
             placed: BTreeSet::new(),

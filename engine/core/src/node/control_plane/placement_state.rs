@@ -54,7 +54,8 @@ pub(crate) struct PlacementSnapshot<'p> {
     figures: LoadStats,
     dead: BTreeSet<NodeId>,
     policy: Policy,
-    size_limits: BTreeMap<GroupId, u64>,
+    /// The shards that split at another size than that of the policy.
+    pub(crate) size_limits: BTreeMap<GroupId, u64>,
 }
 
 impl PlacementState {
@@ -226,7 +227,6 @@ impl PlacementSnapshot<'_> {
             dead: &self.dead,
             borders: self.placement_state.changes.record.borders(),
             policy: &self.policy,
-            size_limits: &self.size_limits,
             is_paused,
         }
     }

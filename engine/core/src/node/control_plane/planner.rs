@@ -137,7 +137,7 @@ impl Planner {
                 tracing::debug!(%error, "the cells cannot be stored now");
             }
         }
-        let steps = outlook.steps_around(&layout, &inputs.disputes);
+        let steps = outlook.steps_around(&layout, &inputs.disputes, &situation.size_limits);
         let (at, rest) = (Instant::now(), REST_PER_SHARD * situation.shards.len() as u32);
         self.idle = steps.is_empty().then_some(EmptyPlan { inputs, changes: counted, at, rest });
         self.planned = announce(placement_state, &situation, &steps, &self.planned);

@@ -63,16 +63,7 @@ impl Measured {
         let Measured { figures, leaders, dead, borders, is_paused, .. } = self;
         let (policy, is_paused) = (&self.policy(), *is_paused);
         self.cluster.view(|view| {
-            look(&PlannerInput {
-                view: *view,
-                leaders,
-                figures,
-                dead,
-                borders,
-                policy,
-                size_limits: &BTreeMap::new(),
-                is_paused,
-            })
+            look(&PlannerInput { view: *view, leaders, figures, dead, borders, policy, is_paused })
         })
     }
 
@@ -185,7 +176,8 @@ fn large_shards_that_do_not_split_say_why() {
 fn a_disputed_shard_only_gets_back_lost_copies() {
     let disputes = [(GroupId(1), Default::default())].into();
     let plan = |measured: &Measured| -> Vec<String> {
-        let steps = measured.look(|it| it.steps_around(&Layout::default(), &disputes));
+        let steps =
+            measured.look(|it| it.steps_around(&Layout::default(), &disputes, &BTreeMap::new()));
         let own = steps.iter().filter(|step| step.group == GroupId(1));
         own.map(|step| step.action.describe(&measured.cluster.shards[&step.group])).collect()
     };
@@ -300,7 +292,13 @@ fn a_lone_node_splits_late_except_for_shards_with_a_limit_of_their_own() {
         measured.shard(shard).bytes = gib << 30;
     }
     let (policy, size_limits) = (&measured.policy().alone(), &[(GroupId(3), 2 << 30)].into());
-    let steps = measured.look(|it| PlannerInput { policy, size_limits, ..*it }.steps());
+    let steps = measured.look(|it| {
+        PlannerInput { policy, ..*it }.steps_around(
+            &Default::default(),
+            &Default::default(),
+            size_limits,
+        )
+    });
     assert_eq!(steps.iter().map(|it| it.group.0).collect::<Vec<_>>(), [1, 3]);
 }
 

@@ -46,7 +46,7 @@
 //! | `trees` | upkeep that only tables in redb need |
 //!
 //! Beside them, `shard` and `stack` are one shard for its writer, `row` is the stored form of a row, `gift` passes tables
-//! to another shard, and `key_counts` tells keys from pages of collections.
+//! to another shard, `bad_blocks` names lost keys, and `key_counts` tells keys from pages of collections.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -68,6 +68,7 @@ use crate::GroupId;
 use crate::range::KeyRange;
 
 mod awaited;
+mod bad_blocks;
 mod catalog;
 mod checkpoint;
 mod core;
@@ -131,6 +132,23 @@ pub use transfer::import::{Import, ImportDone, ImportEnd};
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<StoreShared>,
+}
+
+/// A handle that does not keep its store open.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct WeakStore(Weak<StoreShared>);
+
+impl WeakStore {
+    /// A weak handle to `store`.
+    pub fn of(store: &Store) -> WeakStore {
+        WeakStore(Arc::downgrade(&store.shared))
+    }
+
+    /// The store, unless all its handles were dropped.
+    pub fn upgrade(&self) -> Option<Store> {
+        self.0.upgrade().map(|shared| Store { shared })
+    }
 }
 
 struct StoreShared {

@@ -291,9 +291,9 @@ fn deleting_the_range_of_a_bad_block_saves_all_other_rows() {
     fs::write(oldest, bytes).unwrap();
 
     let mut node = Node::open(dir);
-    let error = node.store.check_table_files(GROUP).unwrap_err().to_string();
-    let [_, start, _, end, _] = error.split('"').collect::<Vec<_>>()[..] else { panic!("{error}") };
-    let lost = KeyRange::new(start.to_owned(), Some(end.to_owned().into()));
+    node.store.check_table_files(GROUP).unwrap_err();
+    let lost =
+        node.store.lost_keys(GROUP, node.store.bad_blocks()[&GROUP].clone()).unwrap().unwrap();
     node.flush(vec![RowChange::DeleteRange(lost.clone())]);
 
     let node = node.restart();

@@ -44,7 +44,8 @@ pub(crate) struct TableFiles {
     is_allowed: AtomicBool,
     /// The store's id is committed.
     is_switched: AtomicBool,
-    has_warned: AtomicBool,
+    /// Why the last attempt to convert tables has not begun, with the remedy.
+    pub(crate) obstacle: Mutex<Option<String>>,
     /// False for a short-lived copy, whose disk has better uses than a conversion.
     pub(crate) converts: AtomicBool,
     /// Files that records referred to when the store was opened, but that were not there, or cut.
@@ -91,7 +92,7 @@ impl TableFiles {
             folder,
             is_allowed: AtomicBool::new(false),
             is_switched: AtomicBool::new(loaded.store_id.is_some()),
-            has_warned: AtomicBool::new(false),
+            obstacle: Mutex::default(),
             preserved: Mutex::default(),
             converts: AtomicBool::new(true),
             uses: Mutex::default(),
@@ -189,10 +190,11 @@ impl RedbFile {
                 Ok(Committed::unchanged(current))
             })?;
             files.is_switched.store(true, Relaxed);
+            *files.obstacle.lock() = None;
             tracing::info!("large shards are stored in table files from now on");
             return Ok(());
         };
-        if !files.has_warned.swap(true, Relaxed) {
+        if files.obstacle.lock().replace(obstacle.clone()).is_none() {
             tracing::warn!(
                 "large shards stay in the redb file, which is larger and slower than table files; {obstacle}"
             );

@@ -14,6 +14,7 @@ use crate::range::KeyRange;
 use crate::store::error::{StoreError, guarded};
 use crate::store::record::Extent;
 use crate::store::snapshot::shard_rows::ShardRows;
+use crate::store::table::totals::Totals;
 use crate::store::trees::cut::read_parts;
 
 /// A range is cut out if it has 1/`CUT_SHARE` of the bytes of a table. For a smaller one, tombstones
@@ -113,13 +114,34 @@ fn cut(
     let kept: Vec<KeyRange> =
         KeyRange::gaps_between(deleted.iter()).iter().filter_map(inside).collect();
     let totals = match extent.table.is_file() {
-        true => unless_damaged(kept.iter().map(|part| rows.totals_in(position, part)).collect())?,
+        true => {
+            unless_damaged(kept.iter().map(|part| totals_of_part(rows, position, part)).collect())?
+        }
         false => read_parts(rows, (position, whole), &kept, &deleted, piece_bytes)?,
     };
     let Some(totals) = totals else { return Ok(None) };
     let kept = kept.into_iter().zip(totals).filter(|(_, totals)| totals.rows > 0);
     let part = |(clip, totals)| extent.part(clip, Some(totals));
     Ok(Some(kept.map(part).collect()))
+}
+
+/// The totals of a part of a file's extent. Those of its last part do not depend on its last block, so that several bad
+/// blocks can be cut out in key order.
+fn totals_of_part(
+    rows: &ShardRows,
+    position: usize,
+    part: &KeyRange,
+) -> Result<Totals, StoreError> {
+    let clip = &rows.state.extents[position].clip;
+    match rows.totals_in(position, part) {
+        Err(StoreError::Corrupt { .. }) if part.end == clip.end => {
+            let before = KeyRange::new(clip.start.clone(), Some(part.start.clone()));
+            let mut totals = rows.totals_in(position, clip)?;
+            totals.remove_all(&rows.totals_in(position, &before)?);
+            Ok(totals)
+        }
+        totals => totals,
+    }
 }
 
 /// A bad block at a bound of a clip may lie far from the deleted rows, which then get tombstones.

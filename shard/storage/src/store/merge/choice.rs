@@ -33,6 +33,13 @@ impl Store {
         self.redb().files.converts.store(false, Ordering::Relaxed);
     }
 
+    /// Why large shards stay in redb although they may have files, with the remedy.
+    #[doc(hidden)]
+    pub fn conversion_obstacle(&self) -> Option<String> {
+        let has_unconverted = self.metrics().files.unconverted_bytes.get() > 0;
+        self.redb().files.obstacle.lock().clone().filter(|_| has_unconverted)
+    }
+
     /// The next steps, each of another shard, and whether checkpoints have to wait for them. The shards in `busy` are
     /// left out.
     pub(crate) fn next_merges(
@@ -40,6 +47,7 @@ impl Store {
         plan: &mut MergePlan,
         mut busy: Vec<GroupId>,
     ) -> Option<(Vec<LevelMerge>, bool)> {
+        self.forget_removed_blocks().into_iter().for_each(|group| plan.end_refusal(group));
         let (first, is_urgent) = self.next_merge(plan, &busy)?;
         // Each step takes space before it frees any, and redb has one writer.
         let is_alone = self.scarce_bytes().is_some() || !self.redb().writes_files();
@@ -129,6 +137,12 @@ impl Store {
             redb.unconverted(snapshot).filter(|state| may_rewrite(state.group)).find_map(first)?;
         let has_room =
             redb.file.space().is_none_or(|space| space.free >= redb.conversion_reserve());
+        if redb.files.store_id().is_some() {
+            let mib = redb.conversion_reserve().div_ceil(1 << 20);
+            *redb.files.obstacle.lock() = (!has_room).then(|| {
+                format!("the conversion goes on by itself once {mib} MiB of disk are free")
+            });
+        }
         (has_room && redb.files.converts.load(Ordering::Relaxed) && redb.writes_files())
             .then_some(merge)
     }

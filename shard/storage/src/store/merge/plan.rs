@@ -346,6 +346,11 @@ impl MergePlan {
         }
     }
 
+    /// Lets `group` merge again, since damage was removed.
+    pub(super) fn end_refusal(&mut self, group: GroupId) {
+        self.refused.remove(&group);
+    }
+
     /// True if a step has met damage in this generation of `group`.
     pub(super) fn has_refused(&self, group: GroupId, generation: u64) -> bool {
         self.refused.get(&group).is_some_and(|refusal| refusal.generation == generation)

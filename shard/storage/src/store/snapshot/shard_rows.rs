@@ -154,6 +154,19 @@ impl ShardRows {
             .collect()
     }
 
+    /// The keys of the bad blocks at `key` in all levels, each within its clip.
+    pub(crate) fn bad_blocks_at(&self, key: &[u8]) -> Result<Vec<KeyRange>, StoreError> {
+        let mut blocks = Vec::new();
+        for position in
+            self.levels.iter().filter_map(|level| position_of(&self.state.extents, level, key))
+        {
+            let block =
+                self.read_file(position, |file| file.bad_block_at(key)).transpose()?.flatten();
+            blocks.extend(block.and_then(|keys| keys.clip(&self.state.extents[position].clip)));
+        }
+        Ok(blocks)
+    }
+
     /// Totals of the entries of an extent in `range`. A table in redb is scanned for them, without verifying it.
     pub(crate) fn totals_in(
         &self,
@@ -179,7 +192,9 @@ impl ShardRows {
         let hash = if self.state.has_levels() { bloom::hash(key) } else { 0 };
         for level in levels {
             let Some(position) = position_of(&self.state.extents, level, key) else { continue };
-            let read = match self.read_file(position, |file| file.get(key, hash)) {
+            let read = match self
+                .read_file(position, |file| file.get(key, hash).map_err(|it| it.at(key)))
+            {
                 Some(Ok(None)) => continue,
                 Some(Ok(Some(entry))) => self.decode(position, key, entry.stored()),
                 Some(Err(_)) if planted(Mutation::ReadBelowBadBlock) => continue,
@@ -336,7 +351,9 @@ impl ShardRows {
         clip: &KeyRange,
         reverse: bool,
     ) -> Result<Walk, StoreError> {
-        if let Some(rows) = self.read_file(position, |file| file.walk(clip.clone(), reverse)) {
+        if let Some(rows) = self.read_file(position, |file| {
+            file.walk(clip.clone(), reverse).map_err(|it| it.at(&clip.start))
+        }) {
             return Ok(Walk::File { rows: rows?, group: self.state.group });
         }
         let rows = self.table(position, &mut None)?.range::<&[u8]>(clip.bounds());

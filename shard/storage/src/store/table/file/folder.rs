@@ -16,6 +16,7 @@ use prometheus::IntCounter;
 
 use super::cache::BlockCache;
 use super::descriptor::Descriptor;
+use super::failed_reads::FailedReads;
 use super::layout::Seal;
 use super::reader::{ReadError, TableFile};
 use crate::fs::{File, FileSystem};
@@ -44,6 +45,7 @@ pub(crate) struct TableFolder {
     is_created: AtomicBool,
     has_unsynced_names: AtomicBool,
     is_closed: AtomicBool,
+    pub(crate) failed_reads: FailedReads,
     pub(super) cache: BlockCache,
     pub(super) metrics: FileMetrics,
     pub(super) corruptions_total: IntCounter,
@@ -100,6 +102,7 @@ impl TableFolder {
             is_created: AtomicBool::new(false),
             has_unsynced_names: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
+            failed_reads: FailedReads::default(),
             cache: BlockCache::new(cache_bytes),
             metrics: metrics.files.clone(),
             corruptions_total: metrics.corruptions_total.clone(),
@@ -158,6 +161,10 @@ impl TableFolder {
 
     pub(crate) fn mark_damaged(&self, id: TableId) {
         self.files.lock().damaged.insert(id);
+    }
+
+    pub(crate) fn forget_damage(&self, id: TableId) {
+        self.files.lock().damaged.remove(&id);
     }
 
     /// True once a merge has met damage in the file.

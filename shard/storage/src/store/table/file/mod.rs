@@ -10,7 +10,7 @@
 //!
 //! * `block`, `layout`: the bytes, which `docs/internals/formats/table-file.md` describes.
 //! * `writer`, `reader`: one file. `lone` opens them to the fuzzer.
-//! * `folder`: all files of a store, who holds them, and their removal.
+//! * `folder`: all files of a store, who holds them, and their removal. `failed_reads`: where they are damaged.
 //! * `cache`, `descriptor`: the blocks that stay in memory, and the files that stay open.
 //!
 //! What is absent: records, and whether a file may be removed now (`catalog`).
@@ -18,6 +18,7 @@
 pub(crate) mod block;
 mod cache;
 mod descriptor;
+mod failed_reads;
 pub(crate) mod folder;
 pub(crate) mod layout;
 pub(crate) mod lone;

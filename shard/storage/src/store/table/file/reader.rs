@@ -33,6 +33,8 @@ const COMPRESSION_MAX: u64 = 255;
 pub(crate) enum ReadError {
     /// The file is not what was written.
     Damage(String),
+    /// As `Damage`, which hides the entry under this key, if there is one.
+    Loss(String, Bytes),
     /// The operating system failed, which says nothing about the content.
     Io(io::Error),
     /// The store is closed.
@@ -40,15 +42,10 @@ pub(crate) enum ReadError {
 }
 
 impl ReadError {
-    /// Adds the range of the lost rows to a description of damage. Not for clients, who may lack the right to see keys.
-    fn losing(self, keys: &KeyRange) -> ReadError {
+    /// Records that damage has kept a reader from `key`.
+    pub(crate) fn at(self, key: &[u8]) -> ReadError {
         let ReadError::Damage(what) = self else { return self };
-        let quoted = |key: &Bytes| format!("\"{}\"", key.escape_ascii());
-        let end = keys.end.as_ref().map_or("the end".to_owned(), quoted);
-        ReadError::Damage(format!(
-            "{what}, which loses the keys from {} up to {end}",
-            quoted(&keys.start)
-        ))
+        ReadError::Loss(what, Bytes::copy_from_slice(key))
     }
 }
 
@@ -163,9 +160,9 @@ impl TableFile {
         Ok(self.summary.get_or_init(|| summary))
     }
 
-    /// Reads every block for `clip` past the cache, which verifies it. Damage that loses rows names their range.
+    /// Reads every block for `clip` past the cache, which verifies it.
     pub(crate) fn check(&self, clip: &KeyRange) -> Result<(), ReadError> {
-        let footer = self.footer().map_err(|error| error.losing(clip))?;
+        let footer = self.footer().map_err(|error| error.at(&clip.start))?;
         self.check_block(footer.root, 1, clip)?;
         self.read(footer.summary).map(drop)
     }
@@ -176,7 +173,7 @@ impl TableFile {
         depth: usize,
         keys: &KeyRange,
     ) -> Result<(), ReadError> {
-        let block = self.read(address).map_err(|error| error.losing(keys))?;
+        let block = self.read(address).map_err(|error| error.at(&keys.start))?;
         let block = Block::parse(block).ok_or_else(malformed)?;
         let separator = |at| Bytes::copy_from_slice(block.key(at));
         let mut ahead = ReadAhead::default();
@@ -193,12 +190,38 @@ impl TableFile {
         Ok(())
     }
 
+    /// The keys of the bad block or index on the way to `key`, if there is one. Reads past the cache.
+    pub(crate) fn bad_block_at(&self, key: &[u8]) -> Result<Option<KeyRange>, ReadError> {
+        let mut keys = KeyRange::whole();
+        let mut descend = || -> Result<(), ReadError> {
+            let mut address = self.footer()?.root;
+            for _ in 1..DEPTH {
+                let index = Block::parse(self.read(address)?).ok_or_else(malformed)?;
+                let at = index.floor(key).ok_or_else(malformed)?;
+                keys.start = Bytes::copy_from_slice(index.key(at));
+                if at + 1 < index.len() {
+                    keys.end = Some(Bytes::copy_from_slice(index.key(at + 1)));
+                }
+                address = child_at(&index, at)?.address;
+            }
+            self.read(address).map(drop)
+        };
+        match descend() {
+            Err(ReadError::Damage(_)) => Ok(Some(keys)),
+            read => read.map(|()| None),
+        }
+    }
+
     /// Counts a failure of a reader of `group`, and returns the error that names shard and file.
     pub(crate) fn failed(&self, group: GroupId, error: ReadError) -> StoreError {
         match error {
             ReadError::Damage(what) => {
                 self.folder.corruptions_total.inc();
                 StoreError::Corrupt { group, table: self.id.name(), what }
+            }
+            ReadError::Loss(what, key) => {
+                self.folder.failed_reads.note(group, self.id, &key);
+                self.failed(group, ReadError::Damage(what))
             }
             ReadError::Io(error) => self.folder.file_error(self.id, error),
             ReadError::Closed => StoreError::Reopened,
@@ -313,6 +336,15 @@ pub(crate) struct FileWalk {
 }
 
 impl FileWalk {
+    /// A key of the scan's range in the block at which it has failed.
+    pub(crate) fn failed_key(&self) -> &[u8] {
+        let separator = self.path.last().and_then(|(index, left)| {
+            let at = if self.reverse { left.clone().next_back() } else { left.clone().next() };
+            at.map(|at| index.key(at))
+        });
+        separator.unwrap_or_default().max(&self.range.start[..])
+    }
+
     /// The next entry. After an error the scan stays before the block that failed.
     #[inline]
     pub(crate) fn next(&mut self) -> Result<Option<Entry>, ReadError> {

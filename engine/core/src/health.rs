@@ -15,6 +15,7 @@ use crate::identity::lost_directory::LOST_DIRECTORY;
 use flotilla_router::cluster::verify::{Difference, VerifyStatus};
 use flotilla_router::transport::{PeerStatus, TcpTransport};
 use flotilla_shard::{GroupId, Lanes, NodeId, ShardLag};
+use flotilla_storage::store::WeakStore;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGauge, Registry};
@@ -60,6 +61,11 @@ pub struct Health {
     /// A file of the data directory that was deleted or replaced while the node ran. The node stores no more writes, and
     /// may lose its data when it stops: call [`Engine::backup_to`](crate::Engine::backup_to) first.
     pub lost_file: Option<PathBuf>,
+    /// Shards without another voter in which a read has met a bad block since the node started. Some keys cannot be read,
+    /// and backups fail: see `docs/operate/repair.md#a-bad-block`.
+    pub bad_blocks: Vec<GroupId>,
+    /// Why large shards are not converted to table files, with the remedy. They work, but are larger and slower.
+    pub conversion_obstacle: Option<String>,
     /// Reasons why the node leads no shard.
     pub leads_nothing: Vec<String>,
     /// Reasons why the node transfers its leaderships where it can.
@@ -126,6 +132,8 @@ impl Health {
             && self.is_disk_shared == other.is_disk_shared
             && self.is_disk_slow == other.is_disk_slow
             && self.lost_file == other.lost_file
+            && self.bad_blocks == other.bad_blocks
+            && self.conversion_obstacle.is_some() == other.conversion_obstacle.is_some()
             && self.leads_nothing == other.leads_nothing
             && self.rather_follows == other.rather_follows
             && self.claimed == other.claimed
@@ -154,6 +162,8 @@ impl Health {
             is_disk_shared: lanes.is_disk_shared(),
             is_disk_slow: speed.is_slow(),
             lost_file: None,
+            bad_blocks: Vec::new(),
+            conversion_obstacle: None,
             leads_nothing: lanes.forbidden(),
             rather_follows: lanes.reluctant(),
             differences: Vec::new(),
@@ -185,6 +195,7 @@ pub(crate) struct HealthSource {
     speed: DiskSpeed,
     lost: LostFile,
     verified: VerifyStatus,
+    pub(crate) store: WeakStore,
 }
 
 impl HealthSource {
@@ -194,8 +205,9 @@ impl HealthSource {
         speed: DiskSpeed,
         lost: LostFile,
         verified: VerifyStatus,
+        store: WeakStore,
     ) -> HealthSource {
-        HealthSource { lanes, port: Arc::downgrade(port), speed, lost, verified }
+        HealthSource { lanes, port: Arc::downgrade(port), speed, lost, verified, store }
     }
 
     /// Reads the present health.
@@ -205,7 +217,18 @@ impl HealthSource {
         let peers = transport.map_or_else(Vec::new, |transport| transport.peers());
         let claim = transport.and_then(|transport| transport.claim());
         let (differences, lost_file) = (self.verified.findings(), self.lost.get().cloned());
-        Health { differences, lost_file, ..Health::of(&self.lanes, &self.speed, &peers, claim) }
+        let store = self.store.upgrade();
+        let bad_blocks = store.iter().flat_map(|store| store.bad_blocks().into_keys());
+        let is_alone = |group: &GroupId| {
+            self.lanes.report(*group).is_some_and(|it| it.members.voters.len() == 1)
+        };
+        Health {
+            differences,
+            lost_file,
+            bad_blocks: bad_blocks.filter(is_alone).collect(),
+            conversion_obstacle: store.as_ref().and_then(|store| store.conversion_obstacle()),
+            ..Health::of(&self.lanes, &self.speed, &peers, claim)
+        }
     }
 
     /// Registers metrics that read the health.

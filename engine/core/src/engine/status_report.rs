@@ -136,6 +136,8 @@ fn health(status: &Status, node: &Node) -> String {
         disk_shared: health.is_disk_shared,
         disk_slow: health.is_disk_slow,
         lost_file: optional(health.lost_file.as_ref().map(|it| text(it.display().to_string()))),
+        bad_blocks: list(health.bad_blocks.iter().map(|group| group.0)),
+        conversion_obstacle: optional(health.conversion_obstacle.as_ref().map(text)),
         leads_nothing: list(health.leads_nothing.iter().map(text)),
         rather_follows: list(health.rather_follows.iter().map(text)),
         copies: status.copies,

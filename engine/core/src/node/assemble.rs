@@ -47,7 +47,7 @@ use flotilla_storage::journal::{
     Completion, Journal, JournalError, JournalHealth, JournalMetrics, JournalOptions, JournalThread,
 };
 use flotilla_storage::store::{
-    CheckpointCompletion, Checkpointer, ReadPool, Store, StoreMetrics, StoreOptions,
+    CheckpointCompletion, Checkpointer, ReadPool, Store, StoreMetrics, StoreOptions, WeakStore,
 };
 use parking_lot::Mutex;
 use prometheus::Registry;
@@ -120,7 +120,7 @@ pub(super) async fn assemble(
     let connected = connect(&options, &opener)?;
     let local = connected.local.clone().map(|network| (network, options.node_id));
     let lifecycle = start_lifecycle(&options, &directory, inventory, &store, &outbox, &lanes)?;
-    let to_watch = DiskUsers { journal: handle.health(), syncs, store, room };
+    let to_watch = DiskUsers { journal: handle.health(), syncs, store: store.clone(), room };
     let disk = watch_disk(&options, &directory, &lanes, to_watch, &registry)?;
     let files = file_watch::start(options.node_id, files, &router, &lanes).map_err(failed)?;
     let calls = start_interpreter(&options, &router, &lanes, &registry)?;
@@ -139,7 +139,7 @@ pub(super) async fn assemble(
     lanes.open(wiring, replicas).await;
     opener.stale_check.opened();
     router.learn(lanes.descriptors());
-    let health = report_health(&lanes, &router, &opener.port, &disk, &directory, &registry)?;
+    let health = report_health(&lanes, &router, &opener.port, &disk, store, &directory, &registry)?;
     announce(&options, &bootstrap, &directory, &lanes);
     let balance =
         LeaderBalance::start(&options, opener.placement_state(), calls.clone(), &registry)
@@ -256,6 +256,7 @@ fn report_health(
     router: &Router,
     port: &PeerPort,
     disk: &DiskMonitor,
+    store: Store,
     directory: &Directory,
     registry: &Registry,
 ) -> Result<HealthSource, Error> {
@@ -263,7 +264,14 @@ fn report_health(
     crate::metrics::register(registry, move || watched.statuses()).map_err(failed)?;
     lanes.diagnosis().register(registry).map_err(failed)?;
     let lost = directory.lost_file();
-    let health = HealthSource::new(lanes.clone(), port, disk.speed(), lost, router.verify_status());
+    let health = HealthSource::new(
+        lanes.clone(),
+        port,
+        disk.speed(),
+        lost,
+        router.verify_status(),
+        WeakStore::of(&store),
+    );
     health.clone().register(registry)?;
     Ok(health)
 }

@@ -131,6 +131,12 @@ pub struct HealthView {
     /// A file that was deleted or replaced while the node ran. The node stores no more writes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_file: Option<String>,
+    /// Shards without another voter in which a read has met a bad block.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub bad_blocks: Vec<u64>,
+    /// Why large shards are not converted to table files, with the remedy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conversion_obstacle: Option<String>,
     /// Why the node leads no shard.
     pub leads_nothing: Vec<String>,
     /// Why the node leaves leadership to other nodes where possible.
@@ -283,6 +289,8 @@ impl From<&Health> for HealthView {
             disk_shared: health.is_disk_shared,
             disk_slow: health.is_disk_slow,
             lost_file: health.lost_file.as_ref().map(|path| path.display().to_string()),
+            bad_blocks: health.bad_blocks.iter().map(|group| group.0).collect(),
+            conversion_obstacle: health.conversion_obstacle.clone(),
             leads_nothing: health.leads_nothing.clone(),
             rather_follows: health.rather_follows.clone(),
             claimed: health.claimed.clone(),

@@ -64,6 +64,10 @@ pub(super) enum Problem {
     Suspect { node: u64, shards: Vec<u64> },
     /// Replicas have damaged rows, and wait for snapshots.
     Damaged { node: u64, shards: Vec<u64> },
+    /// The only voters of these shards have a bad block in a table file.
+    BadBlock { node: u64, shards: Vec<u64> },
+    /// The node's large shards are not converted to table files.
+    Unconverted { node: u64, obstacle: String },
     /// Replicas are installing snapshots.
     Installing { node: u64, shards: Vec<u64> },
     /// The node's leaders stall writes until the store's compaction has caught up.

@@ -29,6 +29,8 @@ pub(super) fn detect(report: &NodeReport) -> Vec<Problem> {
         (entries > 0).then_some(Problem::Unapplied { node, entries }),
         some(&view.suspect).map(|shards| Problem::Suspect { node, shards }),
         some(&view.damaged).map(|shards| Problem::Damaged { node, shards }),
+        some(&health.bad_blocks).map(|shards| Problem::BadBlock { node, shards }),
+        health.conversion_obstacle.clone().map(|obstacle| Problem::Unconverted { node, obstacle }),
         some(&view.installing).map(|shards| Problem::Installing { node, shards }),
         some(&health.stalled).map(|shards| Problem::Stalled { node, shards }),
         health.oldest_lock.map(Problem::OldLock),

@@ -53,6 +53,8 @@ pub struct Verdict {
     pub full_nodes: Vec<u64>,
     /// Running nodes whose files were deleted or replaced.
     pub lost_file_nodes: Vec<u64>,
+    /// Nodes with a bad block that no other replica can replace.
+    pub bad_block_nodes: Vec<u64>,
     /// Nodes whose disks are so slow that writes which need them wait.
     pub slow_nodes: Vec<u64>,
     /// Nodes that were started and are still opening their data.
@@ -121,6 +123,7 @@ impl Verdict {
             &self.behind_nodes,
             &self.full_nodes,
             &self.lost_file_nodes,
+            &self.bad_block_nodes,
             &self.slow_nodes,
             &self.claimed_nodes,
         ];
@@ -161,6 +164,7 @@ impl Verdict {
             behind_nodes: Vec::new(),
             full_nodes: Vec::new(),
             lost_file_nodes: Vec::new(),
+            bad_block_nodes: Vec::new(),
             slow_nodes: Vec::new(),
             opening_nodes: Vec::new(),
             joining_nodes: Vec::new(),
@@ -201,6 +205,7 @@ impl Verdict {
             Problem::Behind { node } => insert(&mut self.behind_nodes, *node),
             Problem::DiskFull { node, .. } => insert(&mut self.full_nodes, *node),
             Problem::FileLost { node, .. } => insert(&mut self.lost_file_nodes, *node),
+            Problem::BadBlock { node, .. } => insert(&mut self.bad_block_nodes, *node),
             Problem::DiskSlow { node } => insert(&mut self.slow_nodes, *node),
             Problem::Opening { node } => insert(&mut self.opening_nodes, *node),
             Problem::Joining { node } => insert(&mut self.joining_nodes, *node),
@@ -299,6 +304,7 @@ impl Verdict {
         }
         for (nodes, words) in [
             (&self.lost_file_nodes, "files deleted or replaced"),
+            (&self.bad_block_nodes, "bad block"),
             (&self.missing_nodes, "not reached"),
             (&self.stopping_nodes, "stopping"),
             (&self.unlinked_nodes, "connected in one direction only"),

@@ -22,7 +22,7 @@ use crate::admin::health::full_disk_remedy;
 fn order(problem: &Problem) -> (u8, Option<u64>) {
     match problem {
         Problem::NoMajority { .. } => (0, None),
-        Problem::FileLost { node, .. } => (0, Some(*node)),
+        Problem::FileLost { node, .. } | Problem::BadBlock { node, .. } => (0, Some(*node)),
         Problem::Leaderless { .. } => (1, None),
         Problem::Outage(_) | Problem::Unreplaced { .. } | Problem::Vacated { .. } => (2, None),
         Problem::ZoneNeeded(_) | Problem::Difference(_) => (3, None),
@@ -155,6 +155,7 @@ fn node_finding(problem: &Problem) -> Option<String> {
             )
         }
         Problem::FileLost { node, file } => format!("Node {node} {}.", without_file(file)),
+        Problem::BadBlock { node, shards } => format!("Node {node} {}.", with_bad_block(shards)),
         Problem::DiskFillsUp { node, free_bytes, left } => {
             let minutes = left.as_secs().div_ceil(60).max(1);
             let left = humantime::format_duration(Duration::from_secs(minutes * 60));
@@ -259,6 +260,10 @@ pub(super) fn note(problem: &Problem) -> Option<String> {
         }
         Problem::Difference(difference) => difference.to_string(),
         Problem::FileLost { node, file } => format!("node {node} {}", without_file(file)),
+        Problem::BadBlock { node, shards } => format!("node {node} {}", with_bad_block(shards)),
+        Problem::Unconverted { node, obstacle } => format!(
+            "node {node} keeps large shards in store.redb, which is larger and slower than table files; {obstacle}"
+        ),
         Problem::Unapplied { node, entries } => {
             format!("node {node} has not applied {entries} committed entries yet")
         }
@@ -282,6 +287,7 @@ pub(in crate::admin) fn node_labels(problems: &[Problem]) -> BTreeMap<u64, Vec<S
             Problem::NoStatistics { node, reason, .. } => (node, reason.clone()),
             Problem::DiskFull { node, .. } => (node, "disk full".to_owned()),
             Problem::FileLost { node, .. } => (node, "files deleted or replaced".to_owned()),
+            Problem::BadBlock { node, .. } => (node, "has a bad block".to_owned()),
             Problem::DiskSlow { node } => (node, "disk slow".to_owned()),
             Problem::Stalled { node, .. } => (node, "writes wait for the store".to_owned()),
             Problem::Lag { node, entries: Some(_), .. } => (node, "behind".to_owned()),
@@ -306,6 +312,7 @@ pub(in crate::admin) fn shard_labels(problems: &[Problem]) -> BTreeMap<u64, Vec<
             Problem::Damaged { node, shards } => {
                 (node, shards, "has damaged rows, and waits for a snapshot")
             }
+            Problem::BadBlock { node, shards } => (node, shards, "has a bad block"),
             Problem::Installing { node, shards } => (node, shards, "installs a snapshot"),
             Problem::Stalled { node, shards } => {
                 (node, shards, "holds writes back until the store has merged earlier ones")
@@ -327,6 +334,14 @@ fn without_file(file: &str) -> String {
     format!(
         "stores no writes: {file} was deleted or replaced. It may lose its data when it stops, so run \
          `flotilla backup create` first (docs/operate/repair.md#deleted-files)"
+    )
+}
+
+fn with_bad_block(shards: &[u64]) -> String {
+    format!(
+        "has a bad block in shard {}: its keys cannot be read, and backups fail. Restore a backup, or stop the node and \
+         run `flotilla inspect store`, which says how to give them up (docs/operate/repair.md#a-bad-block)",
+        listed(shards)
     )
 }
 

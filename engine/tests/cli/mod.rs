@@ -24,6 +24,7 @@ mod secrets;
 mod shard_clocks;
 mod shards;
 mod staged_imports;
+mod table_files;
 mod text;
 mod typed;
 

@@ -19,6 +19,8 @@ pub mod slow_disk;
 #[cfg(feature = "server")]
 pub mod http;
 #[cfg(feature = "server")]
+pub mod large_shard;
+#[cfg(feature = "server")]
 mod process;
 #[cfg(feature = "server")]
 mod resp;

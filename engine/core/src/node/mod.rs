@@ -379,6 +379,11 @@ impl Node {
         self.health.read()
     }
 
+    /// The store; `None` once the node has stopped.
+    pub(crate) fn store(&self) -> Option<flotilla_storage::store::Store> {
+        self.health.store.upgrade()
+    }
+
     /// The progress towards the next data format; `None` once the node stops.
     pub(crate) fn upgrade_status(&self) -> Option<UpgradeStatus> {
         self.parts.lock().as_ref().map(|parts| parts.upgrade.status())

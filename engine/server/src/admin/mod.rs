@@ -15,17 +15,19 @@
 //! | `/recover` | POST plans or runs a forced recovery from quorum loss ([`recover`]) |
 //! | `/backup` | POST reads the rows of all shards as of one moment ([`backup`]) |
 //! | `/shards` | the shards of the cluster, as JSON ([`shards`]); POST splits and merges them |
+//! | `/shards/discard` | POST deletes the keys of a bad block |
 //! | `/upgrade` | progress towards the next format, as JSON ([`upgrade`]); POST changes it |
 //! | `/verify` | progress and result of a comparison of all replicas, as JSON ([`verify`]); POST starts one |
 //! | `/console` | a page for browsers, to which `/` redirects ([`console`]) |
 //!
-//! `/backup`, `/recover`, `/restore` and `/restore/rows` take only POST. `/nodes`, `/placement`, `/shards`, `/upgrade`
+//! `/backup`, `/recover`, `/restore`, `/restore/rows` and `/shards/discard` take only POST.
+//! `/nodes`, `/placement`, `/shards`, `/upgrade`
 //! and `/verify` take POST besides GET and HEAD, and the rest only GET and HEAD. Other methods are 405, other paths 404.
 //!
 //! Invariants:
 //!
 //! * Only `/nodes`, `/placement`, `/restore`, `/recover`, `/shards`, `/upgrade` and `/verify` change anything,
-//!   and no route writes to a key that clients have written.
+//!   and only `/shards/discard` changes keys that clients have written.
 //! * Metrics are gathered on a blocking thread and never delay the lanes.
 //! * The number of connections is limited, and new ones displace unauthenticated ones, so that
 //!   health probes can always connect.
@@ -223,6 +225,7 @@ fn routes(node: Arc<dyn AdminNode>) -> Router {
         .route("/restore", route_post(restore::order))
         .route("/restore/rows", route_post(restore::rows))
         .route("/shards", route_get(shards::show).post(shards::order))
+        .route("/shards/discard", route_post(shards::discard))
         .route("/upgrade", route_get(upgrade::show).post(upgrade::order))
         .route(
             "/verify",

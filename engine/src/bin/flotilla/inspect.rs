@@ -6,7 +6,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use flotilla::splits::escape_key;
+use flotilla::splits::{escape_key, escape_range};
+use flotilla_engine::host::discard_obstacle;
+use flotilla_shard::Descriptor;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_storage::fs::{DirectoryLock, LOCK_FILE, LockError, lock_to_read};
 use flotilla_storage::journal::{Inspection, PlaceKind, inspect};
@@ -251,6 +253,7 @@ struct ShardReport {
     range: String,
     rows_read: u64,
     damage: Option<String>,
+    remedy: Option<String>,
 }
 
 impl StoreReport {
@@ -292,6 +295,7 @@ impl StoreReport {
                     "applied_index": shard.state.applied.0, "applied_term": shard.state.applied.1,
                     "version": shard.state.version, "rows": shard.state.rows,
                     "rows_read": shard.rows_read, "tables": tables, "damage": shard.damage,
+                    "remedy": shard.remedy,
                 })
             })
             .collect();
@@ -325,11 +329,35 @@ impl StoreReport {
                 let (group, rows) = (shard.state.group, shard.rows_read);
                 say!("shard {group}: after {rows} sound rows: {damage}");
             }
+            if let Some(remedy) = &shard.remedy {
+                say!("{remedy}");
+            }
         }
         for damage in &self.damage {
             say!("{damage}");
         }
     }
+}
+
+/// Names the keys of a bad block that reading `shard` has met, and says what to do.
+fn bad_block_remedy(store: &Store, shard: &Descriptor) -> Option<String> {
+    let key = store.bad_blocks().remove(&shard.group)?;
+    let lost = store.lost_keys(shard.group, key).ok()??;
+    // In single quotes a shell changes nothing but a quote.
+    let word = |key: &[u8]| format!("'{}'", escape_key(key).replace('\'', "\\x27"));
+    let remedy = match discard_obstacle(shard.group, &shard.range, &lost) {
+        Some(why) => format!(": {why} (docs/operate/repair.md#a-bad-block)."),
+        None => format!(
+            ", or start the node and give them up:\n    flotilla shard discard {} --from={} --to={}",
+            shard.group.0,
+            word(&lost.start),
+            word(lost.end.as_ref()?)
+        ),
+    };
+    let keys = escape_range(&lost);
+    Some(format!(
+        "A bad block has the keys from {keys}. Without another replica, restore a backup{remedy}"
+    ))
 }
 
 impl ShardReport {
@@ -339,10 +367,16 @@ impl ShardReport {
             Ok(meta) => meta,
             Err(error) => {
                 let damage = Some(format!("its descriptor: {error}"));
-                return ShardReport { state, range: "?".to_owned(), rows_read: 0, damage };
+                return ShardReport {
+                    state,
+                    range: "?".to_owned(),
+                    rows_read: 0,
+                    damage,
+                    remedy: None,
+                };
             }
         };
-        let range = meta.descriptor.range;
+        let range = &meta.descriptor.range;
         let from = escape_key(&range.start);
         let to = range.end.as_ref().map_or_else(String::new, |end| escape_key(end));
         // Read the whole key space, to include rows that the shard is handing over to another
@@ -374,8 +408,9 @@ impl ShardReport {
                 Err(error) => damage = Some(error.to_string()),
             }
         }
-        // This also reads the filters, and names the keys of a bad block.
+        // This also reads the filters.
         let damage = store.check_table_files(state.group).err().map(|it| it.to_string()).or(damage);
-        ShardReport { state, range: format!("[{from}, {to})"), rows_read, damage }
+        let remedy = bad_block_remedy(store, &meta.descriptor);
+        ShardReport { state, range: format!("[{from}, {to})"), rows_read, damage, remedy }
     }
 }

@@ -1,6 +1,6 @@
-//! `flotilla shard`: lists the shards of a running cluster, and splits and merges them manually.
+//! `flotilla shard`: lists the shards of a running cluster, splits and merges them, and discards bad blocks.
 //!
-//! Any node accepts these requests. Keys move in the background, so it is safe to interrupt a
+//! Any node accepts splits and merges. Keys move in the background, so it is safe to interrupt a
 //! command that waits for them.
 
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use flotilla::server::admin::shards::{
 };
 use flotilla::server::process::Failure;
 use flotilla::splits::{escape_key, parse_key};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::client::admin::AdminTarget;
 use crate::output::Format;
@@ -46,6 +46,8 @@ enum Action {
     Split(SplitArgs),
     /// Merge two adjacent shards. Waits until the keys have moved; Ctrl-C ends only this command.
     Merge(MergeArgs),
+    /// Give up the keys of a bad block, as `flotilla inspect store` names them. Only checks without --apply.
+    Discard(DiscardArgs),
 }
 
 #[derive(Debug, Args)]
@@ -83,6 +85,28 @@ struct MergeArgs {
     asked: AdminTarget,
 }
 
+#[derive(Debug, Args)]
+struct DiscardArgs {
+    /// The shard, whose only replica must be on the addressed node.
+    #[arg(value_name = "SHARD", value_parser = shard_number)]
+    shard: u64,
+
+    /// The first lost key: text, with \xNN for any byte.
+    #[arg(long, value_name = "KEY", value_parser = key_text)]
+    from: String,
+
+    /// The first key after the lost ones, which stays.
+    #[arg(long, value_name = "KEY", value_parser = key_text)]
+    to: String,
+
+    /// Delete all keys of the range, also those that were written after the block.
+    #[arg(long)]
+    apply: bool,
+
+    #[command(flatten)]
+    asked: AdminTarget,
+}
+
 /// Parses a shard's number. Also accepts `g4` for shard 4, as logs and errors write it.
 fn shard_number(text: &str) -> Result<u64, &'static str> {
     let number = text.strip_prefix(['g', 'G']).unwrap_or(text).parse();
@@ -101,6 +125,7 @@ pub fn run(args: &ShardArgs) -> Result<(), Failure> {
         Action::List(args) => list(args, format),
         Action::Split(args) => split(args, format),
         Action::Merge(args) => merge(args, format),
+        Action::Discard(args) => discard(args, format),
     }
 }
 
@@ -184,6 +209,17 @@ fn merge(args: &MergeArgs, format: Format) -> Result<(), Failure> {
     format.print(&json!({ "shard": left, "shards": merged }), || {
         say!("Shard {left} has the keys of both.");
         show(merged.iter().copied());
+    })
+}
+
+fn discard(args: &DiscardArgs, format: Format) -> Result<(), Failure> {
+    let DiscardArgs { shard, from, to, apply, asked } = args;
+    let order = json!({ "shard": shard, "from": from, "to": to, "apply": apply });
+    let done: Value = asked.call("/shards/discard", Some(order), "cannot discard a bad block")?;
+    let keys = format!("keys from `{from}` to below `{to}`");
+    format.print(&done, || match apply {
+        true => say!("The {keys} are deleted."),
+        false => say!("A bad block has the {keys}. Nothing was changed: --apply deletes them, with any newer values."),
     })
 }
 

@@ -6,7 +6,8 @@ use std::process::Command;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::kit::{Ended, Node, Process, flotilla, path_text, run, serve};
+use crate::kit::large_shard::{SETTINGS, await_store, load};
+use crate::kit::{Ended, Node, Process, eventually, flotilla, path_text, run, serve};
 
 /// A mount namespace, whose commands run in a temporary directory.
 struct Mounts {
@@ -69,6 +70,32 @@ fn a_volume_that_reports_no_size_is_not_full() {
     let copied =
         mounts.run(&["backup", "create", "b", "--data-dir", "ram/data", "--copy-dir", "ram"]);
     assert_eq!(copied.code, Some(0), "{copied:?}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_merge_without_space_gets_the_reserve_of_the_journal() {
+    let mounts = Mounts::new("mkdir disk; mount -t tmpfs -o size=160m none disk");
+    std::fs::write(mounts.directory.path().join("flotilla.toml"), SETTINGS).unwrap();
+    let node = mounts.serve("disk/data", &["--shards", "1", "--config", "flotilla.toml"]);
+    load(&node, &["MSET"], b"key", 4000);
+    await_store(&node, "table_file_bytes", 4e6);
+    load(&node, &["MSET"], b"key", 10);
+    await_store(&node, "table_files", 2.0);
+    let shell = |script: &str| {
+        run(&mut mounts.enter(Command::new("sh").args(["-c", script]))).code == Some(0)
+    };
+    eventually("the journal has a reserve", || shell("test -e disk/data/journal/reserve"));
+
+    // Checkpoints fit into what is left, and the merged file does not.
+    node.process.signal(Signal::STOP);
+    assert!(shell("cat /dev/zero > disk/ballast; truncate -s -2M disk/ballast"));
+    node.process.signal(Signal::CONT);
+    await_store(&node, "level_merges_total", 1.0);
+    assert!(!shell("test -e disk/data/journal/reserve"));
+    assert!(shell("rm disk/ballast"));
+    eventually("the reserve returns", || shell("test -e disk/data/journal/reserve"));
+    node.await_reply("SET k v", "+OK");
 }
 
 #[test]

@@ -495,6 +495,13 @@ mod tests {
     }
 
     #[test]
+    fn a_flush_must_leave_space_for_merges() {
+        let with = |merge_bytes| DiskReading { unwritten_bytes: 200, merge_bytes, ..free(300) };
+        assert_eq!(judge().observe(&with(50)), []);
+        assert_eq!(judge().observe(&with(51)), [DiskEvent::Full]);
+    }
+
+    #[test]
     fn space_is_scarce_before_the_reserve_is_touched() {
         let mut judge = judge();
         assert_eq!(judge.observe_scarcity(&free(200)), None);

@@ -85,6 +85,11 @@ impl Disk {
         self.state().tables.get_or_insert_with(|| SimFs::new(1));
     }
 
+    /// The file system with the table files. Its space is counted apart from that of the redb file.
+    pub fn tables(&self) -> SimFs {
+        self.state().tables.clone().unwrap()
+    }
+
     pub fn allows_table_files(&self) -> bool {
         self.state().tables.is_some()
     }

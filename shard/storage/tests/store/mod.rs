@@ -22,5 +22,6 @@ mod removal;
 mod room;
 mod size;
 mod support;
+mod table_faults;
 mod table_files;
 mod unwritable;

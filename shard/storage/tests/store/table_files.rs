@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use flotilla_storage::store::{
-    Adoption, Frozen, RowChange, Shard, Store, StoreError, StoreMetrics, StoreOptions,
+    Adoption, Checkpointer, Frozen, NextTurn, RowChange, Shard, Store, StoreError, StoreMetrics,
+    StoreOptions,
 };
 use flotilla_storage::{GroupId, KeyRange};
 use flotilla_testkit::directory_in_memory;
@@ -29,12 +30,12 @@ fn options() -> StoreOptions {
     }
 }
 
-fn key(row: u32) -> Bytes {
+pub fn key(row: u32) -> Bytes {
     format!("{row:06}").into()
 }
 
 /// Values that do not compress.
-fn puts(rows: impl Iterator<Item = u32>, bytes: usize) -> Vec<RowChange> {
+pub fn puts(rows: impl Iterator<Item = u32>, bytes: usize) -> Vec<RowChange> {
     let mut noise = vec![0; 1 << 20];
     rand::fill(&mut noise[..]);
     let noise = Bytes::from(noise);
@@ -42,11 +43,11 @@ fn puts(rows: impl Iterator<Item = u32>, bytes: usize) -> Vec<RowChange> {
     rows.zip(values).map(|(row, value)| put(key(row), value)).collect()
 }
 
-fn cut(rows: Range<u32>) -> Vec<RowChange> {
+pub fn cut(rows: Range<u32>) -> Vec<RowChange> {
     vec![RowChange::DeleteRange(KeyRange::new(key(rows.start), Some(key(rows.end))))]
 }
 
-fn freeze(shard: &mut Shard, changes: Vec<RowChange>) -> Frozen {
+pub fn freeze(shard: &mut Shard, changes: Vec<RowChange>) -> Frozen {
     let index = shard.apply(changes);
     shard.freeze((index, 1), Bytes::new(), 0)
 }
@@ -301,4 +302,29 @@ fn deleting_the_range_of_a_bad_block_saves_all_other_rows() {
     rows.retain(|key, _| !lost.contains(key));
     assert!(rows.len() > ROWS as usize - 30);
     assert!(everything(&node.shard.view()) == rows);
+}
+
+/// A link to itself cannot be opened, which says nothing about the rows.
+#[cfg(unix)]
+#[test]
+fn a_file_that_cannot_be_opened_holds_up_only_the_merges_of_its_shard() {
+    let mut node = Node::open(directory_in_memory());
+    let mut other = node.store.create_shard(GroupId(8), KeyRange::whole(), Bytes::new());
+    (0..3).for_each(|_| node.flush(puts(0..2000, 1000)));
+    for _ in 0..2 {
+        node.store.checkpoint(&[freeze(&mut other, puts(0..2000, 1000))]).unwrap();
+    }
+    drop(other);
+    let dir = node.close();
+    let oldest = tables(dir.path()).into_iter().min().unwrap();
+    fs::remove_file(&oldest).unwrap();
+    std::os::unix::fs::symlink(&oldest, &oldest).unwrap();
+    let node = Node::open(dir);
+    let (_handle, mut work) = Checkpointer::without_thread(node.store.clone(), Vec::new());
+    assert!(
+        (0..100).any(|_| work.turn() == NextTurn::WhenAsked),
+        "the store takes it for an outage"
+    );
+    assert!(node.store.state(GroupId(8)).unwrap().rows < 3000);
+    assert!(!node.shard.is_damaged() && node.store.bad_blocks().is_empty());
 }

@@ -148,6 +148,8 @@ mutations! {
     CountStaleRound "count the answer to an earlier round",
     /// Reads treat keys as expired by the clock, before the log says so.
     ExpireByClock "let a read expire a key by the clock alone",
+    /// A pass over expired rows forgets the expiry times that were written behind it.
+    ForgetExpiryBehindPass "forget an expiry behind a running pass",
     /// A replica continues although its log ends below the index that it has acknowledged.
     TrustOldCopy "trust an old copy of a disk",
     /// Commands carry timestamps of the leader's wall clock.

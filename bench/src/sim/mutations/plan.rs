@@ -11,10 +11,10 @@ use flotilla_shard::FORMAT_NEWEST;
 
 use super::scenes::{
     absent_keys, after_handover, cells, comparison, damage, duplicate_node, ended_groups,
-    failed_checkpoint, gifts, late_birth, late_lock, later_member, leadership, levels, lost_files,
-    members, old_copy, optimistic, overwritten_entries::while_being_written, procedures,
-    quiescence, quorum_loss, read_points, reads, sessions, snapshot_install, timing, upgrade,
-    votes, watches,
+    expiry_pass, failed_checkpoint, gifts, late_birth, late_lock, later_member, leadership, levels,
+    lost_files, members, old_copy, optimistic, overwritten_entries::while_being_written,
+    procedures, quiescence, quorum_loss, read_points, reads, sessions, snapshot_install, timing,
+    upgrade, votes, watches,
 };
 use crate::sim::disputes;
 use crate::sim::judges::Violation;
@@ -119,6 +119,7 @@ pub fn of(mutation: Mutation) -> Plan {
         Mutation::AdmitEvictedSession => scene(sessions::come_back),
         Mutation::TrustAbsence => scene(absent_keys::written_and_deleted),
         Mutation::LostForwardIsRefused | Mutation::ForgetCallGuards => lives(elections),
+        Mutation::ForgetExpiryBehindPass => scene(expiry_pass::an_expiry_is_written_behind_it),
         Mutation::ExpireByClock => lives_or(renewals, timing::a_renewal_commits_late),
         Mutation::StampByWallClock => lives(wrong_clocks),
         Mutation::SuspectVotes => lives(rot),

@@ -321,7 +321,7 @@ impl Replica {
             return;
         }
         self.expiry.is_searching = true;
-        if self.expiry.rest.is_none() {
+        if self.expiry.rest.is_none() || planted(Mutation::ForgetExpiryBehindPass) {
             self.machine.earliest_expiry.begin_pass();
         }
         let whole = || self.machine.descriptor().range.clone();

@@ -6,7 +6,7 @@
 //!   entries, `members` changes the voters, and `old_copy` restores an old disk.
 //! * `overwritten_entries`, `snapshot_install`: one replica with a slow disk. `damage`: a damaged
 //!   journal. `failed_checkpoint`: a failed checkpoint. `sessions`: expired sessions.
-//!   `absent_keys`: a watched key.
+//!   `absent_keys`: a watched key. `expiry_pass`: a write behind the search for expired rows.
 //! * `late_lock`: a transaction whose steps are reordered. `late_birth`: an order to create a
 //!   replica that was already removed.
 //! * `gifts`: a shard writes while a gift shares its tables. `later_member`: a replica that is
@@ -27,6 +27,7 @@ pub mod comparison;
 pub mod damage;
 pub mod duplicate_node;
 pub mod ended_groups;
+pub mod expiry_pass;
 pub mod failed_checkpoint;
 pub mod gifts;
 pub mod late_birth;

@@ -17,8 +17,8 @@ use flotilla_bench::benchmark::interrupt::Interrupt;
 use flotilla_bench::benchmark::{compare, embedded, idle, peers, run, scale, size};
 use flotilla_bench::cluster::{Cluster, ClusterArgs};
 use flotilla_bench::faults::{
-    absence, backups, chaos, crash, edges, elastic, endurance, failover, increments, overload,
-    restart, shards, transfers, upgrade,
+    absence, backups, chaos, crash, edges, elastic, endurance, failover, increments, machines,
+    overload, restart, shards, transfers, upgrade,
 };
 use flotilla_bench::judge::check;
 use flotilla_bench::load::drive::{Rate, Spacing};
@@ -70,6 +70,11 @@ enum Command {
     Increments(increments::IncrementsArgs),
     /// Inject all kinds of faults from a seeded schedule, and check the recorded history.
     Chaos(Box<chaos::ChaosArgs>),
+    /// Check state machines, procedures and locks of embedding programs under kills, partitions and full disks.
+    Machines(machines::MachinesArgs),
+    /// Run one program of `machines`, which starts this command.
+    #[command(hide = true)]
+    MachinesNode(machines::ProgramArgs),
     /// Keep a node down while much data is written, and kill it while it catches up.
     Absence(absence::AbsenceArgs),
     /// Overwrite at full speed for minutes: memory and disk usage must not grow.
@@ -196,6 +201,9 @@ fn start(command: Command) -> anyhow::Result<ExitCode> {
         Command::ServeNode(args) => return Ok(serve_node(args)),
         Command::SpecTrace(args) => return flotilla_bench::spec_trace::run(args),
         Command::SizeWorker => return size::work().map(|()| ExitCode::SUCCESS),
+        Command::MachinesNode(args) => {
+            return machines::run_program(args).map(|()| ExitCode::SUCCESS);
+        }
         Command::Sim(args) => return sim::run(args),
         Command::Placement(args) => return placement::run(args).map(|()| ExitCode::SUCCESS),
         _ => {}
@@ -279,6 +287,7 @@ async fn run(command: Command, interrupt: &Interrupt) -> anyhow::Result<ExitCode
         Command::Crash(args) => crash::run(&args).await,
         Command::Increments(args) => increments::run(&args).await,
         Command::Chaos(args) => chaos::run(&args).await,
+        Command::Machines(args) => machines::run(&args).await,
         Command::Absence(args) => absence::run(&args).await,
         Command::Endurance(args) => endurance::run(&args).await,
         Command::Overload(args) => overload::run(&args).await,
@@ -290,6 +299,7 @@ async fn run(command: Command, interrupt: &Interrupt) -> anyhow::Result<ExitCode
         Command::Edges(args) => edges::run(&args).await,
         Command::Alerts(args) => alerts::run(&args).await,
         Command::Check(_)
+        | Command::MachinesNode(_)
         | Command::Placement(_)
         | Command::ServeNode(_)
         | Command::Sim(_)

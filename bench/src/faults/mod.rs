@@ -10,6 +10,7 @@
 //!   [`edges`] sends large values and does not read replies.
 //! * [`increments`] checks that each increment counts once while leaders and networks fail.
 //! * [`transfers`] checks transactions over several shards, with faults or without.
+//! * [`machines`] checks the state machines, procedures and locks of programs that embed the engine.
 //! * [`chaos`] combines all faults in a seeded schedule and checks the recorded history.
 //!
 //! Each command has a `run` that returns true if all guarantees held. The shared code, from
@@ -25,6 +26,7 @@ pub mod elastic;
 pub mod endurance;
 pub mod failover;
 pub mod increments;
+pub mod machines;
 pub mod overload;
 pub mod restart;
 pub mod runner;

@@ -13,8 +13,8 @@ use crate::load::scratch::scratch_directory;
 /// Size of the small file system: enough for a node's journal and store under the chaos load.
 const BYTES: u64 = 1 << 30;
 
-/// A file system on a loop device, mounted below a temporary directory. Unmounted when dropped;
-/// processes with open files there must have ended.
+/// A file system on a loop device or in memory, mounted below a temporary directory. Unmounted when
+/// dropped; processes with open files there must have ended.
 pub struct SmallDisk {
     /// Contains the image and the mount point.
     directory: TempDir,
@@ -38,6 +38,21 @@ impl SmallDisk {
         run("mkfs.ext4", &["-q".as_ref(), "-F".as_ref(), &image])?;
         fs::create_dir(disk.mount_point())?;
         run("mount", &["-o".as_ref(), "loop".as_ref(), &image, &disk.mount_point()])?;
+        disk.is_mounted = true;
+        Ok(disk)
+    }
+
+    /// Mounts a tmpfs, whose syncs do not wait for other users of the machine's disk.
+    ///
+    /// # Errors
+    ///
+    /// Without the right to mount.
+    pub fn in_memory(bytes: u64) -> anyhow::Result<SmallDisk> {
+        let directory = scratch_directory("flotilla-tmpfs-", None)?;
+        let mut disk = SmallDisk { directory, is_mounted: false };
+        let (size, point) = (format!("-osize={bytes}"), disk.mount_point());
+        fs::create_dir(&point)?;
+        run("mount", &["-ttmpfs".as_ref(), size.as_ref(), "none".as_ref(), &point])?;
         disk.is_mounted = true;
         Ok(disk)
     }

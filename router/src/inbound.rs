@@ -10,7 +10,8 @@ use crate::metadata::user_list::UserList;
 use crate::transport::{Inbound, PeerMessage};
 use flotilla_shard::effects::Event;
 use flotilla_shard::{
-    Budget, NodeId, Operation, Part, Permit, Refusal, Reply, Request, charge_response,
+    Answer, Budget, Changes, NodeId, Operation, Part, Permit, Refusal, Reply, Request,
+    charge_response, codec,
 };
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -77,7 +78,7 @@ impl Inbound for RouterInbound {
                     rpc::receive(&core, from, message, &mut replies)
                 }
                 PeerMessage::Reply { id, result } => {
-                    let result = result.map(|answer| charge_response(answer, &answers));
+                    let result = result.map(|answer| charge_response(detached(answer), &answers));
                     core.forwards.complete(from, id, result);
                 }
                 PeerMessage::Request { id, .. } if closed => {
@@ -186,4 +187,18 @@ fn room_for(budget: &Budget, operation: &Operation) -> Option<Permit> {
         true => Some(budget.carry_on(None, bytes)),
         false => budget.acquire_forwarded(bytes),
     }
+}
+
+/// Copies rows and changes out of their frame. A caller that keeps only the keys of a scan would otherwise keep all values.
+fn detached(mut answer: Answer) -> Answer {
+    match &mut answer {
+        Answer::Page { rows, .. } => {
+            rows.iter_mut().flat_map(|(key, it)| [key, &mut it.value]).for_each(codec::detach);
+        }
+        Answer::Changes(Changes::Next { changes, .. }) => {
+            changes.iter_mut().for_each(|change| change.what.detach());
+        }
+        _ => {}
+    }
+    answer
 }

@@ -15,7 +15,8 @@
 //! | struct, pair | the fields, one after the other |
 //! | enum | a tag, then the fields of the variant |
 //!
-//! Decoding copies no key or value: a [`Reader`] slices them out of the buffer that they arrived in.
+//! Decoding copies no key or value: a [`Reader`] slices them out of the buffer that they arrived in. A slice keeps
+//! that whole buffer in memory, so whatever outlives its request must copy it.
 //!
 //! Invariants:
 //!
@@ -66,6 +67,12 @@ pub fn to_bytes(value: &impl Codec) -> Bytes {
     let mut buffer = BytesMut::new();
     value.encode(&mut Writer::new(&mut buffer));
     buffer.freeze()
+}
+
+/// Replaces `bytes` with a copy, which does not keep a larger buffer alive.
+#[doc(hidden)]
+pub fn detach(bytes: &mut Bytes) {
+    *bytes = Bytes::copy_from_slice(bytes);
 }
 
 /// Decodes a value that must take all of `bytes`.
@@ -461,10 +468,10 @@ impl Reader {
         self.list(5, Reader::range)
     }
 
-    /// Takes a key range.
+    /// Takes a key range, and copies its bounds: descriptors, locks and pins keep ranges for long.
     pub fn range(&mut self) -> Result<KeyRange, DecodeError> {
-        let start = self.bytes()?;
-        let end = if self.bool()? { Some(self.bytes()?) } else { None };
+        let start = Bytes::copy_from_slice(&self.bytes()?);
+        let end = if self.bool()? { Some(Bytes::copy_from_slice(&self.bytes()?)) } else { None };
         if end.as_ref().is_some_and(|end| *end < start) {
             return Err(DecodeError("a range ends before it starts"));
         }

@@ -232,6 +232,42 @@ codec! {
 }
 
 impl WriteOutcome {
+    /// Copies the keys and values of a client's reply out of the buffers that they are slices of.
+    pub(crate) fn detach(&mut self) {
+        use WriteOutcome::*;
+        match self {
+            Put { previous: entry, .. }
+            | Swap { current: entry, .. }
+            | Expired { entry, .. }
+            | Taken(entry) => {
+                entry.iter_mut().for_each(|entry| codec::detach(&mut entry.value));
+            }
+            Float(bytes)
+            | Called { reply: bytes }
+            | Elsewhere { key: bytes }
+            | Unmet { key: bytes } => {
+                codec::detach(bytes);
+            }
+            Atomic { outcomes, .. } => outcomes.iter_mut().flatten().for_each(|step| match step {
+                StepOutcome::Written(outcome) => outcome.detach(),
+                StepOutcome::Value(Some(entry)) => codec::detach(&mut entry.value),
+                StepOutcome::Value(None) => {}
+            }),
+            Deleted { .. }
+            | Number(_)
+            | Length(_)
+            | Batch { .. }
+            | RangeDeleted { .. }
+            | Failed(_)
+            | Renamed { .. }
+            | Copied { .. }
+            | Reaped { .. }
+            | Restored
+            | Transaction(_)
+            | Handover(_) => {}
+        }
+    }
+
     /// Bytes of the values in the outcome, for budgets.
     pub fn payload_bytes(&self) -> u64 {
         self.payload_len() as u64

@@ -120,6 +120,18 @@ codec! {
 }
 
 impl Happened {
+    /// Copies the key and value of a decoded change out of their buffer.
+    #[doc(hidden)]
+    pub fn detach(&mut self) {
+        match self {
+            Happened::Put(key, entry) => {
+                [key, &mut entry.value].into_iter().for_each(codec::detach)
+            }
+            Happened::Deleted(key) => codec::detach(key),
+            Happened::Cleared(_) => {}
+        }
+    }
+
     /// The first key that the change affects.
     pub(crate) fn start(&self) -> &Bytes {
         match self {

@@ -292,8 +292,7 @@ impl<'a> Execution<'a> {
                 None => current.is_some(),
             };
             if !holds {
-                // Copy the key: the session table keeps the outcome, and a slice would pin the
-                // whole log entry.
+                // Copy the key: the caller may keep it, and a slice would pin the whole log entry.
                 return Ok(Some(WriteOutcome::Unmet { key: Bytes::copy_from_slice(key) }));
             }
         }

@@ -143,12 +143,15 @@ impl Locks {
         let (id, mut bytes) = (transaction.id(), 0);
         let held = self.held.entry(id).or_insert_with(|| {
             bytes += transaction.anchor.len() + size_of_val(&transaction.name) + OVERHEAD_BYTES;
-            TransactionLocks { transaction: transaction.clone(), keys: Vec::new(), bytes: 0 }
+            let anchor = Bytes::copy_from_slice(&transaction.anchor);
+            let transaction = Transaction { anchor, ..*transaction };
+            TransactionLocks { transaction, keys: Vec::new(), bytes: 0 }
         });
-        for key in keys {
+        // Slices would keep whole log entries or frames in memory.
+        for key in keys.map(|key| Bytes::copy_from_slice(key)) {
             if self.keys.insert(into_unaliased(key.clone()), id) != Some(id) {
-                held.keys.push(key.clone());
                 bytes += key.len() + OVERHEAD_BYTES;
+                held.keys.push(key);
             }
         }
         for range in ranges {

@@ -64,7 +64,8 @@ impl Machine {
                 };
                 let rows = &rows[rows.partition_point(|(key, _)| is_old(key))..];
                 own.rows += rows.len() as u64;
-                own.last = rows.last().map(|(key, _)| key.clone()).or(own.last.take());
+                let last = rows.last().map(|(key, _)| Bytes::copy_from_slice(key));
+                own.last = last.or(own.last.take());
                 self.add_restored(restore, rows, stamp_ms);
             }
             RestoreStep::Complete { refuse_until_ms } => own.complete = Some(*refuse_until_ms),

@@ -9,6 +9,7 @@
 //!   admitted as a new one.
 //! * The table depends on the commands alone, so all replicas hold the same one at the same index.
 //!   The limits below are therefore part of the format.
+//! * A reply owns its bytes. As a slice it would keep its whole log entry in memory.
 //! * A lookup changes nothing: a command that waits for rows is looked up again.
 //!
 //! What is absent: clocks (time comes from the commands' timestamps), and routing refusals, which
@@ -317,7 +318,8 @@ impl Session {
     }
 
     /// Adds a reply and returns its size.
-    fn insert(&mut self, sequence: u64, outcome: WriteOutcome) -> u64 {
+    fn insert(&mut self, sequence: u64, mut outcome: WriteOutcome) -> u64 {
+        outcome.detach();
         let at = self.find(sequence).expect_err("a sequence is recorded once");
         let bytes = count(&outcome);
         self.answers.insert(at, (sequence, outcome));
@@ -369,9 +371,7 @@ impl Session {
             if sequence < lowest || last.is_some_and(|last| last >= sequence) {
                 return Err(DecodeError("answers of a session are out of order"));
             }
-            let outcome = WriteOutcome::decode(input)?;
-            session.bytes += count(&outcome);
-            session.answers.push_back((sequence, outcome));
+            session.insert(sequence, WriteOutcome::decode(input)?);
         }
         Ok(session)
     }

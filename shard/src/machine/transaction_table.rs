@@ -104,7 +104,12 @@ impl Transactions {
     }
 
     pub(super) fn owe(&mut self, transaction: Transaction, stamp_ms: u64, decision: Decision) {
-        let owed = OwedRows { transaction, stamp_ms, decision };
+        let mut owed = OwedRows { transaction, stamp_ms, decision };
+        // The log entry also has the anchor's own rows, which `owed_bytes` does not count.
+        codec::detach(&mut owed.transaction.anchor);
+        for row in &mut owed.decision.rows {
+            row.value.iter_mut().chain([&mut row.key]).for_each(codec::detach);
+        }
         self.owed_bytes += owed.bytes();
         self.owed.insert(owed.transaction.id(), owed);
     }

@@ -405,3 +405,14 @@ fn an_anchor_that_owes_too_much_aborts_before_it_writes() {
     assert!(is_finished(&anchor));
     granted(anchor.write(lock(6, &["e"])));
 }
+
+#[test]
+fn locks_and_rows_do_not_keep_their_log_entries_alive() {
+    let mut anchor = Fixture::new();
+    let (own, owed) = ([row("a", &"v".repeat(20_000))], [row("b", "owed")]);
+    for write in [lock(1, &["a"]), commit(1, &own, &owed)] {
+        let entry = codec::to_bytes(&write);
+        anchor.write(codec::from_bytes(entry.clone()).unwrap());
+        assert!(entry.is_unique() && !is_finished(&anchor));
+    }
+}

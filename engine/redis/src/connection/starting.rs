@@ -5,7 +5,7 @@ use super::socket::Socket;
 use super::{Barrier, Connection, PlannedRequest};
 use crate::backend::Backend;
 use crate::codec::Arguments;
-use crate::commands::blocking::{may_block, run_blocking};
+use crate::commands::blocking::{detach_blocking, may_block, run_blocking};
 use crate::commands::call::run_call;
 use crate::commands::plan::{Compound, Plan};
 use crate::commands::run::run_compound;
@@ -57,7 +57,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 self.batch.push(operation);
                 Work::Queued(reply)
             }
-            Plan::Call(call) if may_block(&call) => {
+            Plan::Call(mut call) if may_block(&call) => {
+                detach_blocking(&mut call);
                 self.barrier = Barrier::Blocking;
                 self.blocking_request =
                     call.sole_command().map(Arguments::to_vec).unwrap_or_default();

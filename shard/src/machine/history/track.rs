@@ -331,20 +331,9 @@ impl Track {
     }
 
     pub(super) fn decode(input: &mut Reader) -> Result<Track, DecodeError> {
-        let mut spans: Vec<Span> = input.take()?;
-        spans.iter_mut().for_each(|span| span.range = owned(&span.range));
-        let copy = |mut change: KeyChange| {
-            match &mut change.what {
-                Happened::Put(key, entry) => {
-                    *key = Bytes::copy_from_slice(key);
-                    entry.value = Bytes::copy_from_slice(&entry.value);
-                }
-                Happened::Deleted(key) => *key = Bytes::copy_from_slice(key),
-                Happened::Cleared(range) => *range = owned(range),
-            }
-            change
-        };
-        let changes: VecDeque<_> = input.take::<Vec<_>>()?.into_iter().map(copy).collect();
+        let spans = input.take()?;
+        let mut changes = VecDeque::from(input.take::<Vec<KeyChange>>()?);
+        changes.iter_mut().for_each(|change| change.what.detach());
         let bytes = changes.iter().map(KeyChange::bytes).sum();
         Ok(Track { spans, changes, bytes, ..Track::default() })
     }

@@ -109,6 +109,14 @@ pub fn may_block(call: &CallPlan) -> bool {
     })
 }
 
+/// Copies a command that may block out of the receive buffer, which may have grown for an earlier large request.
+pub fn detach_blocking(call: &mut CallPlan) {
+    call.keys.iter_mut().for_each(flotilla_shard::codec::detach);
+    if let [CallPart::Command { arguments, .. }] = &mut call.request.parts[..] {
+        *arguments = arguments.detached(usize::MAX);
+    }
+}
+
 /// Executes a command for which [`may_block`] is true.
 pub fn run_blocking<B: Backend>(
     context: &Arc<ServerContext<B>>,

@@ -12,9 +12,6 @@ use bytes::Bytes;
 /// Maximum length of an inline key: the space that the enum has anyway, because of its [`Bytes`]
 /// variant.
 const INLINE_BYTES_MAX: usize = 38;
-/// Keys and values up to this length are copied on insert. Longer ones fill most of the network
-/// frame that they are slices of, so keeping the frame alive costs little.
-pub(crate) const COPY_BYTES_MAX: usize = 16 << 10;
 
 /// A key in a memtable.
 #[derive(Clone, Debug)]
@@ -24,7 +21,7 @@ pub(crate) enum Key {
 }
 
 impl Key {
-    /// The key, copied unless it is longer than [`COPY_BYTES_MAX`].
+    /// A copy of the key.
     pub(crate) fn new(key: &Bytes) -> Key {
         if key.len() <= INLINE_BYTES_MAX {
             let mut bytes = [0; INLINE_BYTES_MAX];
@@ -52,19 +49,17 @@ impl Key {
     }
 }
 
-/// Returns `bytes` detached from the larger buffer that it may be a slice of: a copy, unless it is
-/// longer than `COPY_BYTES_MAX`.
+/// Copies `bytes` out of the log entry or frame that they may be a slice of.
 ///
-/// Keys and values from the network are slices of a frame: without a copy, a value of 100 bytes
-/// would keep 64 KiB alive for as long as it stays in a memtable.
+/// A memtable counts only the length. Even a long value can be a small part of its entry, and outlive the rest.
 pub(crate) fn detached(bytes: &Bytes) -> Bytes {
-    if bytes.len() <= COPY_BYTES_MAX { Bytes::copy_from_slice(bytes) } else { bytes.clone() }
+    Bytes::copy_from_slice(bytes)
 }
 
 /// Like [`detached`], but reuses the memory of `old` if its length is the same and it has no other
 /// reader: repeated overwrites then neither free nor allocate.
 pub(crate) fn detached_into(old: Bytes, new: &Bytes) -> Bytes {
-    if new.len() > COPY_BYTES_MAX || new.len() != old.len() {
+    if new.len() != old.len() {
         return detached(new);
     }
     match old.try_into_mut() {
@@ -125,11 +120,11 @@ mod tests {
     }
 
     #[test]
-    fn small_slices_do_not_hold_their_frame() {
+    fn slices_do_not_hold_their_frame() {
         let frame = Bytes::from(vec![1; 1 << 20]);
         let inside = |bytes: &Bytes| frame.as_ptr_range().contains(&bytes.as_ptr());
         assert!(!inside(&detached(&frame.slice(10..20))));
-        assert!(inside(&detached(&frame.slice(10..10 + COPY_BYTES_MAX + 1))));
+        assert!(!inside(&detached(&frame.slice(10..100_000))));
     }
 
     #[test]

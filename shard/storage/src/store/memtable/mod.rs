@@ -193,7 +193,7 @@ pub(crate) struct MemtableData {
 }
 
 impl MemtableData {
-    /// Makes `cell` the newest of `key`. Its value is copied if it is part of a larger buffer.
+    /// Makes `cell` the newest of `key`. Its value is copied.
     fn write(&mut self, key: &Bytes, mut cell: Cell, pins: &PinCounts) {
         let is_put = cell.content.is_some();
         let pages = u64::from(key.starts_with(MARKER));

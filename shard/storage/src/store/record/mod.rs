@@ -305,9 +305,10 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
+/// Returns a copy: a clip outlives its record, whose `meta` may have megabytes.
 fn take_bytes(body: &mut Bytes) -> Option<Bytes> {
     let len = body.try_get_u32_le().ok()? as usize;
-    (len <= body.len()).then(|| body.split_to(len))
+    (len <= body.len()).then(|| Bytes::copy_from_slice(&body.split_to(len)))
 }
 
 /// The checksum covers the group: a record under another group's key is as wrong as a flipped bit.

@@ -310,6 +310,14 @@ impl Raft {
         core.evict();
     }
 
+    /// Drops the applied and durable entries from memory. They are fetched if they are needed again.
+    #[doc(hidden)]
+    pub fn evict_applied(&mut self) {
+        let core = self.core_mut();
+        let last = core.applied().min(core.persisted());
+        core.log.evict(last, 0);
+    }
+
     pub(crate) fn core(&self) -> &Core {
         any_role!(&self.state, node => &node.core)
     }

@@ -336,6 +336,14 @@ impl Replica {
         self.raft.lease()
     }
 
+    /// Frees the entries that a follower has applied. Each is a slice of a connection's read buffer, so the cached log of
+    /// a quiet shard would keep the traffic of all other shards in memory.
+    pub(crate) fn release_received_entries(&mut self) {
+        if self.raft.role() == flotilla_raft::Role::Follower {
+            self.raft.evict_applied();
+        }
+    }
+
     /// Bytes of log that the replica keeps in memory.
     pub fn log_cache_bytes(&self) -> u64 {
         self.raft.cached_bytes() as u64

@@ -67,6 +67,7 @@ impl ReplicaActor {
         }
         let now = handled_at.unwrap_or_else(|| self.lane.now());
         self.lane.with_effects(|effects| self.replica.turn(&now, effects));
+        self.replica.release_received_entries();
         self.lane.note_turn(&self.slot, &self.replica, &now);
         self.slot.postponed.borrow_mut().note(&self.replica);
         self.lane.schedule(&self.slot, &now);

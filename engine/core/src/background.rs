@@ -27,6 +27,14 @@ const POOL_THREADS_MAX: usize = 16;
 /// A thread of the pool ends after this long without work.
 const POOL_IDLE_MAX: Duration = Duration::from_secs(1);
 
+/// What the runtime of a thread can wait for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Drivers {
+    /// Needs no file descriptors, so it also works at their limit.
+    Timers,
+    TimersAndSockets,
+}
+
 /// Runs the future that `make` returns on a new thread named `name`. The thread starts with this call, and
 /// continues if the returned future is dropped.
 ///
@@ -35,6 +43,7 @@ const POOL_IDLE_MAX: Duration = Duration::from_secs(1);
 /// [`Error::Storage`] if the thread cannot be started, or panicked.
 pub(crate) fn on_own_thread<F, T>(
     name: &str,
+    drivers: Drivers,
     make: impl FnOnce() -> F + Send + 'static,
 ) -> impl Future<Output = Result<T, Error>> + Send + 'static
 where
@@ -43,8 +52,11 @@ where
 {
     let (done, result) = oneshot::channel();
     let started = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let output = match runtime {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        if drivers == Drivers::TimersAndSockets {
+            runtime.enable_io();
+        }
+        let output = match runtime.enable_time().build() {
             Ok(runtime) => Ok(runtime.block_on(make())),
             Err(error) => Err(Error::Storage(format!("cannot create a runtime: {error}"))),
         };

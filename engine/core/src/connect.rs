@@ -7,6 +7,7 @@ use crate::config::memory_sizes::Sizes;
 use crate::engine::Engine;
 use crate::engine::client_thread::RunningClient;
 use crate::error::Error;
+use crate::open_files;
 use crate::options::REQUEST_TIMEOUT;
 use flotilla_router::client::ClientOptions;
 use flotilla_router::transport::tls::Tls;
@@ -80,7 +81,13 @@ impl ClientBuilder {
     /// # Errors
     ///
     /// As [`Engine::connect`]; [`Error::Options`] also if the certificates cannot be used.
+    /// [`Error::TooManyOpenFiles`] if the process has too few file descriptors left.
     pub async fn connect(self) -> Result<Engine, Error> {
+        open_files::check_spare_files()?;
+        self.start_client().await.map_err(open_files::classify)
+    }
+
+    async fn start_client(self) -> Result<Engine, Error> {
         self.check().map_err(Error::Options)?;
         let name = self.cluster_name.as_deref().unwrap_or(CLUSTER_NAME);
         let tls = match &self.certs {

@@ -195,6 +195,15 @@ pub enum Error {
         /// The `flotilla` command that is equivalent to the refused call, if any.
         command: Option<&'static str>,
     },
+    /// The process or the system has too few file descriptors left to start, listen or connect. The same call works
+    /// once files are closed or the limit is raised.
+    #[non_exhaustive]
+    TooManyOpenFiles {
+        /// How many files the process may have open, if it has a limit.
+        limit: Option<u64>,
+        /// The failure, with the operating system's error.
+        problem: String,
+    },
 }
 
 impl Error {
@@ -261,6 +270,7 @@ impl Error {
             | Error::Directory { .. }
             | Error::Connect { .. }
             | Error::NeedsNode { .. }
+            | Error::TooManyOpenFiles { .. }
             | Error::Cluster(_) => return None,
         })
     }
@@ -286,13 +296,14 @@ impl Error {
     }
 
     /// The operating system's error that the text ends with.
-    fn quoted(&self) -> Option<&'static io::Error> {
+    pub(crate) fn quoted(&self) -> Option<&'static io::Error> {
         match self {
             Error::Storage(words)
             | Error::Corrupt(words)
             | Error::Options(words)
             | Error::Cluster(words)
             | Error::Connect { problem: words, .. }
+            | Error::TooManyOpenFiles { problem: words, .. }
             | Error::Directory { problem: words, .. } => quoted_os_error(words),
             _ => None,
         }
@@ -374,6 +385,11 @@ impl fmt::Display for Error {
             Error::Cluster(text) => write!(f, "cluster: {text}"),
             Error::Connect { problem, .. } => write!(f, "cannot connect: {problem}"),
             Error::NeedsNode { command } => needs_node(*command, f),
+            Error::TooManyOpenFiles { limit, problem } => {
+                write!(f, "{problem}: close files, sockets or engines, or raise the limit of ")?;
+                limit.iter().try_for_each(|limit| write!(f, "{limit} "))?;
+                f.write_str("open files (ulimit -n, LimitNOFILE)")
+            }
             other => other.fmt_of_call(f),
         }
     }

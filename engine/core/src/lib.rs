@@ -39,6 +39,7 @@ mod lock;
 pub mod metrics;
 mod mounts;
 mod node;
+mod open_files;
 mod options;
 mod poller;
 mod procedure;

@@ -3,7 +3,7 @@
 //! Options that contradict each other are refused here, before anything is written. Contradictions to the
 //! directory or to other nodes are refused when the node starts.
 
-use crate::background::on_own_thread;
+use crate::background::{Drivers, on_own_thread};
 use crate::config::builder::Builder;
 use crate::config::check::refuse;
 use crate::config::credentials;
@@ -16,6 +16,7 @@ use crate::engine::{Engine, LocalNode};
 use crate::error::Error;
 use crate::identity::takeover;
 use crate::node::Node;
+use crate::open_files;
 use crate::options::Limits;
 use crate::splits::{check_splits, even_splits};
 use flotilla_router::transport::LocalNetwork;
@@ -39,7 +40,13 @@ impl Builder {
     /// * [`Error::Cluster`] if the other nodes refuse this one.
     /// * [`Error::DataLost`] if data cannot be read and no other replica has it.
     /// * [`Error::Storage`] and [`Error::Corrupt`] if the disk fails or its data is damaged.
-    pub async fn start(mut self) -> Result<Engine, Error> {
+    /// * [`Error::TooManyOpenFiles`] if the process has too few file descriptors left.
+    pub async fn start(self) -> Result<Engine, Error> {
+        open_files::check_spare_files()?;
+        self.start_engine().await.map_err(open_files::classify)
+    }
+
+    async fn start_engine(mut self) -> Result<Engine, Error> {
         self.options.directory = absolute(&self.options.directory)?;
         self.complete()?;
         self.check()?;
@@ -56,7 +63,7 @@ impl Builder {
         }
         // Runs on its own thread: it may block while a previous engine releases the port.
         let start = move || async move { start_nodes(self.nodes()?).await };
-        let members = on_own_thread("flotilla-start", start).await??;
+        let members = on_own_thread("flotilla-start", Drivers::TimersAndSockets, start).await??;
         let engine = Engine::new(members, limits, request_timeout);
         procedures
             .into_iter()

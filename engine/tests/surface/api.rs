@@ -510,6 +510,9 @@ fn errors(error: Error) {
         Error::Storage(text) | Error::Corrupt(text) => is::<String>(text),
         Error::Options(text) | Error::Cluster(text) => is::<String>(text),
         Error::DataLost { losses } => is::<Vec<String>>(losses),
+        Error::TooManyOpenFiles { limit, problem, .. } => {
+            is::<(Option<u64>, String)>((limit, problem))
+        }
         Error::DirectoryInUse { directory } => is::<PathBuf>(directory),
         Error::Directory { directory, problem } => is::<(PathBuf, String)>((directory, problem)),
         #[allow(deprecated)]

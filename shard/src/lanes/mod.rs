@@ -143,7 +143,7 @@ impl Lanes {
         })?;
         let (system, runtimes) = reported
             .recv()
-            .map_err(|_| io::Error::other("the threads of the node could not be started"))?;
+            .map_err(|_| io::Error::other("the threads of the node could not be started"))??;
         let thread = Mutex::new(Some(thread));
         let snapshots = OnceLock::new();
         Ok(Lanes {
@@ -550,45 +550,59 @@ type SystemHandles = (actix::System, Vec<Handle>);
 fn run_system(
     shared: Arc<LanesShared>,
     inboxes: Vec<Arc<Inbox>>,
-    report: std::sync::mpsc::Sender<SystemHandles>,
+    report: std::sync::mpsc::Sender<io::Result<SystemHandles>>,
 ) {
-    let runner = actix::System::new();
-    let system = actix::System::current();
+    // Actix panics if it cannot create a runtime, so all are created here. That of the system needs no descriptors.
+    let runner = match tokio::runtime::Builder::new_current_thread().build() {
+        Ok(runtime) => actix::System::with_tokio_rt(|| runtime),
+        Err(error) => return drop(report.send(Err(error))),
+    };
     let mut arbiters = Vec::new();
-    let mut runtimes = Vec::new();
-    for (number, inbox) in inboxes.into_iter().enumerate() {
-        let pacer = Arc::new(Mutex::new(pacing::Pacer::new(shared.options.heartbeat_interval)));
-        let parking = pacer.clone();
-        let arbiter = actix::Arbiter::with_tokio_rt(move || {
-            tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .on_thread_park(move || parking.lock().end_round())
-                .build()
-                .expect("a runtime for a lane: the process is out of file descriptors or threads")
-        });
-        let (sender, receiver) = std::sync::mpsc::channel();
-        let shared = shared.clone();
-        arbiter.spawn_fn(move || {
-            let tick_interval = shared.options.tick_interval;
-            Lane::new(number, inbox, shared, pacer).spawn(tick_interval);
-            let _ = sender.send(Handle::current());
-        });
-        match receiver.recv() {
-            Ok(runtime) => runtimes.push(runtime),
-            Err(_) => return,
-        }
+    let lanes = inboxes.into_iter().enumerate().map(|(number, inbox)| {
+        let (arbiter, runtime) = start_lane(number, inbox, shared.clone())?;
         arbiters.push(arbiter);
-    }
-    if report.send((system, runtimes)).is_err() {
-        return;
-    }
-    if let Err(error) = runner.run() {
-        shared.halt(&format!("the system of lanes failed: {error}"));
-    }
+        Ok(runtime)
+    });
+    let failure = match lanes.collect::<io::Result<Vec<Handle>>>() {
+        Ok(runtimes) => {
+            if report.send(Ok((actix::System::current(), runtimes))).is_ok()
+                && let Err(error) = runner.run()
+            {
+                shared.halt(&format!("the system of lanes failed: {error}"));
+            }
+            None
+        }
+        Err(error) => Some(error),
+    };
     for arbiter in arbiters {
         arbiter.stop();
         if arbiter.join().is_err() {
             tracing::error!("a lane panicked while it stopped");
         }
     }
+    // Reported last, so that the caller finds the descriptors of the other lanes free.
+    if let Some(error) = failure {
+        let _ = report.send(Err(error));
+    }
+}
+
+fn start_lane(
+    number: usize,
+    inbox: Arc<Inbox>,
+    shared: Arc<LanesShared>,
+) -> io::Result<(actix::Arbiter, Handle)> {
+    let pacer = Arc::new(Mutex::new(pacing::Pacer::new(shared.options.heartbeat_interval)));
+    let parking = pacer.clone();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .on_thread_park(move || parking.lock().end_round())
+        .build()?;
+    let arbiter = actix::Arbiter::with_tokio_rt(|| runtime);
+    let (sender, receiver) = std::sync::mpsc::channel();
+    arbiter.spawn_fn(move || {
+        let tick_interval = shared.options.tick_interval;
+        Lane::new(number, inbox, shared, pacer).spawn(tick_interval);
+        let _ = sender.send(Handle::current());
+    });
+    Ok((arbiter, receiver.recv().map_err(io::Error::other)?))
 }

@@ -6,7 +6,7 @@
 use super::create::{BackupOptions, create};
 use super::source::{CHUNK_BYTES, Source, SourceShard};
 use super::{BackupError, PinnedChunk};
-use crate::background::on_own_thread;
+use crate::background::{Drivers, on_own_thread};
 use bytes::Bytes;
 use flotilla_router::cluster::bootstrap::BootstrapRecord;
 use flotilla_router::cluster::forced_recovery::{SetAsideOutcome, SetAsideWriter};
@@ -126,7 +126,7 @@ impl SetAsideWriter for DiscardedRowsFolder {
     fn write(&self, rows: PinnedCopy) -> oneshot::Receiver<SetAsideOutcome> {
         let (folder, (sender, outcome)) = (self.clone(), oneshot::channel());
         // The thread is detached. If it cannot be started, the sender is dropped.
-        drop(on_own_thread("set-aside", move || async move {
+        drop(on_own_thread("set-aside", Drivers::Timers, move || async move {
             drop(sender.send(folder.write_file(rows)));
         }));
         outcome

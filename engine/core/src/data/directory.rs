@@ -26,6 +26,7 @@ use crate::checksummed_file;
 use crate::error::Error;
 use crate::identity::start_history::{self, StartHistory};
 use crate::identity::takeover;
+use crate::open_files::unless_exhausted;
 use bytes::Bytes;
 use flotilla_router::cluster::bootstrap::{
     BootstrapRecord, BootstrapState, BootstrapStore, StoreError,
@@ -140,7 +141,7 @@ impl Directory {
         record.marks.is_held = names.iter().any(|name| name == HELD_FILE);
         record.boot += 1;
         let is_new = names.iter().any(|name| name == NEW_FILE);
-        let start_history = next_start(&*fs, path, record.boot);
+        let start_history = next_start(&*fs, path, record.boot)?;
         let directory = Directory {
             fs,
             path: path.to_owned(),
@@ -278,9 +279,9 @@ impl Directory {
 
     /// The time until which users of this cluster may have shared their sessions, in milliseconds
     /// since the Unix epoch; 0: never.
-    pub(crate) fn shared_sessions_until_ms(&self) -> u64 {
-        let bytes = read(&*self.fs, &self.path.join(SHARED_SESSIONS_FILE)).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).parse().unwrap_or(0)
+    pub(crate) fn shared_sessions_until_ms(&self) -> Result<u64, Error> {
+        let bytes = unless_exhausted(read(&*self.fs, &self.path.join(SHARED_SESSIONS_FILE)))?;
+        Ok(String::from_utf8_lossy(&bytes.unwrap_or_default()).parse().unwrap_or(0))
     }
 
     /// Durably stores the time that `shared_sessions_until_ms` returns.
@@ -384,8 +385,8 @@ fn peek(path: &Path) -> Result<Option<NodeRecord>, Error> {
 
 /// Records this start in the start history file. A failure does not stop the node: its next start
 /// then looks as if an earlier release had run in between.
-fn next_start(fs: &dyn FileSystem, path: &Path, boot: u64) -> StartHistory {
-    let known = match read(fs, &path.join(start_history::FILE)) {
+fn next_start(fs: &dyn FileSystem, path: &Path, boot: u64) -> Result<StartHistory, Error> {
+    let known = match unless_exhausted(read(fs, &path.join(start_history::FILE)))? {
         Ok(bytes) => checksummed_file::open(Bytes::from(bytes), StartHistory::decode),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(StartHistory::default()),
         Err(error) => Err(error),
@@ -399,7 +400,7 @@ fn next_start(fs: &dyn FileSystem, path: &Path, boot: u64) -> StartHistory {
     if let Err(error) = replace_file(fs, &path.join(start_history::FILE), &bytes) {
         tracing::warn!(%error, "the file `{}` cannot be written", start_history::FILE);
     }
-    known
+    Ok(known)
 }
 
 impl BootstrapStore for Directory {

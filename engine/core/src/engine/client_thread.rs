@@ -3,7 +3,7 @@
 //!
 //! What is absent: the connections themselves ([`flotilla_router::client`]), and the options (`connect`).
 
-use crate::background::on_own_thread;
+use crate::background::{Drivers, on_own_thread};
 use crate::error::Error;
 use crate::health::Health;
 use crate::node::calls::Interpreter;
@@ -47,7 +47,9 @@ impl RunningClient {
         let registry = Registry::new();
         let metrics = RouterMetrics::register(&registry).expect("the registry is new");
         let ((stop, stopped), (found, connected)) = (oneshot::channel(), oneshot::channel());
-        let ended = on_own_thread("flotilla-client", || run(options, metrics, found, stopped));
+        let ended = on_own_thread("flotilla-client", Drivers::TimersAndSockets, || {
+            run(options, metrics, found, stopped)
+        });
         let Ok(connected) = connected.await else {
             // The thread did not start, or has panicked.
             return Err(ended.await.err().unwrap_or(Error::Shutdown));

@@ -6,6 +6,7 @@ use super::Engine;
 use crate::cluster_nodes::{ClusterNodes, NodeOrder};
 use crate::error::Error;
 use crate::node::{Node, PlacementState};
+use crate::open_files;
 use bytes::Bytes;
 use flotilla_router::cluster::handover::{HandoverError, SplitAt};
 use flotilla_router::cluster::planner::{Layout, LeaderPreference, PlannerInput, Step};
@@ -189,6 +190,7 @@ impl Engine {
     /// * [`Error::Options`] if the address cannot be used.
     /// * [`Error::Cluster`] if the node has a peer port already, or shares the process with others.
     /// * [`Error::Shutdown`] if the engine has ended.
+    /// * [`Error::TooManyOpenFiles`] if the process has too few file descriptors left.
     pub fn listen(&self, address: SocketAddr) -> Result<SocketAddr, Error> {
         let node = self.first_node().ok_or(Error::NeedsNode { command: None })?;
         if self.shared.nodes.members().len() > 1 {
@@ -198,7 +200,8 @@ impl Engine {
             ));
         }
         let cannot = |error: std::io::Error| {
-            Error::Options(format!("cannot listen for other nodes on {address}: {error}"))
+            let problem = format!("cannot listen for other nodes on {address}: {error}");
+            open_files::classify(Error::Options(problem))
         };
         if address.ip().is_unspecified() {
             return Err(Error::Options(format!(

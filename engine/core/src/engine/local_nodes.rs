@@ -7,7 +7,7 @@
 
 use super::client_thread::RunningClient;
 use super::subscribers::Subscribers;
-use crate::background::on_own_thread;
+use crate::background::{Drivers, on_own_thread};
 use crate::error::Error;
 use crate::identity::takeover::ShutdownNotice;
 use crate::metrics::machines::MachineMetrics;
@@ -150,7 +150,7 @@ impl LocalNodes {
             let endings = self.announce_end();
             let mut stopping = StopGuard { nodes: self.clone(), result: Err(failed), endings };
             // Not awaited: the caller may be dropped, or be one of the engine's own threads.
-            drop(on_own_thread("flotilla-stop", move || async move {
+            drop(on_own_thread("flotilla-stop", Drivers::Timers, move || async move {
                 let result = match &stopping.nodes.client {
                     Some(client) => client.shutdown().await,
                     None => stop(&stopping.nodes.members).await,

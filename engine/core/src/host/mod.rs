@@ -27,6 +27,7 @@ pub use crate::metrics::{register_insecure, register_process};
 #[doc(hidden)]
 pub use crate::mounts::Mount;
 pub use crate::node::{check_not_removed, has_asked_to_join};
+pub use crate::open_files::check_spare_files;
 pub use crate::options::VALUE_BYTES_LIMIT;
 pub use crate::restore_steps::RestoreSteps;
 

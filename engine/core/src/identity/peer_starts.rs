@@ -3,6 +3,8 @@
 //! It serves to detect nodes that run on an old copy of their directory. The node starts without it if it
 //! is damaged or missing. Releases before 0.2 ignore it.
 
+use crate::error::Error;
+use crate::open_files::unless_exhausted;
 use flotilla_router::transport::{Start, Starts};
 use flotilla_shard::NodeId;
 use flotilla_storage::fs::{RealFs, replace_file};
@@ -14,7 +16,7 @@ const FILE: &str = "starts";
 
 /// Loads the last known start of each peer; the returned `Starts` keeps the file up to date. With
 /// `forget`, the stored starts are discarded.
-pub(crate) fn load(directory: &Path, forget: bool) -> Starts {
+pub(crate) fn load(directory: &Path, forget: bool) -> Result<Starts, Error> {
     let damaged = |problem: &dyn std::fmt::Display| {
         tracing::warn!(
             %problem,
@@ -22,7 +24,7 @@ pub(crate) fn load(directory: &Path, forget: bool) -> Starts {
         );
         BTreeMap::new()
     };
-    let known = match std::fs::read_to_string(directory.join(FILE)) {
+    let known = match unless_exhausted(std::fs::read_to_string(directory.join(FILE)))? {
         _ if forget => BTreeMap::new(),
         Ok(text) => parse(&text).unwrap_or_else(|| damaged(&"it fails its checksum")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
@@ -32,7 +34,7 @@ pub(crate) fn load(directory: &Path, forget: bool) -> Starts {
         tracing::warn!(%error, "cannot delete the last known starts of other nodes");
     }
     let directory = directory.to_owned();
-    Starts::new(known, Box::new(move |known| save(&directory, known)))
+    Ok(Starts::new(known, Box::new(move |known| save(&directory, known))))
 }
 
 fn save(directory: &Path, known: &BTreeMap<NodeId, Start>) -> io::Result<()> {
@@ -91,7 +93,7 @@ mod tests {
     fn starts_are_remembered_until_they_are_deleted_by_option() {
         const TWO: NodeId = NodeId(2);
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let open = |forget| load(dir.path(), forget);
+        let open = |forget| load(dir.path(), forget).unwrap();
         open(false).record(TWO, start(5, 1));
         assert_eq!(open(false).known(TWO), Some(start(5, 1)));
         let forgetful = open(true);

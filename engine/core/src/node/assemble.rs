@@ -17,7 +17,7 @@ use super::other_nodes::OtherNodes;
 use super::peer_port::PortOpener;
 use super::scripts::Scripts;
 use super::shared_settings;
-use super::stop::{NodeServices, stop_lanes};
+use super::stop::{NodeServices, Provisional};
 use super::upgrade::{UpgradeContext, UpgradeThread};
 use super::{Node, NodeHandles};
 use crate::backup_file::discarded_rows::DiscardedRowsFolder;
@@ -32,6 +32,7 @@ use crate::data::needed_files::NeededFiles;
 use crate::error::Error;
 use crate::health::HealthSource;
 use crate::identity::stale_directory::StaleDirectoryCheck;
+use crate::open_files::check_spare_files;
 use crate::options::Limits;
 use flotilla_router::cluster::bootstrap::BootstrapRecord;
 use flotilla_router::cluster::planner::Policy;
@@ -64,7 +65,7 @@ const CACHED_READS_MIN: usize = 2;
 /// The reason why a node with a slow journal does not lead.
 const DISK_SLOW: &str = "its disk is slow";
 
-pub(super) fn start_lanes(options: &NodeOptions) -> Result<Lanes, Error> {
+pub(super) fn start_lanes(options: &NodeOptions) -> Result<Provisional<Lanes>, Error> {
     let tick_interval =
         (options.heartbeat_interval / 5).clamp(Duration::from_millis(2), Duration::from_millis(20));
     Lanes::start(LaneOptions {
@@ -81,33 +82,28 @@ pub(super) fn start_lanes(options: &NodeOptions) -> Result<Lanes, Error> {
         lanes.diagnosis().slow.set_after(Some(options.slow_after));
         lanes.diagnosis().slow.set_logs_keys(options.log_keys);
     })
+    .map(|lanes| Provisional::new(lanes, |lanes| lanes.stop()))
     .map_err(|error| Error::Storage(format!("the node's threads cannot be started: {error}")))
 }
 
-/// Opens the directory's data and starts all parts of the node. Stops the lanes if that fails.
+/// Opens the directory's data and starts all parts of the node. Stops them again if that fails.
 pub(super) async fn assemble(
     options: NodeOptions,
     mut directory: Directory,
     bootstrap: BootstrapRecord,
-    lanes: Lanes,
+    lanes: Provisional<Lanes>,
     registry: Registry,
 ) -> Result<Node, Error> {
-    let opened = open_disk(&options, &mut directory, &bootstrap, &registry);
-    let (OpenStorage { journal, store, replicas, inventory }, files, metrics) = match opened {
-        Ok(opened) => opened,
-        Err(error) => {
-            stop_lanes(lanes).await;
-            return Err(error);
-        }
-    };
+    let (OpenStorage { journal, store, replicas, inventory }, files, metrics) =
+        open_disk(&options, &mut directory, &bootstrap, &registry)?;
     let ((fatal_sender, fatal), room) = (fatal_errors(&lanes), StoreRoom::new());
     let (to_journal, to_store) = completions(&lanes, &room);
     let (reader, syncs) = (journal.reader(), metrics.journal.clone());
     let (handle, journal) = JournalThread::start(journal, to_journal, metrics.journal);
-    let checkpointer = Checkpointer::start(store.clone(), to_store).map_err(failed)?;
+    let checkpointer = start_checkpointer(&store, to_store)?;
     let pool = start_read_pool(&options, &bootstrap, metrics.store)?;
 
-    let slot = TransportSlot::new();
+    let slot = Provisional::new(TransportSlot::new(), |slot| slot.empty());
     let budget = Budget::paced(options.budget_bytes, Pace::of_budget(options.budget_bytes));
     let router = new_router(&options, &lanes, &slot, &budget, &registry)?;
     let aside = DiscardedRowsFolder::new(directory.path(), &bootstrap, options.disk_reserve_bytes);
@@ -137,6 +133,7 @@ pub(super) async fn assemble(
     };
     let clock = watch_clock(&options, &others, &slot, &lanes, &registry)?;
     lanes.open(wiring, replicas).await;
+    let running = Provisional::new(lanes.clone(), |lanes| lanes.halt("the node cannot start"));
     opener.stale_check.opened();
     router.learn(lanes.descriptors());
     let health = report_health(&lanes, &router, &opener.port, &disk, store, &directory, &registry)?;
@@ -145,13 +142,14 @@ pub(super) async fn assemble(
         LeaderBalance::start(&options, opener.placement_state(), calls.clone(), &registry)
             .map_err(failed)?;
     let nodes = start_nodes(&options, &opener, &lifecycle, connected, fatal_sender)?;
-    let parts = UpgradeContext::of(&options, others, &router, slot, &lanes, changes.risen.clone());
+    let parts =
+        UpgradeContext::of(&options, others, &router, slot.clone(), &lanes, changes.risen.clone());
     let (path, port) = (directory.path().to_owned(), opener.port.clone());
     let upgrades = UpgradeThread::start(parts, directory, &registry)?;
     Ok(Node {
         id: options.node_id,
         router: router.clone(),
-        lanes: lanes.clone(),
+        lanes: running.keep(),
         fatal,
         scripts: Scripts(calls),
         cluster_id: bootstrap.cluster_id as u64,
@@ -166,19 +164,20 @@ pub(super) async fn assemble(
         parts: Mutex::new(Some(NodeHandles { upgrade: upgrades.handle(), changes, opener })),
         running: Mutex::new(Some(NodeServices {
             router,
-            lanes,
+            lanes: lanes.keep(),
             clock,
             balance,
             disk,
             files,
             port,
             local,
-            snapshots,
-            checkpointer,
+            slot: slot.keep(),
+            snapshots: snapshots.keep(),
+            checkpointer: checkpointer.keep(),
             journal,
             pool,
-            lifecycle,
-            nodes,
+            lifecycle: lifecycle.keep(),
+            nodes: nodes.keep(),
             upgrades,
             temporary: options.temporary,
         })),
@@ -192,6 +191,19 @@ fn fatal_errors(lanes: &Lanes) -> (watch::Sender<Option<String>>, watch::Receive
     let halted = sender.clone();
     lanes.on_halt(move |reason| drop(halted.send_replace(Some(reason.to_owned()))));
     (sender, receiver)
+}
+
+fn start_checkpointer(
+    store: &Store,
+    completions: Vec<Arc<dyn CheckpointCompletion>>,
+) -> Result<Provisional<Checkpointer>, Error> {
+    let checkpointer = Checkpointer::start(store.clone(), completions).map_err(failed)?;
+    Ok(Provisional::new(checkpointer, |checkpointer| {
+        let store = checkpointer.store().clone();
+        // The caller gets the error of the start.
+        let _ = checkpointer.shutdown();
+        store.close();
+    }))
 }
 
 fn start_read_pool(
@@ -284,11 +296,13 @@ fn start_snapshots(
     outbox: &Arc<TransportSlot>,
     lanes: &Lanes,
     metrics: SnapshotMetrics,
-) -> Result<(SnapshotHandle, Snapshots), Error> {
+) -> Result<(SnapshotHandle, Provisional<Snapshots>), Error> {
     let options = snapshot_options(options, directory);
     let lanes = Arc::new(lanes.clone());
     let (store, checkpoints) = (store.clone(), checkpointer.handle());
-    Snapshots::start(options, store, checkpoints, outbox.clone(), lanes, metrics).map_err(failed)
+    let started = Snapshots::start(options, store, checkpoints, outbox.clone(), lanes, metrics);
+    let (handle, snapshots) = started.map_err(failed)?;
+    Ok((handle, Provisional::new(snapshots, Snapshots::shutdown)))
 }
 
 /// Starts the service that creates and removes replicas.
@@ -299,7 +313,7 @@ fn start_lifecycle(
     store: &Store,
     outbox: &Arc<TransportSlot>,
     lanes: &Lanes,
-) -> Result<LifecycleService, Error> {
+) -> Result<Provisional<LifecycleService>, Error> {
     let (lost, mut save) = (directory.lost_file(), lists::save_replicas(directory.path()));
     let lifecycle = LifecycleOptions {
         start: crash_recovery::start_options(options),
@@ -312,7 +326,8 @@ fn start_lifecycle(
         store: store.clone(),
         outbox: outbox.clone(),
     };
-    LifecycleService::start(lifecycle, lanes).map_err(failed)
+    let service = LifecycleService::start(lifecycle, lanes).map_err(failed)?;
+    Ok(Provisional::new(service, LifecycleService::stop))
 }
 
 /// Builds the `PortOpener`, which opens the peer port and holds the handle for node list changes.
@@ -368,7 +383,7 @@ fn start_nodes(
     lifecycle: &LifecycleService,
     Connectivity { address, configured, seeds, .. }: Connectivity,
     fatal: watch::Sender<Option<String>>,
-) -> Result<ControlPlane, Error> {
+) -> Result<Provisional<ControlPlane>, Error> {
     let parts = ControlPlaneContext {
         changes: opener.changes.clone(),
         lanes: opener.lanes.clone(),
@@ -390,7 +405,8 @@ fn start_nodes(
         NodeTraits { zone: options.zone.clone(), balances_leaders: options.balance_leaders };
     let stored = lists::nodes(&opener.directory)?;
     warn_of_many_copies(stored.as_ref().unwrap_or(&opener.changes.known()));
-    ControlPlane::start(parts, stored, opener.placement_state(), traits)
+    let nodes = ControlPlane::start(parts, stored, opener.placement_state(), traits)?;
+    Ok(Provisional::new(nodes, ControlPlane::stop))
 }
 
 fn watch_clock(
@@ -572,6 +588,8 @@ fn open_disk(
     let folder = Arc::new(WatchedFolder::new(&path).map_err(failed)?);
     let (journal, recovery) =
         Journal::open(folder.clone(), path, journal_options).map_err(journal_failed)?;
+    // Each segment of the journal has taken a descriptor.
+    check_spare_files()?;
     let usual = StoreOptions::default();
     let store_options = StoreOptions {
         cache_bytes: options.cache_bytes,
@@ -597,6 +615,7 @@ fn open_disk(
     let opened =
         crash_recovery::recover(options, directory, bootstrap, journal, recovery, store, states)?;
     let files = NeededFiles::new(directory, folder, opened.store.clone()).map_err(failed)?;
+    check_spare_files()?;
     Ok((opened, files, metrics))
 }
 

@@ -66,7 +66,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
-use stop::{NodeServices, stop_lanes};
+use stop::NodeServices;
 use tokio::sync::watch;
 use upgrade::UpgradeHandle;
 
@@ -118,24 +118,17 @@ impl Node {
     /// once all nodes have agreed on the bootstrap record.
     pub(crate) async fn start(mut options: NodeOptions, registry: Registry) -> Result<Node, Error> {
         let lanes = start_lanes(&options)?;
-        match Node::bootstrap(&mut options, &lanes).await {
-            Ok((directory, record)) => {
-                let founds = directory.boot() == 1
-                    && record.nodes.keys().eq([&options.node_id])
-                    && matches!(&options.network, Network::Open { join, .. } if join.is_empty());
-                let node = assemble(options, directory, record, lanes, registry).await?;
-                if founds {
-                    node.await_claims().await;
-                }
-                node.await_peers().await;
-                node.await_users().await;
-                Ok(node)
-            }
-            Err(error) => {
-                stop_lanes(lanes).await;
-                Err(error)
-            }
+        let (directory, record) = Node::bootstrap(&mut options, &lanes).await?;
+        let founds = directory.boot() == 1
+            && record.nodes.keys().eq([&options.node_id])
+            && matches!(&options.network, Network::Open { join, .. } if join.is_empty());
+        let node = assemble(options, directory, record, lanes, registry).await?;
+        if founds {
+            node.await_claims().await;
         }
+        node.await_peers().await;
+        node.await_users().await;
+        Ok(node)
     }
 
     /// Waits briefly for nodes of another cluster to claim this node as their member, which means

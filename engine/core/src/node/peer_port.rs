@@ -68,13 +68,14 @@ impl PortOpener {
                 "this node listens for other nodes already, on {address}"
             )));
         }
+        let starts = peer_starts::load(&self.directory, self.accepts_old_copies)?;
         let metrics = PeerMetrics::new();
         metrics.register(&self.registry).map_err(|error| cannot(&error))?;
         let NodeChanges { me, record, router, risen, .. } = &self.changes;
         let mut options =
             TransportOptions::for_cluster(*me, self.incarnation, self.boot, record, addresses);
         options.format_risen = risen.clone();
-        options.starts = Arc::new(peer_starts::load(&self.directory, self.accepts_old_copies));
+        options.starts = Arc::new(starts);
         options.start = self.stale_check.present();
         options.lineage = Some(self.stale_check.clone());
         options.settings = self.settings.clone();

@@ -32,11 +32,12 @@ use crate::data::disk_monitor::DiskMonitor;
 use crate::error::Error;
 use crate::identity::takeover::ShutdownNotice;
 use crate::poller::Poller;
-use flotilla_router::Router;
 use flotilla_router::transport::LocalNetwork;
+use flotilla_router::{Router, TransportSlot};
 use flotilla_shard::{Lanes, LifecycleService, NodeId, Snapshots};
 use flotilla_storage::journal::JournalThread;
 use flotilla_storage::store::{Checkpointer, ReadPool};
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -62,6 +63,7 @@ pub(super) struct NodeServices {
     pub(super) files: Poller,
     pub(super) port: PeerPort,
     pub(super) local: Option<(LocalNetwork, NodeId)>,
+    pub(super) slot: TransportSlot,
     pub(super) snapshots: Snapshots,
     pub(super) checkpointer: Checkpointer,
     pub(super) journal: JournalThread,
@@ -189,6 +191,7 @@ impl NodeServices {
         if let Some((network, node)) = &self.local {
             network.leave(*node);
         }
+        self.slot.empty();
         self.lifecycle.stop();
         self.snapshots.shutdown();
         let journaled = self.journal.shutdown();
@@ -233,14 +236,35 @@ impl StoreThreads {
     }
 }
 
-/// Stops lanes that have no replicas yet.
-pub(super) async fn stop_lanes(lanes: Lanes) {
-    let (sender, receiver) = oneshot::channel();
-    std::thread::spawn(move || {
-        lanes.stop();
-        // The caller may have dropped its future.
-        let _ = sender.send(());
-    });
-    // The thread always sends a result.
-    let _ = receiver.await;
+/// A part of a node that is still starting. Dropping it stops the part, so that a failed start leaves nothing running.
+pub(super) struct Provisional<T> {
+    part: Option<T>,
+    stop: fn(T),
+}
+
+impl<T> Provisional<T> {
+    pub(super) fn new(part: T, stop: fn(T)) -> Provisional<T> {
+        Provisional { part: Some(part), stop }
+    }
+
+    /// Returns the part, which goes on running.
+    pub(super) fn keep(mut self) -> T {
+        self.part.take().expect("a part is taken only at its end")
+    }
+}
+
+impl<T> Deref for Provisional<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.part.as_ref().expect("a part is taken only at its end")
+    }
+}
+
+impl<T> Drop for Provisional<T> {
+    fn drop(&mut self) {
+        if let Some(part) = self.part.take() {
+            (self.stop)(part);
+        }
+    }
 }

@@ -122,7 +122,7 @@ impl UpgradeThread {
         let upgrade = Upgrade::new(FORMAT_NEWEST, parts.after, marks, boot, is_new, others);
         announce(&parts.router, &upgrade);
         let started = Instant::now();
-        let shared_sessions_until_ms = directory.shared_sessions_until_ms();
+        let shared_sessions_until_ms = directory.shared_sessions_until_ms()?;
         let status = status(parts.node, &upgrade, 0, Duration::ZERO, shared_sessions_until_ms);
         let status = Arc::new(Mutex::new(status));
         let mut driver = Driver {

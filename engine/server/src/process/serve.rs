@@ -28,6 +28,8 @@ pub struct ServeArgs {
 ///
 /// If the settings are wrong, the node cannot start, or it stopped itself.
 pub fn serve(args: &ServeArgs) -> Result<(), Failure> {
+    allow_many_files();
+    flotilla_engine::host::check_spare_files().map_err(Failure::runtime)?;
     // This runtime serves the admin port, signals, and Redis clients until the node is ready. After
     // that the lanes serve Redis clients.
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -47,7 +49,6 @@ pub fn serve(args: &ServeArgs) -> Result<(), Failure> {
     warn(&loaded);
     keep_files_private(&loaded.settings.data_dir);
     use_small_pages();
-    allow_many_files();
 
     let result = runtime.block_on(run(&loaded.settings, signals));
     runtime.shutdown_timeout(Duration::from_secs(1));

@@ -30,7 +30,8 @@ pub(crate) use system::{
     write_all_at,
 };
 pub use system::{
-    ERROR_NUMBER_MAX, allocated_bytes, allow_many_files, open_files_max, private_folder,
+    ERROR_NUMBER_MAX, allocated_bytes, allow_many_files, is_out_of_files, open_files_max,
+    private_folder,
 };
 
 /// How many table files stay open in a process that may open `files`. The first 1,024 are left to connections,

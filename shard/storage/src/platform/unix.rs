@@ -77,6 +77,12 @@ pub(crate) fn is_same_file(file: &File, path: &Path) -> io::Result<bool> {
     Ok((named.dev(), named.ino()) == (open.dev(), open.ino()))
 }
 
+/// True if the process or the system has reached its limit of open files.
+#[doc(hidden)]
+pub fn is_out_of_files(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
 /// How many files this process may have open; `None` if there is no limit.
 pub fn open_files_max() -> Option<u64> {
     getrlimit(Resource::Nofile).current

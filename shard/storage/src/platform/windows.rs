@@ -80,6 +80,12 @@ pub(crate) fn is_same_file(file: &File, path: &Path) -> io::Result<bool> {
     Ok(information(Handle::from_path_any(path)?)?.file_index() == information(file)?.file_index())
 }
 
+/// True for `ERROR_TOO_MANY_OPEN_FILES` and `WSAEMFILE`.
+#[doc(hidden)]
+pub fn is_out_of_files(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(4 | 10_024))
+}
+
 /// Windows has no limit of open files that matters.
 pub fn open_files_max() -> Option<u64> {
     None

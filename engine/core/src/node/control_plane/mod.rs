@@ -185,7 +185,7 @@ impl ControlPlane {
             is_founder,
         };
         let users =
-            StoredUsers::new(directory.clone(), router.cluster().users().clone(), &at_start);
+            StoredUsers::new(directory.clone(), router.cluster().users().clone(), &at_start)?;
         let claim = LostDirectoryGuard::new(directory, router, parts.boot == 1);
         let mut worker = ControlLoop {
             parts,

@@ -3,7 +3,7 @@
 //! Invariant: the meta group decides between concurrent changes of one version. If a node has a
 //! newer list than the meta group, that list replaces the meta group's.
 
-use crate::background::on_own_thread;
+use crate::background::{Drivers, on_own_thread};
 use crate::error::Error;
 use crate::node::other_nodes::OtherNodes;
 use flotilla_router::Router;
@@ -140,7 +140,7 @@ impl NodeChanges {
         }
         let (changes, until) = (self.clone(), deadline.min(Instant::now() + START_AWAITED_MAX));
         // Sleep on a separate thread: the caller may have no tokio runtime.
-        on_own_thread("flotilla-wait", move || async move {
+        on_own_thread("flotilla-wait", Drivers::Timers, move || async move {
             while !is_true(&changes) && Instant::now() < until {
                 tokio::time::sleep(PAUSE).await;
             }

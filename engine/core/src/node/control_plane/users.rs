@@ -6,6 +6,8 @@
 //! `LOADING` meanwhile.
 
 use crate::data::lists;
+use crate::error::Error;
+use crate::open_files::unless_exhausted;
 use flotilla_router::cluster::users::{UserList, Users};
 use flotilla_shard::{FORMAT_WITH_USERS, Format};
 use std::path::PathBuf;
@@ -47,8 +49,12 @@ pub(super) struct StoredUsers {
 }
 
 impl StoredUsers {
-    pub(super) fn new(directory: PathBuf, users: Arc<Users>, start: &UsersAtStart) -> StoredUsers {
-        let stored = lists::users(&directory);
+    pub(super) fn new(
+        directory: PathBuf,
+        users: Arc<Users>,
+        start: &UsersAtStart,
+    ) -> Result<StoredUsers, Error> {
+        let stored = unless_exhausted(lists::users(&directory))?;
         let had_none = matches!(stored, Ok(None)) && start.marked < FORMAT_WITH_USERS;
         let kept = stored.as_ref().ok().and_then(|list| Some(list.as_ref()?.version));
         match stored {
@@ -72,7 +78,15 @@ impl StoredUsers {
             users.begin();
         }
         let (is_founder, now) = (start.is_founder, Instant::now());
-        StoredUsers { directory, users, kept, had_none, is_founder, started: now, looked_at: now }
+        Ok(StoredUsers {
+            directory,
+            users,
+            kept,
+            had_none,
+            is_founder,
+            started: now,
+            looked_at: now,
+        })
     }
 
     /// True if it is time to read the user list from the meta group. `others` is as in
@@ -147,7 +161,7 @@ mod tests {
 
     fn start(directory: &tempfile::TempDir, start: &UsersAtStart) -> (Arc<Users>, StoredUsers) {
         let users = Arc::new(Users::default());
-        (users.clone(), StoredUsers::new(directory.path().to_owned(), users, start))
+        (users.clone(), StoredUsers::new(directory.path().to_owned(), users, start).unwrap())
     }
 
     fn version(users: &Users) -> Option<u64> {

@@ -126,10 +126,46 @@ async fn the_least_bound_serves_the_largest_value_and_a_smaller_one_is_refused()
             "{refusal:?}"
         );
     }
-    let db = start_engine(temporary_builder().memory_bytes(288 << 20).replicas(3)).await;
+    let builder = temporary_builder().memory_bytes(288 << 20).value_bytes_max(8 << 20);
+    let db = start_engine(builder.replicas(3)).await;
     for key in 0..3_u8 {
         db.put([key], vec![key; 8 << 20]).await.unwrap();
         assert!(db.get([key]).await.unwrap().unwrap() == vec![key; 8 << 20]);
     }
     db.shutdown().await.unwrap();
+}
+
+/// All writers lend the same value, so every copy of it is the engine's.
+#[tokio::test]
+async fn many_writers_of_the_largest_value_stay_within_the_bound() {
+    let name = "embedded_memory::many_writers_of_the_largest_value_stay_within_the_bound";
+    if runs_alone(name, |_| {}) {
+        let db = start_engine(temporary_builder().lanes(2).memory_bytes(128 << 20)).await;
+        let value = vec![7; db.limits().value_bytes_max as usize];
+        let client = async |key: u8| {
+            db.put([key], &value).await.unwrap();
+            assert!(db.get([key / 2]).await.unwrap().is_none_or(|found| found == value));
+        };
+        join_all((0..100).map(client)).await;
+        db.shutdown().await.unwrap();
+        assert!(peak_mib() <= 128, "the engine took {} MiB", peak_mib());
+    }
+}
+
+#[tokio::test]
+async fn a_bound_lowers_the_largest_value_of_its_own_clients_only() {
+    let free_port = ([127, 0, 0, 1], 0).into();
+    let bounded = start_engine(temporary_builder().memory_bytes(96 << 20)).await;
+    let address = bounded.listen(free_port).unwrap().to_string();
+    let client = Engine::connect([&address]).await.unwrap();
+    let value = vec![7; 2 << 20];
+    for db in [&bounded, &client] {
+        let refusal = db.put("key", &value).await.unwrap_err();
+        assert_eq!(refusal, Error::TooLarge { bytes: 2 << 20, bytes_max: 1 << 20 });
+        assert!(refusal.to_string().contains("memory_bytes"), "{refusal}");
+    }
+    let joining = temporary_builder().memory_bytes(192 << 20).listen(free_port).join([address]);
+    let larger = start_engine(joining).await;
+    larger.put("key", &value).await.unwrap();
+    assert!(bounded.get("key").await.unwrap().unwrap() == value);
 }

@@ -405,6 +405,11 @@ impl Error {
     /// shared with the router.
     fn fmt_of_call(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Error::TooLarge { bytes, bytes_max } => write!(
+                f,
+                "{bytes} bytes are more than the {bytes_max} allowed: do it in parts; for a longer \
+                 value raise memory_bytes if it is set, or else value_bytes_max"
+            ),
             Error::EmptyBatch => f.write_str("the batch is empty"),
             Error::Unmet { key } => write!(f, "the condition on `{}` is unmet", key.escape_ascii()),
             Error::NotANumber { key } => {

@@ -48,12 +48,8 @@ impl Builder {
 
     async fn start_engine(mut self) -> Result<Engine, Error> {
         self.options.directory = absolute(&self.options.directory)?;
-        self.complete()?;
+        let limits = self.complete()?;
         self.check()?;
-        let limits = Limits {
-            key_bytes_max: self.options.key_bytes_max,
-            value_bytes_max: self.options.value_bytes_max,
-        };
         let (request_timeout, has_servers) = (self.request_timeout, self.has_servers);
         self = self.procedure::<crate::replicated::Append>();
         let procedures = std::mem::take(&mut self.procedures);
@@ -62,7 +58,7 @@ impl Builder {
             code.check(&procedures).map_err(unfit)?;
         }
         // Runs on its own thread: it may block while a previous engine releases the port.
-        let start = move || async move { start_nodes(self.nodes()?).await };
+        let start = move || async move { start_nodes(self.nodes()?, limits).await };
         let members = on_own_thread("flotilla-start", Drivers::TimersAndSockets, start).await??;
         let engine = Engine::new(members, limits, request_timeout);
         procedures
@@ -75,8 +71,8 @@ impl Builder {
         Ok(engine)
     }
 
-    /// Fills in the options that depend on other options or on the machine.
-    fn complete(&mut self) -> Result<(), Error> {
+    /// Fills in the options that depend on other options or on the machine. Returns the limits for clients.
+    fn complete(&mut self) -> Result<Limits, Error> {
         match (self.shards, &self.options.split_keys) {
             (Some(_), Some(_)) => return refuse("give either shards or split_at, not both"),
             (Some(shards), None) => self.options.split_keys = Some(even_splits(shards)?),
@@ -91,7 +87,9 @@ impl Builder {
         let replicas = usize::try_from(self.replicas.unwrap_or(1)).unwrap_or(usize::MAX);
         self.options.lanes = self.lanes.unwrap_or_else(|| default_lanes(replicas));
         self.set_sizes(Sizes::here(replicas));
-        self.options.bound_memory(replicas)
+        let limits = self.limits(replicas);
+        self.options.bound_memory(replicas, limits)?;
+        Ok(limits)
     }
 
     /// Sets the memory sizes of a node's parts: the configured values, or else those of `sizes`.
@@ -224,14 +222,14 @@ fn absolute(directory: &Path) -> Result<PathBuf, Error> {
 }
 
 /// Starts all nodes of this process. Several nodes start together, since they elect each other.
-async fn start_nodes(all: Vec<NodeOptions>) -> Result<Vec<LocalNode>, Error> {
+async fn start_nodes(all: Vec<NodeOptions>, limits: Limits) -> Result<Vec<LocalNode>, Error> {
     let registries: Vec<Registry> = all.iter().map(|_| Registry::new()).collect();
     let mut starts: Vec<_> = all.into_iter().zip(registries.iter().cloned()).collect();
     let nodes = if starts.len() == 1 {
         let (options, registry) = starts.remove(0);
-        vec![Node::start(options, registry).await?]
+        vec![Node::start(options, limits, registry).await?]
     } else {
-        Node::start_together(starts).await?
+        Node::start_together(starts, limits).await?
     };
     let members = nodes.into_iter().zip(registries);
     Ok(members.map(|(node, registry)| LocalNode { node, registry }).collect())

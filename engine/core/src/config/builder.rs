@@ -68,6 +68,7 @@ pub struct Builder {
     pub(crate) memtable_bytes: Option<u64>,
     pub(crate) merged_memtable_bytes: Option<u64>,
     pub(crate) cache_bytes: Option<usize>,
+    pub(crate) is_value_bytes_max_set: bool,
     /// The directory is created at the start, and removed when the engine ends.
     pub(crate) is_temporary: bool,
     pub(crate) procedures: Vec<ProcedureCode>,
@@ -103,6 +104,7 @@ impl Builder {
             memtable_bytes: None,
             merged_memtable_bytes: None,
             cache_bytes: None,
+            is_value_bytes_max_set: false,
             is_temporary: false,
             procedures: Vec::new(),
             has_servers: false,

@@ -11,6 +11,7 @@ use super::check::refuse;
 use super::memory_sizes::{available_bytes, read_threads_within};
 use super::node_options::NodeOptions;
 use crate::error::Error;
+use crate::options::Limits;
 
 /// Below this share, fixed buffers leave a node too little.
 const NODE_BYTES_MIN: u64 = 96 << 20;
@@ -20,7 +21,7 @@ const NODE_BYTES_MIN: u64 = 96 << 20;
 const VALUES_MIN: u64 = 12;
 
 /// The bound holds for values up to a node's share divided by this.
-const VALUE_PART: u64 = 100;
+const VALUE_PART: u64 = 96;
 
 /// Each size is at most a node's share divided by its part. Memtables grow to three times their
 /// size during a checkpoint, and the store buffers as many written bytes as it caches.
@@ -41,13 +42,15 @@ impl Builder {
     /// and a burst of large requests gets [`Error::Busy`] sooner. Watches get a sixteenth for their history, so
     /// slow ones [fall behind](Error::FellBehind) sooner.
     ///
-    /// The bound holds for values and batches up to a hundredth of a replica's share. Checkpoints
-    /// and scans handle several whole values at once, so a load of larger ones can take about sixty
-    /// times their size; [`value_bytes_max`](Builder::value_bytes_max) can refuse them. About half of
-    /// that is freed memory that glibc keeps, unless the environment has `MALLOC_MMAP_THRESHOLD_=1048576`.
+    /// Checkpoints and scans handle several whole values at once. So the bound also lowers the
+    /// [largest value](crate::Engine::limits) to 1 MiB for each 96 MiB of a replica's share, and longer ones get
+    /// [`Error::TooLarge`]. Those that are stored already stay readable. An explicit
+    /// [`value_bytes_max`](Builder::value_bytes_max) takes precedence, with a warning if it is larger: a load of
+    /// such values can take about sixty times their size.
     ///
     /// It does not cover what the program holds, such as results, open transactions and state
-    /// machines, nor running scripts and backups, nor the state of thousands of shards.
+    /// machines, nor running scripts and backups, nor the state of thousands of shards. A single request for many
+    /// long values, such as a batch, takes up to six times their size on top.
     ///
     /// # Examples
     ///
@@ -63,11 +66,20 @@ impl Builder {
         self.options.memory_bytes = Some(bytes);
         self
     }
+
+    /// The limits for the engine's own clients. The bound does not lower the option `value_bytes_max`, on which all
+    /// nodes of a cluster agree whatever their memory.
+    pub(crate) fn limits(&self, nodes: usize) -> Limits {
+        let NodeOptions { memory_bytes, key_bytes_max, value_bytes_max, .. } = self.options;
+        let bound = memory_bytes.filter(|_| !self.is_value_bytes_max_set);
+        let fitting = bound.map_or(u64::MAX, |bytes| bytes / (nodes as u64).max(1) / VALUE_PART);
+        Limits { key_bytes_max, value_bytes_max: value_bytes_max.min(fitting) }
+    }
 }
 
 impl NodeOptions {
     /// Divides the bound, if there is one, among `nodes` nodes, and lowers the sizes to fit.
-    pub(crate) fn bound_memory(&mut self, nodes: usize) -> Result<(), Error> {
+    pub(crate) fn bound_memory(&mut self, nodes: usize, limits: Limits) -> Result<(), Error> {
         let Some(bytes) = self.memory_bytes else { return Ok(()) };
         let nodes = (nodes as u64).max(1);
         let share = bytes / nodes;
@@ -81,6 +93,14 @@ impl NodeOptions {
             ));
         }
         self.memory_bytes = Some(share);
+        let value_bytes_max = limits.value_bytes_max;
+        if value_bytes_max > share / VALUE_PART {
+            tracing::warn!(
+                "values of value_bytes_max {value_bytes_max} can exceed memory_bytes {bytes}: leave \
+                 value_bytes_max out, or give memory_bytes {} MiB",
+                value_bytes_max.saturating_mul(VALUE_PART * nodes).div_ceil(1 << 20)
+            );
+        }
         self.memtable_bytes = self.memtable_bytes.min(share / MEMTABLES_PART);
         self.merged_memtable_bytes = self.merged_memtable_bytes.min(share / MERGED_PART);
         self.cache_bytes = (self.cache_bytes as u64).min(share / CACHE_PART) as usize;
@@ -91,14 +111,9 @@ impl NodeOptions {
     }
 
     /// The most threads of the read pool, for one of `nodes` nodes in this process.
-    pub(crate) fn read_threads_max(&self, nodes: usize) -> usize {
-        match self.memory_bytes {
-            Some(share) => read_threads_within(share, self.value_bytes_max.min(share / VALUE_PART)),
-            None => read_threads_within(
-                available_bytes(nodes).unwrap_or(u64::MAX),
-                self.value_bytes_max,
-            ),
-        }
+    pub(crate) fn read_threads_max(&self, nodes: usize, limits: Limits) -> usize {
+        let bytes = self.memory_bytes.or_else(|| available_bytes(nodes));
+        read_threads_within(bytes.unwrap_or(u64::MAX), limits.value_bytes_max)
     }
 
     /// The most bytes of changes that all shards of the node keep for watches.

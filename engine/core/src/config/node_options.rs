@@ -280,9 +280,10 @@ impl Builder {
         self
     }
 
-    /// Sets the maximum length of values. Default: 8 MiB.
+    /// Sets the maximum length of values. Default: 8 MiB, or less with [`memory_bytes`](Builder::memory_bytes).
     pub fn value_bytes_max(mut self, bytes: u64) -> Builder {
         self.options.value_bytes_max = bytes;
+        self.is_value_bytes_max_set = true;
         self
     }
 

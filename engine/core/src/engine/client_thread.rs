@@ -7,6 +7,7 @@ use crate::background::{Drivers, on_own_thread};
 use crate::error::Error;
 use crate::health::Health;
 use crate::node::calls::Interpreter;
+use crate::node::shared_settings::CLIENT_VALUE_BYTES_MAX;
 use crate::options::{KEY_BYTES_MAX, Limits, VALUE_BYTES_MAX};
 use crate::status::{NodeState, Status};
 use flotilla_router::RouterMetrics;
@@ -98,9 +99,10 @@ impl RunningClient {
 
 fn limits_of(client: &Client) -> Limits {
     let setting = |name, usual| client.settings.get(name).copied().unwrap_or(usual);
+    let of_cluster = setting("limits.value_bytes_max", VALUE_BYTES_MAX);
     Limits {
         key_bytes_max: setting("limits.key_bytes_max", KEY_BYTES_MAX),
-        value_bytes_max: setting("limits.value_bytes_max", VALUE_BYTES_MAX),
+        value_bytes_max: setting(CLIENT_VALUE_BYTES_MAX, of_cluster),
     }
 }
 

@@ -89,6 +89,7 @@ pub(super) fn start_lanes(options: &NodeOptions) -> Result<Provisional<Lanes>, E
 /// Opens the directory's data and starts all parts of the node. Stops them again if that fails.
 pub(super) async fn assemble(
     options: NodeOptions,
+    limits: Limits,
     mut directory: Directory,
     bootstrap: BootstrapRecord,
     lanes: Provisional<Lanes>,
@@ -101,7 +102,7 @@ pub(super) async fn assemble(
     let (reader, syncs) = (journal.reader(), metrics.journal.clone());
     let (handle, journal) = JournalThread::start(journal, to_journal, metrics.journal);
     let checkpointer = start_checkpointer(&store, to_store)?;
-    let pool = start_read_pool(&options, &bootstrap, metrics.store)?;
+    let pool = start_read_pool(&options, limits, &bootstrap, metrics.store)?;
 
     let slot = Provisional::new(TransportSlot::new(), |slot| slot.empty());
     let budget = Budget::paced(options.budget_bytes, Pace::of_budget(options.budget_bytes));
@@ -111,15 +112,15 @@ pub(super) async fn assemble(
     let (outbox, counters) = (Arc::new(slot.clone()), metrics.snapshots);
     let (snapshot_handle, snapshots) =
         start_snapshots(&options, &directory, &store, &checkpointer, &outbox, &lanes, counters)?;
-    let opener = port_opener(&options, &directory, &bootstrap, &router, &slot, &lanes, &registry);
-    let (changes, others) = (opener.changes.clone(), opener.changes.others.clone());
+    let changes = node_changes(&options, &directory, &bootstrap, &router, &slot);
+    let opener = port_opener(&options, limits, &directory, changes.clone(), &lanes, &registry);
     let connected = connect(&options, &opener)?;
     let local = connected.local.clone().map(|network| (network, options.node_id));
     let lifecycle = start_lifecycle(&options, &directory, inventory, &store, &outbox, &lanes)?;
     let to_watch = DiskUsers { journal: handle.health(), syncs, store: store.clone(), room };
     let disk = watch_disk(&options, &directory, &lanes, to_watch, &registry)?;
     let files = file_watch::start(options.node_id, files, &router, &lanes).map_err(failed)?;
-    let calls = start_interpreter(&options, &router, &lanes, &registry)?;
+    let calls = start_interpreter(limits, &router, &lanes, &registry)?;
     let wiring = Wiring {
         journal: handle,
         reader,
@@ -131,7 +132,7 @@ pub(super) async fn assemble(
         budget,
         metrics: metrics.shard,
     };
-    let clock = watch_clock(&options, &others, &slot, &lanes, &registry)?;
+    let clock = watch_clock(&options, &changes.others, &slot, &lanes, &registry)?;
     lanes.open(wiring, replicas).await;
     let running = Provisional::new(lanes.clone(), |lanes| lanes.halt("the node cannot start"));
     opener.stale_check.opened();
@@ -142,10 +143,8 @@ pub(super) async fn assemble(
         LeaderBalance::start(&options, opener.placement_state(), calls.clone(), &registry)
             .map_err(failed)?;
     let nodes = start_nodes(&options, &opener, &lifecycle, connected, fatal_sender)?;
-    let parts =
-        UpgradeContext::of(&options, others, &router, slot.clone(), &lanes, changes.risen.clone());
     let (path, port) = (directory.path().to_owned(), opener.port.clone());
-    let upgrades = UpgradeThread::start(parts, directory, &registry)?;
+    let upgrades = start_upgrades(&options, &opener, directory)?;
     Ok(Node {
         id: options.node_id,
         router: router.clone(),
@@ -208,26 +207,26 @@ fn start_checkpointer(
 
 fn start_read_pool(
     options: &NodeOptions,
+    limits: Limits,
     bootstrap: &BootstrapRecord,
     metrics: StoreMetrics,
 ) -> Result<Arc<ReadPool>, Error> {
     let nodes =
         if matches!(options.network, Network::Local(_)) { bootstrap.nodes.len() } else { 1 };
     let narrow = options.lanes.max(CACHED_READS_MIN);
-    ReadPool::elastic(narrow, options.read_threads_max(nodes), metrics)
+    ReadPool::elastic(narrow, options.read_threads_max(nodes, limits), metrics)
         .map(Arc::new)
         .map_err(failed)
 }
 
 fn start_interpreter(
-    options: &NodeOptions,
+    limits: Limits,
     router: &Router,
     lanes: &Lanes,
     registry: &Registry,
 ) -> Result<Arc<Interpreter>, Error> {
-    let NodeOptions { key_bytes_max, value_bytes_max, .. } = *options;
     let passed_back = PassedBack::new(lanes.diagnosis().clone(), registry).map_err(failed)?;
-    Ok(Interpreter::start(router, Limits { key_bytes_max, value_bytes_max }, Some(passed_back)))
+    Ok(Interpreter::start(router, limits, Some(passed_back)))
 }
 
 fn new_router(
@@ -330,17 +329,14 @@ fn start_lifecycle(
     Ok(Provisional::new(service, LifecycleService::stop))
 }
 
-/// Builds the `PortOpener`, which opens the peer port and holds the handle for node list changes.
-fn port_opener(
+fn node_changes(
     options: &NodeOptions,
     directory: &Directory,
     bootstrap: &BootstrapRecord,
     router: &Router,
     slot: &TransportSlot,
-    lanes: &Lanes,
-    registry: &Registry,
-) -> PortOpener {
-    let changes = NodeChanges {
+) -> NodeChanges {
+    NodeChanges {
         me: options.node_id,
         record: Arc::new(bootstrap.clone()),
         copies: options.copies,
@@ -348,7 +344,18 @@ fn port_opener(
         transport: slot.clone(),
         others: OtherNodes::new(options.node_id, bootstrap, router.cluster().clone()),
         risen: Arc::new(AtomicU8::new(directory.marks().risen)),
-    };
+    }
+}
+
+/// Builds the `PortOpener`, which opens the peer port and holds the handle for node list changes.
+fn port_opener(
+    options: &NodeOptions,
+    limits: Limits,
+    directory: &Directory,
+    changes: NodeChanges,
+    lanes: &Lanes,
+    registry: &Registry,
+) -> PortOpener {
     PortOpener {
         changes,
         incarnation: directory.incarnation(),
@@ -362,7 +369,7 @@ fn port_opener(
             lanes.clone(),
             options.accept_old_copies,
         )),
-        settings: shared_settings::own(options),
+        settings: shared_settings::announced(options, limits),
         tls: options.tls.clone(),
         has_password: options.has_password,
         lanes: lanes.clone(),
@@ -375,6 +382,16 @@ fn port_opener(
         },
         split_bytes_grow: options.split_bytes_grow,
     }
+}
+
+fn start_upgrades(
+    options: &NodeOptions,
+    opener: &PortOpener,
+    directory: Directory,
+) -> Result<UpgradeThread, Error> {
+    let NodeChanges { others, router, transport, risen, .. } = opener.changes.clone();
+    let parts = UpgradeContext::of(options, others, &router, transport, &opener.lanes, risen);
+    UpgradeThread::start(parts, directory, &opener.registry)
 }
 
 fn start_nodes(

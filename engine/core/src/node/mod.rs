@@ -33,7 +33,7 @@ mod leader_balance;
 mod other_nodes;
 mod peer_port;
 pub(crate) mod scripts;
-mod shared_settings;
+pub(crate) mod shared_settings;
 mod stop;
 mod upgrade;
 
@@ -46,6 +46,7 @@ use crate::data::lists;
 use crate::error::Error;
 use crate::health::{Health, HealthSource};
 use crate::identity::duplicate_node::{self, StoredMembership};
+use crate::options::Limits;
 use crate::status::Status;
 use crate::upgrade::{UpgradeOrder, UpgradeStatus};
 pub(crate) use bootstrap::bootstrap_together;
@@ -116,13 +117,17 @@ struct NodeHandles {
 impl Node {
     /// Starts a single node, or one that reaches its peers over sockets. For a new cluster this returns
     /// once all nodes have agreed on the bootstrap record.
-    pub(crate) async fn start(mut options: NodeOptions, registry: Registry) -> Result<Node, Error> {
+    pub(crate) async fn start(
+        mut options: NodeOptions,
+        limits: Limits,
+        registry: Registry,
+    ) -> Result<Node, Error> {
         let lanes = start_lanes(&options)?;
         let (directory, record) = Node::bootstrap(&mut options, &lanes).await?;
         let founds = directory.boot() == 1
             && record.nodes.keys().eq([&options.node_id])
             && matches!(&options.network, Network::Open { join, .. } if join.is_empty());
-        let node = assemble(options, directory, record, lanes, registry).await?;
+        let node = assemble(options, limits, directory, record, lanes, registry).await?;
         if founds {
             node.await_claims().await;
         }
@@ -222,6 +227,7 @@ impl Node {
     /// Starts all nodes of a cluster in this process.
     pub(crate) async fn start_together(
         nodes: Vec<(NodeOptions, Registry)>,
+        limits: Limits,
     ) -> Result<Vec<Node>, Error> {
         let mut directories = Vec::new();
         for (options, _) in &nodes {
@@ -233,7 +239,9 @@ impl Node {
         let mut started = Vec::new();
         for ((options, registry), directory) in nodes.into_iter().zip(directories) {
             let lanes = start_lanes(&options)?;
-            started.push(assemble(options, directory, bootstrap.clone(), lanes, registry).await?);
+            started.push(
+                assemble(options, limits, directory, bootstrap.clone(), lanes, registry).await?,
+            );
         }
         Ok(started)
     }

@@ -9,6 +9,7 @@
 
 use crate::config::node_options::NodeOptions;
 use crate::error::Error;
+use crate::options::Limits;
 use flotilla_router::transport::tls::Tls;
 use flotilla_router::transport::{SharedSettings, TcpTransport, settings_of};
 use flotilla_shard::NodeId;
@@ -20,8 +21,20 @@ use tokio::time::sleep;
 /// How often a node checks for peers whose settings it has not compared yet.
 const INTERVAL: Duration = Duration::from_secs(2);
 
+/// The longest value for clients without data, if the node's memory has lowered it. Nodes may differ in this.
+pub(crate) const CLIENT_VALUE_BYTES_MAX: &str = "clients.value_bytes_max";
+
+/// The settings that this node tells other nodes and clients without data.
+pub(super) fn announced(options: &NodeOptions, limits: Limits) -> SharedSettings {
+    let mut settings = own(options);
+    if limits.value_bytes_max < options.value_bytes_max {
+        settings.insert(CLIENT_VALUE_BYTES_MAX.to_owned(), limits.value_bytes_max);
+    }
+    settings
+}
+
 /// This node's values of the settings that should be equal on all nodes.
-pub(super) fn own(options: &NodeOptions) -> SharedSettings {
+fn own(options: &NodeOptions) -> SharedSettings {
     SharedSettings::from([
         ("limits.key_bytes_max".to_owned(), options.key_bytes_max),
         ("limits.value_bytes_max".to_owned(), options.value_bytes_max),
@@ -71,7 +84,8 @@ pub(super) async fn compare(own: SharedSettings, tls: Tls, port: Arc<OnceLock<Ar
 /// Describes the settings that both nodes have, with different values.
 fn differences(mine: &SharedSettings, theirs: &SharedSettings) -> Vec<String> {
     let pairs = mine.iter().filter_map(|(name, mine)| Some((name, mine, theirs.get(name)?)));
-    let differing = pairs.filter(|(_, mine, theirs)| mine != theirs);
+    let differing =
+        pairs.filter(|(name, mine, theirs)| mine != theirs && *name != CLIENT_VALUE_BYTES_MAX);
     differing
         .map(|(name, mine, theirs)| format!("{name} is {mine} here, and {theirs} there"))
         .collect()

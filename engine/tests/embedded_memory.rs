@@ -143,10 +143,17 @@ async fn many_writers_of_the_largest_value_stay_within_the_bound() {
         let db = start_engine(temporary_builder().lanes(2).memory_bytes(128 << 20)).await;
         let value = vec![7; db.limits().value_bytes_max as usize];
         let client = async |key: u8| {
-            db.put([key], &value).await.unwrap();
+            while let Err(error) = db.put([key], &value).await {
+                let Error::Busy { retry_after } = error else { panic!("{error}") };
+                // A refused writer backs off, since each attempt copies the value.
+                tokio::time::sleep(retry_after * 20).await;
+            }
             assert!(db.get([key / 2]).await.unwrap().is_none_or(|found| found == value));
         };
         join_all((0..100).map(client)).await;
+        // A deletion reads its row.
+        let deleted = join_all((0..100).map(|key| db.delete([key]))).await;
+        assert_eq!(deleted, vec![Ok(true); 100]);
         db.shutdown().await.unwrap();
         assert!(peak_mib() <= 128, "the engine took {} MiB", peak_mib());
     }
@@ -168,4 +175,24 @@ async fn a_bound_lowers_the_largest_value_of_its_own_clients_only() {
     let larger = start_engine(joining).await;
     larger.put("key", &value).await.unwrap();
     assert!(bounded.get("key").await.unwrap().unwrap() == value);
+}
+
+#[tokio::test]
+async fn a_write_gets_rows_that_exceed_one_read() {
+    for replicas in [1, 3] {
+        let directory = tempfile::tempdir().unwrap();
+        let builder =
+            || builder_in(directory.path()).replicas(replicas).memory_bytes(replicas * (96 << 20));
+        let (db, mut batch) = (start_engine(builder()).await, flotilla::WriteBatch::new());
+        for key in 0..8 {
+            db.put([key], vec![key; 400_000]).await.unwrap();
+            batch.delete([key]);
+        }
+        db.shutdown().await.unwrap();
+        let db = start_engine(builder()).await;
+        let (first, all, last) = tokio::join!(db.delete([9]), db.apply(batch), db.delete([8]));
+        assert_eq!((first, last), (Ok(false), Ok(false)));
+        assert_eq!(all.unwrap().steps, vec![flotilla::StepResult::Deleted(true); 8]);
+        db.shutdown().await.unwrap();
+    }
 }

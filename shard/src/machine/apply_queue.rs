@@ -8,13 +8,14 @@
 //! Invariants:
 //!
 //! * Positions are applied without gaps, each once. The writes of a bundle are applied in one go.
-//! * Fetched rows are used only in the turn in which they arrive: later, a newer write could have
+//! * Fetched rows are dropped at the first wait after a command was applied: its write could have
 //!   moved below the memtables unnoticed. Rows that were read before a proposal are used until the
 //!   memtable is frozen.
 //!
 //! What is absent: waiting clients (`replica::writes`), and reading the rows.
 
 use crate::codec::DecodeError;
+use crate::collection::Kind;
 use crate::command::{Change, Command, Commands, Slice, Write, WriteOutcome};
 use crate::format::FORMAT_10;
 use crate::machine::{Applied, Fetched, Machine, is_lost, lost_row};
@@ -22,7 +23,7 @@ use crate::members::Members;
 use bytes::Bytes;
 use flotilla_raft::{Entry, Position};
 use flotilla_storage::store::Lookup;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// Number of queued commands whose rows are requested in advance.
 const LOOK_AHEAD_COMMANDS: usize = 256;
@@ -102,6 +103,8 @@ pub struct ApplyQueue {
     asked: Option<Bytes>,
     serial: u64,
     fetched: Fetched,
+    /// Some of `fetched` may be older than an applied command, and must not outlast the next wait.
+    may_be_outdated: bool,
     /// Rows below the memtables that were read before the commands that need them were proposed.
     read_before: Fetched,
     /// Bytes of commands applied since the last freeze: what a restart would apply again.
@@ -121,6 +124,7 @@ impl ApplyQueue {
             asked: None,
             serial: 0,
             fetched: Fetched::new(),
+            may_be_outdated: false,
             read_before: Fetched::new(),
             replay_bytes: 0,
         }
@@ -247,9 +251,10 @@ impl ApplyQueue {
         self.parked = None;
         match rows {
             Ok(rows) => {
-                // Accumulate: rows that are requested one by one must all be present in the end.
+                // Accumulate: rows that arrive in several reads must all be present in the end.
                 // They are still current, since nothing was applied after the first arrived.
                 self.fetched.extend(rows);
+                self.drop_expired_values();
                 self.next_pause_ticks = 1;
             }
             Err(error) => {
@@ -258,6 +263,23 @@ impl ApplyQueue {
                 }
                 self.pause_ticks = self.next_pause_ticks;
                 self.next_pause_ticks = (self.next_pause_ticks * 2).min(PAUSE_TICKS_MAX);
+            }
+        }
+    }
+
+    /// A removal of expired rows has hundreds of keys, and needs none of their strings.
+    fn drop_expired_values(&mut self) {
+        let next = self.queue.front().and_then(|next| next.command.as_ref());
+        let Some(Command { stamp_ms, change: Change::Write(Write::Reap { keys }), .. }) = next
+        else {
+            return;
+        };
+        for key in keys {
+            if let Some(Some(row)) = self.fetched.get_mut(key)
+                && Kind::of(row.flags) == Kind::String
+                && row.is_expired(*stamp_ms)
+            {
+                row.value = Bytes::new();
             }
         }
     }
@@ -308,6 +330,7 @@ impl ApplyQueue {
         {
             let rows = keys.iter().filter_map(|key| self.read_before.remove_entry(key));
             self.fetched.extend(rows);
+            self.may_be_outdated = true;
             // A write with steps stops at its first missing row, and would start again for each.
             if let Change::Write(write) = &command.change {
                 write.for_each_read(&mut |key| {
@@ -329,7 +352,7 @@ impl ApplyQueue {
 
     fn done(&mut self, position: Position, outcome: Option<WriteOutcome>) -> ApplyStep {
         let applied = self.queue.pop_front().expect("the next one was just applied");
-        (self.one_by_one, self.asked) = (false, None);
+        (self.one_by_one, self.asked, self.may_be_outdated) = (false, None, true);
         self.replay_bytes += applied.payload_bytes as u64;
         if applied.ends_entry {
             self.applied = position;
@@ -340,9 +363,10 @@ impl ApplyQueue {
     /// Parks the queue, and requests the rows of the next command and of the commands behind it.
     /// Rows fetched for earlier commands are dropped, because they may be outdated.
     fn park(&mut self, machine: &Machine, mut keys: Vec<Bytes>) -> ApplyStep {
-        if !self.one_by_one {
+        if std::mem::take(&mut self.may_be_outdated) {
             self.fetched.clear();
         }
+        keys.retain(|key| !self.fetched.contains_key(key));
         if self.one_by_one {
             keys.truncate(1);
             self.asked = keys.first().cloned();
@@ -350,13 +374,16 @@ impl ApplyQueue {
         let look_ahead = if self.one_by_one { 0 } else { LOOK_AHEAD_COMMANDS };
         for write in self.queue.iter().take(look_ahead).filter_map(QueuedCommand::write) {
             write.for_each_read(&mut |key| {
-                if matches!(machine.shard().lookup(key), Lookup::Below) {
+                if !self.fetched.contains_key(key)
+                    && matches!(machine.shard().lookup(key), Lookup::Below)
+                {
                     keys.push(key.clone());
                 }
             });
         }
-        keys.sort_unstable();
-        keys.dedup();
+        // The keys stay in the order of the commands, since a read of long values returns only the first rows.
+        let mut seen = BTreeSet::new();
+        keys.retain(|key| seen.insert(key.clone()));
         self.serial += 1;
         self.parked = Some(self.serial);
         ApplyStep::Read { serial: self.serial, keys }

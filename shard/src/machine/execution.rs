@@ -521,7 +521,7 @@ impl<'a> Execution<'a> {
         self.pages_read.borrow_mut().push(name);
     }
 
-    /// Adds the pages already read to the missing keys. A new fetch drops the rows fetched before,
+    /// Adds the pages already read to the missing keys. A new fetch may drop the rows fetched before,
     /// and a page is only found through its parents.
     pub(super) fn with_pages_read(&self, MissingRows(mut keys): MissingRows) -> MissingRows {
         keys.append(&mut self.pages_read.borrow_mut());

@@ -47,6 +47,11 @@ fn from_journal(entry: LogEntry) -> raft::Entry {
 impl RowRead {
     /// Looks up the rows.
     pub fn perform(self) -> Event {
+        self.perform_within(u64::MAX)
+    }
+
+    /// Looks up the first rows, until their values exceed `bytes_max`. The replica asks again for the others.
+    pub(crate) fn perform_within(self, bytes_max: u64) -> Event {
         let RowRead { serial, view, keys, .. } = self;
         let generation = view.generation();
         let row = |key: Bytes| match view.get(&key) {
@@ -54,7 +59,15 @@ impl RowRead {
             Err(error @ StoreError::Corrupt { .. }) => Err(RowsUnread::Damaged(error.to_string())),
             Err(error) => Err(RowsUnread::Unavailable(error.to_string())),
         };
-        Event::RowsRead { serial, generation, rows: keys.into_iter().map(row).collect() }
+        let mut bytes = 0;
+        let rows = keys.into_iter().map_while(|key| {
+            let read = (bytes <= bytes_max).then(|| row(key))?;
+            if let Ok((_, Some(row))) = &read {
+                bytes += row.value.len() as u64;
+            }
+            Some(read)
+        });
+        Event::RowsRead { serial, generation, rows: rows.collect() }
     }
 }
 

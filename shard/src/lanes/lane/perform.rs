@@ -30,6 +30,9 @@ use std::time::Duration;
 /// to use all of the pool's threads.
 const COLD_READS_PER_JOB: usize = 32;
 
+/// One read of the rows that writes need returns about the budget divided by this.
+const ROW_READ_PART: u64 = 8;
+
 /// The most rows that one search for expired rows reads.
 const SCANNED_ROWS_MAX: usize = 512;
 
@@ -141,10 +144,11 @@ fn read_log(inbox: &Arc<Inbox>, wiring: &Wiring, read: LogRead) {
 
 fn read_rows(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<RowRead>) {
     let (inbox, pool) = (inbox.clone(), wiring.pool.handle().clone());
+    let bytes_max = wiring.budget.bytes_max() / ROW_READ_PART;
     wiring.pool.spawn(move || {
         let _prefetch = prefetch::for_writes(&pool, &reads);
         for read in reads {
-            inbox.put(LaneEvent::Replica(read.group, read.perform()));
+            inbox.put(LaneEvent::Replica(read.group, read.perform_within(bytes_max)));
         }
     });
 }

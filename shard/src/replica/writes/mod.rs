@@ -56,12 +56,14 @@ const LOG_MARKS: u64 = (1 << 17) - 2;
 /// Approximate size of a bundled write, without its key and value.
 const WRITE_OVERHEAD_BYTES: usize = 48;
 
-/// Writes larger than this get a log entry of their own: memtables do not copy large values, so one
-/// large value would keep the whole bundle in memory.
+/// Writes larger than this get a log entry of their own, since they gain little from sharing one.
 const BUNDLED_WRITE_BYTES_MAX: u64 = 8 << 10;
 
 /// The most keys whose rows are read at the same time for queued writes.
 const CHECKED_KEYS_MAX: usize = 256;
+
+/// Once the rows that were read for writes have this size, further reads wait until these writes are applied.
+const CHECKED_BYTES_MAX: usize = 1 << 20;
 
 /// The most row reads in flight for queued writes. At this limit, newly arriving writes are not
 /// checked.
@@ -93,8 +95,8 @@ fn is_past_pin(operation: &Operation) -> bool {
 struct NeededRows {
     /// Number of writes at the front of the queue that can be proposed now.
     ready: usize,
-    /// The keys of needed rows that are not being read yet.
-    keys: BTreeSet<Bytes>,
+    /// The keys of needed rows that are not being read yet, in the order of the writes.
+    keys: Vec<Bytes>,
     /// The number of writes that wait for rows.
     waiting: usize,
     /// The first write after the ready ones needs a damaged row.
@@ -656,12 +658,21 @@ impl Replica {
                 }
                 continue;
             }
-            self.read_needed(now, needed.keys, effects);
+            if needed.keys.is_empty() || self.may_read_ahead() {
+                self.read_needed(now, needed.keys, effects);
+            }
             return needed.ready;
         }
     }
 
-    fn read_needed(&mut self, now: &Now, keys: BTreeSet<Bytes>, effects: &mut Effects) {
+    /// True if more rows fit into memory, or if nothing else would make progress.
+    fn may_read_ahead(&mut self) -> bool {
+        let is_idle = self.row_checks.reading.is_empty() && self.has_applied_all();
+        let rows = self.apply_queue.read_before().values().flatten();
+        is_idle || rows.map(|row| row.value.len()).sum::<usize>() < CHECKED_BYTES_MAX
+    }
+
+    fn read_needed(&mut self, now: &Now, keys: Vec<Bytes>, effects: &mut Effects) {
         let checks = &mut self.row_checks;
         let under_way = checks.under_way();
         if keys.is_empty() && under_way == 0 {
@@ -686,7 +697,7 @@ impl Replica {
     fn needed_rows(&mut self) -> NeededRows {
         let known = self.apply_queue.read_before();
         let (shard, value_bytes_max) = (self.machine.shard(), self.options.value_bytes_max);
-        let mut needed = NeededRows::default();
+        let (mut needed, mut seen) = (NeededRows::default(), BTreeSet::new());
         let room = CHECKED_KEYS_MAX.saturating_sub(self.row_checks.under_way());
         for (at, request) in self.queued_writes.iter().enumerate() {
             let Operation::Write(write) = &request.operation else { continue };
@@ -700,8 +711,8 @@ impl Replica {
                         Some(row) => may_fail |= row.as_ref().is_some_and(is_lost),
                         None => {
                             waits = true;
-                            if !self.row_checks.is_reading(key) {
-                                needed.keys.insert(key.clone());
+                            if !self.row_checks.is_reading(key) && seen.insert(key.clone()) {
+                                needed.keys.push(key.clone());
                             }
                         }
                     }

@@ -13,8 +13,8 @@ use bytes::{Bytes, BytesMut};
 use flotilla_router::cluster::redis_rpc::RedisRpcHandler;
 use flotilla_shard::{DecodeError, Reader, Writer};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
 /// A list of names in a response is truncated at this many bytes.
 const NAMES_BYTES_MAX: usize = 8 << 20;
@@ -138,8 +138,9 @@ impl Question {
 pub struct QuestionResponder {
     /// The Pub/Sub subscriptions of this node's clients.
     pub subscriptions: Arc<Subscriptions>,
-    /// The address at which Redis Cluster clients reach this node.
-    pub endpoint: Arc<OwnEndpoint>,
+    /// The address at which Redis Cluster clients reach this node. Weak, since it holds the engine, whose router holds
+    /// this responder.
+    pub endpoint: Weak<OwnEndpoint>,
     /// Holds this node's copy of `notify-keyspace-events`.
     pub notifications: Arc<Hub>,
 }
@@ -148,7 +149,8 @@ impl RedisRpcHandler for QuestionResponder {
     fn answer(&self, question: Bytes) -> Bytes {
         match Question::decode(question) {
             Ok(Question::Endpoint) => {
-                self.endpoint.get().map_or_else(Bytes::new, |endpoint| endpoint.encode())
+                let endpoint = self.endpoint.upgrade().and_then(|own| own.get());
+                endpoint.map_or_else(Bytes::new, |endpoint| endpoint.encode())
             }
             Ok(Question::Setting(setting)) => {
                 self.notifications.setting.receive(setting);
@@ -309,7 +311,8 @@ mod tests {
             info: Arc::new(NoFacts),
         });
         let (subscriptions, notifications) = Default::default();
-        let answers = QuestionResponder { subscriptions, endpoint, notifications };
+        let answers =
+            QuestionResponder { subscriptions, endpoint: Arc::downgrade(&endpoint), notifications };
         for question in [&b""[..], b"\xff", b"\x04more", b"\x05"] {
             assert_eq!(answers.answer(Bytes::from_static(question)), Bytes::new());
         }

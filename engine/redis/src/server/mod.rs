@@ -175,7 +175,7 @@ impl RespServer {
         backend.answer_questions(Arc::new(QuestionResponder {
             notifications: notifications.clone(),
             subscriptions: subscriptions.clone(),
-            endpoint: endpoint.clone(),
+            endpoint: Arc::downgrade(&endpoint),
         }));
         let server = ServerState {
             queue_memory: QueueMemory::new(&budget, &options),

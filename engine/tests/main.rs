@@ -19,6 +19,7 @@ mod embedded;
 mod embedded_api;
 mod embedded_batches;
 mod embedded_begin;
+mod embedded_buffers;
 mod embedded_client;
 mod embedded_cluster;
 mod embedded_collections;
@@ -34,6 +35,8 @@ mod embedded_places;
 mod embedded_procedures;
 mod embedded_reads;
 mod embedded_replicated;
+#[cfg(target_os = "linux")]
+mod embedded_resources;
 #[cfg(feature = "server")]
 mod embedded_snapshots;
 mod embedded_transactions;

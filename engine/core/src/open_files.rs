@@ -15,7 +15,13 @@ const SPARE_FILES: usize = 8;
 /// [`Error::TooManyOpenFiles`].
 #[doc(hidden)]
 pub fn check_spare_files() -> Result<(), Error> {
-    match (0..SPARE_FILES / 2).map(|_| io::pipe()).collect::<io::Result<Vec<_>>>() {
+    check_room_for(0)
+}
+
+/// Fails unless the process can open so many `files`, and still has some to spare.
+pub(crate) fn check_room_for(files: usize) -> Result<(), Error> {
+    match (0..(files + SPARE_FILES).div_ceil(2)).map(|_| io::pipe()).collect::<io::Result<Vec<_>>>()
+    {
         Err(error) if is_out_of_files(&error) => Err(too_many(&error)),
         _ => Ok(()),
     }

@@ -26,6 +26,12 @@ use prometheus::Registry;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// File descriptors for a node's lock, store, port, folders and new segments.
+const FILES_PER_NODE: usize = 10;
+
+/// File descriptors that the runtime of a lane opens.
+const FILES_PER_LANE: usize = 4;
+
 impl Builder {
     /// Starts the engine. A new cluster is created once all its nodes have been started; a node of an
     /// existing one serves requests as soon as its shards have leaders.
@@ -221,8 +227,16 @@ fn absolute(directory: &Path) -> Result<PathBuf, Error> {
     })
 }
 
+/// About how many files a node keeps open after its start, without connections.
+fn files_needed(options: &NodeOptions) -> usize {
+    let segments = std::fs::read_dir(options.directory.join(JOURNAL)).map_or(0, Iterator::count);
+    FILES_PER_NODE + FILES_PER_LANE * options.lanes + segments
+}
+
 /// Starts all nodes of this process. Several nodes start together, since they elect each other.
 async fn start_nodes(all: Vec<NodeOptions>, limits: Limits) -> Result<Vec<LocalNode>, Error> {
+    // Before any journal is opened: that adds a segment, so each failed start would need more than the last.
+    open_files::check_room_for(all.iter().map(files_needed).sum())?;
     let registries: Vec<Registry> = all.iter().map(|_| Registry::new()).collect();
     let mut starts: Vec<_> = all.into_iter().zip(registries.iter().cloned()).collect();
     let nodes = if starts.len() == 1 {

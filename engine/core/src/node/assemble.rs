@@ -32,7 +32,6 @@ use crate::data::needed_files::NeededFiles;
 use crate::error::Error;
 use crate::health::HealthSource;
 use crate::identity::stale_directory::StaleDirectoryCheck;
-use crate::open_files::check_spare_files;
 use crate::options::Limits;
 use flotilla_router::cluster::bootstrap::BootstrapRecord;
 use flotilla_router::cluster::planner::Policy;
@@ -605,8 +604,6 @@ fn open_disk(
     let folder = Arc::new(WatchedFolder::new(&path).map_err(failed)?);
     let (journal, recovery) =
         Journal::open(folder.clone(), path, journal_options).map_err(journal_failed)?;
-    // Each segment of the journal has taken a descriptor.
-    check_spare_files()?;
     let usual = StoreOptions::default();
     let store_options = StoreOptions {
         cache_bytes: options.cache_bytes,
@@ -632,7 +629,6 @@ fn open_disk(
     let opened =
         crash_recovery::recover(options, directory, bootstrap, journal, recovery, store, states)?;
     let files = NeededFiles::new(directory, folder, opened.store.clone()).map_err(failed)?;
-    check_spare_files()?;
     Ok((opened, files, metrics))
 }
 

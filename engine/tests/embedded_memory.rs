@@ -151,6 +151,8 @@ async fn many_writers_of_the_largest_value_stay_within_the_bound() {
             assert!(db.get([key / 2]).await.unwrap().is_none_or(|found| found == value));
         };
         join_all((0..100).map(client)).await;
+        let scan = async |key: u8| drop(db.scan(..).after([key]).next().await.unwrap().unwrap());
+        join_all((0..32).map(scan)).await;
         // A deletion reads its row.
         let deleted = join_all((0..100).map(|key| db.delete([key]))).await;
         assert_eq!(deleted, vec![Ok(true); 100]);

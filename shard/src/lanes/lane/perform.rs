@@ -17,7 +17,7 @@ use crate::replica::effects::{
 };
 use crate::replica::reads::responses::{LargeResponse, charge_response, is_large};
 use crate::replica::reads::{ColdRead, ColdReadOutcome};
-use crate::request::{Operation, Refusal};
+use crate::request::{Operation, OperationKind, Refusal};
 use crate::snapshot::SnapshotHandle;
 use flotilla_storage::fs::DiskWait;
 use flotilla_storage::journal::{JournalHandle, JournalReader};
@@ -32,6 +32,9 @@ const COLD_READS_PER_JOB: usize = 32;
 
 /// One read of the rows that writes need returns about the budget divided by this.
 const ROW_READ_PART: u64 = 8;
+
+/// Rows are long if they have the budget divided by this.
+const LONG_ROW_PART: u64 = 128;
 
 /// The most rows that one search for expired rows reads.
 const SCANNED_ROWS_MAX: usize = 512;
@@ -261,12 +264,21 @@ fn spawn_cold(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<ColdRead>, were_de
     // Only reads of unbounded length run as long jobs.
     if reads.iter().any(|read| read.is_long()) {
         wiring.pool.spawn_long(move || reader.answer_all(reads, None));
-    } else if reads.iter().any(prefetch::is_multi_key) {
+    } else if reads
+        .iter()
+        .any(|read| prefetch::is_multi_key(read) || scans_long_rows(read, &wiring.budget))
+    {
         let prefetch = prefetch::for_queued_read(&reader.pool, &reads[0]);
         wiring.pool.spawn_large(move || reader.answer_all(reads, prefetch));
     } else {
         wiring.pool.spawn(move || reader.answer_all(reads, None));
     }
+}
+
+/// A scan holds a row of each level at once, so few scans of long rows may run together.
+fn scans_long_rows(read: &ColdRead, budget: &Budget) -> bool {
+    read.request.operation.kind() == OperationKind::Page
+        && read.view.stored_row_bytes() >= budget.bytes_max() / LONG_ROW_PART
 }
 
 /// Answers the reads of clients on a thread of the read pool.

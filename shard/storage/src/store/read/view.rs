@@ -446,6 +446,12 @@ impl View {
         super::middle::estimate(state, range, || in_memory.next())
     }
 
+    /// The average size of the rows below the memtables; 0 if there are none.
+    #[doc(hidden)]
+    pub fn stored_row_bytes(&self) -> u64 {
+        self.snapshot.state(self.shard.group).map_or(0, |state| state.bytes / state.rows.max(1))
+    }
+
     /// Pins all rows as they are now, whatever is written later. Must be called by the shard's
     /// writer, so that the pin includes all commands applied so far, and no partial command.
     pub fn pin_rows(&self) -> PinnedRows {

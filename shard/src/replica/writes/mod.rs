@@ -116,6 +116,9 @@ pub(super) struct RowChecks {
     one_by_one: bool,
     /// The number of queued writes that wait for rows, as far as they were checked.
     waiting: usize,
+    /// The end of the log when the first queued write began to wait for rows. Earlier writes have freed theirs once it is
+    /// applied.
+    earlier_writes_end: Option<Index>,
 }
 
 /// A row read in flight.
@@ -658,6 +661,8 @@ impl Replica {
                 }
                 continue;
             }
+            let end = &mut self.row_checks.earlier_writes_end;
+            *end = (needed.ready == 0).then(|| end.unwrap_or(self.raft.last().index));
             if needed.keys.is_empty() || self.may_read_ahead() {
                 self.read_needed(now, needed.keys, effects);
             }
@@ -665,9 +670,11 @@ impl Replica {
         }
     }
 
-    /// True if more rows fit into memory, or if nothing else would make progress.
+    /// True if more rows fit into memory, or if waiting would free none.
     fn may_read_ahead(&mut self) -> bool {
-        let is_idle = self.row_checks.reading.is_empty() && self.has_applied_all();
+        let last = self.raft.last().index;
+        let end = self.row_checks.earlier_writes_end.map_or(last, |end| end.min(last));
+        let is_idle = self.row_checks.reading.is_empty() && self.apply_queue.applied().index >= end;
         let rows = self.apply_queue.read_before().values().flatten();
         is_idle || rows.map(|row| row.value.len()).sum::<usize>() < CHECKED_BYTES_MAX
     }

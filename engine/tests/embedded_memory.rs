@@ -177,6 +177,8 @@ async fn a_bound_lowers_the_largest_value_of_its_own_clients_only() {
     let larger = start_engine(joining).await;
     larger.put("key", &value).await.unwrap();
     assert!(bounded.get("key").await.unwrap().unwrap() == value);
+    bounded.compare_and_swap("key", flotilla::Expect::Value(&value), None).await.unwrap();
+    assert_eq!(bounded.get("key").await, Ok(None));
 }
 
 #[tokio::test]

@@ -45,7 +45,7 @@ impl RestoreSteps<'_> {
             // so check plain values only.
             let is_string = row.flags == 0 && !pages::is_name(key);
             let (key, value) = (pages::position(key), if is_string { &row.value[..] } else { &[] });
-            let checked = self.0.check_key(key).and_then(|()| self.0.check_value(value));
+            let checked = self.0.check_key(key).and_then(|()| self.0.check_stored_value(value));
             checked.map_err(|error| {
                 let name = escape_key(&key[..key.len().min(40)]);
                 let text =

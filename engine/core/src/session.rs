@@ -130,7 +130,7 @@ impl Session {
     ) -> Result<Cas, Error> {
         let key = self.engine.copy_key(key.as_ref())?;
         if let Expect::Value(value) = expect {
-            self.engine.check_value(value)?;
+            self.engine.check_stored_value(value)?;
         }
         if let Some(value) = &new {
             self.engine.check_value(value)?;

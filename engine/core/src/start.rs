@@ -56,6 +56,7 @@ impl Builder {
         self.options.directory = absolute(&self.options.directory)?;
         let limits = self.complete()?;
         self.check()?;
+        let stored_bytes_max = self.options.value_bytes_max;
         let (request_timeout, has_servers) = (self.request_timeout, self.has_servers);
         self = self.procedure::<crate::replicated::Append>();
         let procedures = std::mem::take(&mut self.procedures);
@@ -66,7 +67,7 @@ impl Builder {
         // Runs on its own thread: it may block while a previous engine releases the port.
         let start = move || async move { start_nodes(self.nodes()?, limits).await };
         let members = on_own_thread("flotilla-start", Drivers::TimersAndSockets, start).await??;
-        let engine = Engine::new(members, limits, request_timeout);
+        let engine = Engine::new(members, limits, stored_bytes_max, request_timeout);
         procedures
             .into_iter()
             .try_for_each(|code| engine.register(code))

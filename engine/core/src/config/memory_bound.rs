@@ -44,7 +44,7 @@ impl Builder {
     ///
     /// Checkpoints and scans handle several whole values at once. So the bound also lowers the
     /// [largest value](crate::Engine::limits) to 1 MiB for each 96 MiB of a replica's share, and longer ones get
-    /// [`Error::TooLarge`]. Those that are stored already stay readable. An explicit
+    /// [`Error::TooLarge`]. Reads, conditions, restores, procedures and scripts keep the cluster's limit. An explicit
     /// [`value_bytes_max`](Builder::value_bytes_max) takes precedence, with a warning if it is larger: a load of
     /// such values can take about sixty times their size.
     ///

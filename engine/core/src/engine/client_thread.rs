@@ -58,13 +58,15 @@ impl RunningClient {
         let (client, runtime) = connected
             .map_err(|ConnectError { cause, problem }| Error::Connect { cause, problem })?;
         let thread = Mutex::new(Some(ClientThread { stop, ended: Box::pin(ended) }));
-        let interpreter = Interpreter::of_client(&client.router, limits_of(&client));
+        let interpreter = Interpreter::of_client(&client.router, cluster_limits(&client));
         Ok(RunningClient { client, registry, runtime, interpreter, thread })
     }
 
-    /// The limits of the cluster.
+    /// The limits of the cluster, or the lower ones of the node that has admitted this client.
     pub(crate) fn limits(&self) -> Limits {
-        limits_of(&self.client)
+        let limits = cluster_limits(&self.client);
+        let lowered = self.client.settings.get(CLIENT_VALUE_BYTES_MAX).copied();
+        Limits { value_bytes_max: lowered.unwrap_or(limits.value_bytes_max), ..limits }
     }
 
     /// The status of a node with the id 0 and without replicas.
@@ -97,12 +99,11 @@ impl RunningClient {
     }
 }
 
-fn limits_of(client: &Client) -> Limits {
+pub(super) fn cluster_limits(client: &Client) -> Limits {
     let setting = |name, usual| client.settings.get(name).copied().unwrap_or(usual);
-    let of_cluster = setting("limits.value_bytes_max", VALUE_BYTES_MAX);
     Limits {
         key_bytes_max: setting("limits.key_bytes_max", KEY_BYTES_MAX),
-        value_bytes_max: setting(CLIENT_VALUE_BYTES_MAX, of_cluster),
+        value_bytes_max: setting("limits.value_bytes_max", VALUE_BYTES_MAX),
     }
 }
 

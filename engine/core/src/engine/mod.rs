@@ -135,6 +135,8 @@ pub(crate) struct EngineShared {
     nodes: Arc<LocalNodes>,
     router: Router,
     limits: Limits,
+    /// The cluster's limit for values. That in `limits` may be lower, for lack of memory.
+    stored_bytes_max: u64,
     chains: update_chains::UpdateChains,
 }
 
@@ -227,7 +229,12 @@ impl Engine {
         ClientBuilder::new(addresses.into_iter().map(Into::into).collect())
     }
 
-    pub(crate) fn new(nodes: Vec<LocalNode>, limits: Limits, request_timeout: Duration) -> Engine {
+    pub(crate) fn new(
+        nodes: Vec<LocalNode>,
+        limits: Limits,
+        stored_bytes_max: u64,
+        request_timeout: Duration,
+    ) -> Engine {
         let router = nodes[0].node.router().clone();
         router.share_process_with(nodes[1..].iter().map(|other| other.node.router()));
         Engine {
@@ -235,6 +242,7 @@ impl Engine {
                 nodes: LocalNodes::new(nodes, None),
                 router,
                 limits,
+                stored_bytes_max,
                 chains: update_chains::UpdateChains::default(),
             }),
             request_timeout,
@@ -245,9 +253,15 @@ impl Engine {
     /// An engine without nodes.
     pub(crate) fn of_client(client: RunningClient, request_timeout: Duration) -> Engine {
         let (router, limits) = (client.client.router.clone(), client.limits());
+        let stored_bytes_max = client_thread::cluster_limits(&client.client).value_bytes_max;
         let nodes = LocalNodes::new(Vec::new(), Some(client));
-        let shared =
-            EngineShared { nodes, router, limits, chains: update_chains::UpdateChains::default() };
+        let shared = EngineShared {
+            nodes,
+            router,
+            limits,
+            stored_bytes_max,
+            chains: update_chains::UpdateChains::default(),
+        };
         Engine { shared: Arc::new(shared), request_timeout, may_block: false }
     }
 
@@ -405,7 +419,7 @@ impl Engine {
         for Requirement { key, expect } in &batch.requirements {
             self.check_key(key)?;
             if let Some(Expect::Value(value)) = expect {
-                self.check_value(value)?;
+                self.check_stored_value(value)?;
             }
         }
         Ok(())
@@ -417,6 +431,12 @@ impl Engine {
         let bytes = range.start.len().max(range.end.as_ref().map_or(0, Bytes::len)) as u64;
         let bytes_max = self.shared.limits.key_bytes_max;
         if bytes > bytes_max + 1 { Err(Error::InvalidKey { bytes, bytes_max }) } else { Ok(()) }
+    }
+
+    /// Validates a value that may be stored already: one in a condition, or in a backup.
+    pub(crate) fn check_stored_value(&self, value: &[u8]) -> Result<(), Error> {
+        let (bytes, bytes_max) = (value.len() as u64, self.shared.stored_bytes_max);
+        if bytes > bytes_max { Err(Error::TooLarge { bytes, bytes_max }) } else { Ok(()) }
     }
 
     pub(crate) fn check_value(&self, value: &[u8]) -> Result<(), Error> {

@@ -160,7 +160,7 @@ impl Engine {
     ) -> Result<Cas, Error> {
         let key = self.copy_key(key.as_ref())?;
         if let Expect::Value(value) = expect {
-            self.check_value(value)?;
+            self.check_stored_value(value)?;
         }
         if let Some(value) = &new {
             self.check_value(value)?;

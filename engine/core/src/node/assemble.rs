@@ -119,7 +119,7 @@ pub(super) async fn assemble(
     let to_watch = DiskUsers { journal: handle.health(), syncs, store: store.clone(), room };
     let disk = watch_disk(&options, &directory, &lanes, to_watch, &registry)?;
     let files = file_watch::start(options.node_id, files, &router, &lanes).map_err(failed)?;
-    let calls = start_interpreter(limits, &router, &lanes, &registry)?;
+    let calls = start_interpreter(&options, &router, &lanes, &registry)?;
     let wiring = Wiring {
         journal: handle,
         reader,
@@ -219,13 +219,15 @@ fn start_read_pool(
 }
 
 fn start_interpreter(
-    limits: Limits,
+    options: &NodeOptions,
     router: &Router,
     lanes: &Lanes,
     registry: &Registry,
 ) -> Result<Arc<Interpreter>, Error> {
+    // The cluster's limits, so that the result of a call does not depend on its leader's memory.
+    let NodeOptions { key_bytes_max, value_bytes_max, .. } = *options;
     let passed_back = PassedBack::new(lanes.diagnosis().clone(), registry).map_err(failed)?;
-    Ok(Interpreter::start(router, limits, Some(passed_back)))
+    Ok(Interpreter::start(router, Limits { key_bytes_max, value_bytes_max }, Some(passed_back)))
 }
 
 fn new_router(

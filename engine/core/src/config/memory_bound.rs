@@ -105,7 +105,7 @@ impl NodeOptions {
         self.merged_memtable_bytes = self.merged_memtable_bytes.min(share / MERGED_PART);
         self.cache_bytes = (self.cache_bytes as u64).min(share / CACHE_PART) as usize;
         // One large value must not block all other requests.
-        let budget_bytes = (share / BUDGET_PART).max(2 * self.value_bytes_max);
+        let budget_bytes = (share / BUDGET_PART).max(2 * value_bytes_max);
         self.budget_bytes = self.budget_bytes.min(budget_bytes);
         Ok(())
     }

@@ -50,7 +50,7 @@ impl Builder {
     ///
     /// It does not cover what the program holds, such as results, open transactions and state
     /// machines, nor running scripts and backups, nor the state of thousands of shards. A single request for many
-    /// long values, such as a batch, takes up to six times their size on top.
+    /// long values, such as a batch, takes about ten times their size.
     ///
     /// # Examples
     ///

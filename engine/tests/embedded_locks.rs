@@ -213,3 +213,73 @@ fn locks_and_waiters_end_with_their_engine_and_need_no_runtime() {
     });
     assert!(lock.lost_within(DEADLINE) && lock.is_lost());
 }
+
+/// The value of a gauge or a counter, or the number of a histogram's samples.
+fn metric(db: &Engine, name: &str) -> u64 {
+    let families = db.registry().gather();
+    let metric = &families.iter().find(|family| family.name() == name).unwrap().get_metric()[0];
+    let value = metric.get_gauge().get_value() + metric.get_counter().get_value();
+    value as u64 + metric.get_histogram().get_sample_count()
+}
+
+/// An engine of the newest format, in which "lock" and "z" lie in different shards.
+async fn two_shards() -> Engine {
+    let db = start_engine(temporary_builder().split_at(["m"])).await;
+    let is_upgraded =
+        async || db.upgrade_status().iter().all(|it| it.shards == flotilla::FORMATS[1]);
+    eventually_async("the shards have the newest format", is_upgraded).await;
+    db
+}
+
+/// A fenced write of `key`: a batch, a transaction that reads a common key, or one that scans.
+async fn fenced_write(db: &Engine, lock: &Lock, form: usize, key: String) -> Result<(), Error> {
+    let tx = db.begin();
+    match form {
+        0 => return fenced_put(db, lock, &key, "").await,
+        1 => drop(tx.get("config").await?),
+        _ => drop(tx.scan_prefix("config", 9).await?),
+    }
+    tx.fence(lock);
+    tx.put(key, "");
+    tx.commit().await.map(drop)
+}
+
+#[tokio::test]
+async fn writes_under_one_fence_overlap() {
+    let db = two_shards().await;
+    let lock = db.lock("lock", LONG).await.unwrap();
+    let journal_writes = || metric(&db, "flotilla_journal_write_duration_seconds");
+    for (form, prefix) in [(0, "z"), (1, "d"), (1, "z"), (2, "d"), (2, "z")] {
+        eventually_async("the writes share the journal's batches", async || {
+            let before = journal_writes();
+            let write = |number| fenced_write(&db, &lock, form, format!("{prefix}{number}"));
+            join_all((0..64).map(write)).await.into_iter().for_each(Result::unwrap);
+            crate::kit::such_that(journal_writes() - before, |count| *count < 64)
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_lock_passes_on_amid_fenced_writes_and_none_takes_effect_afterwards() {
+    let db = two_shards().await;
+    let lock = db.lock("lock", LONG).await.unwrap();
+    let write = async |task: usize| {
+        for round in 0.. {
+            let result = fenced_write(&db, &lock, task % 3, format!("z{task}/{round}")).await;
+            if result.is_err() {
+                return assert_eq!(result, unmet());
+            }
+        }
+    };
+    let take_over = async {
+        eventually_async("the writes run", async || db.get("z0/2").await.unwrap().is_some()).await;
+        db.expire("lock", Duration::from_millis(50)).await.unwrap();
+        let _next = db.lock("lock", LONG).await.unwrap();
+        // Unlike a scan, a snapshot does not wait for writes that have locked their keys.
+        db.snapshot("z"..).await.unwrap().view().scan("z"..).into_vec().await.unwrap()
+    };
+    let both = async { tokio::join!(join_all((0..24).map(write)), take_over) };
+    let (_, seen) = timeout(DEADLINE, both).await.unwrap();
+    assert_eq!(db.scan("z"..).into_vec().await.unwrap(), seen);
+}

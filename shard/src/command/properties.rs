@@ -4,7 +4,7 @@ use super::{
     BatchChange, Condition, Expect, Expiry, Guard, HandoverStep, Lock, RestoreStep, Step,
     StepOutcome, TransactionStep, Write, WriteOutcome,
 };
-use crate::format::{FORMAT_19, FORMAT_20, FORMAT_OLDEST, Format};
+use crate::format::{FORMAT_19, FORMAT_20, FORMAT_21, FORMAT_OLDEST, Format};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
@@ -69,6 +69,9 @@ impl Write {
     /// for writes that do not wait for an upgrade.
     pub fn format(&self) -> Format {
         match self {
+            Write::Transaction { .. } if self.as_lock().is_some_and(Lock::shares_reads) => {
+                FORMAT_21
+            }
             Write::Called(called) if called.has_collections() => FORMAT_19,
             Write::Restore { step, .. } if step.has_chores() => FORMAT_20,
             Write::Restore { step, .. } if step.has_collections() => FORMAT_19,
@@ -110,6 +113,51 @@ impl Write {
         let mut found = ranges.iter().find_map(|range| find(Claim::Range(range)));
         self.for_each_key(|key| found = found.take().or_else(|| find(Claim::Key(key))));
         found
+    }
+
+    /// As [`Write::find_claim`], without what the write only reads: a shared lock is in the way of these claims.
+    pub(crate) fn find_exclusive_claim<T>(
+        &self,
+        mut find: impl FnMut(Claim<'_>) -> Option<T>,
+    ) -> Option<T> {
+        match (self, self.as_lock()) {
+            (_, Some(lock)) if lock.shares_reads() => {
+                let ranges = lock.ranges_by_mode().0.iter().map(Claim::Range);
+                lock.keys.iter().map(Claim::Key).chain(ranges).find_map(find)
+            }
+            (
+                Write::Atomic { .. }
+                | Write::Called(_)
+                | Write::Conditional { .. }
+                | Write::Steps { .. },
+                _,
+            ) => {
+                let mut found = None;
+                self.for_each_changed(&mut |key| {
+                    found = found.take().or_else(|| find(Claim::Key(key)))
+                });
+                found
+            }
+            _ => self.find_claim(find),
+        }
+    }
+
+    /// Visits the single keys that the write may change: all but those of its guards, conditions and gets.
+    #[doc(hidden)]
+    pub fn for_each_changed(&self, visit: &mut dyn FnMut(&Bytes)) {
+        match self {
+            Write::Atomic { steps, .. } => {
+                for step in steps {
+                    if let Step::Write(write) = step {
+                        write.visit_keys(visit);
+                    }
+                }
+            }
+            Write::Called(called) => called.rows.iter().for_each(|(key, _)| visit(key)),
+            Write::Conditional { rows, .. } => rows.iter().for_each(|row| visit(&row.key)),
+            Write::Steps { steps, .. } => steps.iter().for_each(|step| step.visit_keys(visit)),
+            _ => self.visit_keys(visit),
+        }
     }
 
     /// True if applying the write needs the current values of its keys.

@@ -61,6 +61,9 @@ pub struct Lock {
     /// Keys to lock and check; the outcome says whether all have the expected versions.
     pub guards: Vec<Guard>,
     /// Ranges to lock, including their absent keys.
+    ///
+    /// From format 21 on, an empty range among them asks for *shared* locks on the ranges after it, and on the keys of
+    /// `reads` and `guards`. The locks on `keys` are always exclusive.
     pub ranges: Vec<KeyRange>,
     /// Wait for other transactions instead of reporting a conflict. To avoid deadlock, only for a
     /// transaction that holds no greater keys.
@@ -130,6 +133,19 @@ impl Transaction {
 }
 
 impl Lock {
+    /// The ranges to lock exclusively and, if the request shares what it reads, the other ones.
+    pub(crate) fn ranges_by_mode(&self) -> (&[KeyRange], Option<&[KeyRange]>) {
+        match self.ranges.iter().position(|range| *range == KeyRange::empty()) {
+            Some(at) => (&self.ranges[..at], Some(&self.ranges[at + 1..])),
+            None => (&self.ranges, None),
+        }
+    }
+
+    /// True if the request asks for shared locks on what it only reads.
+    pub(crate) fn shares_reads(&self) -> bool {
+        self.ranges_by_mode().1.is_some()
+    }
+
     /// The keys whose rows are read: for the outcome, or to check a guard.
     pub fn read_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.reads.iter().chain(self.guards.iter().map(|guard| &guard.key))

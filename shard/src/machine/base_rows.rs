@@ -102,8 +102,13 @@ impl BaseRows {
         listing(keys.map(|key| (key.clone(), row.clone())).collect(), end)
     }
 
-    pub(super) fn check_unlocked(&self, claim: Claim<'_>) -> Result<(), OverlayError> {
+    pub(super) fn check_readable(&self, claim: Claim<'_>) -> Result<(), OverlayError> {
         let BaseRows::Pinned(_, locks) = self else { return Ok(()) };
-        locks.holder(claim, |_| true).map_or(Ok(()), |holder| Err(OverlayError::Locked(holder)))
+        locks.exclusive_holder(claim, |_| true).map(OverlayError::Locked).map_or(Ok(()), Err)
+    }
+
+    pub(super) fn check_writable(&self, key: &Bytes) -> Result<(), OverlayError> {
+        let BaseRows::Pinned(_, locks) = self else { return Ok(()) };
+        locks.holder(Claim::Key(key), |_| true).map(OverlayError::Locked).map_or(Ok(()), Err)
     }
 }

@@ -128,6 +128,23 @@ fn pin_watch_of_keys(file: &mut Golden) {
     assert_eq!(History::decode(&mut Reader::new(bytes.into())), Ok(history));
 }
 
+fn pin_shared_locks(file: &mut Golden) {
+    let mut locks = super::Locks::default();
+    locks.insert(&Lock {
+        transaction: Transaction { name: origin(14), anchor: "anchor".into(), lifetime_ms: 12 },
+        keys: vec!["written".into()],
+        reads: vec!["read".into()],
+        guards: Vec::new(),
+        ranges: vec![range("b", "c"), KeyRange::empty(), range("d", "e")],
+        waits: false,
+        stores: true,
+    });
+    let mut encoded = bytes::BytesMut::new();
+    locks.encode(&mut crate::codec::Writer::new(&mut encoded));
+    let bytes = file.bytes("shared_locks", encoded.freeze());
+    assert_eq!(super::Locks::decode(&mut Reader::new(bytes.into())), Ok(locks));
+}
+
 fn pin_withdrawn_handover(file: &mut Golden) {
     let mut meta = ShardMeta { format: 20, ..ShardMeta::new(descriptor()) };
     meta.handovers.first = Some((KeyRange::whole(), 32));
@@ -167,6 +184,7 @@ fn records_of_all_formats_keep_their_bytes() {
         pin_sessions_of_pieces(file);
         pin_withdrawn_handover(file);
         pin_watch_of_keys(file);
+        pin_shared_locks(file);
         pin_reservation(file);
         pin_adoption(file);
         // A forced recovery writes this key to advance the version counter.

@@ -296,7 +296,7 @@ impl Overlay {
             }
             Step::Write(mut write) => {
                 let mut checked = Ok(());
-                write.for_each_key(|key| checked = checked.clone().and(self.check_range(key)));
+                write.for_each_key(|key| checked = checked.clone().and(self.check_writable(key)));
                 checked?;
                 write.shift_times(self.clock.shift_ms);
                 write.prolong(self.clock.begun_ms());
@@ -356,7 +356,7 @@ impl Overlay {
         if self.closed.as_ref().is_some_and(|closed| closed.clip(range).is_some()) {
             return Err(OverlayError::Restoring);
         }
-        self.rows.check_unlocked(Claim::Range(range))?;
+        self.rows.check_readable(Claim::Range(range))?;
         self.reads_ranges.set(true);
         let now_ms = self.now_ms();
         let (mut left, mut count) = (range.clone(), KEYS_MIN);
@@ -553,8 +553,13 @@ impl Overlay {
         }
         match self.closed.as_ref().is_some_and(|closed| closed.contains(key)) {
             true => Err(OverlayError::Restoring),
-            false => self.rows.check_unlocked(Claim::Key(key)),
+            false => self.rows.check_readable(Claim::Key(key)),
         }
+    }
+
+    fn check_writable(&self, key: &Bytes) -> Result<(), OverlayError> {
+        self.check_range(key)?;
+        self.rows.check_writable(key)
     }
 
     fn note(&mut self, change: RowChange) {
@@ -717,7 +722,7 @@ impl Overlay {
     /// As [`Overlay::execute`].
     pub fn save(&mut self, saved: CollectionWrite, stores: bool) -> Result<(), OverlayError> {
         let CollectionWrite { key, kind, head, existed, pages } = saved;
-        self.check_range(&key)?;
+        self.check_writable(&key)?;
         let before = if existed { self.unexpired_row(&key)? } else { None };
         let change = |key, value: Option<Bytes>, flags, expires_at_ms| match value {
             Some(value) => RowChange::Put { key, value, flags, expires_at_ms },

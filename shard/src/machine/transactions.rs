@@ -42,14 +42,14 @@ impl Machine {
         self.recent_writes.written_at(&self.transactions, keys)
     }
 
-    /// True if `write` needs a key that another transaction has locked.
+    /// True if `write` conflicts with a lock of another transaction.
     pub(super) fn is_locked_for(&self, write: &Write) -> bool {
         let locks = self.transactions.locks();
         if locks.is_empty() {
             return false;
         }
         let own = write.as_lock().map(|lock| lock.transaction.id());
-        write.find_claim(|claim| locks.holder(claim, |id| Some(id) != own)).is_some()
+        locks.blocker(write, |id| Some(id) != own).is_some()
     }
 
     pub(super) fn transaction_step(
@@ -72,7 +72,7 @@ impl Machine {
                     Execution::new(&self.shard, fetched, stamp_ms, command.value_bytes_max);
                 let (outcome, has_read_damaged_row) =
                     (execution.write(write)?, execution.has_read_damaged_row());
-                debug_assert!(!self.is_locked_for(write), "locks are exclusive");
+                debug_assert!(!self.is_locked_for(write), "locks are compatible");
                 // Lock even if the read failed: on other replicas the rows may be intact.
                 self.transactions.lock(lock);
                 self.record_request_id(&lock.transaction.name, stamp_ms);

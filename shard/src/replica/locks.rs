@@ -11,7 +11,7 @@
 //!
 //! Invariants:
 //!
-//! * A waiting request goes before all later locks on its keys.
+//! * A waiting request goes before all later locks that would be in its way. So shared locks starve no writer.
 //! * A lock request waits only for transactions that hold locks in this shard. These wait only in
 //!   shards with greater keys, so there is no deadlock.
 //! * A step that releases locks bypasses everything that holds other writes back: those writes may
@@ -174,17 +174,24 @@ impl LeaderLocks {
 
     /// The transaction that blocks an earlier request which also needs keys of `lock`; `lock` must
     /// queue behind that request. Single-key requests need no such protection from starvation: they
-    /// go first when their key is released.
+    /// go first when their key is released. That is not enough against shared locks, which overlap.
     fn earlier_waiter(&self, request: &Request, lock: &Lock) -> Option<TransactionId> {
         let wanted = LazyCell::new(|| {
             let mut wanted = Locks::default();
             wanted.insert(lock);
             wanted
         });
+        let (shares_reads, all) = (lock.shares_reads(), |_| true);
+        let is_in_the_way = |operation: &Operation| match (operation, claims_several(operation)) {
+            (Operation::Write(write), true) => wanted.blocker(write, all).is_some(),
+            (Operation::Write(write), false) => {
+                shares_reads && wanted.shared_blocker(write, all).is_some()
+            }
+            (read, true) => read.find_claim(|claim| wanted.exclusive_holder(claim, all)).is_some(),
+            (_, false) => false,
+        };
         let overlaps = |waiter: &BlockedRequest| {
-            waiter.entered() < request.entered
-                && claims_several(waiter.operation())
-                && waiter.operation().find_claim(|claim| wanted.holder(claim, |_| true)).is_some()
+            waiter.entered() < request.entered && is_in_the_way(waiter.operation())
         };
         let mut waiting =
             self.waiting.iter().filter(|(id, _)| **id != CALLS && !self.is_overdue(**id));
@@ -244,7 +251,20 @@ impl Replica {
         }
         let own = write.as_lock().map(|lock| lock.transaction.id());
         let counts = |id| Some(id) != own && !in_log.get(&id).is_some_and(|steps| steps.ends);
-        write.find_claim(|claim| applied.holder(claim, counts).or(proposed.holder(claim, counts)))
+        applied.blocker(write, counts).or_else(|| proposed.blocker(write, counts))
+    }
+
+    /// True if `lock` would make its transaction a further holder of a shared key.
+    fn joins_readers(&self, lock: &Lock) -> bool {
+        let (applied, own) = (self.machine.transactions().locks(), lock.transaction.id());
+        let is_held_by_others = |claim| {
+            applied.holder(claim, |id| id == own).is_none()
+                && applied
+                    .holder(claim, |_| true)
+                    .or(self.locks.proposed.holder(claim, |id| id != own))
+                    .is_some()
+        };
+        lock.shares_reads() && lock.read_keys().map(Claim::Key).any(is_held_by_others)
     }
 
     /// Returns the write if no lock blocks it. Otherwise it is queued behind the lock, or answered
@@ -259,8 +279,12 @@ impl Replica {
         let mut blocker = self.blocker(write);
         if let Some(lock) = write.as_lock() {
             let is_first = !self.machine.transactions().locks().has(lock.transaction.id());
-            blocker =
-                blocker.or_else(|| is_first.then(|| self.locks.earlier_waiter(&request, lock))?);
+            // A transaction that has locks here must not wait behind a request that may wait for it.
+            let yields = is_first || !lock.waits && self.joins_readers(lock);
+            // From the queue of another blocker, a shared lock could be resumed ahead of the writer.
+            if yields && (blocker.is_none() || lock.shares_reads()) {
+                blocker = self.locks.earlier_waiter(&request, lock).or(blocker);
+            }
             // No lock request waits for an overdue transaction: it would hold its other keys for
             // too long.
             let gives_up = blocker.is_some_and(|id| !lock.waits || self.locks.is_overdue(id));
@@ -332,7 +356,9 @@ impl Replica {
         if locks.is_empty() {
             return Some(read);
         }
-        let Some(blocker) = read.operation.find_claim(|claim| locks.holder(claim, |_| true)) else {
+        let Some(blocker) =
+            read.operation.find_claim(|claim| locks.exclusive_holder(claim, |_| true))
+        else {
             return Some(read);
         };
         if let (Operation::Page { range, .. }, false) = (&read.operation, has_looked)

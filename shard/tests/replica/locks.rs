@@ -796,3 +796,52 @@ fn a_backup_that_was_given_up_while_it_waited_refuses_no_more_locks() {
     shard.write(release(1, &[]));
     granted(shard.write(lock(2, &["a"])));
 }
+
+/// A waiting request of transaction `n` for shared locks on these keys, and on the range from x on.
+fn share(n: u64, texts: &[&str]) -> Lock {
+    let ranges = vec![KeyRange::empty(), KeyRange::new("x", None)];
+    Lock { reads: keys(texts), ranges, waits: true, ..lock_of(n, &[]) }
+}
+
+#[test]
+fn shared_locks_stop_writers_but_no_reader() {
+    let mut shard = Shard::with(&["a", "b", "c"]);
+    granted(shard.write(take(share(1, &["a"]))));
+    granted(shard.write(take(share(2, &["a"]))));
+    checkpoint_all(&mut shard.group);
+    (1..=3).for_each(|n| shard.group.restart(n));
+    shard.leader = shard.group.elect();
+    assert_eq!(shard.value("a"), "old");
+    assert_eq!(values(shard.answer(page(9, false))), "old old old");
+    let fenced = |text| Write::Conditional {
+        requirements: vec![Requirement { key: key("a"), expect: None }],
+        rows: vec![row(text, "new")],
+    };
+    assert!(matches!(shard.write(fenced("b")), WriteOutcome::Batch { written: true, .. }));
+    assert_eq!(shard.write(lock(1, &["a"])), CONFLICT, "no upgrade beside another reader");
+    assert_eq!(shard.write(lock_reading(3, &["y"])), CONFLICT);
+    let clear = Write::DeleteRange { range: KeyRange::only(&key("a")) };
+    let mut writers = [fenced("a"), put("y", "new"), clear].map(|it| shard.waiting_write(it));
+    assert_eq!(shard.write(commit(2, &[], &[])), COMMITTED);
+    granted(shard.write(lock(1, &["a"])));
+    writers.iter_mut().for_each(assert_waits);
+    shard.write(release(1, &[]));
+    writers.into_iter().for_each(|it| drop(written(it)));
+}
+
+#[test]
+fn a_writer_goes_before_later_shared_locks() {
+    let mut shard = Shard::holding_b();
+    granted(shard.write(take(share(2, &["a"]))));
+    granted(shard.write(take(share(3, &["a"]))));
+    let writer = shard.waiting_write(put("a", "new"));
+    let mut later = shard.waiting_write(take(share(4, &["a"])));
+    let further = |n| take(Lock { waits: false, ..share(n, &["a"]) });
+    assert_eq!(shard.write(further(1)), CONFLICT);
+    granted(shard.write(further(2)));
+    shard.write(release(3, &[]));
+    assert_waits(&mut later);
+    shard.write(release(2, &[]));
+    written(writer);
+    assert_eq!(granted(written(later)).rows[0].as_ref().unwrap().value, "new");
+}

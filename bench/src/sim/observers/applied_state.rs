@@ -203,7 +203,8 @@ fn owed_by(machine: &Machine, id: TransactionId) -> usize {
 /// collection's key.
 fn locks_of(machine: &Machine, wanted: impl Fn(TransactionId) -> bool) -> Vec<Keys> {
     let mut locks = Vec::new();
-    for (id, keys, ranges) in machine.transactions().locks().held() {
+    let table = machine.transactions().locks();
+    for (id, keys, ranges) in table.held().chain(table.shared()) {
         if wanted(id) {
             locks.extend(keys.iter().map(|key| Keys::only(pages::key_of(key))));
             locks.extend(ranges.iter().map(keys_of));

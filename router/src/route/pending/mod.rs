@@ -77,6 +77,8 @@ pub struct Pending {
     lost_leader: Option<Box<(NodeId, Instant)>>,
     /// See [`Pending::patient`].
     is_patient: bool,
+    /// True if the rows that the guards of the write expect are known not to expire.
+    pub(crate) has_lasting_guards: bool,
     turn: ReplyTurn,
     deferral: Option<Box<Deferral>>,
     state: State,
@@ -176,6 +178,7 @@ impl Pending {
             needs_locks: false,
             lost_leader: None,
             is_patient: false,
+            has_lasting_guards: false,
             turn: ReplyTurn::default(),
             deferral: None,
             state: State::Due,
@@ -361,7 +364,15 @@ impl Pending {
         let may_repeat = self.in_doubt || self.is_named_by_caller();
         let id = WriteId { origin: self.terms.origin, may_repeat };
         let (turn, deadline) = (self.turn.clone(), self.terms.deadline);
-        let result = writes::transact(&self.core, write.clone(), id, turn, deadline, permit);
+        let result = writes::transact(
+            &self.core,
+            write.clone(),
+            id,
+            self.has_lasting_guards,
+            turn,
+            deadline,
+            permit,
+        );
         (self.state, self.was_coordinated) = (State::Coordinated(result), true);
     }
 

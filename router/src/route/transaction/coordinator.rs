@@ -8,6 +8,7 @@
 //! Invariants:
 //!
 //! * At most one transaction of the write holds locks, and at most one commits.
+//! * A commit writes only keys that are locked exclusively.
 //! * A transaction aborts if a shard does not respond in time, so that a shard without a quorum
 //!   does not keep keys in other shards locked. The retry has a longer timeout.
 //! * A transaction renews its locks only while it takes further ones, reads pages or runs a command, so the
@@ -18,7 +19,7 @@
 mod settlement;
 
 use super::expiry::ExpiryWindow;
-use super::footprint::{Footprint, empty_lock};
+use super::footprint::{Footprint, Sharing, empty_lock};
 use super::latches::Latch;
 use super::reads::{HeldRows, READS_MAX, ShardRequests};
 use super::{Shards, resolution};
@@ -36,8 +37,8 @@ use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::machine::{ATOMIC_BYTES_MAX, LockedRows, READ_BYTES_MAX};
 use flotilla_shard::pages::alias;
 use flotilla_shard::{
-    Answer, CommandFailure, Decision, FORMAT_19, KeyRange, Lock, Locked, NewRow, Operation, Origin,
-    Transaction, TransactionOutcome, TransactionStep, WriteOutcome,
+    Answer, CommandFailure, Decision, FORMAT_19, FORMAT_21, KeyRange, Lock, Locked, NewRow,
+    Operation, Origin, Transaction, TransactionOutcome, TransactionStep, WriteOutcome,
 };
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
@@ -87,6 +88,7 @@ pub struct Coordinator {
     deadline: Instant,
     /// All keys and ranges that the write has needed so far.
     footprint: Footprint,
+    sharing: Sharing,
     anchor: Bytes,
     /// True if the write stores values, so that shards with a full disk refuse its locks.
     pub(super) stores: bool,
@@ -152,11 +154,36 @@ impl Router {
         stores: bool,
         deadline: Instant,
     ) -> Result<Coordinator, RouteError> {
+        self.coordinate_with(footprint, Sharing::Nothing, stores, deadline).await
+    }
+
+    /// As [`Router::coordinate`], but the keys that are read, and are not among [`Footprint::keys`], get shared locks.
+    ///
+    /// # Errors
+    ///
+    /// As [`Router::coordinate`].
+    #[doc(hidden)]
+    pub async fn coordinate_sharing_reads(
+        &self,
+        footprint: Footprint,
+        stores: bool,
+        deadline: Instant,
+    ) -> Result<Coordinator, RouteError> {
+        self.coordinate_with(footprint, Sharing::Keys, stores, deadline).await
+    }
+
+    pub(super) async fn coordinate_with(
+        &self,
+        footprint: Footprint,
+        sharing: Sharing,
+        stores: bool,
+        deadline: Instant,
+    ) -> Result<Coordinator, RouteError> {
         let core = &self.core;
         if core.refuses_new() {
             return Err(core.refusal());
         }
-        let coordinator = Coordinator::new(core.clone(), footprint, stores, deadline);
+        let coordinator = Coordinator::new(core.clone(), footprint, sharing, stores, deadline);
         while let Err(missing) = core.cluster.require_format(FORMAT_19) {
             if missing == FormatMissing::UntilUpgrade {
                 return Err(RouteError::older_format());
@@ -171,11 +198,12 @@ impl Coordinator {
     pub(super) fn new(
         core: Arc<RouterCore>,
         mut footprint: Footprint,
+        sharing: Sharing,
         stores: bool,
         deadline: Instant,
     ) -> Coordinator {
-        let anchor = footprint.anchor();
-        footprint.keys.insert(anchor.clone());
+        let sharing = if core.cluster.has_format(FORMAT_21) { sharing } else { Sharing::Nothing };
+        let anchor = footprint.add_anchor(sharing);
         let usual = Duration::from_micros(core.transactions.lock_micros.load(Relaxed));
         let patience = (usual * 4).clamp(LOCK_TIMEOUTS[0], LOCK_TIMEOUTS[1]);
         let (conflicts, current, latch) = (0, None, None);
@@ -183,6 +211,7 @@ impl Coordinator {
             core,
             deadline,
             footprint,
+            sharing,
             anchor,
             stores,
             patience,
@@ -235,7 +264,7 @@ impl Coordinator {
     ///
     /// As [`Coordinator::lock`].
     pub async fn extend(&mut self, mut more: Footprint) -> Result<bool, RouteError> {
-        more.remove(&self.footprint);
+        more.remove(&self.footprint, self.sharing);
         if more.is_empty() || self.current.is_none() {
             self.footprint.add(more);
             return Ok(self.current.is_some());
@@ -591,7 +620,10 @@ impl Coordinator {
             return Err(self.core.busy());
         }
         if self.latch.is_none() {
-            let keys: BTreeSet<&Bytes> = self.footprint.single_keys().collect();
+            let keys: BTreeSet<&Bytes> = match self.sharing {
+                Sharing::Nothing => self.footprint.single_keys().collect(),
+                Sharing::Keys | Sharing::KeysAndRanges => self.footprint.keys.iter().collect(),
+            };
             let keys = keys.into_iter().cloned().collect();
             let until = self.deadline - left / SERVICE_TIME_DIVISOR;
             let latch = self.core.transactions.latches.acquire(keys, until).await;
@@ -612,13 +644,19 @@ impl Coordinator {
         let patience = self.patience.max(reading.max(ran / 2).min(LOCK_TIMEOUTS[1]));
         self.patience = patience;
         current.renew(&core, patience);
-        let Some(parts) = wanted.divide(&core.map.load(), &current.transaction) else {
+        let sharing = self.sharing;
+        let Some(parts) = wanted.divide(&core.map.load(), &current.transaction, sharing) else {
             core.refresh();
             return Err(LockFailure::Passing(RouteError::NoLeader { group: None }));
         };
         let ask = |requests: ShardRequests| {
             let until = deadline.min(core.environment.now() + patience);
-            let asked = lock_shard(&core, requests.shard.clone(), requests.next_lock(), until);
+            let asked = lock_shard(
+                &core,
+                requests.shard.clone(),
+                sharing.mark(requests.next_lock()),
+                until,
+            );
             async move { (requests, asked.await) }
         };
         let mut asked = FuturesUnordered::new();

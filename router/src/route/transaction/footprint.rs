@@ -19,6 +19,30 @@ pub struct Footprint {
     pub guards: Vec<Guard>,
 }
 
+/// The locks of a transaction that other readers may have too. Those on [`Footprint::keys`] are always exclusive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sharing {
+    Nothing,
+    /// The keys that are read or guarded.
+    Keys,
+    KeysAndRanges,
+}
+
+impl Sharing {
+    /// Makes `lock` ask for these shared locks: see [`Lock::ranges`].
+    pub(super) fn mark(self, mut lock: Lock) -> Lock {
+        match self {
+            Sharing::KeysAndRanges if !lock.ranges.is_empty() => {
+                lock.ranges.insert(0, KeyRange::empty())
+            }
+            Sharing::Nothing => {}
+            _ if lock.read_keys().next().is_none() => {}
+            _ => lock.ranges.push(KeyRange::empty()),
+        }
+        lock
+    }
+}
+
 impl Footprint {
     /// The footprint of `write`. Moves the guards out of `write`, because shards check them when
     /// they lock.
@@ -40,6 +64,38 @@ impl Footprint {
             }
         });
         footprint
+    }
+
+    /// Decides what the transaction of `write`, whose footprint this is, can share, and adds all else to `keys`.
+    ///
+    /// A guard does not tell when its row expires. Unless the write `has_lasting_guards`, they stay exclusive: a reader could
+    /// see such a row expire, and then read a key that the transaction has yet to lock.
+    pub(super) fn share_reads_of(&mut self, write: &Write, has_lasting_guards: bool) -> Sharing {
+        // What a call writes is known only after it has run.
+        if matches!(write, Write::Call(_)) || self.reads.is_empty() && self.guards.is_empty() {
+            return Sharing::Nothing;
+        }
+        let expiring = self.guards.iter().filter(|_| !has_lasting_guards);
+        let mut exclusive: BTreeSet<Bytes> = expiring.map(|guard| guard.key.clone()).collect();
+        write.for_each_changed(&mut |key| _ = exclusive.insert(key.clone()));
+        if self.single_keys().all(|key| exclusive.contains(key)) {
+            return Sharing::Nothing;
+        }
+        self.keys.append(&mut exclusive);
+        Sharing::Keys
+    }
+
+    /// Returns the anchor key, and adds it to `keys` unless it gets a shared lock, which suffices to commit.
+    pub(super) fn add_anchor(&mut self, sharing: Sharing) -> Bytes {
+        let anchor = self.anchor();
+        let is_covered = sharing != Sharing::Nothing
+            && self.single_keys().any(|key| *key == anchor)
+            || sharing == Sharing::KeysAndRanges
+                && self.ranges.iter().any(|it| it.contains(&anchor));
+        if !is_covered {
+            self.keys.insert(anchor.clone());
+        }
+        anchor
     }
 
     /// The guards of rows that may expire unnoticed while other rows are read: a guard does not tell when its row expires.
@@ -65,7 +121,7 @@ impl Footprint {
 
     /// The anchor key. It is the smallest key, so that a write retried with its keys in another
     /// order has the same anchor.
-    pub(super) fn anchor(&self) -> Bytes {
+    fn anchor(&self) -> Bytes {
         let starts = self.ranges.iter().map(|range| alias(range.start.clone()));
         self.single_keys().min().cloned().into_iter().chain(starts).min().unwrap_or_default()
     }
@@ -74,9 +130,14 @@ impl Footprint {
         self.single_keys().map(Bytes::len).sum()
     }
 
+    fn reads_exclusively(&self, key: &Bytes, sharing: Sharing) -> bool {
+        sharing == Sharing::Nothing && self.reads.contains(key)
+    }
+
     /// Removes the keys and ranges that `locked` already covers.
-    pub(super) fn remove(&mut self, locked: &Footprint) {
-        self.keys.retain(|key| !locked.keys.contains(key) && !locked.reads.contains(key));
+    pub(super) fn remove(&mut self, locked: &Footprint, sharing: Sharing) {
+        self.keys
+            .retain(|key| !locked.keys.contains(key) && !locked.reads_exclusively(key, sharing));
         self.reads.retain(|key| !locked.reads.contains(key));
         self.ranges.retain(|it| !it.is_empty() && !locked.ranges.iter().any(|own| own.covers(it)));
     }
@@ -93,9 +154,10 @@ impl Footprint {
         &self,
         map: &RangeMap,
         transaction: &Transaction,
+        sharing: Sharing,
     ) -> Option<Vec<(KeyRange, Lock)>> {
         let mut parts = ShardLocks { map, transaction, locks: BTreeMap::new() };
-        for key in self.keys.difference(&self.reads) {
+        for key in self.keys.iter().filter(|key| !self.reads_exclusively(key, sharing)) {
             parts.of(key)?.keys.push(key.clone());
         }
         for key in &self.reads {

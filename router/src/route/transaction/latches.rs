@@ -1,5 +1,5 @@
-//! Per-key latches: transactions of one node that need the same key queue here before they take any
-//! locks in shards.
+//! Per-key latches: transactions of one node that need an exclusive lock on the same key queue here before
+//! they take any locks in shards.
 //!
 //! So a shard sees at most one contender from each node, and a waiting transaction keeps none of
 //! its other keys locked. Latches only save work: the locks alone ensure safety.

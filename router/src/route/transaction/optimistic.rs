@@ -6,7 +6,8 @@
 //! | only read keys that exist, or lie in one shard | reading their versions again |
 //! | only read | comparing with a read point |
 //! | writes, and read single keys | the guards of one atomic write |
-//! | writes, and read ranges | comparing under locks |
+//! | writes under fences, and read single keys, all in one shard | the conditions of one batch |
+//! | writes, and read ranges or has fences in other shards | comparing under locks |
 //! | spans shards, and a row that it read may expire meanwhile | comparing under locks, which judges expiry at one time |
 //!
 //! Invariant: a transaction commits only if, at one moment, every key that it read has the version
@@ -15,18 +16,20 @@
 //! What is absent: reading, and buffering the writes (the engine's transactions).
 
 use super::expiry::expires_within;
+use super::footprint::Sharing;
 use super::{Coordinator, Footprint};
 use crate::error::RouteError;
+use crate::route::pending::Pending;
 use crate::route::read_point::{ReadPointError, by_shard};
 use crate::route::scan::{Page, PageOptions, unexpected};
 use crate::router::Router;
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::machine::ATOMIC_BYTES_MAX;
-use flotilla_shard::pages::alias;
+use flotilla_shard::pages::{alias, into_unaliased};
 use flotilla_shard::{
-    Answer, BatchChange, CommandFailure, Condition, Entry, Expiry, FORMAT_19, FORMAT_20, Guard,
-    KeyRange, Kind, NewRow, Operation, Step, Write, WriteOutcome,
+    Answer, BatchChange, CommandFailure, Condition, Entry, Expect, Expiry, FORMAT_19, FORMAT_20,
+    Guard, KeyRange, Kind, NewRow, Operation, Requirement, Step, Write, WriteOutcome,
 };
 use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -205,6 +208,9 @@ impl Router {
         }
         // Only a commit under locks can write the head of a collection, as a change of its expiry does.
         let are_strings = rows.iter().all(|row| row.kind == Kind::String);
+        if are_strings && let Some(requirements) = self.fenced_requirements(reads, &rows) {
+            return Box::pin(self.commit_conditional(reads, requirements, rows, deadline)).await;
+        }
         // Each shard checks its guards at a time of its own.
         let may_tear = reads.first_expiry.is_some()
             && self.core.cluster.has_format(FORMAT_19)
@@ -279,20 +285,55 @@ impl Router {
     ) -> Result<Commit, RouteError> {
         let (guards, writes) = (reads.guards(&rows), !rows.is_empty());
         let write = Operation::Write(Write::Atomic { guards, steps: steps_of(rows) });
-        match self.start(write, deadline).await? {
+        let mut pending =
+            Pending::new(self.core.clone(), write, deadline, self.core.environment.now());
+        pending.has_lasting_guards = reads.first_expiry.is_none();
+        match pending.await? {
             Answer::Written(WriteOutcome::Atomic { version, outcomes }) => Ok(match outcomes {
                 Some(_) => Commit::Done(writes.then_some(version)),
                 None => Commit::Conflict,
             }),
-            Answer::Written(WriteOutcome::Failed(failure)) => Err(match failure {
-                CommandFailure::RowDamaged => RouteError::Corrupt(failure.to_string()),
-                CommandFailure::TooLarge => {
-                    let bytes_max = ATOMIC_BYTES_MAX;
-                    RouteError::TooLarge { bytes: bytes_max + 1, bytes_max }
-                }
-                // The shard no longer knows the result of an earlier attempt.
-                _ => RouteError::Timeout { maybe_committed: writes },
-            }),
+            Answer::Written(WriteOutcome::Failed(failure)) => Err(error_of(&failure, writes)),
+            other => unexpected(&other),
+        }
+    }
+
+    /// The reads and fences as conditions of a batch; `None` without fences, or if no batch in one shard can check them.
+    fn fenced_requirements(&self, reads: &ReadSet, rows: &[NewRow]) -> Option<Vec<Requirement>> {
+        // A batch reports only the key of an unmet condition, which must tell a conflict from a lost lock.
+        let is_ambiguous = reads.fences.iter().any(|(key, _)| reads.keys.contains_key(key));
+        if !reads.has_fences() || !reads.spans.is_empty() || rows.is_empty() || is_ambiguous {
+            return None;
+        }
+        let versions = reads.guards(rows).into_iter().map(|Guard { key, version }| {
+            (key, if version == 0 { Expect::Absent } else { Expect::Version(version) })
+        });
+        let fences = reads.fences.iter().cloned().map(|(key, it)| (alias(key), Expect::Value(it)));
+        let all: Vec<_> =
+            versions.chain(fences).map(|(key, it)| Requirement { key, expect: Some(it) }).collect();
+        let keys = all.iter().map(|it| &it.key).chain(rows.iter().map(|row| &row.key));
+        self.is_in_one_shard(keys).then_some(all)
+    }
+
+    async fn commit_conditional(
+        &self,
+        reads: &ReadSet,
+        requirements: Vec<Requirement>,
+        rows: Vec<NewRow>,
+        deadline: Instant,
+    ) -> Result<Commit, RouteError> {
+        let write = Operation::Write(Write::Conditional { requirements, rows });
+        match self.start(write, deadline).await? {
+            Answer::Written(WriteOutcome::Batch { version, .. }) => Ok(Commit::Done(Some(version))),
+            Answer::Written(WriteOutcome::Unmet { key }) => {
+                let key = into_unaliased(key);
+                Ok(if reads.keys.contains_key(&key) {
+                    Commit::Conflict
+                } else {
+                    Commit::Fenced(key)
+                })
+            }
+            Answer::Written(WriteOutcome::Failed(failure)) => Err(error_of(&failure, true)),
             other => unexpected(&other),
         }
     }
@@ -308,7 +349,14 @@ impl Router {
         // A guard does not tell when its row expires.
         footprint.reads.extend(reads.first_expiry.iter().map(|(_, key)| alias(key.clone())));
         let stores = rows.iter().any(|row| row.value.is_some());
-        let mut locks = self.coordinate(footprint, stores, deadline).await?;
+        // Transactions that write into the same span conflict anyway, and had better queue for it.
+        let is_written =
+            |range: &KeyRange| footprint.keys.range::<[u8], _>(range.bounds()).next().is_some();
+        let sharing = match footprint.ranges.iter().any(is_written) {
+            true => Sharing::Keys,
+            false => Sharing::KeysAndRanges,
+        };
+        let mut locks = self.coordinate_with(footprint, sharing, stores, deadline).await?;
         let spans: Vec<Span> = reads.spans.iter().cloned().collect();
         loop {
             locks.lock().await?;
@@ -356,6 +404,19 @@ impl Coordinator {
         }
         let version = (!rows.is_empty()).then_some(locked.version);
         Ok(self.commit(rows).await?.then_some(Commit::Done(version)))
+    }
+}
+
+/// The error of a commit that its shard could not carry out. `writes` is true if it has rows.
+fn error_of(failure: &CommandFailure, writes: bool) -> RouteError {
+    match failure {
+        CommandFailure::RowDamaged => RouteError::Corrupt(failure.to_string()),
+        CommandFailure::TooLarge => {
+            let bytes_max = ATOMIC_BYTES_MAX;
+            RouteError::TooLarge { bytes: bytes_max + 1, bytes_max }
+        }
+        // The shard no longer knows the result of an earlier attempt.
+        _ => RouteError::Timeout { maybe_committed: writes },
     }
 }
 

@@ -87,6 +87,7 @@ pub(crate) fn transact(
     core: &Arc<RouterCore>,
     mut write: Write,
     id: WriteId,
+    has_lasting_guards: bool,
     turn: ReplyTurn,
     deadline: Instant,
     mut permit: Permit,
@@ -95,8 +96,9 @@ pub(crate) fn transact(
     let owned = core.clone();
     core.spawn(async move {
         let stores = !write.is_delete_only();
-        let footprint = Footprint::of(&mut write);
-        let mut coordinator = Coordinator::new(owned.clone(), footprint, stores, deadline);
+        let mut footprint = Footprint::of(&mut write);
+        let sharing = footprint.share_reads_of(&write, has_lasting_guards);
+        let mut coordinator = Coordinator::new(owned.clone(), footprint, sharing, stores, deadline);
         coordinator.rechecks_guards = true;
         let mut done = write_locked(&owned, &mut coordinator, &write, id, &turn).await;
         if matches!((&done, &write), (Err(RouteError::DiskFull), Write::Call(_))) {

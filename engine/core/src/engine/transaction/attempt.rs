@@ -232,7 +232,9 @@ impl Attempt {
                 let reads = read.into_keys().map(alias).collect();
                 let (ranges, guards) = (KeyRange::joined(&ranges), Vec::new());
                 let footprint = Footprint { keys, reads, ranges, guards };
-                Box::new(engine.router().coordinate(footprint, stores, deadline).await?)
+                Box::new(
+                    engine.router().coordinate_sharing_reads(footprint, stores, deadline).await?,
+                )
             }
         };
         let has_lapsed = locks.has_lapsed();

@@ -26,11 +26,11 @@ impl Coordinator {
     async fn try_to_settle_expiry(&mut self) -> Result<(), LockFailure> {
         let Some(current) = &mut self.current else { return Ok(()) };
         let (core, patience, deadline) = (&self.core, self.patience, self.deadline);
-        let (now, begun) = (|| core.environment.now(), current.begun);
+        let (now, begun, sharing) = (|| core.environment.now(), current.begun, self.sharing);
         // Locking a key again logs its shard's time. The guard holds if the key is absent then.
         let probe = |transaction: &Transaction, key: &Bytes| {
             let guards = vec![Guard { key: key.clone(), version: 0 }];
-            let lock = Lock { guards, ..empty_lock(transaction) };
+            let lock = sharing.mark(Lock { guards, ..empty_lock(transaction) });
             let asked = lock_shard(core, KeyRange::only(key), lock, deadline.min(now() + patience));
             async { asked.await?.ok_or(LockFailure::Conflict) }
         };
@@ -75,6 +75,7 @@ impl Coordinator {
         let Some(OpenTransaction { transaction, expiry, .. }) = current else { return Ok(()) };
         let (core, map) = (&self.core, &self.core.map.load_full());
         let recheck = |(shard, lock): (KeyRange, Lock)| async move {
+            let lock = self.sharing.mark(lock);
             loop {
                 let until = self.deadline.min(core.environment.now() + self.patience);
                 let locked = lock_shard(core, shard.clone(), lock.clone(), until).await?;
@@ -86,7 +87,7 @@ impl Coordinator {
                 self.pause(lag, core.busy()).await.map_err(LockFailure::Final)?;
             }
         };
-        let parts = self.footprint.unread_guards().divide(map, transaction);
+        let parts = self.footprint.unread_guards().divide(map, transaction, self.sharing);
         let checks: Vec<_> = parts.ok_or(LockFailure::Conflict)?.into_iter().map(recheck).collect();
         try_join_all(checks).await.map(drop)
     }

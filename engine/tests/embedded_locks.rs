@@ -283,3 +283,27 @@ async fn a_lock_passes_on_amid_fenced_writes_and_none_takes_effect_afterwards() 
     let (_, seen) = timeout(DEADLINE, both).await.unwrap();
     assert_eq!(db.scan("z"..).into_vec().await.unwrap(), seen);
 }
+
+#[tokio::test]
+async fn waits_and_losses_are_counted_once() {
+    let db = start_engine(temporary_builder()).await;
+    let names =
+        ["flotilla_lock_waiters", "flotilla_lock_wait_seconds", "flotilla_locks_lost_total"];
+    let counts = || names.map(|name| metric(&db, name));
+    let one_waits = || eventually_async("a call waits", async || counts()[0] == 1);
+    let held = db.lock("lock", LONG).await.unwrap();
+    assert_eq!(counts(), [0, 0, 0]);
+    tokio::select! {
+        second = db.lock("lock", LONG) => panic!("{second:?}"),
+        _ = one_waits() => {}
+    }
+    assert_eq!(counts(), [0, 1, 0]);
+    let (next, _) = tokio::join!(db.lock("lock", LONG), one_waits().then(|_| held.release()));
+    assert_eq!(counts(), [0, 2, 0]);
+
+    let short = db.lock("short", SHORT).await.unwrap();
+    db.delete_range(..).await.unwrap();
+    timeout(DEADLINE, short.lost()).await.unwrap();
+    assert_eq!((next.unwrap().release().await, short.release().await), (Ok(false), Ok(false)));
+    eventually_async("both losses are counted", async || counts()[2] == 2).await;
+}

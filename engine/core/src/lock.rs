@@ -11,6 +11,11 @@
 //!
 //! What is absent: a fair order of waiters, reentrancy, and the key locks of transactions.
 
+mod metrics;
+mod queue;
+
+pub(crate) use metrics::LockMetrics;
+
 use crate::background::{Task, within};
 use crate::batch::WriteBatch;
 use crate::engine::{Engine, Transaction};
@@ -19,10 +24,13 @@ use crate::error::Error;
 use crate::options::{PutExpiry, ReadOptions, WAIT_MAX, deadline_after};
 use bytes::Bytes;
 use flotilla_router::{Pending, Router};
-use flotilla_shard::{KeyRange, Operation, Write, pages};
+use flotilla_shard::{Operation, Write, pages};
 use flotilla_storage::platform::monotonic_time as now;
 use futures_util::FutureExt;
-use std::time::{Duration, SystemTime};
+use metrics::LossCount;
+use queue::QueuePlace;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
 
 /// The start of a lock's value.
@@ -68,6 +76,7 @@ pub struct Lock {
     token: Version,
     /// By [`now`]. The channel closes when the lock is lost.
     held_until: watch::Receiver<Duration>,
+    loss: Arc<LossCount>,
 }
 
 /// A row that may have been stored. The drop deletes it, so that a cancelled or failed attempt to acquire does not
@@ -145,15 +154,24 @@ impl Engine {
         ttl: Duration,
     ) -> Result<Lock, Error> {
         let (key, label, caller) = (key.as_ref(), label.as_ref(), new_caller());
+        let (begun, mut counted) = (Instant::now(), None);
+        let mut count = || {
+            counted.get_or_insert_with(|| self.shared.lock_metrics.count_wait(begun));
+        };
+        let mut place = QueuePlace::new(self, key);
         loop {
             let waited = match acquire(self, key, &caller, label, ttl).await {
                 Ok(Some(lock)) => return Ok(lock),
-                Ok(None) => await_free(self, key, &caller).await,
+                Ok(None) => {
+                    count();
+                    await_free(self, key, &caller, &mut place).await
+                }
                 Err(error) => Err(error),
             };
             match waited {
-                Ok(()) | Err(Error::FellBehind) => {}
+                Ok(()) => {}
                 Err(Error::Timeout { .. } | Error::NoLeader { .. } | Error::Busy { .. }) => {
+                    count();
                     within(self.runtimes(), RETRY_PAUSE, std::future::pending::<()>()).await;
                 }
                 Err(error) => return Err(error),
@@ -210,27 +228,36 @@ async fn acquire(
         }
         Cas::Swapped { version: token } => {
             let (sender, held_until) = watch::channel(row.held_until(sent));
-            let _renewals = Task::spawn(engine.runtimes(), row.keep(sent, sender));
-            Ok(Some(Lock { _renewals, claim, token, held_until }))
+            let loss = Arc::new(engine.shared.lock_metrics.loss_count());
+            let counted = loss.clone();
+            let renewals = async move {
+                row.keep(sent, &sender).await;
+                // The holder learns of the loss after this, when `sender` is dropped.
+                counted.note_loss();
+            };
+            let _renewals = Task::spawn(engine.runtimes(), renewals);
+            Ok(Some(Lock { _renewals, claim, token, held_until, loss }))
         }
     }
 }
 
 /// Waits until `key` is absent.
-async fn await_free(engine: &Engine, key: &[u8], caller: &str) -> Result<(), Error> {
-    let stored = engine.copy_key(key)?;
-    let end = KeyRange::successor(&stored);
-    let mut changes = engine.watch(KeyRange::new(stored, Some(end))).await?;
+async fn await_free(
+    engine: &Engine,
+    key: &[u8],
+    caller: &str,
+    place: &mut QueuePlace<'_>,
+) -> Result<(), Error> {
     while let Some(entry) = engine.get_with(key, &ReadOptions::new()).await? {
         label_of(key, &entry)?;
         // An earlier attempt of unknown outcome has succeeded. Nobody holds or renews that row.
         if entry.value.starts_with(caller.as_bytes()) {
             return engine.compare_and_swap(key, Expect::Value(&entry.value), None).await.map(drop);
         }
-        // A watch reports a release, but not an expiry.
+        // A release gives a turn, but an expiry does not.
         let left = entry.expires_at.and_then(|at| at.duration_since(SystemTime::now()).ok());
         let pause = left.unwrap_or_default().clamp(RETRY_PAUSE, CHECK_INTERVAL);
-        within(engine.runtimes(), pause, changes.next()).await.flatten().transpose()?;
+        within(engine.runtimes(), pause, place.await_turn()).await.transpose()?;
     }
     Ok(())
 }
@@ -278,9 +305,23 @@ impl Lock {
     ///
     /// As [`Engine::delete`]. The lock then expires by itself.
     pub async fn release(mut self) -> Result<bool, Error> {
+        // A renewal that finds the row released must not count as a loss.
+        let (has_lapsed, uncounted) = (self.has_lapsed(), self.loss.take());
         let answer = self.claim.delete().await?;
         self.claim.may_exist = false;
-        Ok(Cas::of(&self.claim.row.key, answer)?.is_swapped())
+        let was_held = Cas::of(&self.claim.row.key, answer)?.is_swapped();
+        if let Some(lost) = uncounted.filter(|_| has_lapsed || !was_held) {
+            lost.inc();
+        }
+        Ok(was_held)
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        if let Some(lost) = self.loss.take().filter(|_| self.has_lapsed()) {
+            lost.inc();
+        }
     }
 }
 
@@ -362,7 +403,7 @@ impl LockRow {
     }
 
     /// Renews the row until the lock is lost.
-    async fn keep(self, mut sent: Duration, held_until: watch::Sender<Duration>) {
+    async fn keep(self, mut sent: Duration, held_until: &watch::Sender<Duration>) {
         loop {
             sleep_until(sent + self.ttl / 3).await;
             let renewed = tokio::select! {

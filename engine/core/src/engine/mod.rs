@@ -45,6 +45,7 @@ pub(crate) use crate::entry::outcome_of;
 use crate::error::Error;
 use crate::identity::takeover::ShutdownNotice;
 use crate::keyspace::Keyspace;
+use crate::lock::LockMetrics;
 use crate::metrics::machines::MachineMetrics;
 use crate::node::Node;
 use crate::options::{Limits, deadline_after};
@@ -138,6 +139,7 @@ pub(crate) struct EngineShared {
     /// The cluster's limit for values. That in `limits` may be lower, for lack of memory.
     stored_bytes_max: u64,
     chains: update_chains::UpdateChains,
+    pub(crate) lock_metrics: LockMetrics,
 }
 
 impl Engine {
@@ -239,6 +241,7 @@ impl Engine {
         router.share_process_with(nodes[1..].iter().map(|other| other.node.router()));
         Engine {
             shared: Arc::new(EngineShared {
+                lock_metrics: LockMetrics::new(&nodes[0].registry),
                 nodes: LocalNodes::new(nodes, None),
                 router,
                 limits,
@@ -254,6 +257,7 @@ impl Engine {
     pub(crate) fn of_client(client: RunningClient, request_timeout: Duration) -> Engine {
         let (router, limits) = (client.client.router.clone(), client.limits());
         let stored_bytes_max = client_thread::cluster_limits(&client.client).value_bytes_max;
+        let lock_metrics = LockMetrics::new(&client.registry);
         let nodes = LocalNodes::new(Vec::new(), Some(client));
         let shared = EngineShared {
             nodes,
@@ -261,6 +265,7 @@ impl Engine {
             limits,
             stored_bytes_max,
             chains: update_chains::UpdateChains::default(),
+            lock_metrics,
         };
         Engine { shared: Arc::new(shared), request_timeout, may_block: false }
     }

@@ -467,3 +467,23 @@ async fn a_procedure_that_crashes_its_leaders_is_given_up_after_the_second() {
         nodes.iter_mut().map(Process::has_ended).filter(|it| *it).count() == 2
     });
 }
+
+#[tokio::test]
+async fn calls_share_commits_after_many_lock_waits_and_watches_of_other_keys() {
+    let db = start_engine(temporary_builder().shards(1)).await;
+    await_upgrade(&db).await;
+    let wait_and_watch = async |order| {
+        let (key, ttl) = (format!("shop/locks/{order}"), Duration::from_secs(3600));
+        let held = db.lock(&key, ttl).await.unwrap();
+        let (next, released) = tokio::join!(db.lock(&key, ttl), held.release());
+        assert_eq!((released, next.unwrap().release().await), (Ok(true), Ok(true)));
+        drop(db.watch_prefix(format!("shop/orders/{order}/")).await.unwrap());
+    };
+    join_all((0..300).map(wait_and_watch)).await;
+    let before = u64::from(db.put("probe", "").await.unwrap());
+    for counted in join_all((0..400).map(|_| call::<Count>(&db, "shop/n"))).await {
+        counted.unwrap().unwrap();
+    }
+    let commits = u64::from(db.put("probe", "").await.unwrap()) - before;
+    assert!(commits < 400, "{commits} commits");
+}

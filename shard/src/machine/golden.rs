@@ -67,7 +67,14 @@ fn transactions() -> Transactions {
 
 fn history() -> History {
     let mut history = History::default();
-    history.watch(WatchKind::Values, &range("d", "g"), &descriptor().range, 19, NOW_MS);
+    history.watch(
+        crate::format::FORMAT_21,
+        WatchKind::Values,
+        &range("d", "g"),
+        &descriptor().range,
+        19,
+        NOW_MS,
+    );
     history
         .stage(&[RowChange::Delete { key: "e".into() }, RowChange::DeleteRange(range("f", "g"))]);
     history.commit(20);
@@ -121,7 +128,7 @@ fn pin_sessions_of_pieces(file: &mut Golden) {
 
 fn pin_watch_of_keys(file: &mut Golden) {
     let (mut history, keys) = (History::default(), range("d", "g"));
-    history.watch(WatchKind::Keys, &keys, &keys, 19, 0);
+    history.watch(crate::format::FORMAT_21, WatchKind::Keys, &keys, &keys, 19, 0);
     let mut encoded = bytes::BytesMut::new();
     history.encode(&mut crate::codec::Writer::new(&mut encoded));
     let bytes = file.bytes("history_with_keys", encoded.freeze());

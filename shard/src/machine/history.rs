@@ -13,6 +13,7 @@ mod track;
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{Changes, Seen, WatchKind};
+use crate::format::Format;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_storage::KeyRange;
 use flotilla_storage::store::RowChange;
@@ -91,6 +92,7 @@ impl History {
     /// whole range.
     pub(super) fn watch(
         &mut self,
+        format: Format,
         kind: WatchKind,
         range: &KeyRange,
         shard: &KeyRange,
@@ -98,7 +100,7 @@ impl History {
         stamp_ms: u64,
     ) {
         if let Some(range) = range.clip(shard) {
-            self.track_mut(kind).watch(&range, shard, version, stamp_ms);
+            self.track_mut(kind).watch(format, &range, shard, version, stamp_ms);
         }
     }
 

@@ -360,7 +360,7 @@ impl Machine {
             Change::Watch(kind) => {
                 self.expect_format(FORMAT_20);
                 let own = &self.descriptor.range;
-                self.history.watch(*kind, own, own, self.shard.version(), stamp_ms);
+                self.history.watch(self.format, *kind, own, own, self.shard.version(), stamp_ms);
                 Applied::Time
             }
             Change::RaiseFormat { format } => {
@@ -478,7 +478,7 @@ impl Machine {
             Write::DeleteRange { range } => return Ok(self.delete_range(range)),
             Write::Watch { range } => {
                 let (own, version) = (&self.descriptor.range, self.shard.version());
-                self.history.watch(WatchKind::Values, range, own, version, stamp_ms);
+                self.history.watch(self.format, WatchKind::Values, range, own, version, stamp_ms);
                 return Ok(WriteOutcome::Batch { version, written: true });
             }
             Write::Sweep { pages } => {

@@ -11,6 +11,7 @@ use crate::codec;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::collection::Kind;
 use crate::command::{Changes, Entry, Happened, KeyChange, Seen, WatchKind};
+use crate::format::{FORMAT_21, Format};
 use bytes::{Bytes, BytesMut};
 use flotilla_storage::store::RowChange;
 use flotilla_storage::{KeyRange, pages};
@@ -26,9 +27,12 @@ const STAGED_KEPT: usize = 16;
 /// a handover.
 const PASSED_BYTES_MAX: usize = 1 << 20;
 
-/// From this many spans on, a new watch covers the whole shard. Beyond four times as many, which
+/// From this many spans on, a new watch covers more than its own keys. Beyond four times as many, which
 /// only handovers can cause, adjacent spans are merged.
 const SPANS_MAX: usize = 256;
+
+/// The number of neighbouring spans whose common prefix tells how densely they lie.
+const NEIGHBOURS: usize = 16;
 
 /// The watched ranges of a shard, and the latest changes of their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -88,19 +92,61 @@ impl Track {
     /// whole range.
     pub(super) fn watch(
         &mut self,
+        format: Format,
         range: &KeyRange,
         shard: &KeyRange,
         version: u64,
         stamp_ms: u64,
     ) {
-        let range = if self.spans.len() < SPANS_MAX { range } else { shard };
+        let gaps = KeyRange::gaps_between(self.spans.iter().map(|span| &span.range));
+        let is_exact = self.spans.len() < SPANS_MAX;
+        let range = if is_exact || format >= FORMAT_21 { range } else { shard };
+        // New spans end at these bounds, or at other spans. Each new bound adds one span or gap.
+        let bounds = match is_exact {
+            true => range.clone(),
+            false if self.spans.len() + gaps.len() + 2 > 4 * SPANS_MAX => shard.clone(),
+            false => self.rounded(range).clip(shard).unwrap_or_else(|| range.clone()),
+        };
+        if format >= FORMAT_21 {
+            // Otherwise a narrow watch would keep a wide one alive that has long ended.
+            std::iter::once(&bounds.start).chain(&bounds.end).for_each(|key| self.cut_at(key));
+        }
         let until_ms = stamp_ms.saturating_add(WATCHED_FOR_MS);
         let watched = self.places_in(range);
         self.spans[watched].iter_mut().for_each(|span| span.until_ms = until_ms);
-        let gaps = KeyRange::gaps_between(self.spans.iter().map(|span| &span.range));
-        let new = gaps.iter().filter_map(|gap| gap.clip(range));
+        let touched = gaps.iter().filter(|gap| gap.clip(range).is_some());
+        let new = touched.filter_map(|gap| gap.clip(&bounds));
         self.spans.extend(new.map(|range| Span { range: owned(&range), floor: version, until_ms }));
         self.join_spans();
+    }
+
+    /// `range`, with its bounds shortened to a length at which most spans fall together with their neighbours. Further
+    /// watches of similar keys then need no new span, and keys with other prefixes stay unwatched.
+    fn rounded(&self, range: &KeyRange) -> KeyRange {
+        let common_length = |spans: &[Span]| {
+            let (first, last) = (&spans[0].range.start, &spans[NEIGHBOURS - 1].range.start);
+            first.iter().zip(last).take_while(|(one, other)| one == other).count()
+        };
+        let mut lengths: Vec<usize> =
+            self.spans.chunks_exact(NEIGHBOURS).map(common_length).collect();
+        lengths.sort_unstable();
+        let length = lengths[SPANS_MAX / NEIGHBOURS / 2];
+        let end = match &range.end {
+            Some(end) if end.len() > length => KeyRange::prefix(end.slice(..length)).end,
+            end => end.clone(),
+        };
+        KeyRange::new(range.start.slice(..length.min(range.start.len())), end)
+    }
+
+    /// Divides the span that has `key`, so that a span begins with it.
+    fn cut_at(&mut self, key: &[u8]) {
+        let at = self.first_behind(key);
+        if let Some(lower) = self.spans.get_mut(at).filter(|span| span.range.start < key) {
+            let start = Bytes::copy_from_slice(key);
+            let end = lower.range.end.replace(start.clone());
+            let upper = Span { range: KeyRange { start, end }, ..*lower };
+            self.spans.insert(at + 1, upper);
+        }
     }
 
     fn join_spans(&mut self) {
@@ -136,9 +182,21 @@ impl Track {
     /// clock.
     pub(super) fn advance(&mut self, from_ms: u64, to_ms: u64) {
         if !self.is_empty() && from_ms / 60_000 != to_ms / 60_000 {
+            let before = self.spans.len();
             self.spans.retain(|span| span.until_ms > to_ms);
+            if self.spans.len() < before {
+                self.drop_unwatched_changes();
+            }
             self.free_if_empty();
         }
+    }
+
+    fn drop_unwatched_changes(&mut self) {
+        let changes = std::mem::take(&mut self.changes).into_iter();
+        self.changes =
+            changes.filter(|change| !self.places_changed_by(change).is_empty()).collect();
+        self.changes.shrink_to_fit();
+        self.bytes = self.changes.iter().map(KeyChange::bytes).sum();
     }
 
     fn free_if_empty(&mut self) {
@@ -223,11 +281,15 @@ impl Track {
         debug_assert!(self.bytes <= bytes_max, "only changes count towards the size");
     }
 
-    fn raise_floors(&mut self, dropped: &KeyChange) {
-        let places = match &dropped.what {
+    fn places_changed_by(&self, change: &KeyChange) -> std::ops::Range<usize> {
+        match &change.what {
             Happened::Cleared(range) => self.places_in(range),
-            _ => self.places_of(dropped.start()),
-        };
+            _ => self.places_of(change.start()),
+        }
+    }
+
+    fn raise_floors(&mut self, dropped: &KeyChange) {
+        let places = self.places_changed_by(dropped);
         self.spans[places].iter_mut().for_each(|span| span.floor = span.floor.max(dropped.version));
     }
 

@@ -60,7 +60,13 @@ impl World {
         };
         for at in 0..2 {
             let (own, version) = (world.range_of(at), world.shards[at].1);
-            world.shards[at].0.watch(&own.clip(world.seen.range()).unwrap(), &own, version, 0);
+            world.shards[at].0.watch(
+                FORMAT_21,
+                &own.clip(world.seen.range()).unwrap(),
+                &own,
+                version,
+                0,
+            );
             world.seen.raise(&own, version);
         }
         world
@@ -190,7 +196,9 @@ fn put(history: &mut Track, key: u8, version: u64, bytes: usize) {
 #[test]
 fn a_checkpoint_has_the_newest_changes_and_quiet_keys_lose_nothing() {
     let mut history = Track::default();
-    [range(0, 1), range(2, 3)].iter().for_each(|it| history.watch(it, &range(0, 9), 0, 0));
+    [range(0, 1), range(2, 3)]
+        .iter()
+        .for_each(|it| history.watch(FORMAT_21, it, &range(0, 9), 0, 0));
     (1..=3).for_each(|version| put(&mut history, 0, version, PASSED_BYTES_MAX / 2 - 500));
     let kept = history.newest_of(&KeyRange::whole());
     let next = |range, seen| kept.next(&Seen::new(range, seen), 3, usize::MAX);
@@ -204,8 +212,8 @@ fn a_checkpoint_has_the_newest_changes_and_quiet_keys_lose_nothing() {
 #[test]
 fn keys_are_watched_for_an_hour_after_the_last_watcher() {
     let mut history = Track::default();
-    history.watch(&range(0, 1), &range(0, 9), 0, 0);
-    history.watch(&range(0, 1), &range(0, 9), 7, 120_000);
+    history.watch(FORMAT_21, &range(0, 1), &range(0, 9), 0, 0);
+    history.watch(FORMAT_21, &range(0, 1), &range(0, 9), 7, 120_000);
     put(&mut history, 0, 8, 10);
     history.advance(0, WATCHED_FOR_MS + 60_000);
     assert_eq!(history.next(&Seen::new(range(0, 1), 0), 8, 1).list().len(), 1);
@@ -217,7 +225,42 @@ fn keys_are_watched_for_an_hour_after_the_last_watcher() {
 fn many_watchers_of_single_keys_take_bounded_room_and_lose_nothing() {
     let mut history = Track::default();
     let only = |number: u32| KeyRange::only(&number.to_be_bytes().to_vec().into());
-    (0..5_000).for_each(|it| history.watch(&only(it), &KeyRange::whole(), it.into(), it.into()));
-    assert!(history.spans.len() <= 2 * SPANS_MAX + 1);
+    (0..5_000).for_each(|it| {
+        history.watch(FORMAT_21, &only(it), &KeyRange::whole(), it.into(), it.into())
+    });
+    assert!(history.spans.len() <= 4 * SPANS_MAX);
     assert!((0..5_000).all(|it| history.has_all(&only(it), it.into())));
+}
+
+fn watch_key(track: &mut Track, format: Format, key: String, at: u64) {
+    let range = KeyRange::only(&key.into());
+    track.watch(format, &range, &KeyRange::whole(), at, at);
+    assert!(track.has_all(&range, at) && track.spans.len() <= 4 * SPANS_MAX);
+}
+
+#[test]
+fn many_watches_do_not_spread_to_other_prefixes() {
+    let names: [fn(u64) -> String; 3] = [
+        |it| format!("shop/job/{it}"),
+        |it| format!("shop/job/{it:08}/state"),
+        |it| format!("shop/job/{:016x}", it.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
+    ];
+    for name in names {
+        let mut track = Track::default();
+        (0..2_000).for_each(|it| watch_key(&mut track, FORMAT_21, name(it), it));
+        watch_key(&mut track, FORMAT_21, "shop/config".to_owned(), 2_000);
+        assert!(!track.is_watched(b"shop/counter") && !track.is_watched(b"shop/stock"));
+    }
+}
+
+#[test]
+fn a_watch_that_goes_on_keeps_nothing_alive_that_an_earlier_format_has_left() {
+    let mut track = Track::default();
+    (0..300).for_each(|it| watch_key(&mut track, crate::FORMAT_20, format!("locks/{it}"), it));
+    put(&mut track, 0, 300, 10);
+    assert!(track.is_watched(b"counter") && track.bytes() > 0);
+    watch_key(&mut track, FORMAT_21, "config".to_owned(), WATCHED_FOR_MS);
+    track.advance(0, WATCHED_FOR_MS + 60_000);
+    assert!(track.has_all(&KeyRange::only(&"config".into()), 300));
+    assert_eq!((track.is_watched(b"counter"), track.spans.len(), track.bytes()), (false, 1, 0));
 }

@@ -149,11 +149,7 @@ async fn beside_transfers<T>(
         let mut round = 0;
         while goes_on(round).await {
             let snapshot = readers[reader].snapshot(..).await.unwrap();
-            let rows = match snapshot.view().scan(..).into_vec().await {
-                // A merge waits only for the pins of the present leader.
-                Err(Error::SnapshotOver) => continue,
-                rows => rows.unwrap(),
-            };
+            let rows = snapshot.view().scan(..).into_vec().await.unwrap();
             assert_eq!(rows.iter().map(number).sum::<i64>(), 0, "{}", text(&rows));
             round += 1;
         }
@@ -337,4 +333,33 @@ async fn the_snapshot_of_a_client_waits_for_an_imminent_upgrade() {
     await_newest_format(&client).await;
     assert_eq!(snapshot.await.unwrap().view().last(..).await.unwrap().unwrap().key, "new/key");
     shut_down([client, node]).await;
+}
+
+#[tokio::test]
+async fn snapshots_and_backups_outlast_their_shard_and_delay_no_merge() {
+    let directory = tempfile::tempdir().unwrap();
+    let builder = || builder_in(&directory).split_at(["m"]);
+    let db = open(builder()).await;
+    try_join_all(["a", "b", "c", "d", "y"].map(|key| db.put(key, "stored"))).await.unwrap();
+    db.shutdown().await.unwrap();
+    let db = open(builder()).await;
+    db.put("z", "recent").await.unwrap();
+    let snapshot = db.snapshot("m"..).await.unwrap();
+    let point = db.router().take_cut(deadline()).await.unwrap();
+    let read_point =
+        async || (point.record(1).await.unwrap(), point.chunk(1, None, 0, 1 << 20).await.unwrap());
+    let before = read_point().await;
+    db.put("y", "later").await.unwrap();
+
+    let [taker, giver] = [0, 1].map(|at| point.shards()[at].0.group);
+    db.router().merge(giver, taker, deadline()).await.unwrap();
+    let is_removed = async || db.status().shards.iter().all(|shard| shard.group != giver);
+    eventually_async("the merged shard's replica is removed", is_removed).await;
+    db.split("c").await.unwrap();
+    let pinned = snapshot.view().scan("m"..).into_vec().await.unwrap();
+    assert_eq!(text(&pinned), "y=stored z=recent");
+    assert_eq!(read_point().await, before);
+    // Pins do not keep the store open.
+    db.shutdown().await.unwrap();
+    open(builder()).await.shutdown().await.unwrap();
 }

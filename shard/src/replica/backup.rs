@@ -19,13 +19,14 @@ use crate::command::{Transaction, TransactionId};
 use crate::machine::{Handovers, ShardMeta, Transactions};
 use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::locks::BlockedRequest;
+use crate::replica::read_clock::ReadClock;
 use crate::replica::reads::{ColdRead, ReadRequest};
 use crate::request::{Answer, Consistency, CutAnswer, CutStep, Operation, PinnedShard, Refusal};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, Term, Time};
-use flotilla_storage::KeyRange;
-use flotilla_storage::store::PinnedRows;
+use flotilla_storage::store::{PinnedRows, View};
+use flotilla_storage::{GroupId, KeyRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,15 +76,65 @@ struct WriteHold {
 }
 
 /// The rows and the metadata of the shard at one backup point.
-struct PinnedPoint {
+pub(super) struct PinnedPoint {
     rows: Arc<PinnedRows>,
-    record: Bytes,
+    range: KeyRange,
+    clock: ReadClock,
+    pub(super) record: Bytes,
     pinned: PinnedShard,
     asked_at: Time,
     is_for_client: bool,
 }
 
+impl PinnedPoint {
+    /// Sends the read of a chunk to the read pool, since the rows may be on disk.
+    pub(super) fn read_chunk(
+        &self,
+        group: GroupId,
+        view: View,
+        read: ReadRequest,
+        effects: &mut Effects,
+    ) {
+        effects.cold_reads.push(ColdRead {
+            group,
+            view,
+            range: self.range.clone(),
+            clock: self.clock,
+            request: read,
+            // Any chunk may be large.
+            is_large: true,
+            pinned: Some(self.rows.clone()),
+            piece: None,
+            conf_version: 0,
+        });
+    }
+}
+
 impl BackupPoints {
+    /// Finds a pin, and notes that it is in use.
+    pub(super) fn renew(&mut self, now: Time, point: u64) -> Option<&PinnedPoint> {
+        let pin = self.pins.get_mut(&point)?;
+        pin.asked_at = now;
+        Some(pin)
+    }
+
+    pub(super) fn release(&mut self, point: u64) {
+        self.pins.remove(&point);
+    }
+
+    /// Releases pinned rows that are no longer read, or for which there is no space.
+    pub(super) fn expire_pins(&mut self, now: &Now, group: GroupId) {
+        if self.pins.is_empty() || now.time < self.checked_at + CHECK_INTERVAL {
+            return;
+        }
+        self.checked_at = now.time;
+        if now.conditions.is_disk_scarce || now.conditions.is_memory_full {
+            tracing::warn!(group = group.0, "a backup is given up: there is no room for its rows");
+            self.pins.clear();
+        }
+        self.pins.retain(|_, pin| pin.asked_at + IDLE_MAX > now.time);
+    }
+
     /// True while rows are pinned for a backup.
     pub(super) fn has_pins(&self) -> bool {
         !self.pins.is_empty()
@@ -227,10 +278,7 @@ impl Replica {
         let hold = self.backup_points.hold.as_ref().filter(|hold| hold.point == point);
         let is_held = hold.is_some() && self.holds_writes_for_backup(now);
         let is_applied = hold.is_some_and(|hold| hold.index <= self.apply_queue.applied().index);
-        if let Some(pin) = self.backup_points.pins.get_mut(&point) {
-            pin.asked_at = now.time;
-        }
-        let pin = self.backup_points.pins.get(&point);
+        let pin = self.backup_points.renew(now.time, point);
         let found = match (step, pin) {
             (CutStep::Pin, Some(pin)) if is_held => CutAnswer::Pinned(pin.pinned.clone()),
             (CutStep::Pin, None) if is_held && is_applied && is_whole => {
@@ -244,14 +292,12 @@ impl Replica {
             }
             (CutStep::Record, Some(pin)) => CutAnswer::Record(pin.record.clone()),
             (CutStep::Chunk { .. }, Some(pin)) => {
-                let rows = pin.rows.clone();
-                self.read_chunk(now, rows, read, effects);
-                return;
+                return pin.read_chunk(self.group, self.machine.shard().view(), read, effects);
             }
             (CutStep::Keep, Some(_)) => CutAnswer::Done,
             _ => {
                 // The backup has ended, or this attempt has failed.
-                self.backup_points.pins.remove(&point);
+                self.backup_points.release(point);
                 if is_held {
                     self.end_hold();
                 }
@@ -284,32 +330,17 @@ impl Replica {
         let ahead_ms = self.current_ahead_ms(now);
         let record =
             ShardMeta { transactions, handovers, ahead_ms, ..self.machine.meta() }.encode();
-        let pin =
-            PinnedPoint { rows, record, pinned: pinned.clone(), asked_at: now.time, is_for_client };
+        let pin = PinnedPoint {
+            rows,
+            range: self.descriptor().range.clone(),
+            clock: self.read_clock(now, false),
+            record,
+            pinned: pinned.clone(),
+            asked_at: now.time,
+            is_for_client,
+        };
         self.backup_points.pins.insert(point, pin);
         pinned
-    }
-
-    /// Sends the read of a chunk to the read pool, since the rows may be on disk.
-    fn read_chunk(
-        &mut self,
-        now: &Now,
-        rows: Arc<PinnedRows>,
-        read: ReadRequest,
-        effects: &mut Effects,
-    ) {
-        effects.cold_reads.push(ColdRead {
-            group: self.group,
-            view: self.machine.shard().view(),
-            range: self.machine.descriptor().range.clone(),
-            clock: self.read_clock(now, false),
-            request: read,
-            // Any chunk may be large.
-            is_large: true,
-            pinned: Some(rows),
-            piece: None,
-            conf_version: 0,
-        });
     }
 
     fn end_hold(&mut self) {
@@ -325,17 +356,6 @@ impl Replica {
             backup_points.hold = None;
             self.needs_turn = true;
         }
-        if backup_points.pins.is_empty() || now.time < backup_points.checked_at + CHECK_INTERVAL {
-            return;
-        }
-        backup_points.checked_at = now.time;
-        if now.conditions.is_disk_scarce || now.conditions.is_memory_full {
-            tracing::warn!(
-                group = self.group.0,
-                "a backup is given up: there is no room for its rows"
-            );
-            backup_points.pins.clear();
-        }
-        backup_points.pins.retain(|_, pin| pin.asked_at + IDLE_MAX > now.time);
+        backup_points.expire_pins(now, self.group);
     }
 }

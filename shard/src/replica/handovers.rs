@@ -249,7 +249,8 @@ impl Replica {
                 || conditions.is_disk_scarce
                 || self.refusal_for_lost_files().is_some()
                 || conditions.is_memory_full),
-            is_pinned: self.backup_points.has_pins() || self.read_pins() > 0,
+            is_pinned: self.orphan_pins.is_none()
+                && (self.backup_points.has_pins() || self.read_pins() > 0),
             is_restoring: self.machine.restoring().is_some(),
         }
     }

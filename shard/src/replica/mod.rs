@@ -14,6 +14,7 @@
 //! | `watchers`, `waiters` | long polls for changes; clients blocked on a key |
 //! | `backup` | consistent backup points over all shards |
 //! | `read_points` | rows that are pinned for snapshots and read-only transactions |
+//! | `orphan_pins` | the pinned rows of replicas that were removed |
 //! | `comparison` | sums of rows, by which replicas are compared |
 //! | `handovers` | keys that move to or from a neighbour in a split or merge |
 //! | `adoption`, `preflush` | a split that passes tables instead of rows; the checkpoints before it |
@@ -60,6 +61,7 @@ mod locks;
 mod log_size;
 mod lost_files;
 mod membership;
+mod orphan_pins;
 mod preflush;
 mod quiescence;
 mod read_clock;
@@ -97,6 +99,8 @@ use std::time::Instant;
 
 pub use consensus::Inspector;
 pub use locks::OverdueTransaction;
+#[doc(hidden)]
+pub use orphan_pins::OrphanPins;
 pub use read_clock::shift_ms;
 pub use start::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
 pub(crate) use watchers::HistoryUsage;
@@ -174,6 +178,8 @@ pub struct Replica {
     membership: Membership,
     backup_points: BackupPoints,
     read_points: ReadPoints,
+    /// `None` if the host keeps no pins of removed replicas.
+    orphan_pins: Option<OrphanPins>,
     comparisons: Comparisons,
     calls: Calls,
     locks: LeaderLocks,
@@ -249,6 +255,7 @@ impl Replica {
             membership,
             backup_points: BackupPoints::default(),
             read_points: ReadPoints::default(),
+            orphan_pins: None,
             comparisons,
             calls: Calls::default(),
             locks: LeaderLocks::default(),

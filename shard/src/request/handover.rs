@@ -133,7 +133,7 @@ pub struct HandoverState {
     pub rows_version: u64,
     /// The leader has capacity for more rows, on its disk and in memory.
     pub has_room: bool,
-    /// The leader has rows pinned for a backup.
+    /// The leader has pinned rows that would end with its replica, as up to release 0.2.2.
     pub is_pinned: bool,
     /// A backup is being restored into the shard.
     pub is_restoring: bool,

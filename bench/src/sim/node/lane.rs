@@ -112,6 +112,7 @@ impl Incarnation {
             LogObserver::reopened(&mut sim.judges, node, &start, &self.reader, self.is_rotten);
         let mut replica = Replica::new(start, *now);
         replica.attach_liveness(self.liveness.clone());
+        replica.attach_orphan_pins(self.orphan_pins.clone());
         replica.attach_inspector(sim.inspections.inspector());
         let eager_at = if replica.is_preferred() { now.time.0 } else { Nanos::MAX };
         let (status, descriptor) = (replica.status(), replica.descriptor().clone());
@@ -171,7 +172,7 @@ impl Incarnation {
 
     /// Refuses requests for groups without a replica on this node. Messages of other nodes to such
     /// groups go to the replica lifecycle.
-    fn refuse(&mut self, sim: &mut SimState, events: Vec<Event>) -> bool {
+    fn refuse(&mut self, sim: &mut SimState, now: &Now, events: Vec<Event>) -> bool {
         let mut refusals = Effects::default();
         for event in events {
             let refusal = Refusal::GroupNotFound;
@@ -181,7 +182,10 @@ impl Incarnation {
                 }
                 Event::Note(_, note) => self.mailbox.notify(Notice::Noted(note)),
                 Event::Request(request) => {
-                    effects::refuse(request.reply, request.permit, refusal, &mut refusals);
+                    match self.orphan_pins.serve(now, request, &mut refusals) {
+                        Some(it) => effects::refuse(it.reply, it.permit, refusal, &mut refusals),
+                        None => sim.count("requests for pins of removed replicas"),
+                    }
                 }
                 Event::ReadDamaged { reply, .. } => {
                     effects::answer(reply, Err(refusal), &mut refusals);
@@ -236,7 +240,9 @@ impl Incarnation {
     }
 
     fn turn(&mut self, sim: &mut SimState, now: &Now, group: GroupId, events: Vec<Event>) -> bool {
-        let Some(hosted) = self.replicas.get_mut(&group) else { return self.refuse(sim, events) };
+        let Some(hosted) = self.replicas.get_mut(&group) else {
+            return self.refuse(sim, now, events);
+        };
         let (id, mut effects) = (hosted.id, Effects::default());
         sim.add("events", events.len() as u64);
         if hosted.postponed.postpone(now.time, &events, &mut effects) {
@@ -321,6 +327,7 @@ impl Incarnation {
         for (node, heartbeat) in self.liveness.heartbeats_due(now.time) {
             Outbox::send(&self.mailbox, node, vec![OutboundMessage::LaneHeartbeat(heartbeat)]);
         }
+        self.orphan_pins.expire(now);
         let woken = self.liveness.take_woken(now.time, false);
         let freeze = self.wants_freeze(sim, now);
         let heartbeat = sim.options.heartbeat_interval;

@@ -28,6 +28,7 @@ use flotilla_shard::lanes::PostponedEvents;
 use flotilla_shard::lifecycle::recovery::{self, StartOptions, StoredReplica};
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::raft::{Leases, Limits, Position};
+use flotilla_shard::replica::OrphanPins;
 use flotilla_shard::snapshot::SnapshotWork;
 use flotilla_shard::status::PublishedStatus;
 use flotilla_shard::{
@@ -147,6 +148,8 @@ pub struct Incarnation {
     pub snapshots: SnapshotWork,
     /// Heartbeats on behalf of all groups.
     pub liveness: Rc<Liveness>,
+    /// The pins of removed replicas.
+    orphan_pins: OrphanPins,
     /// Milliseconds from this node's steady clock to the two middle values of the nodes' wall
     /// clocks.
     pub middle_ms: Option<[i64; 2]>,
@@ -565,6 +568,7 @@ fn assemble(
         interpreter,
         snapshots,
         liveness,
+        orphan_pins: OrphanPins::default(),
         middle_ms: None,
         replicas: BTreeMap::new(),
         lifecycle,

@@ -59,7 +59,7 @@ use crate::process::supervise::supervise;
 use crate::replica::effects::{self, Effects, Event, Now};
 use crate::replica::reads::responses::LargeResponse;
 use crate::replica::reads::{ColdRead, ReadRequest};
-use crate::replica::{HistoryUsage, Replica, ReplicaStart};
+use crate::replica::{HistoryUsage, OrphanPins, Replica, ReplicaStart};
 use crate::request::{Refusal, SharedReply};
 use crate::status::SharedStatus;
 use actix::Actor;
@@ -121,6 +121,7 @@ pub(crate) struct Lane {
     liveness: Rc<Liveness>,
     /// Counts the replicas that keep changes for watchers.
     history_usage: Rc<HistoryUsage>,
+    orphan_pins: OrphanPins,
 }
 
 impl Lane {
@@ -157,6 +158,7 @@ impl Lane {
             notified_of_old_copy: Cell::new(false),
             liveness,
             history_usage: Rc::default(),
+            orphan_pins: OrphanPins::default(),
         })
     }
 
@@ -315,7 +317,7 @@ impl Lane {
                         slot.send(EventBatch { events, now });
                     }
                 }
-                _ => self.refuse(events),
+                _ => self.refuse(&now, events),
             }
         }
     }
@@ -334,8 +336,8 @@ impl Lane {
         is_postponed
     }
 
-    /// Refuses requests for groups that this lane does not host (any more).
-    fn refuse(&self, events: Vec<Event>) {
+    /// Refuses requests for groups that this lane does not host (any more), except for reads of their pins.
+    fn refuse(&self, now: &Now, events: Vec<Event>) {
         let stopping = self.is_halted() || self.closed.get();
         for event in events {
             if let Some(lifecycle_events) = self.shared.lifecycle_events().filter(|_| !stopping) {
@@ -354,7 +356,14 @@ impl Lane {
             let refusal = if stopping { Refusal::Shutdown } else { Refusal::GroupNotFound };
             self.with_effects(|effects| match event {
                 Event::Request(request) => {
-                    effects::refuse(request.reply, request.permit, refusal, effects);
+                    let unserved = if stopping {
+                        Some(request)
+                    } else {
+                        self.orphan_pins.serve(now, request, effects)
+                    };
+                    if let Some(request) = unserved {
+                        effects::refuse(request.reply, request.permit, refusal, effects);
+                    }
                 }
                 Event::ReadDamaged { reply, .. } => effects::answer(reply, Err(refusal), effects),
                 Event::ReadUnresolved(read) => {
@@ -390,6 +399,7 @@ impl Lane {
         let mut replica = Replica::new(start, self.now());
         replica.attach_liveness(self.liveness.clone());
         replica.attach_history_usage(&self.history_usage, self.shared.lane_history_bytes());
+        replica.attach_orphan_pins(self.orphan_pins.clone());
         replica.attach_account(self.shared.write_account());
         replica.attach_disk(self.shared.file_losses.clone(), self.shared.is_disk_shared.clone());
         replica
@@ -440,6 +450,7 @@ impl Lane {
                 }
                 lane.forget(&slot);
             }
+            lane.orphan_pins.clear();
             lane.flush();
             let _ = closed.send(());
         });

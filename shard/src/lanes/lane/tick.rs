@@ -94,6 +94,7 @@ impl Lane {
         self.refuse_late_reads();
         self.mark_old_copy();
         let now = self.now();
+        self.orphan_pins.expire(&now);
         self.send_heartbeats(now.time);
         self.drain_eligibility_queue(&now, is_late);
         let woken = self.liveness.take_woken(now.time, is_late);

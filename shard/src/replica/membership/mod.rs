@@ -485,6 +485,7 @@ impl Replica {
             return;
         }
         self.membership.has_ended = true;
+        self.leave_pins();
         if !std::mem::replace(&mut self.suspect, true) {
             self.answer_all(&Refusal::GroupNotFound, effects);
             self.stop_sending(effects);

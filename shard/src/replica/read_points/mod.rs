@@ -30,9 +30,10 @@ use crate::request::{
 };
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::Time;
-use flotilla_storage::KeyRange;
+use flotilla_storage::{GroupId, KeyRange};
 use holds::{ApplyHold, HandoverHold, MarkAdmission};
-use pins::{PinName, ReadPin, ReadPins};
+pub(super) use pins::ReadPins;
+use pins::{PinName, ReadPin};
 
 /// The read points of one replica.
 #[derive(Default)]
@@ -101,8 +102,10 @@ impl Replica {
                 }
             }
             ReadPointStep::Get { applied, .. } | ReadPointStep::Page { applied, .. } => {
-                let name = (*applied, number);
-                self.read_pinned(now, name, read, effects);
+                match self.read_points.pins.renew(now.time, (*applied, number)) {
+                    Some(pin) => pin.read(self.group, read, effects),
+                    None => reply(read, CutAnswer::Over, effects),
+                }
             }
             ReadPointStep::Keep(names) => {
                 for name in names {
@@ -204,41 +207,42 @@ impl Replica {
         Ok(CutAnswer::Moment(Box::new(moment)))
     }
 
+    /// Ends the marks that have lapsed, and the pins that are not renewed or for which there is no room.
+    pub(super) fn check_read_points(&mut self, now: &Now) {
+        self.needs_turn |= self.read_points.apply_hold.expire(now.time);
+        if self.read_points.pins.expire(now, self.group) {
+            self.read_points.pins.free_memory(self.machine.shard());
+        }
+    }
+}
+
+impl ReadPin {
     /// Sends a `Get` or a `Page` to the read pool, as an ordinary read of the pinned view.
-    fn read_pinned(&mut self, now: &Now, name: PinName, read: ReadRequest, effects: &mut Effects) {
-        let Some(pin) = self.read_points.pins.renew(now.time, name) else {
-            return reply(read, CutAnswer::Over, effects);
-        };
+    pub(super) fn read(&self, group: GroupId, read: ReadRequest, effects: &mut Effects) {
         let (_, range, step) = parts(&read.operation);
         let operation = match *step {
             ReadPointStep::Get { ref keys, keys_only, .. }
-                if keys.iter().all(|it| pin.range.contains(it)) =>
+                if keys.iter().all(|it| self.range.contains(it)) =>
             {
                 Operation::GetWithin { keys: keys.clone(), bytes_max: u64::MAX, keys_only }
             }
             ReadPointStep::Page { rows_max, bytes_max, reverse, keys_only, .. }
-                if pin.range.covers(range) =>
+                if self.range.covers(range) =>
             {
                 Operation::Page { range: range.clone(), rows_max, bytes_max, reverse, keys_only }
             }
             _ => return reply(read, CutAnswer::Over, effects),
         };
         effects.cold_reads.push(ColdRead {
-            group: self.group,
-            view: pin.view.clone(),
-            range: pin.range.clone(),
-            clock: pin.clock,
+            group,
+            view: self.view.clone(),
+            range: self.range.clone(),
+            clock: self.clock,
             request: ReadRequest { operation, ..read },
             is_large: false,
             pinned: None,
             piece: None,
             conf_version: 0,
         });
-    }
-
-    /// Ends the marks that have lapsed, and the pins that are not renewed or for which there is no room.
-    pub(super) fn check_read_points(&mut self, now: &Now) {
-        self.needs_turn |= self.read_points.apply_hold.expire(now.time);
-        self.read_points.pins.expire(now, self.machine.shard());
     }
 }

@@ -13,8 +13,8 @@ use crate::replica::effects::Now;
 use crate::replica::read_clock::ReadClock;
 use crate::request::OwedRow;
 use flotilla_raft::{Index, Term, Time};
-use flotilla_storage::KeyRange;
 use flotilla_storage::store::{Shard, View};
+use flotilla_storage::{GroupId, KeyRange};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -24,8 +24,7 @@ const PINS_MAX: usize = 4096;
 /// A pin ends after this long without a request: its router is gone.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// The pin of a mark ends after this long without a `Confirm`. The release of a void attempt may miss it, and a merge would
-/// wait for it.
+/// The pin of a mark ends after this long without a `Confirm`. The release of a void attempt may miss it.
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(4);
 
 /// How long a pin lasts while the disk is nearly full: long enough for a read-only transaction.
@@ -38,7 +37,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) type PinName = (Index, u64);
 
 /// The rows of a range at one applied index.
-pub(super) struct ReadPin {
+pub(in crate::replica) struct ReadPin {
     pub(super) view: View,
     pub(super) range: KeyRange,
     /// The times at the pin's moment, by which all its reads judge expiry.
@@ -85,7 +84,7 @@ pub(in crate::replica) struct ReadPins {
 }
 
 impl ReadPins {
-    pub(super) fn count(&self) -> usize {
+    pub(in crate::replica) fn count(&self) -> usize {
         self.pins.len()
     }
 
@@ -100,13 +99,13 @@ impl ReadPins {
     }
 
     /// Finds a pin, and notes that it is in use.
-    pub(super) fn renew(&mut self, now: Time, name: PinName) -> Option<&mut ReadPin> {
+    pub(in crate::replica) fn renew(&mut self, now: Time, name: PinName) -> Option<&mut ReadPin> {
         let pin = self.pins.get_mut(&name)?;
         pin.renewed_at = now;
         Some(pin)
     }
 
-    pub(super) fn remove(&mut self, applied: Option<Index>, number: u64) {
+    pub(in crate::replica) fn remove(&mut self, applied: Option<Index>, number: u64) {
         match applied {
             Some(applied) => drop(self.pins.remove(&(applied, number))),
             None => self.pins.retain(|name, _| name.1 != number),
@@ -121,10 +120,10 @@ impl ReadPins {
         if self.pins.is_empty() { Time::NEVER } else { self.checked_at + CHECK_INTERVAL }
     }
 
-    /// Ends the pins that are not renewed, or for which there is no room.
-    pub(super) fn expire(&mut self, now: &Now, shard: &Shard) {
+    /// Ends the pins that are not renewed, or for which the disk has no room. False if no check was due.
+    pub(in crate::replica) fn expire(&mut self, now: &Now, group: GroupId) -> bool {
         if now.time < self.next_tick() {
-            return;
+            return false;
         }
         self.checked_at = now.time;
         self.pins.retain(|_, pin| now.time < pin.renewed_at + IDLE_MAX);
@@ -132,13 +131,13 @@ impl ReadPins {
         if now.conditions.is_disk_scarce {
             let before = self.pins.len();
             self.pins.retain(|_, pin| now.time < pin.taken_at + SCARCE_DISK_AGE_MAX);
-            warn_of_end(shard, before - self.pins.len(), "the disk is nearly full");
+            warn_of_end(group, before - self.pins.len(), "the disk is nearly full");
         }
-        self.free_memory(shard);
+        true
     }
 
     /// Ends the oldest generations while memtables take too much memory.
-    fn free_memory(&mut self, shard: &Shard) {
+    pub(super) fn free_memory(&mut self, shard: &Shard) {
         let bytes_max = self.memtable_bytes_max.unwrap_or(u64::MAX);
         let is_short = || shard.store_memtable_bytes() > bytes_max;
         if !is_short() {
@@ -149,12 +148,12 @@ impl ReadPins {
         self.pins.retain(|_, pin| {
             !is_short() || pin.view.retained_version().is_none_or(|it| Some(it) >= newest)
         });
-        warn_of_end(shard, before - self.pins.len(), "their rows take too much memory");
+        warn_of_end(shard.group(), before - self.pins.len(), "their rows take too much memory");
     }
 }
 
-fn warn_of_end(shard: &Shard, count: usize, reason: &str) {
+fn warn_of_end(group: GroupId, count: usize, reason: &str) {
     if count > 0 {
-        tracing::warn!(group = shard.group().0, count, reason, "old snapshots were ended");
+        tracing::warn!(group = group.0, count, reason, "old snapshots were ended");
     }
 }

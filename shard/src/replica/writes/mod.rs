@@ -159,6 +159,13 @@ pub(super) struct FormatProposal {
 
 impl Replica {
     pub(super) fn request(&mut self, now: &Now, request: Request, effects: &mut Effects) {
+        let request = match &self.orphan_pins {
+            Some(orphans) if is_past_pin(&request.operation) => {
+                let Some(request) = orphans.serve(now, request, effects) else { return };
+                request
+            }
+            _ => request,
+        };
         // This comes before the refusals, because a router's map is outdated for as long as pieces keep leaving.
         if matches!(request.operation.as_read_point(), Some(ReadPointStep::Prepare))
             && self.gives_keys_of(&request.operation)

@@ -11,23 +11,20 @@
 //!
 //! What is absent: a fair order of waiters, reentrancy, and the key locks of transactions.
 
-mod metrics;
 mod queue;
-
-pub(crate) use metrics::LockMetrics;
 
 use crate::background::{Task, within};
 use crate::batch::WriteBatch;
 use crate::engine::{Engine, Transaction};
 use crate::entry::{Cas, Entry, Expect, Version};
 use crate::error::Error;
+use crate::metrics::locks::LossCount;
 use crate::options::{PutExpiry, ReadOptions, WAIT_MAX, deadline_after};
 use bytes::Bytes;
 use flotilla_router::{Pending, Router};
 use flotilla_shard::{Operation, Write, pages};
 use flotilla_storage::platform::monotonic_time as now;
 use futures_util::FutureExt;
-use metrics::LossCount;
 use queue::QueuePlace;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};

@@ -45,7 +45,7 @@ pub(crate) use crate::entry::outcome_of;
 use crate::error::Error;
 use crate::identity::takeover::ShutdownNotice;
 use crate::keyspace::Keyspace;
-use crate::lock::LockMetrics;
+use crate::metrics::locks::LockMetrics;
 use crate::metrics::machines::MachineMetrics;
 use crate::node::Node;
 use crate::options::{Limits, deadline_after};

@@ -14,6 +14,7 @@
 //!   status has the state of single shards.
 //! * Every metric is listed in `docs/reference/metrics.md`.
 
+pub(crate) mod locks;
 pub(crate) mod machines;
 mod process;
 

@@ -12,21 +12,21 @@ pub(crate) struct LockMetrics {
 }
 
 /// Counts as a waiter until it is dropped.
-pub(super) struct CountedWait<'a> {
+pub(crate) struct CountedWait<'a> {
     metrics: &'a LockMetrics,
     begun: Instant,
 }
 
 /// Counts the loss of one lock once, whether its renewals or its holder notice it first.
-pub(super) struct LossCount(Mutex<Option<IntCounter>>);
+pub(crate) struct LossCount(Mutex<Option<IntCounter>>);
 
 impl LossCount {
     /// The counter of lost locks, for the first caller only.
-    pub(super) fn take(&self) -> Option<IntCounter> {
+    pub(crate) fn take(&self) -> Option<IntCounter> {
         self.0.lock().take()
     }
 
-    pub(super) fn note_loss(&self) {
+    pub(crate) fn note_loss(&self) {
         self.take().inspect(IntCounter::inc);
     }
 }
@@ -53,12 +53,12 @@ impl LockMetrics {
         Ok(LockMetrics { waiters, wait_seconds, lost })
     }
 
-    pub(super) fn loss_count(&self) -> LossCount {
+    pub(crate) fn loss_count(&self) -> LossCount {
         LossCount(Mutex::new(Some(self.lost.clone())))
     }
 
     /// Counts a waiter whose first attempt has `begun` at this time.
-    pub(super) fn count_wait(&self, begun: Instant) -> CountedWait<'_> {
+    pub(crate) fn count_wait(&self, begun: Instant) -> CountedWait<'_> {
         self.waiters.inc();
         CountedWait { metrics: self, begun }
     }

@@ -210,9 +210,7 @@ impl Replica {
     /// Ends the marks that have lapsed, and the pins that are not renewed or for which there is no room.
     pub(super) fn check_read_points(&mut self, now: &Now) {
         self.needs_turn |= self.read_points.apply_hold.expire(now.time);
-        if self.read_points.pins.expire(now, self.group) {
-            self.read_points.pins.free_memory(self.machine.shard());
-        }
+        self.read_points.pins.expire(now, self.group);
     }
 }
 

@@ -90,7 +90,7 @@ impl ReadPins {
 
     /// Adds a pin. False if there are too many.
     pub(super) fn insert(&mut self, name: PinName, pin: ReadPin, shard: &Shard) -> bool {
-        self.free_memory(shard);
+        self.free_memory(shard.group());
         let has_room = self.pins.len() < PINS_MAX;
         if has_room {
             self.pins.entry(name).or_insert(pin);
@@ -120,10 +120,10 @@ impl ReadPins {
         if self.pins.is_empty() { Time::NEVER } else { self.checked_at + CHECK_INTERVAL }
     }
 
-    /// Ends the pins that are not renewed, or for which the disk has no room. False if no check was due.
-    pub(in crate::replica) fn expire(&mut self, now: &Now, group: GroupId) -> bool {
+    /// Ends the pins that are not renewed, or for which there is no room.
+    pub(in crate::replica) fn expire(&mut self, now: &Now, group: GroupId) {
         if now.time < self.next_tick() {
-            return false;
+            return;
         }
         self.checked_at = now.time;
         self.pins.retain(|_, pin| now.time < pin.renewed_at + IDLE_MAX);
@@ -133,22 +133,22 @@ impl ReadPins {
             self.pins.retain(|_, pin| now.time < pin.taken_at + SCARCE_DISK_AGE_MAX);
             warn_of_end(group, before - self.pins.len(), "the disk is nearly full");
         }
-        true
+        self.free_memory(group);
     }
 
     /// Ends the oldest generations while memtables take too much memory.
-    pub(super) fn free_memory(&mut self, shard: &Shard) {
+    fn free_memory(&mut self, group: GroupId) {
         let bytes_max = self.memtable_bytes_max.unwrap_or(u64::MAX);
-        let is_short = || shard.store_memtable_bytes() > bytes_max;
-        if !is_short() {
+        let is_short = |pin: &ReadPin| pin.view.store_memtable_bytes() > bytes_max;
+        if !self.pins.values().next().is_some_and(is_short) {
             return;
         }
         let before = self.pins.len();
         let newest = self.pins.values().rev().find_map(|pin| pin.view.retained_version());
         self.pins.retain(|_, pin| {
-            !is_short() || pin.view.retained_version().is_none_or(|it| Some(it) >= newest)
+            !is_short(pin) || pin.view.retained_version().is_none_or(|it| Some(it) >= newest)
         });
-        warn_of_end(shard.group(), before - self.pins.len(), "their rows take too much memory");
+        warn_of_end(group, before - self.pins.len(), "their rows take too much memory");
     }
 }
 

@@ -259,11 +259,7 @@ impl Shard {
     /// Memory held by the memtables of all shards of the store, including those that only views keep alive. The allowance
     /// of the read cache is left out.
     pub fn store_memtable_bytes(&self) -> u64 {
-        let store = &self.shared.store;
-        let gauges = &store.metrics().memtables;
-        let [unmerged, merged] = [&gauges.unmerged_bytes, &gauges.merged_bytes]
-            .map(|it| u64::try_from(it.get()).unwrap_or(0));
-        unmerged + merged.saturating_sub(store.redb().options().merged_bytes_max)
+        self.shared.store_memtable_bytes()
     }
 
     /// Memory held by the active memtable: what a freeze would hand to the checkpointer.

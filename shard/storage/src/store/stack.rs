@@ -96,6 +96,15 @@ impl Shares {
 }
 
 impl ShardShared {
+    /// See [`Shard::store_memtable_bytes`](crate::store::Shard::store_memtable_bytes).
+    pub(crate) fn store_memtable_bytes(&self) -> u64 {
+        let store = &self.store;
+        let gauges = &store.metrics().memtables;
+        let [unmerged, merged] = [&gauges.unmerged_bytes, &gauges.merged_bytes]
+            .map(|it| u64::try_from(it.get()).unwrap_or(0));
+        unmerged + merged.saturating_sub(store.redb().options().merged_bytes_max)
+    }
+
     /// Creates the shared state of a shard with the record `state`, and `active` as its only
     /// memtable.
     pub(crate) fn new(

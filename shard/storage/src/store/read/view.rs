@@ -157,6 +157,12 @@ impl View {
         View { stack, snapshot, is_lasting: true, ..self }.fixed()
     }
 
+    /// As [`Shard::store_memtable_bytes`](crate::store::Shard::store_memtable_bytes), also after the shard's removal.
+    #[doc(hidden)]
+    pub fn store_memtable_bytes(&self) -> u64 {
+        self.shard.store_memtable_bytes()
+    }
+
     /// True for a view from [`View::lasting`].
     pub fn is_lasting(&self) -> bool {
         self.is_lasting

@@ -6,9 +6,10 @@ use crate::kit::{
 };
 use flotilla::{Engine, Error, Lock, PutOptions, WriteBatch};
 use flotilla_engine::host::Host;
+use flotilla_router::route::transaction::Footprint;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
 /// A time to live that no test outlasts.
@@ -306,4 +307,25 @@ async fn waits_and_losses_are_counted_once() {
     timeout(DEADLINE, short.lost()).await.unwrap();
     assert_eq!((next.unwrap().release().await, short.release().await), (Ok(false), Ok(false)));
     eventually_async("both losses are counted", async || counts()[2] == 2).await;
+}
+
+#[tokio::test]
+async fn a_transaction_over_shards_aborts_if_a_reader_has_seen_its_shared_row_expire() {
+    let db = two_shards().await;
+    let mut locks = eventually_async("the row is locked before it expires", async || {
+        let brief = PutOptions::new().expires_in(Duration::from_millis(300));
+        db.put_with("k", "", &brief).await.unwrap();
+        let (reads, keys) = (["k".into()].into(), ["z".into()].into());
+        let footprint = Footprint { reads, keys, ..Footprint::default() };
+        let locks =
+            db.router().coordinate_sharing_reads(footprint, true, Instant::now() + DEADLINE);
+        let mut locks = locks.await.unwrap();
+        locks.lock().await.unwrap();
+        let is_alive = locks.rows().unwrap().rows.values().all(Option::is_some);
+        is_alive.then_some(locks)
+    })
+    .await;
+    // Both locks have earlier timestamps, but these do not tell when the one on "z" was applied.
+    eventually_async("the row expires", async || db.get("k").await.unwrap().is_none()).await;
+    assert_eq!(locks.commit(Vec::new()).await, Ok(false));
 }

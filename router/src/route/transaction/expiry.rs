@@ -7,6 +7,8 @@
 //! Invariants:
 //!
 //! * A transaction commits only if every row that it saw outlived its last lock and its last page. Otherwise it is *torn*.
+//! * Others can see a row expire under a shared lock, and then read a key whose lock has a timestamp but is not applied yet.
+//!   So the row's own shard must show it alive after all locks were granted.
 //! * It commits only when its hidden rows have expired in their shards, so none of them reappears.
 //!
 //! What is absent: the requests, and the retries (`coordinator/settlement.rs`).
@@ -41,6 +43,8 @@ pub(super) struct ExpiryWindow {
     /// The latest expiry of the hidden rows.
     hidden_ms: u64,
     has_paged: bool,
+    /// True if locks were granted since the shards of expiring rows were last asked for their times.
+    has_new_locks: bool,
     shards: BTreeMap<Option<GroupId>, ShardTimes>,
 }
 
@@ -50,6 +54,8 @@ struct ShardTimes {
     offset_ms: i64,
     /// A locked key, if a page was read after the shard's last lock. A page does not tell its time.
     paged: Option<Bytes>,
+    /// The expiry and the key of the row that expires first, among those that are not hidden.
+    first_seen: Option<(u64, Bytes)>,
     /// The expiry, without the offset, and the key of the hidden row that expires last.
     last_hidden: Option<(u64, Bytes)>,
 }
@@ -90,6 +96,7 @@ impl ExpiryWindow {
     /// Notes the end of a round of locks. The first one fixes the time.
     pub(super) fn end_round(&mut self) {
         self.start_ms.get_or_insert(self.locked_ms);
+        self.has_new_locks = true;
     }
 
     /// Notes that a page was read of a locked range that has `key`.
@@ -114,6 +121,9 @@ impl ExpiryWindow {
         let is_there = at_ms > self.start_ms.unwrap_or(0).saturating_add(self.margin_ms)
             || fences.contains(key);
         if is_there {
+            if shard.first_seen.as_ref().is_none_or(|(first_ms, _)| at_ms < *first_ms) {
+                shard.first_seen = Some((at_ms, Bytes::copy_from_slice(key)));
+            }
             self.first_expiry_ms = Some(self.first_expiry_ms.map_or(at_ms, |it| it.min(at_ms)));
         } else if !planted(Mutation::CommitBeforeExpiry) {
             self.hidden_ms = self.hidden_ms.max(at_ms);
@@ -122,11 +132,20 @@ impl ExpiryWindow {
         is_there
     }
 
-    /// The keys that a transaction of this `age` must lock again to learn how late its pages were.
-    pub(super) fn untimed_pages(&self, age: Duration) -> Vec<Bytes> {
-        let left = |at_ms: u64| Duration::from_millis(at_ms.saturating_sub(self.locked_ms));
-        let is_near = self.first_expiry_ms.is_some_and(|at_ms| left(at_ms) <= age + DISTANT);
-        self.shards.values().filter(|_| is_near).filter_map(|it| it.paged.clone()).collect()
+    /// The keys that a transaction of this `age` must lock again: to learn how late its pages were and, if it `shares` locks,
+    /// whether its rows have outlived the locking in other shards.
+    pub(super) fn take_probes(&mut self, age: Duration, shares: bool) -> Vec<Bytes> {
+        let is_exposed = std::mem::take(&mut self.has_new_locks) && shares && self.shards.len() > 1;
+        let is_near = |at_ms: u64| {
+            Duration::from_millis(at_ms.saturating_sub(self.locked_ms)) <= age + DISTANT
+        };
+        let probe = |shard: &ShardTimes| {
+            let paged = shard.paged.clone().filter(|_| self.first_expiry_ms.is_some_and(is_near));
+            let exposed =
+                shard.first_seen.clone().filter(|(at_ms, _)| is_exposed && is_near(*at_ms));
+            paged.or(exposed.map(|(_, key)| key))
+        };
+        self.shards.values().filter_map(probe).collect()
     }
 
     /// The time that every row must outlive which the transaction has seen: its last lock, and its hidden rows.

@@ -52,8 +52,8 @@ const SPANS_AT_ONCE: usize = 16;
 pub struct ReadSet {
     /// The version of each key; 0 if it was absent.
     keys: BTreeMap<Bytes, u64>,
-    /// The earliest expiry among `keys`, and its key.
-    first_expiry: Option<(u64, Bytes)>,
+    /// Those of `keys` that expire, by their times.
+    expiring: BTreeSet<(u64, Bytes)>,
     spans: BTreeSet<Span>,
     /// Keys that must have these values at the commit, whatever their versions are.
     fences: BTreeSet<(Bytes, Bytes)>,
@@ -89,10 +89,8 @@ impl ReadSet {
 
     /// Records that `key` had this entry. The caller must not read the key again.
     pub fn add_key(&mut self, key: Bytes, entry: Option<&Entry>) {
-        if let Some(at_ms) = entry.and_then(|entry| entry.expires_at_ms)
-            && self.first_expiry.as_ref().is_none_or(|(first_ms, _)| at_ms < *first_ms)
-        {
-            self.first_expiry = Some((at_ms, key.clone()));
+        if let Some(at_ms) = entry.and_then(|entry| entry.expires_at_ms) {
+            self.expiring.insert((at_ms, key.clone()));
         }
         self.keys.entry(key).or_insert(version_of(entry));
     }
@@ -212,7 +210,7 @@ impl Router {
             return Box::pin(self.commit_conditional(reads, requirements, rows, deadline)).await;
         }
         // Each shard checks its guards at a time of its own.
-        let may_tear = reads.first_expiry.is_some()
+        let may_tear = !reads.expiring.is_empty()
             && self.core.cluster.has_format(FORMAT_19)
             && !self.is_in_one_shard(reads.aliases().iter().chain(rows.iter().map(|row| &row.key)));
         match reads.spans.is_empty() && reads.fences.is_empty() && are_strings && !may_tear {
@@ -287,7 +285,7 @@ impl Router {
         let write = Operation::Write(Write::Atomic { guards, steps: steps_of(rows) });
         let mut pending =
             Pending::new(self.core.clone(), write, deadline, self.core.environment.now());
-        pending.has_lasting_guards = reads.first_expiry.is_none();
+        pending.has_lasting_guards = reads.expiring.is_empty();
         match pending.await? {
             Answer::Written(WriteOutcome::Atomic { version, outcomes }) => Ok(match outcomes {
                 Some(_) => Commit::Done(writes.then_some(version)),
@@ -346,8 +344,14 @@ impl Router {
     ) -> Result<Commit, RouteError> {
         let (guards, ranges) = (reads.guards(&rows), reads.ranges());
         let mut footprint = Footprint { guards, ranges, ..reads.commit_footprint(&rows) };
-        // A guard does not tell when its row expires.
-        footprint.reads.extend(reads.first_expiry.iter().map(|(_, key)| alias(key.clone())));
+        // A guard does not tell when its row expires, so the first one to expire in each shard is read.
+        let (map, mut shards) = (self.core.map.load_full(), BTreeSet::new());
+        for (_, key) in &reads.expiring {
+            let key = alias(key.clone());
+            if shards.insert(map.lookup(&key).map(|piece| piece.descriptor.group)) {
+                footprint.reads.insert(key);
+            }
+        }
         let stores = rows.iter().any(|row| row.value.is_some());
         // Transactions that write into the same span conflict anyway, and had better queue for it.
         let is_written =

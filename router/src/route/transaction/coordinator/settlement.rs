@@ -5,7 +5,7 @@
 use super::{Coordinator, LockFailure, OpenTransaction, lock_shard};
 use crate::core::RouterCore;
 use crate::error::RouteError;
-use crate::route::transaction::footprint::{Footprint, empty_lock};
+use crate::route::transaction::footprint::{Footprint, Sharing, empty_lock};
 use bytes::Bytes;
 use flotilla_shard::{Guard, KeyRange, Lock, Transaction};
 use futures_util::future::try_join_all;
@@ -35,9 +35,9 @@ impl Coordinator {
             async { asked.await?.ok_or(LockFailure::Conflict) }
         };
         let expiry = current.expiry.get_mut();
-        let paged = expiry.untimed_pages(now() - begun);
-        let probes: Vec<_> = paged.iter().map(|key| probe(&current.transaction, key)).collect();
-        for (locked, key) in try_join_all(probes).await?.into_iter().zip(paged) {
+        let probed = expiry.take_probes(now() - begun, sharing != Sharing::Nothing);
+        let probes: Vec<_> = probed.iter().map(|key| probe(&current.transaction, key)).collect();
+        for (locked, key) in try_join_all(probes).await?.into_iter().zip(probed) {
             expiry.note_lock(&core.map.load(), &key, locked.now_ms, now() - begun);
         }
         if expiry.is_torn() {

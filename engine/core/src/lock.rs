@@ -153,7 +153,7 @@ impl Engine {
         let (key, label, caller) = (key.as_ref(), label.as_ref(), new_caller());
         let (begun, mut counted) = (Instant::now(), None);
         let mut count = || {
-            counted.get_or_insert_with(|| self.shared.lock_metrics.count_wait(begun));
+            counted.get_or_insert_with(|| self.lock_metrics().count_wait(begun));
         };
         let mut place = QueuePlace::new(self, key);
         loop {
@@ -225,7 +225,7 @@ async fn acquire(
         }
         Cas::Swapped { version: token } => {
             let (sender, held_until) = watch::channel(row.held_until(sent));
-            let loss = Arc::new(engine.shared.lock_metrics.loss_count());
+            let loss = Arc::new(engine.lock_metrics().loss_count());
             let counted = loss.clone();
             let renewals = async move {
                 row.keep(sent, &sender).await;

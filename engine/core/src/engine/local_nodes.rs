@@ -10,6 +10,7 @@ use super::subscribers::Subscribers;
 use crate::background::{Drivers, on_own_thread};
 use crate::error::Error;
 use crate::identity::takeover::ShutdownNotice;
+use crate::metrics::locks::LockMetrics;
 use crate::metrics::machines::MachineMetrics;
 use crate::node::Node;
 use crate::status::{NodeState, Status};
@@ -30,6 +31,7 @@ pub(super) struct LocalNodes {
     phase: watch::Sender<Phase>,
     pub(super) subscribers: Subscribers,
     pub(super) machine_metrics: MachineMetrics,
+    pub(super) lock_metrics: LockMetrics,
 }
 
 /// Progress of the engine's shutdown.
@@ -45,6 +47,7 @@ impl LocalNodes {
         let (phase, _) = watch::channel(Phase::Running);
         let registry =
             client.as_ref().map_or_else(|| &members[0].registry, |client| &client.registry);
+        let lock_metrics = LockMetrics::new(registry);
         let machine_metrics =
             MachineMetrics::register(registry).expect("a registry serves one engine");
         Arc::new(LocalNodes {
@@ -52,6 +55,7 @@ impl LocalNodes {
             client,
             phase,
             machine_metrics,
+            lock_metrics,
             subscribers: Subscribers::default(),
         })
     }

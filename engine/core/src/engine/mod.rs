@@ -139,7 +139,6 @@ pub(crate) struct EngineShared {
     /// The cluster's limit for values. That in `limits` may be lower, for lack of memory.
     stored_bytes_max: u64,
     chains: update_chains::UpdateChains,
-    pub(crate) lock_metrics: LockMetrics,
 }
 
 impl Engine {
@@ -241,7 +240,6 @@ impl Engine {
         router.share_process_with(nodes[1..].iter().map(|other| other.node.router()));
         Engine {
             shared: Arc::new(EngineShared {
-                lock_metrics: LockMetrics::new(&nodes[0].registry),
                 nodes: LocalNodes::new(nodes, None),
                 router,
                 limits,
@@ -257,7 +255,6 @@ impl Engine {
     pub(crate) fn of_client(client: RunningClient, request_timeout: Duration) -> Engine {
         let (router, limits) = (client.client.router.clone(), client.limits());
         let stored_bytes_max = client_thread::cluster_limits(&client.client).value_bytes_max;
-        let lock_metrics = LockMetrics::new(&client.registry);
         let nodes = LocalNodes::new(Vec::new(), Some(client));
         let shared = EngineShared {
             nodes,
@@ -265,7 +262,6 @@ impl Engine {
             limits,
             stored_bytes_max,
             chains: update_chains::UpdateChains::default(),
-            lock_metrics,
         };
         Engine { shared: Arc::new(shared), request_timeout, may_block: false }
     }
@@ -366,6 +362,10 @@ impl Engine {
 
     pub(crate) fn router(&self) -> &Router {
         &self.shared.router
+    }
+
+    pub(crate) fn lock_metrics(&self) -> &LockMetrics {
+        &self.shared.nodes.lock_metrics
     }
 
     pub(crate) fn machine_metrics(&self) -> &MachineMetrics {

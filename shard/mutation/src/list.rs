@@ -307,6 +307,8 @@ mutations! {
     IgnoreReadKeys "commit without validating keys that were only read",
     /// An optimistic commit does not validate the spans that were scanned, which permits phantoms.
     IgnoreReadSpans "commit without validating scanned spans",
+    /// A write or an exclusive lock is not stopped by the shared locks on its keys.
+    WritePastSharedLock "write a key that has a shared lock",
     /// An optimistic transaction that writes nothing is not validated.
     TrustTornReads "commit a read-only transaction without validation",
     /// A transaction takes each row as its shard shows it at the time of that read.

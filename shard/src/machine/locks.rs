@@ -9,6 +9,7 @@
 use crate::codec::{Codec, DecodeError, Reader, Writer};
 use crate::command::{Claim, Lock, Transaction, TransactionId, Write};
 use bytes::Bytes;
+use flotilla_mutation::{Mutation, planted};
 use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{into_unaliased, unaliased};
 use std::collections::{BTreeMap, BTreeSet};
@@ -135,7 +136,9 @@ impl Locks {
         write: &Write,
         counts: impl Fn(TransactionId) -> bool + Copy,
     ) -> Option<TransactionId> {
-        if self.shared_keys.is_empty() && self.shared_ranges.is_empty() {
+        if self.shared_keys.is_empty() && self.shared_ranges.is_empty()
+            || planted(Mutation::WritePastSharedLock)
+        {
             return None;
         }
         write.find_exclusive_claim(|claim| self.shared_holder(claim, counts))

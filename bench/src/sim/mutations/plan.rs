@@ -228,6 +228,9 @@ fn of_embedding(mutation: Mutation) -> Plan {
     match mutation {
         Mutation::IgnoreReadKeys => lives_or(programs, optimistic::a_key_that_was_read_changes),
         Mutation::IgnoreReadSpans => lives_or(programs, optimistic::two_insert_into_an_empty_span),
+        Mutation::WritePastSharedLock => {
+            lives_or(programs, optimistic::a_writer_meets_a_shared_lock)
+        }
         Mutation::TrustTornReads => scene(optimistic::reads_are_torn),
         Mutation::JudgeExpiryPerRead | Mutation::CommitBeforeExpiry => lives(programs),
         Mutation::ConfirmLapsedMark => scene(read_points::writes_fall_between_two_marks),

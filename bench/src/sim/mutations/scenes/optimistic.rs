@@ -3,7 +3,7 @@
 
 use flotilla_router::cluster::handover::SplitAt;
 use flotilla_router::transport::PeerMessage;
-use flotilla_shard::{Answer, TransactionOutcome, WriteOutcome};
+use flotilla_shard::{Answer, Operation, TransactionOutcome, WriteOutcome};
 
 use crate::sim::clients::embedded::Reads;
 use crate::sim::clients::embedded::table::{SCANNED, key_of};
@@ -110,6 +110,34 @@ pub fn the_reply_to_a_commit_is_lost() -> Result<(), Violation> {
         if !dies {
             must_commit(stage.finish(&commit)?)?;
         }
+        stage.judge()?;
+    }
+    Ok(())
+}
+
+/// A commit is delayed while its transaction has a shared lock in another shard. A second reader of that row commits
+/// meanwhile, and a writer must wait: a snapshot would show its row without the delayed one.
+pub fn a_writer_meets_a_shared_lock() -> Result<(), Violation> {
+    let mut stage = Stage::new()?;
+    for scans in [false, true] {
+        let [slow, fast] = [2, 0].map(|at| match scans {
+            true => stage.run(at, |it| it.begin().scan(B..B + 1, false)),
+            false => stage.run(at, |it| it.begin().get(vec![B])),
+        });
+        let (slow, fast) = (slow?, fast?);
+        stage.hold(|from, _, message| {
+            from == 2
+                && matches!(message, PeerMessage::Request { body, .. }
+                    if matches!(&body.operation, Operation::Write(write) if write.is_commit()))
+        });
+        let slow = stage.start(2, |_| slow.put(A).commit());
+        stage.await_held()?;
+        must_commit(stage.run(0, |_| fast.put(A + 1).commit())?)?;
+        let writer = stage.start(1, |it| it.begin().put(B).commit());
+        stage.wait(100)?;
+        stage.run(1, |it| it.snapshot(Reads::of(&[A, B])))?;
+        stage.release();
+        must_commit(stage.finish(&slow)? & stage.finish(&writer)?)?;
         stage.judge()?;
     }
     Ok(())

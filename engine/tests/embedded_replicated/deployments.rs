@@ -169,6 +169,7 @@ async fn a_salvage_gives_up_only_what_its_state_cannot_reach() {
 #[tokio::test]
 async fn a_salvage_that_would_keep_nothing_deletes_nothing() {
     let db = start_engine(temporary_builder()).await;
+    assert_stopped(db.salvage("m", Plain::default()).await, "check the name");
     store_golden_rows(&db).await;
     db.delete("m/snapshot").await.unwrap();
     assert_stopped(db.salvage("m", Plain::default()).await, "restore a backup");

@@ -1,4 +1,4 @@
-//! The names that state machines have had in this cluster, from data format 21 on.
+//! The names that state machines have had in this cluster. Earlier releases store and ignore these rows.
 //!
 //! Each is an empty row of the meta group, so it outlives the deletion of all keys. The row's key has only a checksum of the name:
 //! if a new name is taken for a used one, a stored state is rebuilt needlessly, and nothing is lost.

@@ -13,8 +13,8 @@ use crate::batch::WriteBatch;
 use crate::entry::Expect;
 use crate::error::Error;
 use bytes::Bytes;
-use flotilla_router::machine_names;
-use flotilla_shard::{Answer, FORMAT_21, KeyRange};
+use flotilla_router::{RouteError, machine_names};
+use flotilla_shard::{Answer, FORMAT_21, KeyRange, Operation};
 use std::time::Duration;
 
 /// A deletion of several shards may reach the head first. It gets this long to remove the other rows.
@@ -44,7 +44,7 @@ pub(super) async fn establish(log: &Log) -> Result<(), Error> {
 
 async fn create_if_empty(log: &Log) -> Result<(), Error> {
     let layout = &log.layout;
-    let was_used = keeps_names(log) && is_registered(log).await?;
+    let was_used = is_registered(log).await?;
     let rows = log.scan(KeyRange::prefix(layout.0.clone())).keys_only().limit(5).into_vec().await?;
     for row in rows {
         if !is_leftover(log, row.key).await? {
@@ -84,22 +84,19 @@ pub(super) async fn run(log: &Log) {
 
 /// False if that has to wait for an upgrade.
 async fn register(log: &Log) -> Result<bool, Error> {
-    if !keeps_names(log) {
-        return Ok(false);
-    }
-    if !is_registered(log).await? {
-        let write = machine_names::registration(&log.name);
-        log.engine.router().start_meta(write, log.engine.deadline(None)).await?;
-    }
-    Ok(true)
+    Ok(is_registered(log).await?
+        || ask(log, machine_names::registration(&log.name)).await?.is_some())
 }
 
 async fn is_registered(log: &Log) -> Result<bool, Error> {
-    let read = machine_names::lookup(&log.name);
-    let answer = log.engine.router().start_meta(read, log.engine.deadline(None)).await?;
-    Ok(matches!(answer, Answer::Value(Some(_))))
+    Ok(matches!(ask(log, machine_names::lookup(&log.name)).await?, Some(Answer::Value(Some(_)))))
 }
 
-fn keeps_names(log: &Log) -> bool {
-    log.engine.router().cluster().may_have_format(FORMAT_21)
+/// Sends `operation` to the meta group. `None` if its leader runs release 0.2.2, which refuses this to clients.
+async fn ask(log: &Log, operation: Operation) -> Result<Option<Answer>, Error> {
+    let router = log.engine.router();
+    match router.start_meta(operation, log.engine.deadline(None)).await {
+        Err(RouteError::Storage(_)) if !router.cluster().has_format(FORMAT_21) => Ok(None),
+        answer => Ok(Some(answer?)),
+    }
 }

@@ -29,6 +29,9 @@ impl Engine {
     /// As [`Engine::replicated`], and [`Error::StateMachine`] if not even one command can be kept. The call can be repeated.
     pub async fn salvage<S: StateMachine>(&self, name: &str, state: S) -> Result<u64, Error> {
         let log = Log::new(self, name)?;
+        if log.get(log.layout.head()).await?.is_none() && !repair::has_remains(&log).await? {
+            return Err(log.error("it has neither a log nor a snapshot; check the name"));
+        }
         let copy = StopOnDrop(Arc::new(LocalState::new(name, state, self.machine_metrics())));
         let state = &copy.0;
         identity::establish(&log).await?;

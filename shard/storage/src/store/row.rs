@@ -88,6 +88,12 @@ pub(crate) fn is_expired(expires_at_ms: Option<u64>, now_ms: u64) -> bool {
 
 /// Appends the stored form of `row` under `key` to `out`, which is cleared first.
 pub(crate) fn encode(key: &[u8], row: &Row, out: &mut Vec<u8>) {
+    let Row { version, flags, expires_at_ms, ref value } = *row;
+    encode_borrowed(key, &Stored { version, flags, expires_at_ms, value }, out);
+}
+
+/// Like [`encode`], for a row that borrows its value.
+pub(crate) fn encode_borrowed(key: &[u8], row: &Stored<'_>, out: &mut Vec<u8>) {
     out.clear();
     out.extend_from_slice(&[0; 4]);
     out.push(if row.expires_at_ms.is_some() { HAS_EXPIRY } else { 0 });
@@ -96,7 +102,7 @@ pub(crate) fn encode(key: &[u8], row: &Row, out: &mut Vec<u8>) {
     if let Some(expires_at_ms) = row.expires_at_ms {
         out.extend_from_slice(&expires_at_ms.to_le_bytes());
     }
-    out.extend_from_slice(&row.value);
+    out.extend_from_slice(row.value);
     let crc = checksum(key, &out[4..]);
     out[..4].copy_from_slice(&crc.to_le_bytes());
 }
@@ -111,7 +117,7 @@ pub(crate) fn encode_deletion(key: &[u8], version: u64, out: &mut Vec<u8>) {
     out[..4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// A verified stored row that borrows its value from redb.
+/// A row that borrows its value from a table or a memtable.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Stored<'a> {
     pub(crate) version: u64,

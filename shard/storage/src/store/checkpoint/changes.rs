@@ -13,7 +13,7 @@ use parking_lot::RwLockReadGuard;
 use super::progress::CheckpointProgress;
 use crate::range::KeyRange;
 use crate::store::error::StoreError;
-use crate::store::memtable::{Cell, MemtableData};
+use crate::store::memtable::{Cell, MemtableData, prefetch_values};
 use crate::store::metrics::StoreMetrics;
 use crate::store::record::{Extent, ShardState};
 use crate::store::shard::Frozen;
@@ -127,6 +127,19 @@ fn newest_changes<'a>(
     changes.dedup_by(|(later, _), (first, _)| later == first);
     let deleted = memtables.iter().flat_map(|memtable| memtable.tombstones().ranges()).collect();
     (changes, deleted)
+}
+
+/// The number of changes that [`prefetch`] reads.
+pub(super) const PREFETCHED_CHANGES: usize = 32;
+
+/// Brings the first of `changes` into the processor's cache. Rows that are neighbours by key lie far apart in a memtable,
+/// and the cache misses of a short loop overlap.
+pub(super) fn prefetch(changes: &[Change<'_>]) {
+    let mut values = [&[][..]; PREFETCHED_CHANGES];
+    for (value, (_, cell)) in values.iter_mut().zip(changes) {
+        *value = cell.content.as_ref().map_or(&[], |content| &content.value[..]);
+    }
+    prefetch_values(&values);
 }
 
 /// Splits `changes`, which are in key order, at the end of `clip`.

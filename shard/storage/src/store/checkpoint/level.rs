@@ -13,12 +13,11 @@
 //!
 //! What is absent: which shards have levels (`preload`), and their record (`merge`).
 
-use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::changes::{Change, ShardChanges};
+use super::changes::{Change, PREFETCHED_CHANGES, ShardChanges, prefetch};
 use super::cut;
 use super::progress::CheckpointProgress;
 use crate::range::KeyRange;
@@ -52,7 +51,7 @@ pub(crate) struct BuiltLevel {
 
 /// Writes a level, table by table.
 pub(super) struct LevelBuilder<'a> {
-    changes: Peekable<std::slice::Iter<'a, Change<'a>>>,
+    changes: &'a [Change<'a>],
     /// The shard's rows in the older levels.
     below: Option<Arc<ShardRows>>,
     /// Deleted ranges that have not been scanned for rows yet.
@@ -105,7 +104,7 @@ impl<'a> LevelBuilder<'a> {
             (built.older, built.leaves_rows) = (remaining.levels, remaining.leaves_rows);
         }
         Ok(LevelBuilder {
-            changes: changes.changes.iter().peekable(),
+            changes: &changes.changes,
             below,
             ranges: ranges.into_iter(),
             deleted: None,
@@ -160,7 +159,11 @@ impl<'a> LevelBuilder<'a> {
         self.find_deleted()?;
         let deleted = self.deleted_key.as_deref();
         let comes_first = |change: &&Change<'a>| deleted.is_none_or(|deleted| change.0 <= deleted);
-        if let Some((key, cell)) = self.changes.next_if(comes_first) {
+        if let Some((key, cell)) = self.changes.first().filter(comes_first) {
+            if self.changes.len().is_multiple_of(PREFETCHED_CHANGES) {
+                prefetch(self.changes);
+            }
+            self.changes = &self.changes[1..];
             if deleted == Some(*key) {
                 self.deleted_key = None;
             }
@@ -220,7 +223,7 @@ impl<'a> LevelBuilder<'a> {
         self.built.tally.puts += 1;
         self.built.tally.puts_new += 1;
         sampler.note(key, Some(row.value.len()));
-        row::encode(key, &row, &mut self.stored);
+        row::encode_borrowed(key, &row, &mut self.stored);
         rows.push(key, &self.stored)
     }
 

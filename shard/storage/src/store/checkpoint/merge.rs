@@ -347,7 +347,7 @@ impl Merger<'_> {
                 changes.progress.merged_row();
                 match cell.row_at(changes.now_ms) {
                     Some(row) => {
-                        row::encode(key, &row, &mut stored);
+                        row::encode_borrowed(key, &row, &mut stored);
                         let old = table.insert(*key, &stored[..]).map_err(updating)?;
                         tally.puts += 1;
                         totals.add(key, &stored);

@@ -173,7 +173,7 @@ impl<'a> TableBuilder<'a> {
         tally.puts += 1;
         tally.puts_new += u64::from(!existed);
         let mut stored = std::mem::take(&mut self.stored);
-        row::encode(key, &row, &mut stored);
+        row::encode_borrowed(key, &row, &mut stored);
         let result = self.row(rows, key, &stored);
         self.stored = stored;
         result

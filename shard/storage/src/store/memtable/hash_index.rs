@@ -43,11 +43,9 @@ impl HashIndex {
         }
     }
 
-    /// The position in the first slot for `hash`, without any comparison: nearly always the right
-    /// one if the key is present. Reads one slot.
+    /// The first position with this `hash`, without reading its key: nearly always the right one if the key is present.
     pub(super) fn candidate(&self, hash: u32) -> Option<Position> {
-        let slot = self.slots[self.first_slot(hash)?];
-        (slot != 0).then(|| position_of(slot))
+        self.find(hash, |_| true)
     }
 
     /// Adds a position that is not in the table.

@@ -86,13 +86,24 @@ impl PartialEq for Key {
 impl Eq for Key {}
 
 impl PartialOrd for Key {
+    #[inline]
     fn partial_cmp(&self, other: &Key) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
 impl Ord for Key {
+    #[inline]
     fn cmp(&self, other: &Key) -> Ordering {
+        // Inline keys are padded with zeros, so that whole words decide without a call of `memcmp`.
+        if let (Key::Inline { bytes: own, .. }, Key::Inline { bytes: others, .. }) = (self, other) {
+            for (own, others) in own.as_chunks().0.iter().zip(others.as_chunks().0) {
+                let (own, others) = (u128::from_be_bytes(*own), u128::from_be_bytes(*others));
+                if own != others {
+                    return own.cmp(&others);
+                }
+            }
+        }
         self.as_slice().cmp(other.as_slice())
     }
 }

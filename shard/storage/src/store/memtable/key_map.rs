@@ -2,15 +2,13 @@
 //!
 //! Lookups and overwrites are nearly all that a memtable does. They take one hash table probe
 //! instead of a descent through a tree, where every level is a cache miss. Only scans and
-//! checkpoints need the key order. It is kept in a separate tree that may lag: new keys gather in a
-//! short list and are inserted together, sorted, so that neighbouring keys find the tree's nodes in
-//! the CPU cache.
+//! checkpoints need the key order. It is kept in a separate tree, which the first of them builds from all keys at once.
+//! That costs a fraction of inserting them one by one. From then on new keys are inserted in small, sorted groups.
 //!
 //! Invariants:
 //!
 //! * Keys are added, never removed: an entry keeps its position.
-//! * The list of keys that are not in the tree yet is short ([`UNORDERED_MAX`]), so inserting them
-//!   takes little time.
+//! * The tree has the entries up to some position. Adding to it takes a fraction of a millisecond at a time.
 //! * Nothing depends on hash values: hash tables are searched, never iterated.
 //!
 //! What is absent: locks, versions, the meaning of values.
@@ -39,9 +37,12 @@ pub(crate) struct KeyMap<V> {
     by_hash: HashIndex,
     /// The entries, in pieces of [`PIECE_ENTRIES`]; all pieces but the last are full.
     pieces: Vec<Vec<(Key, V)>>,
-    ordered: BTreeMap<Key, Position>,
-    unordered: Vec<Position>,
+    /// `None` until a reader has needed the order.
+    ordered: Option<KeyOrder>,
 }
+
+/// The positions of entries by their keys.
+pub(crate) type KeyOrder = BTreeMap<Key, Position>;
 
 /// The value of a key, or a place to insert it.
 pub(crate) enum Entry<'a, V> {
@@ -61,8 +62,7 @@ impl<V> Default for KeyMap<V> {
             hasher: RandomState::default(),
             by_hash: HashIndex::default(),
             pieces: Vec::new(),
-            ordered: BTreeMap::new(),
-            unordered: Vec::new(),
+            ordered: None,
         }
     }
 }
@@ -86,7 +86,7 @@ impl<V> KeyMap<V> {
     }
 
     /// Fills `found` with the entries that writes of `keys` will probably touch, for prefetching.
-    /// Each takes a single probe, so that the cache misses of different keys overlap. A missing or
+    /// No key is compared, so that the cache misses of different keys overlap. A missing or
     /// wrong candidate only costs a cache miss later.
     pub(crate) fn candidates<'a>(&'a self, keys: &[Bytes], found: &mut [Option<&'a (Key, V)>]) {
         for (found, key) in found.iter_mut().zip(keys) {
@@ -96,19 +96,38 @@ impl<V> KeyMap<V> {
 
     /// True if [`KeyMap::range`] may be called.
     pub(crate) fn is_ordered(&self) -> bool {
-        self.unordered.is_empty()
+        self.has_tree() && self.unordered() == 0
     }
 
-    /// Inserts the new keys into the ordered tree. Takes a fraction of a millisecond at most.
+    /// True after [`KeyMap::set_tree`].
+    pub(crate) fn has_tree(&self) -> bool {
+        self.ordered.is_some()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.pieces.last().map_or(0, |last| (self.pieces.len() - 1) * PIECE_ENTRIES + last.len())
+    }
+
+    fn unordered(&self) -> usize {
+        self.len() - self.ordered.as_ref().map_or(0, BTreeMap::len)
+    }
+
+    /// Copies of the keys from position `first` on, [`UNORDERED_MAX`] at most.
+    pub(crate) fn keys_from(&self, first: usize) -> impl Iterator<Item = (Key, Position)> {
+        let positions = first as Position..self.len().min(first + UNORDERED_MAX) as Position;
+        positions.map(|position| (self.entry_at(position).0.clone(), position))
+    }
+
+    /// Takes over the tree of the keys up to some position.
+    pub(crate) fn set_tree(&mut self, tree: KeyOrder) {
+        assert!(self.ordered.replace(tree).is_none(), "the tree is built once");
+    }
+
+    /// Inserts up to [`UNORDERED_MAX`] new keys into the tree.
     pub(crate) fn order(&mut self) {
-        let mut unordered = std::mem::take(&mut self.unordered);
-        unordered.sort_unstable_by(|a, b| self.entry_at(*a).0.cmp(&self.entry_at(*b).0));
-        for position in unordered.drain(..) {
-            let key = self.entry_at(position).0.clone();
-            self.ordered.insert(key, position);
-        }
-        // Keeps the allocation for the next new keys.
-        self.unordered = unordered;
+        let mut keys: Vec<_> = self.keys_from(self.len() - self.unordered()).collect();
+        keys.sort_unstable();
+        self.ordered.get_or_insert_default().extend(keys);
     }
 
     /// The keys within `bounds` and their values, in key order.
@@ -120,8 +139,10 @@ impl<V> KeyMap<V> {
         &'a self,
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
     ) -> impl DoubleEndedIterator<Item = (&'a Key, &'a V)> {
-        assert!(self.is_ordered(), "{} new keys are not in order yet", self.unordered.len());
-        let range = self.ordered.range::<[u8], _>(bounds);
+        let Some(ordered) = self.ordered.as_ref().filter(|_| self.is_ordered()) else {
+            panic!("{} new keys are not in order yet", self.unordered());
+        };
+        let range = ordered.range::<[u8], _>(bounds);
         range.map(|(key, position)| (key, &self.entry_at(*position).1))
     }
 
@@ -168,8 +189,7 @@ impl<V> Vacant<'_, V> {
         let Vacant { rows, hash } = self;
         let position = rows.push(Key::new(key), value);
         rows.by_hash.insert(hash, position);
-        rows.unordered.push(position);
-        if rows.unordered.len() >= UNORDERED_MAX {
+        if rows.has_tree() && rows.len().is_multiple_of(UNORDERED_MAX) {
             rows.order();
         }
     }
@@ -249,12 +269,13 @@ mod tests {
     #[test]
     fn many_keys_are_found_and_in_order_while_tables_and_pieces_grow() {
         let mut rows = KeyMap::default();
+        rows.set_tree(KeyOrder::new());
         // 7919 and the number of keys are coprime: each key comes once, in no order.
         let keys: Vec<_> =
             (0..20_000u64).map(|at| Bytes::from(format!("{:08}", at * 7919 % 20_000))).collect();
         for (at, key) in keys.iter().enumerate() {
             put(&mut rows, key, at as u64);
-            assert!(rows.unordered.len() < UNORDERED_MAX);
+            assert!(rows.unordered() < UNORDERED_MAX);
         }
         for (at, key) in keys.iter().enumerate() {
             assert_eq!(rows.get(key), Some(&(at as u64)));

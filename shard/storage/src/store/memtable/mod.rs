@@ -29,14 +29,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{
+    Mutex, Once, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard,
+};
 
 use self::key::{Key, detached, detached_into};
-use self::key_map::{Entry, KeyMap};
+use self::key_map::{Entry, KeyMap, KeyOrder};
 use self::tombstones::Tombstones;
 use crate::page_names::MARKER;
 use crate::store::metrics::MemtableGauges;
-use crate::store::row::{self, Lookup, Row, RowChange};
+use crate::store::row::{self, Lookup, Row, RowChange, Stored};
 
 mod hash_index;
 pub(super) mod key;
@@ -109,9 +111,15 @@ impl Cell {
     }
 
     /// The row, or `None` for a deleted key or a row that is expired at `now_ms`.
-    pub(crate) fn row_at(&self, now_ms: u64) -> Option<Row> {
-        let expires_at_ms = self.content.as_ref()?.expires_at_ms();
-        if row::is_expired(expires_at_ms, now_ms) { None } else { self.to_row() }
+    pub(crate) fn row_at(&self, now_ms: u64) -> Option<Stored<'_>> {
+        let content @ Content { version, flags, value, .. } = self.content.as_ref()?;
+        let row = Stored {
+            version: *version,
+            flags: *flags,
+            expires_at_ms: content.expires_at_ms(),
+            value,
+        };
+        (!row::is_expired(row.expires_at_ms, now_ms)).then_some(row)
     }
 
     fn memory_bytes(&self) -> u64 {
@@ -277,6 +285,7 @@ impl Pins {
 #[derive(Debug)]
 pub(crate) struct Memtable {
     data: RwLock<MemtableData>,
+    tree_built: Once,
     pins: Pins,
     /// Version of the last command applied; initially the version of the previous memtable.
     version: AtomicU64,
@@ -318,6 +327,7 @@ impl Memtable {
     ) -> Memtable {
         Memtable {
             data: RwLock::default(),
+            tree_built: Once::new(),
             pins: Pins::default(),
             version: AtomicU64::new(version),
             hides_older,
@@ -397,7 +407,7 @@ impl Memtable {
                 read ^= key.as_slice().first().copied().unwrap_or_default();
                 *value = history.newest.content.as_ref().map_or(&[], |content| &content.value[..]);
             }
-            read = values.iter().fold(read, |read, value| read ^ value.first().unwrap_or(&0));
+            prefetch_values(&values[..keys.len()]);
         }
         // Keeps the compiler from removing the reads.
         std::hint::black_box(read);
@@ -462,9 +472,32 @@ impl Memtable {
             return data;
         }
         drop(data);
-        let mut data = self.data.write();
-        data.rows.order();
-        RwLockWriteGuard::downgrade(data)
+        self.tree_built.call_once(|| self.build_tree());
+        loop {
+            // A checkpoint holds its read lock for long, so nobody may ask for the write lock once the keys are in order.
+            let data = self.data.upgradable_read();
+            if data.rows.is_ordered() {
+                return RwLockUpgradableReadGuard::downgrade(data);
+            }
+            let mut data = RwLockUpgradableReadGuard::upgrade(data);
+            data.rows.order();
+            if data.rows.is_ordered() {
+                return RwLockWriteGuard::downgrade(data);
+            }
+        }
+    }
+
+    /// Sorts a copy of the present keys without the lock, so that the writer goes on meanwhile.
+    fn build_tree(&self) {
+        let count = self.data.read().rows.len();
+        let mut keys = Vec::with_capacity(count);
+        while keys.len() < count {
+            let first = keys.len();
+            keys.extend(self.data.read().rows.keys_from(first).take(count - first));
+        }
+        keys.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        let tree = KeyOrder::from_iter(keys);
+        self.data.write().rows.set_tree(tree);
     }
 
     /// Memory held, including that of replaced memtables.
@@ -500,6 +533,12 @@ impl Drop for Memtable {
         };
         gauge.sub(*self.bytes.get_mut() as i64);
     }
+}
+
+/// Reads the first cache lines of each value. Behind these the processor reads ahead by itself.
+pub(crate) fn prefetch_values(values: &[&[u8]]) {
+    let first_lines = values.iter().flat_map(|value| [0, 64, 128, 192].map(|at| value.get(at)));
+    std::hint::black_box(first_lines.flatten().fold(0, |read, byte| read ^ byte));
 }
 
 /// Positions of the puts and deletes that a later range deletion of the same command covers. All

@@ -198,3 +198,27 @@ fn a_restored_row_hides_deletions_and_is_hidden_from_earlier_scans() {
     assert_eq!(memtable.get(b"b"), Lookup::Absent);
     assert_eq!(value(&memtable, "c").as_deref(), Some("old"));
 }
+
+#[test]
+fn the_first_scans_order_all_keys_while_the_writer_goes_on() {
+    let memtable = memtable();
+    // Keys of all lengths that differ only at their ends, some of them in trailing zeros.
+    let key = |it: u64| {
+        [vec![7; it as usize % 45], (it / 2).to_le_bytes()[..2 + it as usize % 2].to_vec()].concat()
+    };
+    let write = |it| memtable.apply(it + 1, &[RowChange::Delete { key: key(it).into() }]);
+    let scan = || {
+        let (pinned, mut cells) = (memtable.pin(), Vec::new());
+        pinned.chunk((Bound::Unbounded, Bound::Unbounded), false, usize::MAX, &mut cells);
+        let expected: BTreeSet<_> = (0..pinned.version()).map(key).collect();
+        assert!(cells.iter().map(|(key, _)| key.as_slice()).eq(expected.iter().map(Vec::as_slice)));
+    };
+    (0..10_000).for_each(write);
+    assert!(!memtable.data.read().rows.has_tree());
+    std::thread::scope(|scope| {
+        scope.spawn(scan);
+        scope.spawn(scan);
+        (10_000..30_000).for_each(write);
+    });
+    scan();
+}

@@ -20,6 +20,9 @@ use crate::store::table::{TableId, bloom};
 const BLOCK_BYTES: u64 = 8 << 10;
 /// Rows that share an index and a filter. Both then have a few KiB, so loading one costs no more than loading a block.
 const SECTION_BYTES: u64 = 512 << 10;
+/// After so many blocks in a row that did not shrink, only every such block is tried, until one does.
+const COMPRESSION_PROBE_BLOCKS: u32 = 8;
+
 const BUFFER_BYTES: usize = 256 << 10;
 /// The journal's fsyncs wait for whatever the disk is writing, so a file is synced in pieces.
 const UNSYNCED_BYTES_MAX: u64 = 2 << 20;
@@ -59,6 +62,7 @@ impl FileWriter {
                 buffer,
                 written,
                 synced,
+                plain_blocks: 0,
             },
             block_bytes: BLOCK_BYTES.min(table_bytes / 16) as usize,
             section_bytes: SECTION_BYTES.min(table_bytes / 4),
@@ -150,6 +154,8 @@ struct Output {
     buffer: Vec<u8>,
     written: u64,
     synced: u64,
+    /// The number of blocks of rows since the last one that was compressed.
+    plain_blocks: u32,
 }
 
 impl Output {
@@ -161,12 +167,22 @@ impl Output {
 
     /// Compresses the block if that saves an eighth, which is worth the time of its readers.
     fn add_compressed(&mut self, plain: &[u8]) -> Result<Address, StoreError> {
+        self.plain_blocks += 1;
+        if self.plain_blocks > COMPRESSION_PROBE_BLOCKS
+            && !self.plain_blocks.is_multiple_of(COMPRESSION_PROBE_BLOCKS)
+        {
+            return self.add(plain);
+        }
         let start = self.buffer.len();
         self.buffer.resize(start + lz4_flex::block::get_maximum_output_size(plain.len()), 0);
         let bytes = lz4_flex::block::compress_into(plain, &mut self.buffer[start..]);
         let bytes = bytes.ok().filter(|bytes| *bytes < plain.len() - plain.len() / 8);
         self.buffer.truncate(start + bytes.unwrap_or(0));
-        if bytes.is_some() { self.added(start, plain.len()) } else { self.add(plain) }
+        if bytes.is_none() {
+            return self.add(plain);
+        }
+        self.plain_blocks = 0;
+        self.added(start, plain.len())
     }
 
     /// The address of the block that fills the buffer from `start` on.

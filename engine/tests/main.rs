@@ -30,6 +30,7 @@ mod embedded_locks;
 mod embedded_members;
 #[cfg(target_os = "linux")]
 mod embedded_memory;
+mod embedded_parcels;
 #[cfg(target_os = "linux")]
 mod embedded_places;
 mod embedded_procedures;

@@ -1,8 +1,8 @@
-//! Pipelined `SET`s that travel as parcels meet locks, bad neighbours, a full disk and the death of their leader.
+//! Requests that travel as parcels meet locks, bad neighbours, a full disk and the death of their leader.
 #![cfg(feature = "server")]
 
 use crate::kit::{
-    Client, REQUEST_TIMEOUT, Served, TestCluster, eventually, serve_redis, shut_down,
+    Client, REQUEST_TIMEOUT, Served, TestCluster, eventually, metric_sum, serve_redis, shut_down,
     start_together,
 };
 use flotilla::{FORMATS, NodeId};
@@ -13,6 +13,7 @@ use flotilla_shard::{
 use std::time::Instant;
 
 const SETS: usize = 16;
+const DISSOLVED: &str = "flotilla_router_parcels_dissolved_total";
 
 fn sets(prefix: &str, value: usize) -> String {
     (0..SETS).map(|it| format!("SET {prefix}{it} {value}\r\n")).collect::<Vec<_>>().concat()
@@ -33,11 +34,7 @@ fn start() -> Served {
 
 /// Checks that there was a parcel, and stops.
 fn finish(served: Served) {
-    let families = served.engine.registry().gather();
-    let routed = families.iter().filter(|it| it.name() == "flotilla_router_requests_total");
-    assert!(routed.flat_map(|it| it.get_metric()).any(|it| {
-        it.get_label().iter().any(|it| it.value() == "batch") && it.get_counter().get_value() > 0.0
-    }));
+    assert!(metric_sum(&served.engine, "flotilla_router_parcel_requests") > 0.0);
     served.stop();
 }
 
@@ -51,12 +48,14 @@ fn step(served: &Served, step: TransactionStep) {
 }
 
 #[test]
-fn a_locked_key_holds_up_the_parcel_of_its_shard_and_no_other() {
+fn a_locked_key_holds_up_no_other_request_of_its_parcel() {
     let served = start();
     let (mut writer, mut reader) = (served.client(), served.client());
     // A connection has few requests in flight until it has seen that their replies are small.
     writer.write(sets("b", 7) + &sets("y", 7));
     writer.expect(oks() + &oks(), "the first writes");
+    reader.write(sets("c", 7) + &sets("x", 7));
+    reader.expect(oks() + &oks(), "the first writes");
     let name = Origin { session: 7, session_born_ms: 1, sequence: 1, lowest_unacknowledged: 1 };
     let transaction = Transaction { name, anchor: "a3".into(), lifetime_ms: u32::MAX };
     let (keys, reads, guards, ranges) = (vec!["a3".into()], Vec::new(), Vec::new(), Vec::new());
@@ -64,11 +63,15 @@ fn a_locked_key_holds_up_the_parcel_of_its_shard_and_no_other() {
     step(&served, TransactionStep::Lock(lock));
     writer.write(sets("a", 7) + &sets("z", 7));
     reader.await_reply("EXISTS z0 z15", ":2");
-    reader.check("EXISTS a2 a4", ":0\r\n");
+    reader.await_reply("EXISTS a0 a1 a2 a4", ":4");
+    reader.write("GET a0\r\nGET a1\r\nGET a2\r\nGET a4\r\nGET a3\r\n");
+    reader.expect("$1\r\n7\r\n".repeat(4), "the reads before that of the locked key");
+    assert_eq!(metric_sum(&served.engine, DISSOLVED), 2.0);
 
     let decision = Decision { version: 0, rows: Vec::new() };
     step(&served, TransactionStep::Release { name, decision });
     writer.expect(oks() + &oks(), "both parcels");
+    assert!(reader.text().starts_with('$'));
     reader.check("EXISTS a2 a3 a4", ":3\r\n");
     finish(served);
 }
@@ -88,6 +91,23 @@ fn each_write_of_a_parcel_has_the_effects_of_a_single_one() {
     // The watched key is absent again, but it was written.
     watcher.write("MULTI\r\nSET a3 mine\r\nEXEC\r\n");
     watcher.expect("+OK\r\n+QUEUED\r\n*-1\r\n", "the transaction");
+    finish(served);
+}
+
+#[test]
+fn each_read_of_a_parcel_has_its_own_reply_and_a_large_value_travels_alone() {
+    let served = start();
+    let (mut client, large) = (served.client(), "v".repeat(5000));
+    client.write(sets("a", 7) + &sets("b", 8));
+    client.expect(oks() + &oks(), "the writes");
+    client.check("HSET hash field 1", ":1\r\n");
+    client.check(&format!("SET large {large}"), "+OK\r\n");
+    client.write("GET a0\r\nGET absent\r\nGET b0\r\nGET a0\r\nTTL a1\r\nGET hash\r\n");
+    client.expect("$1\r\n7\r\n$-1\r\n$1\r\n8\r\n$1\r\n7\r\n:-1\r\n", "the reads");
+    assert!(client.line().starts_with("-WRONGTYPE"));
+    client.write("GET a0\r\n".repeat(5) + "GET large\r\n");
+    client.expect("$1\r\n7\r\n".repeat(5) + &format!("$5000\r\n{large}\r\n"), "the large value");
+    assert!(metric_sum(&served.engine, DISSOLVED) >= 1.0);
     finish(served);
 }
 

@@ -1,7 +1,7 @@
 //! Redis clients while shards split and merge.
 #![cfg(feature = "server")]
 
-use crate::kit::{Client, Node, REQUEST_TIMEOUT, Served, ServedCluster};
+use crate::kit::{Client, Node, REQUEST_TIMEOUT, Served, ServedCluster, metric_sum};
 use flotilla::GroupId;
 use flotilla::backup::RestoreTarget;
 use flotilla::server::admin::restore::RemoteTarget;
@@ -124,10 +124,13 @@ fn routed(cluster: &ServedCluster, operation: &str) -> f64 {
     wanted.map(|counter| counter.get_counter().get_value()).sum()
 }
 
+fn in_parcels(cluster: &ServedCluster) -> usize {
+    metric_sum(&cluster.nodes[0], "flotilla_router_parcel_requests") as usize
+}
+
 #[test]
 fn pipelines_travel_in_parcels_through_splits_and_merges() {
     let (cluster, mut clients) = filled();
-    let before = routed(&cluster, "batch");
     let numbers = || (0..KEYS).map(|number| number * 67 % KEYS);
     for round in 0..4 {
         let sets = numbers().map(|it| format!("SET k{it:03} {round}{it:03}\r\n"));
@@ -143,7 +146,8 @@ fn pipelines_travel_in_parcels_through_splits_and_merges() {
         clients[0].write(gets.collect::<String>());
         clients[0].expect(values.collect::<String>(), "the reads");
     }
-    assert!(routed(&cluster, "batch") >= before + 4.0, "there were too few parcels");
+    assert!(in_parcels(&cluster) >= KEYS, "there were too few parcels");
+    assert!(routed(&cluster, "put") >= 4.0 * KEYS as f64, "each request of a parcel counts");
     // Writes with options keep them, among those that share a parcel.
     let plain: Vec<String> = (0..16).map(|it| format!("SET a{it} 1\r\n")).collect();
     clients[0].write(plain.concat() + "SET k000 1 NX\r\nSET k001 1 GET\r\nSET d 1 EX 9999\r\n");
@@ -182,8 +186,8 @@ fn additions_to_many_keys_share_requests_and_count_once_through_splits_and_merge
             _ => merge_all(&cluster),
         });
     }
-    let [alone, writes, calls] = ["add", "atomic", "call"].map(|it| routed(&cluster, it) as usize);
-    assert!(writes > 0 && alone + writes < 2 * KEYS, "{alone} + {writes} writes");
+    assert!(in_parcels(&cluster) >= KEYS / 2, "too few increments shared a parcel");
+    let calls = routed(&cluster, "call") as usize;
     assert!((1..2 * KEYS).contains(&calls), "{calls} calls");
     cluster.stop();
 }

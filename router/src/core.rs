@@ -17,6 +17,7 @@ use crate::route::forwarding::ForwardTable;
 use crate::route::in_flight::InFlight;
 use crate::route::leaders::LeaderHints;
 use crate::route::map::RangeMap;
+use crate::route::parcel::Parcels;
 use crate::route::read_point::ReadPoints;
 use crate::route::session::Sessions;
 use crate::route::transaction::Transactions;
@@ -61,6 +62,7 @@ pub(crate) struct RouterCore {
     learning: Mutex<()>,
     pub(crate) hints: LeaderHints,
     pub(crate) sessions: Sessions,
+    pub(crate) parcels: Parcels,
     pub(crate) transactions: Transactions,
     pub(crate) read_points: ReadPoints,
     pub(crate) handovers: HandoverTasks,
@@ -118,6 +120,7 @@ impl RouterCore {
             map: ArcSwap::default(),
             learning: Mutex::new(()),
             hints: LeaderHints::new(),
+            parcels: Parcels::default(),
             sessions,
             transactions: Transactions::new(&*environment),
             read_points: ReadPoints::default(),

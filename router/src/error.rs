@@ -98,6 +98,10 @@ pub enum RouteError {
     /// This node is stopping. The request had no effect.
     #[error("the node is shutting down")]
     Shutdown,
+    /// A parcel had no effect, and its requests are sent alone. No caller gets this error.
+    #[doc(hidden)]
+    #[error("the requests of the parcel must be sent alone")]
+    Dissolved,
 }
 
 impl RouteError {
@@ -133,8 +137,25 @@ impl RouteError {
             | RouteError::Corrupt(_)
             | RouteError::Unfit(_)
             | RouteError::DiskFull
+            | RouteError::Dissolved
             | RouteError::Shutdown => false,
         }
+    }
+
+    /// True if an operation that carries several requests had no effect, and some of them may succeed alone.
+    #[doc(hidden)]
+    pub fn may_spare_parts(&self) -> bool {
+        matches!(
+            self,
+            RouteError::CrossShard
+                | RouteError::TooLarge { .. }
+                | RouteError::Restoring
+                | RouteError::Corrupt(_)
+                | RouteError::Storage(_)
+                | RouteError::Unfit(_)
+                | RouteError::DiskFull
+                | RouteError::Dissolved
+        )
     }
 
     /// True if the same node may serve the request later.

@@ -56,6 +56,8 @@ pub use metadata::machine_names;
 pub use metrics::RouterMetrics;
 pub use route::leaders::LeaderHints;
 pub use route::map::{Piece, RangeMap};
+#[doc(hidden)]
+pub use route::parcel::{Caller, ParcelItem};
 pub use route::pending::Pending;
 pub use route::scan::{Page, PageOptions};
 pub use router::{Router, RouterOptions};

@@ -53,6 +53,7 @@ impl Outcome {
                 RouteError::CrossShard
                 | RouteError::TooLarge { .. }
                 | RouteError::FutureSession { .. }
+                | RouteError::Dissolved
                 | RouteError::NameTaken,
             ) => Outcome::Rejected,
             Err(
@@ -152,6 +153,8 @@ pub struct RouterMetrics {
     transactions: [IntCounter; TransactionEnd::NAMES.len()],
     handovers: [IntCounter; HandoverEnd::NAMES.len()],
     pub(crate) handed_bytes: IntCounter,
+    pub(crate) parcel_requests: Histogram,
+    pub(crate) parcels_dissolved: IntCounter,
     pub(crate) forwarded: IntCounter,
     pub(crate) served_forwards: IntCounter,
     pub(crate) in_doubt: IntCounter,
@@ -183,22 +186,21 @@ impl RouterMetrics {
             .buckets(prometheus::exponential_buckets(10e-6, 2.0, 21)?),
             &["operation"],
         )?;
-        let retries = IntCounterVec::new(
-            Opts::new(
-                "flotilla_router_retries_total",
-                "Repeated attempts, by the result of the one before.",
-            ),
-            &["cause"],
+        let labelled = |name, help, label| IntCounterVec::new(Opts::new(name, help), &[label]);
+        let retries = labelled(
+            "flotilla_router_retries_total",
+            "Repeated attempts, by the result of the one before.",
+            "cause",
         )?;
-        let transactions = IntCounterVec::new(
-            Opts::new(
-                "flotilla_router_transactions_total",
-                "Transactions with locks, by their end.",
-            ),
-            &["end"],
+        let transactions = labelled(
+            "flotilla_router_transactions_total",
+            "Transactions with locks, by their end.",
+            "end",
         )?;
-        let ends = Opts::new("flotilla_router_handovers_total", "Splits and merges, by their end.");
-        let handovers = IntCounterVec::new(ends, &["end"])?;
+        let handovers =
+            labelled("flotilla_router_handovers_total", "Splits and merges, by their end.", "end")?;
+        let parcels =
+            HistogramOpts::new("flotilla_router_parcel_requests", "Requests in a parcel.");
         let metrics = RouterMetrics {
             handovers: HandoverEnd::NAMES.map(|end| handovers.with_label_values(&[end])),
             handed_bytes: IntCounter::new(
@@ -212,6 +214,13 @@ impl RouterMetrics {
             durations: OperationKind::NAMES
                 .map(|operation| durations.with_label_values(&[operation])),
             retries: Cause::NAMES.map(|cause| retries.with_label_values(&[cause])),
+            parcel_requests: Histogram::with_opts(
+                parcels.buckets(vec![2.0, 4.0, 8.0, 16.0, 32.0]),
+            )?,
+            parcels_dissolved: IntCounter::new(
+                "flotilla_router_parcels_dissolved_total",
+                "Parcels whose requests had to be sent alone.",
+            )?,
             forwarded: IntCounter::new(
                 "flotilla_router_forwarded_total",
                 "Attempts sent to a leader on another node.",
@@ -261,8 +270,10 @@ impl RouterMetrics {
         Ok(metrics)
     }
 
-    fn unlabelled(&self) -> [Box<dyn Collector>; 11] {
+    fn unlabelled(&self) -> [Box<dyn Collector>; 13] {
         [
+            Box::new(self.parcel_requests.clone()),
+            Box::new(self.parcels_dissolved.clone()),
             Box::new(self.read_pins.clone()),
             Box::new(self.read_point_retries.clone()),
             Box::new(self.handed_bytes.clone()),

@@ -26,7 +26,7 @@ const ASPECTS: [(&str, &[&str]); 3] = [
     // The checkpoint thread, which also runs the steps of an import.
     ("shard/storage/src/store/", &["checkpoint", "transfer"]),
     // A request, whose attempt may be a transaction, each step of which is a request again.
-    ("router/src/route/", &["pending", "transaction"]),
+    ("router/src/route/", &["parcel", "pending", "transaction"]),
 ];
 
 /// For each folder and each sibling that it uses: a description of every use.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flotilla_router::cluster::redis_rpc::CursorPositions;
 use flotilla_router::cluster::redis_rpc::RedisRpcHandler;
 use flotilla_router::cluster::users::Edit;
-use flotilla_router::{Page, PageOptions, Pending, RouteError, Router};
+use flotilla_router::{Caller, Page, PageOptions, ParcelItem, Pending, RouteError, Router};
 use flotilla_shard::admission::ReplyTurn;
 use flotilla_shard::{Answer, Consistency, Entry, KeyRange, Operation, Origin};
 use std::future::Future;
@@ -43,6 +43,18 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Starts several operations concurrently; the futures are in the order of the operations.
     fn start_all(&self, operations: Vec<Operation>, deadline: Instant) -> Vec<Self::Pending>;
+
+    /// Starts one of `count` concurrent operations in a parcel, or returns it to be started alone.
+    #[doc(hidden)]
+    #[expect(clippy::result_large_err, reason = "a box would cost each lone request an allocation")]
+    fn join_parcel(
+        &self,
+        operation: Operation,
+        _count: usize,
+        _deadline: Instant,
+    ) -> Result<ParcelItem, Operation> {
+        Err(operation)
+    }
 
     /// The next rows of `range`. A page may be empty although more rows follow.
     fn page(
@@ -210,6 +222,15 @@ impl Backend for Router {
 
     fn start_all(&self, operations: Vec<Operation>, deadline: Instant) -> Vec<Pending> {
         Router::start_all(self, operations, deadline).into_iter().map(Pending::patient).collect()
+    }
+
+    fn join_parcel(
+        &self,
+        operation: Operation,
+        count: usize,
+        deadline: Instant,
+    ) -> Result<ParcelItem, Operation> {
+        Router::join_parcel(self, operation, Caller::Connection, count, deadline)
     }
 
     fn page(

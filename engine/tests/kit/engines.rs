@@ -89,3 +89,10 @@ pub fn files(directory: &Path) -> Vec<std::path::PathBuf> {
     let below = |path: std::path::PathBuf| if path.is_dir() { files(&path) } else { vec![path] };
     entries.flat_map(below).collect()
 }
+
+/// The sum of a counter over all its labels, or of the observations of a histogram.
+pub fn metric_sum(db: &Engine, name: &str) -> f64 {
+    let families = db.registry().gather();
+    let series = families.iter().find(|it| it.name() == name).unwrap().get_metric().iter();
+    series.map(|it| it.get_counter().get_value() + it.get_histogram().get_sample_sum()).sum()
+}

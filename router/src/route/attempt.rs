@@ -79,17 +79,18 @@ pub(crate) fn note_start(core: &RouterCore, terms: &RequestParams) {
     }
 }
 
-/// Records the end of a request. Returns its duration, unless it waits by design.
+/// Records the end of a request that stands for `count` in the metrics. Returns its duration, unless it waits by design.
 pub(crate) fn note_end(
     core: &RouterCore,
     terms: &RequestParams,
     outcome: Outcome,
+    count: u32,
 ) -> Option<Duration> {
     let took = (!terms.is_waiting()).then(|| terms.entered.elapsed());
     if took.is_some() {
         core.in_flight.leave();
     }
-    core.metrics.ended(terms.kind, outcome, took);
+    (0..count).for_each(|_| core.metrics.ended(terms.kind, outcome, took));
     took
 }
 
@@ -98,6 +99,7 @@ pub(crate) fn note_end(
 pub(crate) fn admit(
     core: &RouterCore,
     operation: &Operation,
+    parcel_items: u32,
     group: Option<GroupId>,
     deadline: Instant,
 ) -> Admission {
@@ -105,7 +107,8 @@ pub(crate) fn admit(
         let left = deadline.saturating_duration_since(core.environment.now());
         deadline - left / SERVICE_TIME_DIVISOR
     };
-    let admission = core.budget.admit(group, cost_bytes(operation), until);
+    let others_bytes = u64::from(parcel_items.saturating_sub(1)) * REQUEST_OVERHEAD_BYTES;
+    let admission = core.budget.admit(group, cost_bytes(operation) + others_bytes, until);
     if matches!(admission, Admission::Waits(_)) {
         core.alarm.ring();
     }

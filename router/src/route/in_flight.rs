@@ -20,16 +20,25 @@ impl InFlight {
 
     /// Counts the end of a request.
     pub(crate) fn leave(&self) {
-        let before = self.count.fetch_sub(1, Ordering::AcqRel);
-        assert!(before > 0, "a request ended twice");
-        if before == 1 {
+        self.leave_all(1);
+    }
+
+    /// Counts the end of several requests.
+    pub(crate) fn leave_all(&self, count: u64) {
+        let before = self.count.fetch_sub(count, Ordering::AcqRel);
+        assert!(before >= count, "a request ended twice");
+        if before == count {
             self.none.notify_waiters();
         }
     }
 
+    pub(crate) fn count(&self) -> u64 {
+        self.count.load(Ordering::Relaxed)
+    }
+
     /// True if no request is in flight.
     pub(crate) fn is_none(&self) -> bool {
-        self.count.load(Ordering::Relaxed) == 0
+        self.count() == 0
     }
 
     /// Returns when no request is in flight.

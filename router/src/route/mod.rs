@@ -9,6 +9,7 @@
 //!   to other nodes.
 //! * `session` gives each write a session and a sequence number, which makes retries idempotent.
 //! * `in_flight` counts the requests that have not ended, and `timing` records the slow ones.
+//! * `parcel` joins the small requests of many callers into one.
 //! * `direct_read` bypasses all this for reads that a leader in this process can serve under its
 //!   lease.
 //!
@@ -28,6 +29,7 @@ pub(crate) mod leaders;
 pub(crate) mod map;
 mod ownership;
 pub(crate) mod page_copy;
+pub(crate) mod parcel;
 pub(crate) mod pending;
 pub mod read_point;
 pub(crate) mod scan;

@@ -309,6 +309,10 @@ mutations! {
     IgnoreReadSpans "commit without validating scanned spans",
     /// A write or an exclusive lock is not stopped by the shared locks on its keys.
     WritePastSharedLock "write a key that has a shared lock",
+    /// The requests of a parcel are sent alone, under new request ids, although it may have taken effect.
+    DissolveParcelInDoubt "dissolve a parcel that is in doubt",
+    /// A parcel waits for the lock on one of its keys, like any other request.
+    QueueParcelAtLock "let a parcel wait for a lock",
     /// An optimistic transaction that writes nothing is not validated.
     TrustTornReads "commit a read-only transaction without validation",
     /// A transaction takes each row as its shard shows it at the time of that read.

@@ -33,7 +33,7 @@ use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::read_clock::ReadClock;
 use crate::replica::reads::ReadRequest;
 use crate::replica::reads::queue::LockPolicy;
-use crate::request::{Answer, Operation, Refusal, Request};
+use crate::request::{Answer, DISSOLVED, Operation, Refusal, Request};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, ProposeError, Time};
 use flotilla_storage::KeyRange;
@@ -304,6 +304,9 @@ impl Replica {
         }
         match blocker {
             None => return Some(request),
+            Some(_) if request.is_parcel_of_writes() && !planted(Mutation::QueueParcelAtLock) => {
+                refuse(request.reply, request.permit, DISSOLVED, effects);
+            }
             Some(HELD) => self.calls.holds.wait(request),
             Some(holder) => {
                 self.locks.wait_for_lock(holder, BlockedRequest::Write(request), effects)
@@ -372,6 +375,9 @@ impl Replica {
         // the read.
         read.at_locks = LockPolicy::WaitForAll;
         match self.leads() {
+            true if read.operation.is_parcel_of_gets() => {
+                refuse(read.reply, read.permit, DISSOLVED, effects)
+            }
             true => self.locks.wait_for_lock(blocker, BlockedRequest::Read(read), effects),
             false => refuse(read.reply, read.permit, self.not_leader(self.raft.leader()), effects),
         }

@@ -436,7 +436,7 @@ impl Replica {
         match event {
             Event::Tick => self.tick(now, effects),
             Event::Request(request) => {
-                self.status.requests.count(&request.operation);
+                self.status.requests.count(&request);
                 self.request(now, request, effects);
             }
             Event::Raft(event) => self.step_raft(now, event),

@@ -8,7 +8,7 @@ use super::handover::HandoverAnswer;
 use super::wait::Standing;
 use crate::codec;
 use crate::codec::{Codec, DecodeError, Reader, Writer, lossy_text};
-use crate::command::{Changes, Entry, Restores, WriteOutcome};
+use crate::command::{Changes, Entry, Restores, StepOutcome, WriteOutcome};
 use crate::descriptor::{Descriptor, NodeId};
 use crate::format::Format;
 use bytes::Bytes;
@@ -93,6 +93,17 @@ pub struct Marks {
 }
 
 codec! { struct Marks { group, version, written_at } }
+
+impl StepOutcome {
+    /// The answer that the step would have got as a request of its own.
+    #[doc(hidden)]
+    pub fn into_answer(self) -> Answer {
+        match self {
+            StepOutcome::Written(outcome) => Answer::Written(outcome),
+            StepOutcome::Value(entry) => Answer::Value(entry),
+        }
+    }
+}
 
 impl Answer {
     /// Visits all entries in the answer.

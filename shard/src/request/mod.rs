@@ -17,6 +17,7 @@ mod backup;
 mod count_slice;
 mod handover;
 mod operation;
+mod parcel;
 mod read_point;
 mod wait;
 
@@ -24,6 +25,7 @@ pub use answer::{Answer, Marks, Refusal, decode_result, encode_result};
 pub use backup::{CutAnswer, CutStep, PinnedShard};
 pub use handover::{ChangedPages, HandoverAnswer, HandoverQuery, HandoverState, HandoverSummary};
 pub use operation::{Operation, OperationKind, Target};
+pub use parcel::DISSOLVED;
 pub use read_point::{ForeignLocks, OwedRow, ReadPointStep, ShardMoment};
 pub use wait::{Standing, Turn, Wait, WaitStep};
 

@@ -4,7 +4,7 @@
 //!
 //! What is absent: rates, which the reader of the counters computes.
 
-use crate::request::{Operation, Target};
+use crate::request::{Operation, Request, Target};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
@@ -39,12 +39,19 @@ pub(crate) struct RequestCounters {
 
 impl RequestCounters {
     /// Counts the keys of a request. A range counts as its first key.
-    pub(crate) fn count(&self, operation: &Operation) {
+    pub(crate) fn count(&self, request: &Request) {
+        let operation = &request.operation;
         let (mut keys, mut write) = (0, None);
         let mut count = |key: &Bytes| {
             keys += 1;
             if self.wanted.load(Relaxed) > 0 {
-                self.keep(key, write.get_or_insert_with(|| bounds(operation)).clone());
+                // A split between the keys of a parcel costs no transaction.
+                let alone = request.is_parcel_of_writes().then(|| Bytes::copy_from_slice(key));
+                let alone = alone.map(|key| (key.clone(), key));
+                self.keep(
+                    key,
+                    alone.or_else(|| write.get_or_insert_with(|| bounds(operation)).clone()),
+                );
             }
         };
         match operation.target() {

@@ -12,7 +12,7 @@ use flotilla_shard::FORMAT_NEWEST;
 use super::scenes::{
     absent_keys, after_handover, cells, comparison, damage, duplicate_node, ended_groups,
     expiry_pass, failed_checkpoint, gifts, late_birth, late_lock, later_member, leadership, levels,
-    lost_files, members, old_copy, optimistic, overwritten_entries::while_being_written,
+    lost_files, members, old_copy, optimistic, overwritten_entries::while_being_written, parcels,
     procedures, quiescence, quorum_loss, read_points, reads, sessions, snapshot_install, timing,
     upgrade, votes, watches,
 };
@@ -228,6 +228,8 @@ fn of_embedding(mutation: Mutation) -> Plan {
     match mutation {
         Mutation::IgnoreReadKeys => lives_or(programs, optimistic::a_key_that_was_read_changes),
         Mutation::IgnoreReadSpans => lives_or(programs, optimistic::two_insert_into_an_empty_span),
+        Mutation::DissolveParcelInDoubt => scene(parcels::a_shard_splits_under_a_parcel),
+        Mutation::QueueParcelAtLock => scene(parcels::a_parcel_meets_a_lock),
         Mutation::WritePastSharedLock => {
             lives_or(programs, optimistic::a_writer_meets_a_shared_lock)
         }

@@ -92,6 +92,8 @@ pub struct Options {
     pub replicas: u64,
     /// Number of concurrent clients.
     pub clients: u64,
+    /// The clients begin on one node, and share parcels.
+    pub has_parcels: bool,
     /// Number of keys with values, and of counters.
     pub keys: u64,
     /// The longest value, in bytes.
@@ -196,13 +198,13 @@ impl Options {
         Options { has_sorted_sets: self.seed.is_multiple_of(3), long_calls, ..self }
     }
 
-    /// Gives a quarter of the seeds slewed clocks, and half of them the check of progress.
+    /// Gives a quarter of the seeds slewed clocks, a quarter parcels, and half of them the check of progress.
     pub(crate) fn draw_surroundings(mut self) -> Options {
         let mut random = Random::new(self.seed.rotate_left(40));
         if random.permille(250) {
             self.slew_clocks();
         }
-        Options { checks_catch_up: random.permille(500), ..self }
+        Options { checks_catch_up: random.permille(500), has_parcels: random.permille(250), ..self }
     }
 
     /// Lets NTP slew the clocks of nodes that have default settings.
@@ -235,6 +237,7 @@ impl Options {
             groups: random.between(1, 8),
             replicas,
             clients,
+            has_parcels: false,
             keys: clients * random.between(1, 8),
             value_bytes_max: random.pick(&[40, 40, 400, 4000]),
             life: life.unwrap_or(chosen),

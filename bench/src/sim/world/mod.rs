@@ -81,6 +81,8 @@ pub struct World {
     pub(super) ledger: Vec<ledger::Transaction>,
     pub(super) history_clock: HistoryClock,
     pub(super) requests: u64,
+    /// When the parcels leave that clients are joining.
+    pub(super) parcels_leave: Nanos,
     pub(super) backup: Option<BackupTask>,
     pub(super) restores: Restores,
     pub(super) watching: Watcher,
@@ -120,8 +122,9 @@ impl World {
         let count = sim.options.nodes as usize;
         let nodes: Vec<Node> = (0..count).map(|at| Node::new(at, &mut sim)).collect();
         let woken = WakeQueue::default();
+        let homes = if sim.options.has_parcels { 1 } else { count };
         let clients = (0..sim.options.clients as usize)
-            .map(|number| Client::new(number, number % count, sim.random.fork(), &woken))
+            .map(|number| Client::new(number, number % homes, sim.random.fork(), &woken))
             .collect();
         let rotten = sim.random.below(count as u64) as usize;
         let planner = Planner::new(&sim.options, &descriptors);
@@ -136,6 +139,7 @@ impl World {
             ledger: Vec::new(),
             history_clock: HistoryClock::default(),
             requests: 0,
+            parcels_leave: 0,
             backup: None,
             restores: Restores::default(),
             watching: Watcher::default(),

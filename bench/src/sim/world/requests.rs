@@ -7,16 +7,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_shard::{Answer, Consistency, Operation, WriteOutcome};
 
-use futures_util::TryFutureExt;
+use flotilla_router::{Caller, LocalShards};
+use futures_util::{FutureExt, TryFutureExt};
 
 use super::World;
 use crate::judge::ledger::{self, Kind};
 use crate::sim::clients::{Call, Outcome, ResponseFuture};
-use crate::sim::clock::MILLISECOND;
+use crate::sim::clock::{MILLISECOND, nanos};
 use crate::sim::state::{Phase, SimEvent};
 
 /// The longest pause before a client retries a write with the same request id.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// The longest time for which a parcel stays open.
+const PARCEL_WAIT_MAX: Duration = Duration::from_millis(100);
 
 impl World {
     /// Lets a client start its next operation, or retry the current one.
@@ -81,6 +85,11 @@ impl World {
         let call = client.call.as_ref().expect("it is about to be asked");
         let (operation, origin): (Operation, _) = (call.operation.clone(), call.origin);
         let mut asked = None;
+        if self.parcels_leave <= self.sim.now {
+            self.parcels_leave =
+                self.sim.now + nanos(self.sim.options.think_max.min(PARCEL_WAIT_MAX));
+        }
+        let wait = Duration::from_nanos(self.parcels_leave - self.sim.now);
         self.with_incarnation(at, None, |life, sim, now| {
             let deadline = now.instant + patience;
             asked = Some::<ResponseFuture>(match (origin, operation) {
@@ -89,6 +98,24 @@ impl World {
                 }
                 (None, Operation::GetMany { keys }) => {
                     Box::pin(life.router.get_many(keys, deadline).map_ok(Answer::Values))
+                }
+                (None, operation) if sim.options.has_parcels => {
+                    match life.router.join_parcel(operation, Caller::Program, 64, deadline + wait) {
+                        Ok(item) => {
+                            // The lane is slow to send a new parcel, so that others join it.
+                            let tasks = life.mailbox.take_tasks();
+                            if tasks.is_empty() {
+                                sim.count("requests that joined another in a parcel");
+                            }
+                            for task in tasks {
+                                life.mailbox.spawn(
+                                    life.router.environment().after(wait).then(|_| task).boxed(),
+                                );
+                            }
+                            Box::pin(item)
+                        }
+                        Err(operation) => Box::pin(life.router.start(operation, deadline)),
+                    }
                 }
                 // Half of the clients first try a direct read, as a program that embeds the node
                 // does.

@@ -45,6 +45,13 @@ type Filter = Box<dyn FnMut(usize, usize, &PeerMessage) -> bool>;
 /// A program that was started. It holds the result once the program has ended.
 pub struct Started<T>(Rc<RefCell<Option<Option<T>>>>);
 
+impl<T> Started<T> {
+    /// True once the program has ended.
+    pub fn has_ended(&self) -> bool {
+        self.0.borrow().is_some()
+    }
+}
+
 /// The cluster of a scene. Its methods fail if a judge objects, or what they wait for does not happen.
 pub struct Stage {
     pub(super) world: World,
@@ -108,7 +115,7 @@ impl Stage {
     #[track_caller]
     pub fn finish<T>(&mut self, started: &Started<T>) -> Result<T, Violation> {
         let what = format!("the success of the program at {}", std::panic::Location::caller());
-        self.until(&what, |_| started.0.borrow().is_some())?;
+        self.until(&what, |_| started.has_ended())?;
         started.0.take().flatten().ok_or_else(|| in_vain(&what))
     }
 

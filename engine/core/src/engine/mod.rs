@@ -80,6 +80,7 @@ pub(crate) use writes::{put_of, version_of_put};
 ///   available through [`ReadOptions::consistency`](crate::ReadOptions::consistency).
 /// * A call takes effect at most once. The engine retries it until its deadline, for example after
 ///   a lost connection, a leader change or a restart of another node.
+/// * Calls that are in flight at the same time may take effect in any order.
 /// * An error says whether the call may have had an effect: see [`Error::maybe_committed`].
 ///
 /// # Limits
@@ -90,7 +91,8 @@ pub(crate) use writes::{put_of, version_of_put};
 /// # Dropping a future
 ///
 /// Dropping the future of a call does not cancel it. A write that was sent may still take effect,
-/// at most once, but is no longer retried: its outcome is unknown. A write whose future was never
+/// at most once: its outcome is unknown. It is no longer retried, unless it shares a request with other calls and the reply
+/// to that was lost. A write whose future was never
 /// polled was not sent. The same holds for a timeout around the future. Prefer the `timeout` of the
 /// options, whose error says whether the write may have taken effect. Dropping a read is harmless.
 ///
@@ -377,7 +379,7 @@ impl Engine {
     }
 
     async fn change(&self, write: Write, deadline: Instant) -> Result<WriteOutcome, Error> {
-        outcome_of(self.shared.router.start(Operation::Write(write), deadline).await?)
+        outcome_of(self.shared.router.start_shared(Operation::Write(write), deadline).await?)
     }
 
     /// Validates a key, and copies it into the form used in requests: aliased if it could be

@@ -11,6 +11,7 @@ use crate::view::View;
 use crate::watch::{Watch, WatchPosition};
 use bytes::Bytes;
 use flotilla_shard::{Answer, Consistency, FORMAT_20, KeyRange, Operation};
+use futures_util::future::Either;
 use std::cell::Cell;
 use std::task::Poll;
 use std::time::Instant;
@@ -96,7 +97,11 @@ impl Engine {
             None => {
                 let deadline = deadline.unwrap_or_else(|| self.deadline(options.timeout));
                 // Boxed, so that the future of the common direct read stays small.
-                Box::pin(router.start_read(read.clone(), options.consistency, deadline)).await?
+                let started = Box::pin(match options.consistency {
+                    Consistency::Linearizable => router.start_shared(read.clone(), deadline),
+                    weaker => Either::Right(router.start_read(read.clone(), weaker, deadline)),
+                });
+                started.await?
             }
         };
         let Operation::Get { key } = read else { unreachable!("it was made above") };

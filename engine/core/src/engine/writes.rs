@@ -396,7 +396,7 @@ impl Engine {
     pub async fn add(&self, key: impl AsRef<[u8]>, number: i64) -> Result<i64, Error> {
         let key = self.copy_key(key.as_ref())?;
         let add = Operation::Write(Write::Add { key: key.clone(), delta: number });
-        match self.router().start(add, self.deadline(None)).await? {
+        match self.router().start_shared(add, self.deadline(None)).await? {
             Answer::Written(WriteOutcome::Number(sum)) => Ok(sum),
             Answer::Written(WriteOutcome::Failed(failure)) => Err(of_sum(&failure, &key)),
             other => unexpected(&other),

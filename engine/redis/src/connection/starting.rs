@@ -137,15 +137,6 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             self.pipeline.requeue(std::mem::take(&mut self.batch));
             return self.start_waiting();
         }
-        let backend = &self.context.backend;
-        if self.batch.len() == 1
-            && let Some(operation) = self.batch.pop()
-        {
-            self.pipeline.started([backend.start(operation, deadline)]);
-        } else {
-            let capacity = self.batch.len();
-            let batch = std::mem::replace(&mut self.batch, Vec::with_capacity(capacity));
-            self.pipeline.start_queued(backend, batch, deadline);
-        }
+        self.pipeline.start_queued(&self.context.backend, &mut self.batch, deadline);
     }
 }

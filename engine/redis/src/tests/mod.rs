@@ -6,7 +6,7 @@ mod limits;
 mod many;
 mod model;
 mod ordering;
-mod parcels;
+
 mod pipelined;
 mod range;
 mod shedding;

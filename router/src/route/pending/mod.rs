@@ -28,10 +28,12 @@ use crate::metadata::cluster_view::FormatMissing;
 use crate::metrics::{Cause, Outcome};
 use crate::route::attempt::{self, Attempt, Destination, ReplyReceiver, RequestParams};
 use crate::route::deferral::Deferral;
+use crate::route::parcel;
 use crate::route::session::Ticket;
 use crate::route::target::{self, RetryState, Target};
 use crate::route::timing::{FinishedRequest, first_key};
 use crate::route::transaction::writes::{self, WriteId};
+use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::admission::ReplyTurn;
 use flotilla_shard::calls::procedure;
 use flotilla_shard::request::OperationKind;
@@ -79,6 +81,8 @@ pub struct Pending {
     is_patient: bool,
     /// True if the rows that the guards of the write expect are known not to expire.
     pub(crate) has_lasting_guards: bool,
+    /// The number of requests that have left a parcel as this one; 0 if it never was in a parcel.
+    parcel_items: u32,
     turn: ReplyTurn,
     deferral: Option<Box<Deferral>>,
     state: State,
@@ -142,6 +146,35 @@ impl Pending {
         pending
     }
 
+    /// The operation that carries `items` requests of a parcel, all of this `kind`. They were started at `entered`, so they
+    /// continue while the node is stopping.
+    pub(crate) fn of_parcel(
+        core: Arc<RouterCore>,
+        operation: Operation,
+        kind: OperationKind,
+        items: usize,
+        deadline: Instant,
+        entered: Instant,
+    ) -> Pending {
+        let mut pending = Pending::due(core, operation, None, deadline, entered);
+        (pending.terms.kind, pending.parcel_items) = (kind, items as u32);
+        if pending.may_dissolve() && pending.operation.is_write() {
+            pending.terms.consistency = Consistency::PARCEL;
+        }
+        pending
+    }
+
+    /// True for a parcel of several requests that has certainly had no effect so far.
+    fn may_dissolve(&self) -> bool {
+        self.parcel_items > 1 && (!self.in_doubt || planted(Mutation::DissolveParcelInDoubt))
+    }
+
+    /// Takes the operation of a request that makes no further attempt. Its first key stays, for the log of slow requests.
+    pub(crate) fn take_operation(&mut self) -> Operation {
+        let key = first_key(&self.operation);
+        std::mem::replace(&mut self.operation, Operation::Get { key })
+    }
+
     fn due(
         core: Arc<RouterCore>,
         operation: Operation,
@@ -179,6 +212,7 @@ impl Pending {
             lost_leader: None,
             is_patient: false,
             has_lasting_guards: false,
+            parcel_items: 0,
             turn: ReplyTurn::default(),
             deferral: None,
             state: State::Due,
@@ -288,6 +322,9 @@ impl Pending {
         }
         match target::choose_target(&self.core, &self.operation, &self.terms, &mut self.tries) {
             Target::Replica(to @ Destination { node, group, .. }) => {
+                if first && self.parcel_items == 0 && self.operation.is_write() {
+                    parcel::send_before(&self.core, group, &self.operation);
+                }
                 if self.permit.is_none() && !self.admit(Some(group)) {
                     // Remember the node: after the wait, choosing again might pick another one.
                     self.tries.next = Some(node).filter(|_| !first);
@@ -307,7 +344,9 @@ impl Pending {
                 self.pause(cause);
                 None
             }
-            Target::Never(RouteError::CrossShard) if self.may_span_shards() => {
+            Target::Never(RouteError::CrossShard)
+                if self.may_span_shards() && !self.may_dissolve() =>
+            {
                 match self.core.cluster.require_format(FORMAT_19) {
                     Err(missing) => self.await_format(missing, RouteError::CrossShard),
                     Ok(()) => self.coordinate(),
@@ -388,8 +427,16 @@ impl Pending {
             self.permit = Some(attempt::readmit(&self.core, &self.operation, group));
             return true;
         }
-        match attempt::admit(&self.core, &self.operation, group, self.terms.deadline) {
+        match attempt::admit(
+            &self.core,
+            &self.operation,
+            self.parcel_items,
+            group,
+            self.terms.deadline,
+        ) {
             Admission::Admitted(permit) => self.permit = Some(permit),
+            // The queue is fair between single requests.
+            _ if self.may_dissolve() => self.fail(RouteError::Dissolved),
             Admission::Waits(waiting) => {
                 self.terms.sent = self.core.environment.now();
                 self.state = State::Waiting(waiting);
@@ -416,11 +463,14 @@ impl Pending {
     /// Ends the request with `error`, or with "maybe committed" if it is in doubt.
     pub(crate) fn fail(&mut self, error: RouteError) {
         let error = match self.in_doubt {
+            _ if self.may_dissolve() && error.may_spare_parts() => RouteError::Dissolved,
             true => RouteError::Timeout { maybe_committed: true },
             false => error,
         };
         // Release resources now; the caller may poll late. Others may be waiting for them.
-        self.operation = Operation::Get { key: first_key(&self.operation) };
+        if error != RouteError::Dissolved {
+            self.take_operation();
+        }
         if let Some(mut permit) = self.permit.take() {
             permit.note_unserved();
         }
@@ -469,12 +519,16 @@ impl Pending {
         self.ticket = None;
         self.permit = None;
         self.deferral = None;
-        self.note_end(Outcome::of(&result));
+        match result {
+            // Its requests are counted when they end.
+            Err(RouteError::Dissolved) => self.core.in_flight.leave(),
+            _ => self.note_end(Outcome::of(&result)),
+        }
         Poll::Ready(result)
     }
 
     fn note_end(&self, outcome: Outcome) {
-        let took = attempt::note_end(&self.core, &self.terms, outcome);
+        let took = attempt::note_end(&self.core, &self.terms, outcome, self.parcel_items.max(1));
         let is_clients = !self.is_admitted && !self.terms.is_meta && !self.is_step();
         if let (Some(took), Some(diagnosis), true) = (took, &self.core.diagnosis, is_clients) {
             let Pending { operation, terms, tries, waited, .. } = self;

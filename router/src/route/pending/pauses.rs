@@ -37,6 +37,9 @@ impl Pending {
 
     /// Retries after a pause, if the deadline allows.
     pub(super) fn pause(&mut self, cause: Cause) {
+        if self.may_dissolve() {
+            return self.fail(RouteError::Dissolved);
+        }
         self.release_room();
         self.tries.cause = Some(cause);
         let left = self.terms.deadline.saturating_duration_since(self.core.environment.now());

@@ -27,6 +27,7 @@
 //! | deferred for a long call                      | retry; a new deadline if patient | the same  |
 //! | disk full, storage unreadable                 | that error            | retry               |
 //! | too large                                     | that error            | maybe committed     |
+//! | a parcel would have to wait or to pause       | dissolved             | retry               |
 //! | this node stops                               | that error            | maybe committed     |
 //! | the deadline                                  | timeout, or no leader | maybe committed     |
 //!
@@ -50,9 +51,10 @@ use crate::route::target;
 use crate::route::transaction::writes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::calls::{DEFERRED, DEFERRED_FOR_REPLY, NO_INTERPRETER};
+use flotilla_shard::request::DISSOLVED;
 use flotilla_shard::{
-    Answer, CommandFailure, Descriptor, ENTRY_BYTES_MAX, FORMAT_19, GroupId, META_GROUP, NodeId,
-    Operation, Refusal, Write, WriteOutcome,
+    Answer, CommandFailure, Consistency, Descriptor, ENTRY_BYTES_MAX, FORMAT_19, GroupId,
+    META_GROUP, NodeId, Operation, Refusal, Write, WriteOutcome,
 };
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -97,6 +99,11 @@ impl Pending {
             ))) if self.in_doubt || self.ticket.is_some() => {
                 self.renamed(&failure);
                 return None;
+            }
+            Ok(Answer::Written(WriteOutcome::Failed(CommandFailure::TooLarge)))
+                if self.may_dissolve() =>
+            {
+                DISSOLVED
             }
             Ok(answer) if self.operation.is_answered_by(&answer) => return Some(answer),
             // An earlier write used this request id. Only the first write with an id takes effect,
@@ -147,6 +154,9 @@ impl Pending {
 
     /// Ends the request after a refusal, or prepares the next attempt.
     fn judge_refusal(&mut self, node: NodeId, group: GroupId, refusal: Refusal) {
+        if refusal == DISSOLVED && self.may_dissolve() {
+            return self.fail(RouteError::Dissolved);
+        }
         if refusal == DEFERRED || refusal == DEFERRED_FOR_REPLY {
             return self.deferred(refusal == DEFERRED_FOR_REPLY);
         }
@@ -247,6 +257,8 @@ impl Pending {
             && !matches!(&self.operation, Operation::Write(write) if write.is_commit());
         if self.operation.is_write() && !is_harmless && !self.in_doubt {
             self.in_doubt = true;
+            // A parcel can no longer be dissolved, so it waits for locks like any other write.
+            self.terms.consistency = Consistency::Linearizable;
             self.core.metrics.doubts.inc();
         }
         if self.core.closed.load(Ordering::Acquire) {

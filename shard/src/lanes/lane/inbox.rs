@@ -59,8 +59,8 @@ impl LaneEvent {
     /// The number of requests in this message.
     pub(super) fn requests(&self) -> usize {
         match self {
-            LaneEvent::Requests(requests) => requests.len(),
-            LaneEvent::Replica(_, Event::Request(_)) => 1,
+            LaneEvent::Requests(requests) => requests.iter().map(Request::items).sum(),
+            LaneEvent::Replica(_, Event::Request(request)) => request.items(),
             _ => 0,
         }
     }

@@ -13,11 +13,12 @@ use crate::diagnosis::Diagnosis;
 use crate::metrics::ShardMetrics;
 use crate::outbox::{OutboundMessage, Outbox};
 use crate::replica::effects::{
-    Effects, Event, ExpiredScan, LogRead, Observed, OperatorEvent, PageScan, RowRead, SnapshotOrder,
+    Effects, Event, ExpiredScan, LogRead, Observed, OperatorEvent, PageScan, RowRead,
+    SnapshotOrder, refuse,
 };
 use crate::replica::reads::responses::{LargeResponse, charge_response, is_large};
 use crate::replica::reads::{ColdRead, ColdReadOutcome};
-use crate::request::{Operation, OperationKind, Refusal};
+use crate::request::{DISSOLVED, Operation, OperationKind, Refusal};
 use crate::snapshot::SnapshotHandle;
 use flotilla_storage::fs::DiskWait;
 use flotilla_storage::journal::{JournalHandle, JournalReader};
@@ -197,9 +198,12 @@ fn search_pages(inbox: &Arc<Inbox>, wiring: &Wiring, scan: PageScan) {
 }
 
 fn read_cold(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<ColdRead>) {
-    let mut points = Vec::new();
+    let (mut points, mut refusals) = (Vec::new(), Effects::default());
     for read in reads {
-        if matches!(read.request.operation, Operation::Get { .. }) {
+        if read.request.operation.is_parcel_of_gets() && wiring.pool.handle().is_wide() {
+            // The disk is slow, and the gets of rows in memory must not wait for it.
+            refuse(read.request.reply, read.request.permit, DISSOLVED, &mut refusals);
+        } else if matches!(read.request.operation, Operation::Get { .. }) {
             points.push(read);
             if points.len() == COLD_READS_PER_JOB {
                 spawn_cold(inbox, wiring, std::mem::take(&mut points), false);
@@ -210,6 +214,9 @@ fn read_cold(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<ColdRead>) {
     }
     if !points.is_empty() {
         spawn_cold(inbox, wiring, points, false);
+    }
+    for (node, outbound) in by_node(refusals.outbound) {
+        wiring.outbox.send(node, outbound);
     }
 }
 

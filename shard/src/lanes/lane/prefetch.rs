@@ -40,8 +40,9 @@ pub(super) fn for_queued_read(pool: &ReadHandle, read: &ColdRead) -> Option<Pref
     (is_multi_key(read) && !read.is_large && pool.is_wide()).then(|| start(pool, read))
 }
 
+/// False for a parcel, whose reply is small and must not queue behind large ones.
 pub(super) fn is_multi_key(read: &ColdRead) -> bool {
-    keys_of(read).len() > 1
+    keys_of(read).len() > 1 && !read.request.operation.is_parcel_of_gets()
 }
 
 fn start(pool: &ReadHandle, read: &ColdRead) -> Prefetch {

@@ -27,7 +27,7 @@ use crate::command::{Change, Command, Origin, Write};
 use crate::format::{FORMAT_20, FORMAT_OLDEST};
 use crate::replica::effects::{Effects, ExpiredScan, Now, refuse};
 use crate::replica::reads::queue::ReadRequest;
-use crate::request::Operation;
+use crate::request::{DISSOLVED, Operation};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, Time};
@@ -195,6 +195,9 @@ impl Replica {
                     let known_from = watched.max().unwrap_or(last);
                     let watched_at = Some(known_from);
                     self.reads.wait_for(known_from, ReadRequest { watched_at, ..read });
+                }
+                gets if gets.is_parcel_of_gets() => {
+                    refuse(read.reply, read.permit, DISSOLVED, effects)
                 }
                 _ => self.reads.wait_for_time(read),
             }

@@ -143,7 +143,7 @@ impl Replica {
     /// Serves a read under a lease: this replica certainly leads, and nothing beyond `index` was
     /// committed when the read arrived.
     fn read_by_lease(&mut self, now: &Now, index: Index, read: ReadRequest, effects: &mut Effects) {
-        effects.reads_by_lease += 1;
+        effects.reads_by_lease += read.operation.reads() as u64;
         let is_applied = index <= self.apply_queue.applied().index;
         if is_applied || planted(Mutation::ReadBeforeApplied) {
             let clock = self.read_clock(now, read.is_timed);

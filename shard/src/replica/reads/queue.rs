@@ -192,7 +192,7 @@ impl Reads {
     /// The round `id` is confirmed at `index`. Returns the number of its reads.
     pub fn confirm(&mut self, id: ReadId, index: Index) -> u64 {
         let Some(reads) = self.in_round.remove(&id) else { return 0 };
-        let count = reads.len() as u64;
+        let count = reads.iter().map(|read| read.operation.reads() as u64).sum();
         let waiting = self.waiting_for(index);
         if waiting.is_empty() {
             *waiting = reads;

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use std::time::Duration;
 
 /// Smaller values are not charged individually; a page of them is bounded by its size.
-const COUNTED_BYTES_MIN: usize = 4 << 10;
+pub(super) const COUNTED_BYTES_MIN: usize = 4 << 10;
 
 /// Values that callers keep may hold the budget divided by this. That is below the threshold at
 /// which reads are deferred.

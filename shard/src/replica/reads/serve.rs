@@ -13,10 +13,12 @@ use crate::replica::read_clock::ReadClock;
 use crate::replica::reads::handover_pieces::{read_changed, read_pages, read_piece};
 use crate::replica::reads::middle::find_middle;
 use crate::replica::reads::queue::{LockPolicy, ReadRequest};
-use crate::replica::reads::responses::{LargeResponse, charge_response, is_large};
+use crate::replica::reads::responses::{
+    COUNTED_BYTES_MIN, LargeResponse, charge_response, is_counted, is_large,
+};
 use crate::request::{
-    Answer, ChangedPages, CutAnswer, CutStep, HandoverAnswer, HandoverQuery, Operation, Refusal,
-    Reply, SharedReply,
+    Answer, ChangedPages, CutAnswer, CutStep, DISSOLVED, HandoverAnswer, HandoverQuery, Operation,
+    Refusal, Reply, SharedReply,
 };
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
@@ -200,6 +202,7 @@ fn hot_values(machine: &Machine, keys: &[bytes::Bytes], clock: ReadClock) -> Mem
     if keys.len() > HOT_KEYS_MAX {
         return MemoryLookup::Below;
     }
+
     let mut values = Vec::with_capacity(keys.len());
     for key in keys {
         match machine.shard().lookup(key) {
@@ -217,6 +220,9 @@ fn hot_values(machine: &Machine, keys: &[bytes::Bytes], clock: ReadClock) -> Mem
 /// The most bytes of values that a multi-key read may return, and whether it wants keys only.
 fn limits(operation: &Operation) -> (u64, bool) {
     match operation {
+        Operation::GetWithin { keys, .. } if operation.is_parcel_of_gets() => {
+            ((keys.len() * COUNTED_BYTES_MIN) as u64, false)
+        }
         Operation::GetWithin { bytes_max, keys_only, .. }
         | Operation::GetMarked { bytes_max, keys_only, .. } => (*bytes_max, *keys_only),
         _ => (u64::MAX, false),
@@ -229,6 +235,12 @@ fn answer_many(
     request: &ReadRequest,
 ) -> Option<Result<Answer, Refusal>> {
     let (bytes_max, keys_only) = limits(&request.operation);
+    // A large value may have to wait for memory.
+    if request.operation.is_parcel_of_gets()
+        && values.iter().flatten().any(|it| is_counted(&it.value))
+    {
+        return Some(Err(DISSOLVED));
+    }
     if keys_only {
         values.iter_mut().flatten().for_each(|entry| entry.value = Bytes::new());
     }

@@ -38,7 +38,9 @@ use crate::machine::sessions::SessionLookup;
 use crate::machine::{Fetched, is_lost, lost_row};
 use crate::replica::effects::{Effects, Now, RowRead, RowsUnread, answer, refuse};
 use crate::replica::reads::ReadRequest;
-use crate::request::{Answer, CutStep, Operation, ReadPointStep, Refusal, Request, Target};
+use crate::request::{
+    Answer, CutStep, DISSOLVED, Operation, ReadPointStep, Refusal, Request, Target,
+};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{self as raft, Index, ReplicaId, Term, Time};
@@ -750,6 +752,9 @@ impl Replica {
     /// intact, its reply is returned instead.
     fn fail_for_damage(&self, request: Request, effects: &mut Effects) {
         assert!(self.has_applied_all(), "an earlier entry could repair the row");
+        if request.is_parcel_of_writes() {
+            return refuse(request.reply, request.permit, DISSOLVED, effects);
+        }
         let outcome = match self.machine.look_up(&request.origin) {
             SessionLookup::Never => WriteOutcome::Failed(CommandFailure::RowDamaged),
             SessionLookup::Answered(outcome) => outcome.clone(),

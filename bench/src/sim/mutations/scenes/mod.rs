@@ -16,7 +16,7 @@
 //! * `cells`: the planner, with more nodes than simulated runs have.
 //! * `comparison`: the sums of replicas that drop expired rows at different times.
 //! * `optimistic`, `read_points`, `procedures`: embedding programs in a whole cluster (`world::stage`).
-//! * `timing`, `ended_groups`, `watches`: plain requests, merges and watches in such a cluster.
+//! * `timing`, `parcels`, `ended_groups`, `watches`: plain requests, merges and watches in such a cluster.
 //! * `votes`: two candidates of a trio. `upgrade`: the agreement on a format.
 //! * `duplicate_node`: two nodes over real sockets, and a copy of one of them.
 
@@ -40,6 +40,7 @@ pub mod members;
 pub mod old_copy;
 pub mod optimistic;
 pub mod overwritten_entries;
+pub mod parcels;
 pub mod procedures;
 pub mod quiescence;
 pub mod quorum_loss;

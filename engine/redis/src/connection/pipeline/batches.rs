@@ -1,22 +1,21 @@
 //! Which of the waiting requests of a pipeline start now, and which of them travel together.
 //!
-//! The requests on one key form a batch. Batches that only have small additions, such as `INCR` or `HSET`, are then joined
+//! The requests on one key form a batch. Batches that only have small additions, such as `HSET`, are then joined
 //! by shard, because routing, admitting and logging such a request costs more than executing it.
 //!
 //! Invariants:
 //!
 //! * The requests of a batch are in the client's order, and no earlier request on one of their keys is in flight.
-//! * A counter never joins the commands on another key: as part of a call it would conflict with other writes.
 //!
-//! What is absent: sending a batch (`write_batch`, `call_batch`), and isolation from locks. A batch waits as a whole while a
+//! What is absent: sending a batch (`batch_result`), and isolation from locks. A batch waits as a whole while a
 //! transaction holds one of its keys.
 
-use super::call_batch::BatchMember;
+use super::batch_result::BatchMember;
 use super::keys::ByHash;
 use super::request::RequestInFlight;
 use crate::codec::Protocol;
 use bytes::Bytes;
-use flotilla_shard::{GroupId, Operation, Write};
+use flotilla_shard::GroupId;
 use std::collections::VecDeque;
 
 /// Maximum requests and bytes of a write batch, unless a single request has more bytes.
@@ -54,9 +53,6 @@ struct Batch<'a> {
 impl<'a> Batch<'a> {
     fn of(member: BatchMember<'a>, may_join: bool) -> Batch<'a> {
         let (bytes, caller, key) = match member {
-            BatchMember::Operation(Operation::Write(Write::Add { key, .. })) => {
-                (key.len() as u64, None, Some(key))
-            }
             BatchMember::Operation(operation) => (operation.payload_bytes(), None, None),
             BatchMember::Command(call) => {
                 let (count, bytes) =
@@ -143,16 +139,15 @@ fn by_shard(
     mut batches: Vec<Batch<'_>>,
     shard_of: impl Fn(&[u8]) -> Option<GroupId>,
 ) -> Vec<usize> {
-    let mut open: Vec<((GroupId, bool), usize)> = Vec::new();
+    let mut open: Vec<(GroupId, usize)> = Vec::new();
     let numbers = 0..batches.len();
     let join = |number: usize| {
         let batch = batches[number];
         let Some(shard) = batch.joinable_key.and_then(|key| shard_of(&key[..])) else {
             return number;
         };
-        let destination = (shard, batch.caller.is_some());
-        let Some((_, latest)) = open.iter_mut().find(|(other, _)| *other == destination) else {
-            open.push((destination, number));
+        let Some((_, latest)) = open.iter_mut().find(|(other, _)| *other == shard) else {
+            open.push((shard, number));
             return number;
         };
         if !batches[*latest].absorb(batch, JOINED_MAX) {

@@ -5,12 +5,12 @@
 //! request that is retried after a leader change would arrive late. So requests run concurrently
 //! only if their order does not matter: their keys differ, or all of them only read. A read that
 //! may have returned older rows than an earlier one is repeated (see [`keys`]). Other requests on
-//! one key wait for the earlier results, and are then sent as a batch (see [`write_batch`] and
-//! [`call_batch`]). A conflicting request on several keys, or on any key, waits outside the
+//! one key wait for the earlier results, and are then sent as a batch (see [`batches`] and
+//! [`batch_result`]). A conflicting request on several keys, or on any key, waits outside the
 //! pipeline until the earlier replies are complete, and holds back all that follow.
 //!
-//! Plain puts that start together share one operation for each shard (see [`parcel`]). So do counters and
-//! small additions to collections (see [`batches`]), which are deferred until the requests that have arrived are planned.
+//! Small gets, puts and increments join the router's parcels, with those of other connections. Small additions to collections
+//! are deferred until the requests that have arrived are planned, and then form one batch for each shard.
 //!
 //! Keys are compared by hash; a collision only causes an unnecessary wait.
 //!
@@ -23,13 +23,11 @@
 //!
 //! What is absent: requests that wait outside the pipeline. The connection holds the next one.
 
+mod batch_result;
 mod batches;
-mod call_batch;
 pub mod keys;
-pub mod parcel;
 mod postponing;
 pub mod request;
-mod write_batch;
 
 use super::buffers::Output;
 use crate::backend::Backend;
@@ -43,20 +41,19 @@ use crate::commands::plan::{Compound, Plan};
 use crate::commands::run::run_compound;
 use crate::context::ServerContext;
 use crate::error::CommandError;
+use batch_result::BatchResult;
 use batches::Starting;
 use bytes::Bytes;
-use call_batch::CallBatchResult;
 use flotilla_router::RouteError;
 use flotilla_shard::admission::{ReplyOrder, ReplyTurn};
 use flotilla_shard::calls::LARGE_REPLY_BYTES;
-use flotilla_shard::{Answer, Operation, Write, is_counted};
+use flotilla_shard::{Answer, Operation, is_counted};
 use keys::{KeyAccess, KeyHasher, KeyUses, Keys};
 use request::{ReadKeys, ReadRetry, ReplyFormat, RequestInFlight, Work};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Context;
 use std::time::{Duration, Instant};
-use write_batch::WriteBatchResult;
 
 /// Number of requests after the first that are polled before their reply is due, since polling
 /// drives their retries.
@@ -149,11 +146,10 @@ impl<B: Backend> Pipeline<B> {
     /// When the request with the next reply began, if it is a single operation in flight. Other requests, such as scripts
     /// and scans, may take any time.
     pub fn next_operation_began(&self) -> Option<Instant> {
-        let next = self.requests.front().filter(|next| {
-            matches!(
-                next.work,
-                Work::Single(..) | Work::InParcel { .. } | Work::InWriteBatch { .. }
-            )
+        let next = self.requests.front().filter(|next| match &next.work {
+            Work::Single(..) | Work::InParcel(..) => true,
+            Work::InBatch { waiting, .. } => matches!(**waiting, Work::Waiting { .. }),
+            _ => false,
         })?;
         next.timed.as_ref().map(|(_, began)| *began)
     }
@@ -258,25 +254,30 @@ impl<B: Backend> Pipeline<B> {
     }
 
     /// Starts the `operations` of the queued requests, in parcels where that pays.
-    pub fn start_queued(&mut self, backend: &B, operations: Vec<Operation>, deadline: Instant) {
-        let puts = operations.iter().filter_map(parcel::key_of).count();
-        let Some(router) = backend.router().filter(|_| puts >= parcel::REQUESTS_MIN) else {
-            return self.started(backend.start_all(operations, deadline));
-        };
-        let map = router.map();
-        let shard_of = |it: &Operation| Some(map.lookup(parcel::key_of(it)?)?.descriptor.group);
-        let shards: Vec<_> = operations.iter().map(shard_of).collect();
-        let started = parcel::start(backend, operations, &shards, deadline);
-        let mut places = started.places.into_iter();
+    pub fn start_queued(
+        &mut self,
+        backend: &B,
+        operations: &mut Vec<Operation>,
+        deadline: Instant,
+    ) {
+        let (count, mut alone) = (operations.len(), Vec::new());
+        let mut operations = operations.drain(..);
         for request in &mut self.requests {
-            if let Work::Queued(writer) = request.work
-                && let Some((index, at)) = places.next().flatten()
-            {
-                request.work =
-                    Work::InParcel { writer, parcel: started.parcels[index].clone(), at };
+            if let Work::Queued(writer) = request.work {
+                let operation = operations.next().expect("every queued request has an operation");
+                match backend.join_parcel(operation, count, deadline) {
+                    Ok(item) => request.work = Work::InParcel(writer, item),
+                    Err(operation) if count == 1 => {
+                        request.work =
+                            Work::Single(writer, Box::new(backend.start(operation, deadline)));
+                    }
+                    Err(operation) => alone.push(operation),
+                }
             }
         }
-        self.started(started.alone);
+        if !alone.is_empty() {
+            self.started(backend.start_all(alone, deadline));
+        }
     }
 
     /// True if the first request has its result. A read is repeated if it was postponed, or if its rows may be
@@ -435,12 +436,7 @@ impl<B: Backend> Pipeline<B> {
 
     /// True for a write that gains from starting in a batch with the requests that have arrived with it.
     pub fn lets_defer(&self, plan: &Plan, access: &KeyAccess) -> bool {
-        let gains = match plan {
-            Plan::Single { operation: Operation::Write(Write::Add { .. }), .. } => true,
-            Plan::Call(call) => !call.is_read_only,
-            _ => false,
-        };
-        gains && self.lets_wait(plan, access)
+        matches!(plan, Plan::Call(call) if !call.is_read_only) && self.lets_wait(plan, access)
     }
 
     /// True if [`Pipeline::start_deferred`] has requests to start.
@@ -475,52 +471,37 @@ impl<B: Backend> Pipeline<B> {
         let map = server.backend.router().map(|router| router.map());
         let shard_of = |key: &[u8]| Some(map.as_ref()?.lookup(key)?.descriptor.group);
         let starting = batches::startable(&self.requests, from, shard_of);
-        let (mut together, mut alone) = (Vec::new(), Vec::new());
-        let mut operations = Vec::new();
+        let mut alone = Vec::new();
         for batch in starting.chunk_by(|one, other| one.batch == other.batch) {
             let requests = || batch.iter().map(|it| &self.requests[it.position]);
-            if requests().any(|it| matches!(it.work, Work::WaitingCommand { .. })) {
-                self.start_commands(server, batch, deadline);
-            } else if batch.len() > 1 && requests().any(|it| it.member().is_write()) {
-                operations.push(write_batch::merged(requests().map(RequestInFlight::operation)));
-                together.push(batch);
+            if requests().any(|it| matches!(it.work, Work::WaitingCommand { .. }))
+                || batch.len() > 1 && requests().any(|it| it.member().is_write())
+            {
+                self.start_batch(server, batch, deadline);
             } else {
                 // Reads run concurrently. The first is checked for staleness too, which is harmless.
                 alone.extend(batch.iter().map(|it| (it.position, batch.len() > 1)));
             }
         }
-        operations.extend(alone.iter().map(|(at, _)| self.requests[*at].operation()));
-        if operations.is_empty() {
-            return;
-        }
-        let mut pendings = server.backend.start_all(operations, deadline).into_iter();
-        let mut next = || pendings.next().expect("every started operation has a future");
-        for batch in together {
-            let result = WriteBatchResult::new(next());
-            for (at, member) in batch.iter().enumerate() {
-                let (request, result) = (&mut self.requests[member.position], result.clone());
-                // Never repeat a read of a batch: it would see the later writes.
-                request.read_retry = None;
-                request.begin(|writer, operation| Work::InWriteBatch {
-                    writer,
-                    operation,
-                    result,
-                    at,
-                });
-            }
-        }
+        alone.sort_unstable();
+        let mut operations = Vec::with_capacity(alone.len());
         for (at, is_concurrent) in alone {
-            let (pending, request) = (Box::new(next()), &mut self.requests[at]);
-            if let Work::Waiting { operation, writer, .. } = &request.work {
-                let keys = ReadKeys::of_operation(operation, *writer);
-                request.read_retry = keys.map(|keys| ReadRetry { keys, is_concurrent });
-            }
-            request.begin(|writer, _| Work::Single(writer, pending));
+            let request = &mut self.requests[at];
+            let Work::Waiting { operation, writer, .. } = request.work.take() else {
+                unreachable!("it waits")
+            };
+            let keys = ReadKeys::of_operation(&operation, writer);
+            request.read_retry = keys.map(|keys| ReadRetry { keys, is_concurrent });
+            request.work = Work::Queued(writer);
+            operations.push(operation);
+        }
+        if !operations.is_empty() {
+            self.start_queued(&server.backend, &mut operations, deadline);
         }
     }
 
-    /// Starts a batch that has at least one command on a collection.
-    fn start_commands(
+    /// Starts a batch of several requests, or a single command on a collection.
+    fn start_batch(
         &mut self,
         server: &Arc<ServerContext<B>>,
         batch: &[Starting],
@@ -536,13 +517,13 @@ impl<B: Backend> Pipeline<B> {
             return;
         }
         let members = batch.iter().map(|it| self.requests[it.position].member());
-        let result = CallBatchResult::start(server, members, turn, deadline);
+        let result = BatchResult::start(server, members, turn, deadline);
         for (at, member) in batch.iter().enumerate() {
             let request = &mut self.requests[member.position];
             // Never repeat a read of a batch: it would see the later writes.
             request.read_retry = None;
             let waiting = Box::new(request.work.take());
-            request.work = Work::InCallBatch { waiting, result: result.clone(), at };
+            request.work = Work::InBatch { waiting, result: result.clone(), at };
         }
     }
 }

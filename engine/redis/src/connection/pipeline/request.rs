@@ -1,9 +1,7 @@
 //! One request in a connection's pipeline, and the states through which it passes until its reply can be written.
 
-use super::call_batch::{BatchMember, CallBatchResult, MemberResult};
+use super::batch_result::{BatchMember, BatchResult, MemberResult};
 use super::keys::KeyAccess;
-use super::parcel::{Parcel, Share};
-use super::write_batch::WriteBatchResult;
 use crate::call::decode_answer;
 use crate::clients::slowlog::CommandSummary;
 use crate::codec::Protocol;
@@ -14,7 +12,7 @@ use crate::commands::reply::ReplyWriter;
 use crate::commands::table;
 use crate::error::{CommandError, ErrorKind};
 use bytes::Bytes;
-use flotilla_router::RouteError;
+use flotilla_router::{ParcelItem, RouteError};
 use flotilla_shard::{Answer, Entry, Operation};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -65,35 +63,17 @@ pub enum Work<P> {
         /// True if the request must not be batched with others.
         is_alone: bool,
     },
-    /// One of several requests, in flight as one call.
-    InCallBatch {
+    /// One of several requests, in flight as one call or atomic write.
+    InBatch {
         /// The request's earlier waiting state, kept in case it must be sent again.
         waiting: Box<Work<P>>,
         /// The shared result of the batch.
-        result: CallBatchResult,
+        result: BatchResult,
         /// The request's position in the batch.
         at: usize,
     },
-    /// One of several operations, in flight as one atomic write.
-    InWriteBatch {
-        /// The form of the reply.
-        writer: ReplyWriter,
-        /// The operation.
-        operation: Operation,
-        /// The shared result of the batch.
-        result: WriteBatchResult<P>,
-        /// The request's position in the batch.
-        at: usize,
-    },
-    /// One of several puts for a shard, in flight as one operation.
-    InParcel {
-        /// The form of the reply.
-        writer: ReplyWriter,
-        /// The shared operation.
-        parcel: Parcel<P>,
-        /// The request's position in the parcel.
-        at: usize,
-    },
+    /// An operation on one key, in one of the router's parcels.
+    InParcel(ReplyWriter, ParcelItem),
     /// An operation on one key, in flight. The future is boxed because it is several times as large as the other states.
     Single(ReplyWriter, Box<P>),
     /// The result of `Single`.
@@ -137,13 +117,12 @@ impl<P> Work<P> {
         match self {
             Work::Queued(writer)
             | Work::Waiting { writer, .. }
-            | Work::InWriteBatch { writer, .. }
-            | Work::InParcel { writer, .. }
+            | Work::InParcel(writer, _)
             | Work::Single(writer, _)
             | Work::Answered(writer, _) => writer.is_unbounded(),
             Work::Compound(_) | Work::CompoundAnswered(_) | Work::Postponed => true,
             Work::WaitingCommand { command, .. } => !only_adds(command),
-            Work::InCallBatch { waiting, .. } => waiting.is_read(),
+            Work::InBatch { waiting, .. } => waiting.is_read(),
             Work::Replied(_) => false,
         }
     }
@@ -166,7 +145,7 @@ impl<P> Work<P> {
         std::mem::replace(self, Work::Replied(Bytes::new()))
     }
 
-    /// The next state of a waiting request that was sent in a call batch, given its part of the
+    /// The next state of a waiting request that was sent in a batch, given its part of the
     /// result.
     fn after(self, share: MemberResult) -> Work<P> {
         match (self, share) {
@@ -182,6 +161,9 @@ impl<P> Work<P> {
                     None => Work::CompoundAnswered(Err(CommandError::unexpected_answer())),
                 }
             }
+            (Work::Waiting { writer, .. }, MemberResult::Answered(result)) => {
+                Work::Answered(writer, result)
+            }
             (_, MemberResult::Done(reply)) => {
                 Work::CompoundAnswered(Ok(CompoundAnswer::Encoded(reply)))
             }
@@ -193,7 +175,9 @@ impl<P> Work<P> {
                 };
                 Work::CompoundAnswered(Err(if is_harmless { timeout() } else { error }))
             }
-            (_, MemberResult::Again { .. }) => unreachable!("only requests that wait join a batch"),
+            (_, MemberResult::Again { .. } | MemberResult::Answered(_)) => {
+                unreachable!("only requests that wait join a batch")
+            }
         }
     }
 }
@@ -255,55 +239,22 @@ impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> RequestInFlight<P> 
         self.work.waiting().expect("it waits").0
     }
 
-    /// The operation of a request that waits.
-    pub fn operation(&self) -> Operation {
-        match &self.work {
-            Work::Waiting { operation, .. } => operation.clone(),
-            _ => unreachable!("it waits"),
-        }
-    }
-
-    /// Replaces the work of a request that waits.
-    pub fn begin(&mut self, work: impl FnOnce(ReplyWriter, Operation) -> Work<P>) {
-        match self.work.take() {
-            Work::Waiting { writer, operation, .. } => self.work = work(writer, operation),
-            _ => unreachable!("it waits"),
-        }
-    }
-
     /// True if the reply can be written.
     pub fn poll(&mut self, context: &mut Context<'_>) -> bool {
         match &mut self.work {
             Work::Replied(_) | Work::Answered(..) | Work::CompoundAnswered(_) => true,
             Work::Queued(_) => unreachable!("queued requests are started before any is polled"),
             Work::Waiting { .. } | Work::WaitingCommand { .. } | Work::Postponed => false,
-            Work::InCallBatch { waiting, result, at } => {
+            Work::InBatch { waiting, result, at } => {
                 if let Poll::Ready(share) = result.poll(*at, context) {
                     self.work = waiting.take().after(share);
                 }
                 self.work.is_answered()
             }
-            Work::InWriteBatch { writer, operation, result, at } => match result.poll(*at, context)
-            {
-                Poll::Ready(Some(result)) => {
+            Work::InParcel(writer, item) => match Pin::new(item).poll(context) {
+                Poll::Ready(result) => {
                     self.work = Work::Answered(*writer, result);
                     true
-                }
-                Poll::Ready(None) => {
-                    let (writer, operation) = (*writer, operation.clone());
-                    self.work = Work::Waiting { writer, operation, is_alone: true };
-                    false
-                }
-                Poll::Pending => false,
-            },
-            Work::InParcel { writer, parcel, at } => match parcel.poll(*at, context) {
-                Poll::Ready(Share::Result(result)) => {
-                    self.work = Work::Answered(*writer, result);
-                    true
-                }
-                Poll::Ready(Share::Alone(pending)) => {
-                    self.work = Work::Single(*writer, pending);
-                    self.poll(context)
                 }
                 Poll::Pending => false,
             },

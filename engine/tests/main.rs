@@ -26,6 +26,7 @@ mod embedded_collections;
 mod embedded_ends;
 mod embedded_expiry;
 mod embedded_lifecycle;
+mod embedded_load;
 mod embedded_locks;
 mod embedded_members;
 #[cfg(target_os = "linux")]

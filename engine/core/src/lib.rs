@@ -68,8 +68,8 @@ pub use config::builder::Builder;
 pub use config::read_mode::{ClockDrift, ReadMode};
 pub use connect::ClientBuilder;
 pub use engine::{
-    ClusterShard, Engine, EngineCollector, OpenTransaction, PlacementPlan, PlacementStep,
-    Transaction,
+    ClusterShard, Engine, EngineCollector, LoadError, Loaded, OpenTransaction, PlacementPlan,
+    PlacementStep, Transaction,
 };
 pub use entry::{Cas, Entry, Expect, KeyValue, Version};
 pub use error::Error;

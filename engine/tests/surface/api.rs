@@ -146,6 +146,9 @@ fn writes<K: AsRef<[u8]> + Copy + Send + Sync>(
     let bytes = Bytes::new;
     future::<Result<Version, Error>>(db.put(key, key));
     future::<Result<Version, Error>>(db.put_bytes(bytes(), bytes()));
+    future::<Result<flotilla::Loaded, flotilla::LoadError>>(db.load([("key", "value")], |_| {}));
+    let rows = futures_util::stream::iter([("key", "value")]);
+    future::<Result<flotilla::Loaded, flotilla::LoadError>>(db.load_stream(rows, |_| {}));
     future::<Result<Option<Version>, Error>>(db.put_with(key, key, options));
     future::<Result<bool, Error>>(db.delete(key));
     future::<Result<(), Error>>(db.delete_range(range));
@@ -199,6 +202,7 @@ fn blocking<K: AsRef<[u8]> + Copy>(
     let _: Vec<Option<Entry>> = db.get_many_with::<K>([key], reading)?;
     let _: Version = db.put(key, key)?;
     let _: Version = db.put_bytes(Bytes::new(), Bytes::new())?;
+    let _: flotilla::Loaded = db.load([("key", "value")], |_| {})?;
     let _: Option<Version> = db.put_with(key, key, writing)?;
     let _: bool = db.delete(key)?;
     let _: () = db.delete_range(range.clone())?;

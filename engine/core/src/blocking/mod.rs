@@ -34,7 +34,7 @@ use crate::background::wait;
 use crate::backup_file::{BackupError, BackupFile, BackupInfo, BackupOptions, Source};
 use crate::batch::{Applied, WriteBatch};
 use crate::cluster_nodes::{ClusterNodes, NodeOrder};
-use crate::engine::PlacementPlan;
+use crate::engine::{LoadError, Loaded, PlacementPlan};
 use crate::entry::{Cas, Entry, Expect, KeyValue, Version};
 use crate::error::Error;
 use crate::keys::Keys;
@@ -288,6 +288,15 @@ impl BlockingEngine {
     /// As [`Engine::apply`].
     pub fn apply(&self, batch: WriteBatch) -> Result<Applied, Error> {
         wait(self.engine.apply(batch))
+    }
+
+    /// As [`Engine::load`].
+    pub fn load<K: AsRef<[u8]>, V: AsRef<[u8]>>(
+        &self,
+        rows: impl IntoIterator<Item = (K, V)>,
+        on_progress: impl FnMut(Loaded),
+    ) -> Result<Loaded, LoadError> {
+        wait(self.engine.load(rows, on_progress))
     }
 
     /// As [`Engine::scan`], as an iterator.

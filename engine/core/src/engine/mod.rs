@@ -8,6 +8,7 @@
 //! | this one | constructors, handles, and the checks of keys and values |
 //! | `reads` | gets, scans, snapshots and watches |
 //! | `writes`, `update_chains` | puts, batches and read-modify-write; concurrent updates of one key |
+//! | `load` | bulk loads |
 //! | `transaction` | transactions |
 //! | `cluster` | nodes, shards and their placement |
 //! | `backups` | backup and restore while the cluster runs |
@@ -28,6 +29,7 @@ pub(crate) mod client_thread;
 mod cluster;
 mod collector;
 mod lifecycle;
+mod load;
 mod local_nodes;
 mod reads;
 mod status_report;
@@ -57,6 +59,7 @@ use flotilla_router::Router;
 use flotilla_shard::{
     Expect, KeyRange, NodeId, Operation, Requirement, Write, WriteOutcome, pages,
 };
+pub use load::{LoadError, Loaded};
 pub(crate) use local_nodes::LocalNode;
 use local_nodes::LocalNodes;
 use std::path::Path;

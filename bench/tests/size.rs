@@ -3,7 +3,7 @@
 use std::process::Command;
 
 const PHASES: &str = "load:2,rest:10ms,get:16:50ms,absent:50ms,scan:50ms,put:50ms,batch:2:50ms,\
-                      restart,split:2:50ms,idle:10ms,full-scan";
+                      restart,split:2:50ms,idle:10ms,bulk-load,full-scan";
 
 /// Runs the command, checks that it leaves nothing behind, and returns its output.
 fn size(arguments: &str) -> Result<String, String> {

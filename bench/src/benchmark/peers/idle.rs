@@ -12,17 +12,19 @@ const OBSERVATION: Duration = Duration::from_millis(300);
 /// heartbeats need a few hundredths.
 const SHARE_MAX: f64 = 0.2;
 
-/// Maximum waiting time.
+/// Maximum waiting time, and as much again for each [`KEYS_PER_TIMEOUT`]: large stores merge for longer.
 const TIMEOUT: Duration = Duration::from_secs(15);
+const KEYS_PER_TIMEOUT: u64 = 500_000;
 
 /// Waits until `processes` and this process are idle. Returns a note if they are still busy after
 /// [`TIMEOUT`].
-pub(super) async fn wait(mut processes: Vec<u32>) -> anyhow::Result<Option<String>> {
+pub(super) async fn wait(mut processes: Vec<u32>, keys: u64) -> anyhow::Result<Option<String>> {
     tokio::task::spawn_blocking(rustix::fs::sync).await?;
     processes.push(std::process::id());
     processes.sort_unstable();
     processes.dedup();
-    let deadline = Instant::now() + TIMEOUT;
+    let timeout = TIMEOUT * (1 + keys / KEYS_PER_TIMEOUT) as u32;
+    let deadline = Instant::now() + timeout;
     loop {
         let (begin, before) = (Instant::now(), total_cpu_time(&processes)?);
         tokio::time::sleep(OBSERVATION).await;
@@ -35,7 +37,7 @@ pub(super) async fn wait(mut processes: Vec<u32>) -> anyhow::Result<Option<Strin
             return Ok(Some(format!(
                 "The stores were not idle within {} s: together they took {share:.2} of a \
                  core before this began.",
-                TIMEOUT.as_secs()
+                timeout.as_secs()
             )));
         }
     }

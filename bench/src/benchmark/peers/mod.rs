@@ -37,7 +37,7 @@ use flotilla::settings::typed;
 use crate::benchmark::interrupt::Interrupt;
 use crate::benchmark::run::{Context as RunContext, measure};
 use crate::cluster::ClusterArgs;
-use crate::load::drive::{DriveOptions, End, drive};
+use crate::load::drive::{DriveOptions, DriveResult, End};
 use crate::load::scratch::scratch_directory;
 use crate::load::target::Target;
 use crate::load::workload::Workload;
@@ -48,6 +48,9 @@ use crate::report::result::{Document, Kind as DocumentKind, Machine, RunResult, 
 use plan::Measurement;
 use stores::{Peer, StartOptions};
 use verified::VerifyingTarget;
+
+/// From this many keys on, filling a store takes long enough to be reported like a workload.
+const MEASURED_FILL_KEYS: u64 = 500_000;
 
 /// Arguments of `peers`.
 #[derive(Clone, Debug, Args)]
@@ -74,7 +77,7 @@ pub struct PeersArgs {
     /// Number of rounds; medians are reported.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=99))]
     pub rounds: u32,
-    /// Number of keys, of 16 bytes each.
+    /// Number of keys, of 16 bytes each. From 500000 on, the report also compares how the stores were filled.
     #[arg(long, default_value_t = 100_000)]
     pub keys: u64,
     /// Bytes of a value.
@@ -136,7 +139,7 @@ pub async fn run(args: &PeersArgs, interrupt: &Interrupt) -> anyhow::Result<bool
     let mut comparison = Comparison::new(args, home.path()).await?;
     let mut results = Vec::new();
     let work = async {
-        comparison.start(&kinds).await?;
+        comparison.start(&kinds, &mut results).await?;
         comparison.measure(&plan, &mut results).await
     };
     let measured = match interrupt.run(work).await {
@@ -187,7 +190,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Starts, checks and fills all stores.
-    async fn start(&mut self, kinds: &[&Kind]) -> anyhow::Result<()> {
+    async fn start(&mut self, kinds: &[&Kind], results: &mut Vec<RunResult>) -> anyhow::Result<()> {
         for kind in kinds {
             let start = StartOptions { cluster: &self.args.cluster, home: self.home };
             let peer = Peer::start(**kind, &start).await?;
@@ -197,25 +200,27 @@ impl<'a> Comparison<'a> {
             let name = kind.name();
             let checked = verified::check(&*target, nodes, self.args.value_size).await;
             checked.with_context(|| format!("{name} fails the check"))?;
-            let seconds =
-                self.fill(&target).await.with_context(|| format!("cannot fill {name}"))?;
-            eprintln!("{name}: filled with {} keys in {seconds:.1} s", self.args.keys);
+            let filled = self.fill().await.with_context(|| format!("cannot fill {name}"))?;
+            eprintln!("{name}: filled with {} keys in {:.1} s", self.args.keys, filled.elapsed_s);
+            results.extend((self.args.keys >= MEASURED_FILL_KEYS).then_some(filled));
         }
         Ok(())
     }
 
-    async fn fill(&mut self, target: &Arc<dyn Target>) -> anyhow::Result<f64> {
+    /// Writes each key to the store that was started last.
+    async fn fill(&mut self) -> anyhow::Result<RunResult> {
         let workload = Workload {
             keys: self.args.keys,
             value_bytes: self.args.value_size,
             ..Workload::named("put")?
         };
         let options = self.options(ConnectionMode::Multiplexed, End::EachKeyOnce, Duration::ZERO);
-        let filled = drive(target, &workload, &options).await?;
+        let (result, filled) =
+            self.measure_one(self.peers.len() - 1, "fill", &workload, &options, 1).await?;
         if !filled.is_clean() || filled.operations() < self.args.keys {
             bail!("not every key was written: {:?} {:?}", filled.errors, filled.unknown);
         }
-        Ok(filled.elapsed.as_secs_f64())
+        Ok(result)
     }
 
     fn options(&mut self, way: ConnectionMode, end: End, warmup: Duration) -> DriveOptions {
@@ -244,7 +249,11 @@ impl<'a> Comparison<'a> {
         for round in 1..=self.args.rounds {
             for measurement in plan {
                 for at in 0..self.peers.len() {
-                    let result = self.measure_one(at, measurement, round).await?;
+                    let end = End::After(self.args.duration);
+                    let options = self.options(measurement.mode, end, self.args.warmup);
+                    let (name, workload) = (measurement.name(), &measurement.workload);
+                    let (result, _) =
+                        self.measure_one(at, &name, workload, &options, round).await?;
                     eprintln!(
                         "round {round}: {:<32} {:>9.0}/s{}",
                         result.name,
@@ -261,19 +270,19 @@ impl<'a> Comparison<'a> {
     async fn measure_one(
         &mut self,
         at: usize,
-        measurement: &Measurement,
+        load: &str,
+        workload: &Workload,
+        options: &DriveOptions,
         round: u32,
-    ) -> anyhow::Result<RunResult> {
+    ) -> anyhow::Result<(RunResult, DriveResult)> {
         // Check first for a server that has exited, because it would be the cause of later errors.
         self.peers.iter_mut().try_for_each(Peer::assert_alive)?;
         let all = self.peers.iter().flat_map(|peer| peer.target.processes());
-        let idle_note = idle::wait(all.collect()).await?;
-        let end = End::After(self.args.duration);
-        let options = self.options(measurement.mode, end, self.args.warmup);
+        let idle_note = idle::wait(all.collect(), self.args.keys).await?;
         let peer = &mut self.peers[at];
         let target: Arc<dyn Target> =
             Arc::new(VerifyingTarget::new(Arc::clone(&peer.target), self.args.value_size));
-        let name = format!("{} {}", peer.kind.name(), measurement.name());
+        let name = format!("{} {load}", peer.kind.name());
         let context = RunContext {
             name: name.clone(),
             round,
@@ -282,13 +291,13 @@ impl<'a> Comparison<'a> {
             revision: self.revision.clone(),
             shards: peer.shards(),
         };
-        let measured = measure(&target, &measurement.workload, &options, &context).await;
+        let measured = measure(&target, workload, options, &context).await;
         peer.assert_alive()?;
-        let (mut result, _) = measured.with_context(|| format!("cannot measure {name}"))?;
+        let (mut result, driven) = measured.with_context(|| format!("cannot measure {name}"))?;
         // Use the store's own name: two stores may be the same program.
         result.target.name = peer.kind.name().to_owned();
         result.notes.extend(idle_note);
-        Ok(result)
+        Ok((result, driven))
     }
 }
 

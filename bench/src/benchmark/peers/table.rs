@@ -17,7 +17,7 @@ pub fn render(document: &Document, width: u16) -> String {
 
 /// An explanation of the columns.
 fn legend(document: &Document) -> String {
-    let Some(RunResult { settings, .. }) = document.results.first() else { return String::new() };
+    let Some(RunResult { settings, .. }) = document.results.last() else { return String::new() };
     let rounds = document.results.iter().map(|result| result.round).max().unwrap_or(1);
     format!(
         "{} keys, values of {} B, {:.0} s each, {rounds} round(s), medians. Two latencies are those of \

@@ -49,7 +49,7 @@ pub struct SizeArgs {
     #[arg(long, value_name = "SIZE", default_value = "2GiB")]
     memory: Size,
     /// The phases in their order, each as NAME:THREADS:TIME with optional threads and time, such as
-    /// get:16:30s. The default has all names.
+    /// get:16:30s. The default has all names but bulk-load.
     #[arg(long, value_delimiter = ',', default_value = PHASES)]
     phases: Vec<Phase>,
     /// Turn off automatic splits.
@@ -91,8 +91,9 @@ impl SizeArgs {
 ///
 /// If memory cannot be limited, a process ends, a request fails for good, or a reply is wrong.
 pub async fn run(args: &SizeArgs) -> anyhow::Result<()> {
-    let loads_first = args.phases.first().is_some_and(|phase| phase.kind == Kind::Load);
-    ensure!(loads_first, "the store starts empty: begin --phases with load");
+    let loads_first =
+        args.phases.first().is_some_and(|phase| matches!(phase.kind, Kind::Load | Kind::BulkLoad));
+    ensure!(loads_first, "the store starts empty: begin --phases with load or bulk-load");
     let names_servers = args.servers.binary.is_some() || !args.servers.server_args.is_empty();
     ensure!(args.cluster.is_some() || !names_servers, "--binary and --server-arg need --cluster");
     let (count, bytes) = (args.cluster.unwrap_or(1), args.memory.get());
@@ -120,11 +121,12 @@ async fn run_phases(args: &SizeArgs, groups: Option<&MemoryGroups>) -> anyhow::R
     for phase in &args.phases {
         let measured = testbed.measure(phase).await;
         let (outcome, costs) = measured.with_context(|| format!("phase {}", phase.name))?;
-        if matches!(phase.kind, Kind::Load | Kind::Put | Kind::Batch | Kind::Split) {
+        if matches!(phase.kind, Kind::Load | Kind::BulkLoad | Kind::Put | Kind::Batch | Kind::Split)
+        {
             written_rows += outcome.operations;
         }
         let per = match phase.kind {
-            Kind::Load | Kind::Put | Kind::Batch | Kind::FullScan => {
+            Kind::Load | Kind::BulkLoad | Kind::Put | Kind::Batch | Kind::FullScan => {
                 (outcome.operations as f64, "row")
             }
             Kind::Get | Kind::Absent => (outcome.operations as f64, "get"),

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 pub(super) enum Kind {
     Load,
+    BulkLoad,
     Rest,
     Get,
     Absent,
@@ -44,7 +45,7 @@ impl FromStr for Phase {
             Kind::Load => (true, 0),
             Kind::Get | Kind::Absent | Kind::Scan | Kind::Put | Kind::Batch => (true, 10),
             Kind::Split => (true, 3),
-            Kind::FullScan | Kind::Restart => (false, 0),
+            Kind::BulkLoad | Kind::FullScan | Kind::Restart => (false, 0),
             Kind::Rest => (false, 600),
             Kind::Idle => (false, 60),
         };

@@ -98,7 +98,7 @@ impl Client {
             let asked = Instant::now();
             let is_done = match phase.kind {
                 Kind::Load => turn * batch >= rows.count,
-                Kind::FullScan => turn > 0,
+                Kind::BulkLoad | Kind::FullScan => turn > 0,
                 Kind::Restart => turn >= RESTART_ROWS,
                 Kind::Split => false,
                 _ => operations > 0 && asked - begun >= phase.time,
@@ -110,6 +110,10 @@ impl Client {
                 Kind::Load => {
                     let positions = turn * batch..rows.count.min((turn + 1) * batch);
                     self.write(&positions.map(|at| rows.shuffled(at)).collect::<Vec<_>>())?
+                }
+                Kind::BulkLoad => {
+                    let ranks = (0..rows.count).map(|at| rows.shuffled(at));
+                    self.engine.load(ranks.map(|it| (rows.key(it), rows.value(it))), |_| {})?.rows
                 }
                 Kind::Batch => self.write(&[(); BATCH_ROWS].map(|()| any()))?,
                 Kind::Put | Kind::Split => self.write(&[any()])?,

@@ -25,7 +25,7 @@ const ASPECTS: [(&str, &[&str]); 3] = [
     ("shard/raft/src/", &["log", "quorum", "replication", "role"]),
     // The checkpoint thread, which also runs the steps of an import.
     ("shard/storage/src/store/", &["checkpoint", "transfer"]),
-    // A request, whose attempt may be a transaction, each step of which is a request again.
+    // A request, whose attempt may be a transaction, each step of which is a request again. So is a parcel.
     ("router/src/route/", &["parcel", "pending", "transaction"]),
 ];
 

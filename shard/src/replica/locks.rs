@@ -150,7 +150,12 @@ impl BlockedRequest {
 impl LeaderLocks {
     /// True if any request is still waiting for its reply.
     pub(super) fn has_waiting(&self) -> bool {
-        !self.ends.is_empty() || !self.waiting.is_empty()
+        !self.ends.is_empty() || self.has_blocked()
+    }
+
+    /// True if requests wait for a lock.
+    pub(super) fn has_blocked(&self) -> bool {
+        !self.waiting.is_empty()
     }
 
     fn is_overdue(&self, id: TransactionId) -> bool {
@@ -275,7 +280,10 @@ impl Replica {
         request: Request,
         effects: &mut Effects,
     ) -> Option<Request> {
-        let Operation::Write(write) = &request.operation else { return Some(request) };
+        // A follower knows the locks too, but resumes nobody. It refuses the write when it tries to propose it.
+        let (Operation::Write(write), true) = (&request.operation, self.leads()) else {
+            return Some(request);
+        };
         let mut blocker = self.blocker(write);
         if let Some(lock) = write.as_lock() {
             let is_first = !self.machine.transactions().locks().has(lock.transaction.id());
@@ -327,7 +335,7 @@ impl Replica {
         if now.instant >= request.entered + CALL_WAITS_MAX && !self.locks.is_long(holder) {
             // On `Locked`, the router runs the call as a transaction, under the same request id.
             answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
-        } else if self.machine.transactions().locks().has(holder) {
+        } else if self.leads() && self.machine.transactions().locks().has(holder) {
             self.locks.wait_for_lock(holder, BlockedRequest::Write(request), effects);
         } else {
             self.resume(vec![BlockedRequest::Write(request)]);

@@ -345,7 +345,8 @@ impl Replica {
 
     /// Frees the entries that a follower has applied. Each is a slice of a connection's read buffer, so the cached log of
     /// a quiet shard would keep the traffic of all other shards in memory.
-    pub(crate) fn release_received_entries(&mut self) {
+    #[doc(hidden)]
+    pub fn release_received_entries(&mut self) {
         if self.raft.role() == flotilla_raft::Role::Follower {
             self.raft.evict_applied();
         }
@@ -617,6 +618,10 @@ impl Replica {
         debug_assert!(
             !self.waiters.has_queues() || self.leads() || self.raft.has_ready(),
             "clients block only at the leader"
+        );
+        debug_assert!(
+            !self.locks.has_blocked() || self.leads() || self.raft.has_ready(),
+            "requests wait for locks only at the leader"
         );
     }
 

@@ -377,6 +377,18 @@ fn at_a_follower_a_read_of_bounded_age_is_sent_to_the_leader_and_a_local_one_pas
 }
 
 #[test]
+fn a_follower_sends_writes_of_a_locked_key_to_the_leader() {
+    let mut shard = Shard::holding_b();
+    shard.group.pass(200 * MS);
+    let (follower, leader) = (shard.follower(), Some(NodeId(shard.leader)));
+    for write in [put("b", "new"), lock_waiting(2, &["b"]), lock(3, &["b"]), call("b")] {
+        let waiter = shard.group.request(follower, Operation::Write(write), 5000 * MS);
+        shard.group.pass(50 * MS);
+        assert_eq!(refused(waiter), Refusal::NotLeader { leader });
+    }
+}
+
+#[test]
 fn a_script_neither_reads_nor_writes_a_locked_key() {
     let mut shard = Shard::holding_b();
     let waiting = ["b", "search"].map(|text| shard.waiting_write(call(text)));

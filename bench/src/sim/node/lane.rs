@@ -265,6 +265,7 @@ impl Incarnation {
         }
         if hosted.replica.needs_turn() {
             hosted.replica.turn(now, &mut effects);
+            hosted.replica.release_received_entries();
         }
         hosted.postponed.note(&hosted.replica);
         sim.add("entries with several writes", bundles_in(&effects));

@@ -1,6 +1,6 @@
 //! Bulk loads: order, progress, memory, and what is stored after an error.
 
-use crate::kit::{open_blocking, start_engine, temporary_builder};
+use crate::kit::{REQUEST_TIMEOUT, metric_sum, open_blocking, start_engine, temporary_builder};
 use flotilla::{Engine, Error, LoadError};
 use flotilla_engine::host::Host;
 use futures_util::{StreamExt, stream};
@@ -62,7 +62,7 @@ async fn an_invalid_row_ends_a_load_after_all_rows_before_it() {
 async fn a_client_continues_its_load_where_a_full_disk_has_stopped_it() {
     let node = start_engine(temporary_builder().split_at(["01000", "02000"])).await;
     let address = node.listen("127.0.0.1:0".parse().unwrap()).unwrap();
-    let db = Engine::connect([address.to_string()]).await.unwrap();
+    let db = Engine::connect([address.to_string()]).await.unwrap().with_timeout(REQUEST_TIMEOUT);
     let set_full = |is_full| node.lanes().unwrap().set_disk_full(is_full);
     let rows = |first| stream::iter(first..3000).map(|it| row(it, 3000));
     let error = db.load_stream(rows(0), |_| set_full(true)).await.unwrap_err();
@@ -76,7 +76,7 @@ async fn a_client_continues_its_load_where_a_full_disk_has_stopped_it() {
     let (loader, rest) = (db.clone(), rows(error.stored.rows));
     tokio::spawn(async move { loader.load_stream(rest, |_| {}).await }).await.unwrap().unwrap();
     assert_eq!(db.count(..).await, Ok(3000));
-    assert_eq!(crate::kit::metric_sum(&db, "flotilla_router_transactions_total"), 0.0);
+    assert_eq!(metric_sum(&db, "flotilla_router_transactions_total"), 0.0);
     db.shutdown().await.unwrap();
     node.shutdown().await.unwrap();
 }

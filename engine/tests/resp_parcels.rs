@@ -28,6 +28,7 @@ fn start() -> Served {
     let served = Served::in_memory(&["m"]);
     eventually("the shards are upgraded", || {
         served.engine.upgrade_status()[0].shards == FORMATS[1]
+            && served.engine.router().cluster().has_format(FORMATS[1])
     });
     served
 }
@@ -138,7 +139,7 @@ fn parcels_keep_their_place_in_a_pipeline_whose_leader_is_killed() {
         for node in &others {
             node.lanes().unwrap().transfer_if_ready(shard.group, NodeId(1));
         }
-        shard.leader == Some(NodeId(1))
+        shard.leader == Some(NodeId(1)) && others[0].router().cluster().has_format(FORMATS[1])
     });
     for round in 0..ROUNDS {
         client.write(sets("a", round * 10) + "INCR a0\r\nINCR a15\r\nINCR rounds\r\n");
@@ -150,6 +151,7 @@ fn parcels_keep_their_place_in_a_pipeline_whose_leader_is_killed() {
             leader.signal(rustix::process::Signal::KILL);
         }
     }
+    assert!(metric_sum(&others[0], "flotilla_router_parcel_requests") > 0.0);
     drop(server);
     runtime.block_on(shut_down(others));
 }

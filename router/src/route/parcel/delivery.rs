@@ -116,11 +116,12 @@ impl Delivery {
 
     /// Gives each caller its share. Nothing is retried for the sake of callers that have dropped their futures.
     pub(super) async fn finish(mut self) {
-        let result =
-            poll_fn(|context| match self.callers.senders.iter().all(oneshot::Sender::is_closed) {
+        let result = poll_fn(|context| {
+            match self.callers.senders.iter_mut().all(|it| it.poll_closed(context).is_ready()) {
                 true => Poll::Ready(None),
                 false => Pin::new(&mut self.pending).poll(context).map(Some),
-            });
+            }
+        });
         let Some(result) = result.await else { return };
         match result {
             Ok(answer) => self.callers.answer(answer),

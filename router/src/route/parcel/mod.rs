@@ -34,7 +34,7 @@ use flotilla_shard::request::{OperationKind, Target};
 use flotilla_shard::{FORMAT_21, GroupId, Operation};
 use foldhash::fast::FixedState;
 use futures_util::future::Either;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::contents::Contents;
 use self::delivery::{Callers, Delivery};
@@ -214,6 +214,7 @@ impl Router {
         if deadline.max(parcel.first_deadline) - deadline.min(parcel.first_deadline)
             > DEADLINE_SPREAD_MAX
         {
+            send_early(core, stripe, at);
             return Err(operation);
         }
         parcel.deadline = parcel.deadline.max(deadline);
@@ -227,15 +228,18 @@ impl Router {
                 drop(stripe);
                 core.spawn(Dispatch { core: core.clone(), address: Some(address) }.run());
             }
-            ITEMS_MAX => {
-                let delivery = stripe.send(core, at);
-                drop(stripe);
-                core.spawn(delivery.finish());
-            }
+            ITEMS_MAX => send_early(core, stripe, at),
             _ => {}
         }
         Ok(item)
     }
+}
+
+/// Sends the parcel at this position before its task has run, so that later requests can open another.
+fn send_early(core: &RouterCore, mut stripe: MutexGuard<'_, Stripe>, at: usize) {
+    let delivery = stripe.send(core, at);
+    drop(stripe);
+    core.spawn(delivery.finish());
 }
 
 /// Sends the open parcels of programs that `write`, which is about to leave for `group`, must not overtake.

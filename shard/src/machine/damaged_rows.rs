@@ -14,7 +14,7 @@
 //! * The command counts as applied: a retry has no effect.
 //!
 //! What is absent: commands that are refused before they are proposed, because they need a damaged row
-//! (`replica::writes`).
+//! (`replica::row_checks`).
 
 use super::execution::{Execution, MissingRows, ResolvedExpiry};
 use super::{Fetched, Machine};

@@ -9,7 +9,10 @@
 //! | `effects`, `jobs` | the interface: events in, effects out; the effects that run on other threads |
 //! | `start` | options, and the state on disk from which a replica starts |
 //! | `consensus` | driving Raft: messages, `Ready`, role changes, applying committed entries |
+//! | `dispatch`, `queues` | the arrival of a request; all places where it may wait |
 //! | `writes`, `reads`, `calls` | the three kinds of requests, from arrival to reply |
+//! | `row_checks` | the rows that a sole voter reads before it proposes writes |
+//! | `upgrade` | the upgrade of the shard's format |
 //! | `locks` | waiting for the locks of transactions over several shards |
 //! | `watchers`, `waiters` | long polls for changes; clients blocked on a key |
 //! | `backup` | consistent backup points over all shards |
@@ -51,6 +54,7 @@ mod chores;
 mod compaction;
 mod comparison;
 mod consensus;
+mod dispatch;
 pub mod effects;
 mod events;
 mod expiry;
@@ -63,12 +67,15 @@ mod lost_files;
 mod membership;
 mod orphan_pins;
 mod preflush;
+mod queues;
 mod quiescence;
 mod read_clock;
 mod read_points;
 pub mod reads;
+mod row_checks;
 mod start;
 mod sweep;
+mod upgrade;
 mod waiters;
 mod watchers;
 pub mod writes;
@@ -95,7 +102,6 @@ use flotilla_storage::store::{Frozen, View};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Instant;
 
 pub use consensus::Inspector;
 pub use locks::OverdueTransaction;
@@ -120,11 +126,11 @@ use membership::Membership;
 use quiescence::Quiescence;
 use read_points::ReadPoints;
 use reads::{Freshness, UnconfirmedRead};
+use row_checks::RowChecks;
 use sweep::PageSweep;
+use upgrade::FormatProposal;
 use waiters::Waiters;
 use watchers::Watchers;
-use writes::FormatProposal;
-use writes::RowChecks;
 
 /// The reason to replace rows whose damage the store has reported.
 const DAMAGE_FOUND: &str = "the store found damaged rows";
@@ -654,34 +660,6 @@ impl Replica {
         }
     }
 
-    /// Completes all waiting requests: the node is stopping.
-    pub fn close(&mut self, effects: &mut Effects) {
-        self.answer_all(&Refusal::Shutdown, effects);
-    }
-
-    /// Completes all waiting requests. Proposed writes may still take effect, all others certainly
-    /// do not.
-    fn answer_all(&mut self, refusal: &Refusal, effects: &mut Effects) {
-        self.revoke_grant();
-        self.read_points.end_holds();
-        self.read_points.pins.clear();
-        self.watchers.refuse_all(refusal, effects);
-        self.waiters.refuse_all(refusal, &mut self.machine, effects);
-        for waiting in self.proposals.drain() {
-            let refusal = Refusal::Timeout { maybe_committed: true };
-            refuse(waiting.reply, waiting.permit, refusal, effects);
-        }
-        let unconfirmed = self.unconfirmed.drain(..).map(|unconfirmed| unconfirmed.read);
-        for read in self.reads.drain().into_iter().chain(unconfirmed) {
-            refuse(read.reply, read.permit, refusal.clone(), effects);
-        }
-        for request in self.queued_writes.drain(..) {
-            refuse(request.reply, request.permit, refusal.clone(), effects);
-        }
-        self.calls.refuse_all(refusal, effects);
-        self.locks.reset(refusal, effects);
-    }
-
     /// Makes this replica suspect: it may have forgotten a vote or an entry that it acknowledged,
     /// so it no longer takes part.
     fn suspect(&mut self, effects: &mut Effects) {
@@ -761,27 +739,5 @@ impl Replica {
     pub fn is_due(&self, now: &Now) -> bool {
         self.next_tick() <= now.time
             || self.waiting_until(now.instant).is_some_and(|until| until <= now.instant)
-    }
-
-    /// The time at which this replica's waiting requests need a tick; `None` if no request waits. A
-    /// time in the past means that every tick is needed.
-    pub fn waiting_until(&self, now: Instant) -> Option<Instant> {
-        let needs_ticks = !self.reads.is_empty()
-            || !self.queued_writes.is_empty()
-            || self.calls.has_waiting()
-            || self.locks.has_waiting()
-            || (self.apply_queue.is_pausing() || self.holds_apply) && !self.suspect;
-        if needs_ticks { Some(now) } else { self.proposals.deadline_min() }
-    }
-
-    /// True if a request has a deadline that may pass, or rows that could not be read are to be
-    /// read again.
-    pub fn has_waiting(&self) -> bool {
-        !self.proposals.is_empty()
-            || !self.reads.is_empty()
-            || !self.queued_writes.is_empty()
-            || self.calls.has_waiting()
-            || self.locks.has_waiting()
-            || (self.apply_queue.is_pausing() || self.holds_apply) && !self.suspect
     }
 }

@@ -1,11 +1,6 @@
-//! Writes, from the request to the proposal, and the checks that all requests pass first.
+//! Writes, from the request to the proposal.
 //!
 //! Writes are queued until the end of the turn. Small ones that wait together are proposed as one entry, a [`Bundle`].
-//!
-//! While a replica is the sole voter, it reads the rows that a write needs before it proposes the write ([`RowChecks`]).
-//! If such a row is damaged, no other replica can repair it, and the write must fail. It has to fail before it is in the
-//! log, because learners and later replicas apply the log to intact rows and would succeed. With several voters nothing is
-//! read ahead: a leader that meets a damaged row when it applies an entry steps down, and is rebuilt.
 //!
 //! Invariants:
 //!
@@ -16,39 +11,25 @@
 //!   store can sustain (`throttle`), and are refused while the disk is full.
 //! * The writes of a shard keep their order while they wait: a lock is not released before the
 //!   writes that it protects.
-//! * A write fails for a damaged row only when all entries before it are applied. So no earlier
-//!   attempt of it can still take effect, and no earlier write repairs the row.
-//! * A format is proposed only after every node of the cluster has marked its data directory for
-//!   it.
 //!
-//! What is absent: outcomes (`consensus`), serving reads (`reads`), and rows that are found damaged after the proposal
-//! (`machine::damaged_rows`).
+//! What is absent: reading rows before a proposal (`row_checks`), and outcomes (`consensus`).
 
 pub mod absent_keys;
 pub mod proposals;
 
 use super::{ENTRY_OVERHEAD_BYTES, Replica, ReplicaOptions};
 use crate::command::{
-    BUNDLED_BYTES_MAX, BUNDLED_WRITES_MAX, Bundle, Change, Command, CommandFailure, Guard,
-    HandoverOutcome, HandoverStep, Origin, TransactionStep, Write, WriteOutcome,
+    BUNDLED_BYTES_MAX, BUNDLED_WRITES_MAX, Bundle, Command, Guard, HandoverOutcome, HandoverStep,
+    Origin, TransactionStep, Write, WriteOutcome,
 };
 use crate::descriptor::META_GROUP;
-use crate::format::{FORMAT_10, FORMAT_19, FORMAT_20, FORMAT_21, Format};
-use crate::machine::sessions::SessionLookup;
-use crate::machine::{Fetched, is_lost, lost_row};
-use crate::replica::effects::{Effects, Now, RowRead, RowsUnread, answer, refuse};
-use crate::replica::reads::ReadRequest;
-use crate::request::{
-    Answer, CutStep, DISSOLVED, Operation, ReadPointStep, Refusal, Request, Target,
-};
-use bytes::Bytes;
+use crate::format::{FORMAT_10, FORMAT_19};
+use crate::replica::effects::{Effects, Now, answer, refuse};
+use crate::request::{Answer, Operation, Refusal, Request};
 use flotilla_mutation::{Mutation, planted};
-use flotilla_raft::{self as raft, Index, ReplicaId, Term, Time};
-use flotilla_storage::store::Lookup;
+use flotilla_raft as raft;
 use proposals::{PendingProposal, ProposalId};
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 /// An absence version carries, above its log index, a mark of the log that it refers to. These are
 /// the mark's bit position and the number of distinct marks.
@@ -61,196 +42,7 @@ const WRITE_OVERHEAD_BYTES: usize = 48;
 /// Writes larger than this get a log entry of their own, since they gain little from sharing one.
 const BUNDLED_WRITE_BYTES_MAX: u64 = 8 << 10;
 
-/// The most keys whose rows are read at the same time for queued writes.
-const CHECKED_KEYS_MAX: usize = 256;
-
-/// Once the rows that were read for writes have this size, further reads wait until these writes are applied.
-const CHECKED_BYTES_MAX: usize = 1 << 20;
-
-/// The most row reads in flight for queued writes. At this limit, newly arriving writes are not
-/// checked.
-const ROW_READS_MAX: usize = 2;
-
-/// The most queued writes that are checked behind a write that waits for its rows.
-const LOOK_AHEAD_WRITES: usize = 256;
-
-/// The pause after rows could not be read.
-const ROW_READ_PAUSE: Duration = Duration::from_millis(20);
-
-/// This bit is set in the serials of row reads for queued writes, and clear in those of the apply
-/// queue.
-const OWN_SERIALS: u64 = 1 << 63;
-
-/// True for the steps of backups and read points that do not choose rows, and so hold whichever keys the shard has.
-fn is_past_pin(operation: &Operation) -> bool {
-    match operation {
-        Operation::Cut { step: CutStep::ReadPoint(step), .. } => step.is_past_pin(),
-        Operation::Cut { step, .. } => {
-            !matches!(step, CutStep::Pin | CutStep::LockedPageBack { .. })
-        }
-        _ => false,
-    }
-}
-
-/// The result of checking which rows the queued writes need before they can be proposed.
-#[derive(Default)]
-struct NeededRows {
-    /// Number of writes at the front of the queue that can be proposed now.
-    ready: usize,
-    /// The keys of needed rows that are not being read yet, in the order of the writes.
-    keys: Vec<Bytes>,
-    /// The number of writes that wait for rows.
-    waiting: usize,
-    /// The first write after the ready ones needs a damaged row.
-    is_damaged: bool,
-}
-
-/// The row reads by which a sole voter checks queued writes before it proposes them.
-#[derive(Default)]
-pub(super) struct RowChecks {
-    /// The number of reads so far.
-    reads: u64,
-    /// The reads in flight, by serial.
-    reading: BTreeMap<u64, PendingRowRead>,
-    /// The earliest time for the next row read, after a read has failed.
-    retry_at: Time,
-    /// One of the rows is damaged, so rows are read one by one to find it.
-    one_by_one: bool,
-    /// The number of queued writes that wait for rows, as far as they were checked.
-    waiting: usize,
-    /// The end of the log when the first queued write began to wait for rows. Earlier writes have freed theirs once it is
-    /// applied.
-    earlier_writes_end: Option<Index>,
-}
-
-/// A row read in flight.
-struct PendingRowRead {
-    keys: Vec<Bytes>,
-    /// The index of the last freeze before the read. A later freeze makes its result stale.
-    frozen_through: Index,
-}
-
-impl RowChecks {
-    /// True if the read with this serial is for queued writes.
-    pub(super) fn is_own(serial: u64) -> bool {
-        serial & OWN_SERIALS != 0
-    }
-
-    /// The number of queued writes that wait for rows.
-    pub(super) fn waiting(&self) -> usize {
-        if self.reading.is_empty() { 0 } else { self.waiting }
-    }
-
-    /// The number of keys whose rows are being read.
-    fn under_way(&self) -> usize {
-        self.reading.values().map(|reading| reading.keys.len()).sum()
-    }
-
-    fn is_reading(&self, key: &Bytes) -> bool {
-        self.reading.values().any(|reading| reading.keys.binary_search(key).is_ok())
-    }
-}
-
-/// A proposal to upgrade the shard's format. One per term is enough: a leader loses no entry of its
-/// own term.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct FormatProposal {
-    term: Term,
-    format: Format,
-}
-
 impl Replica {
-    pub(super) fn request(&mut self, now: &Now, request: Request, effects: &mut Effects) {
-        let request = match &self.orphan_pins {
-            Some(orphans) if is_past_pin(&request.operation) => {
-                let Some(request) = orphans.serve(now, request, effects) else { return };
-                request
-            }
-            _ => request,
-        };
-        // This comes before the refusals, because a router's map is outdated for as long as pieces keep leaving.
-        if matches!(request.operation.as_read_point(), Some(ReadPointStep::Prepare))
-            && self.gives_keys_of(&request.operation)
-        {
-            self.read_points.handover_hold.want();
-        }
-        if let Some(refusal) = self.refusal(now, &request) {
-            refuse(request.reply, request.permit, refusal, effects);
-        } else if matches!(request.operation, Operation::Write(Write::Call(_))) {
-            self.call(request);
-        } else if matches!(&request.operation, Operation::Write(write) if write.ends_transaction())
-        {
-            self.locks.ends.push_back(request);
-        } else if request.operation.is_write() {
-            // Proposed at the end of the turn, together with the writes that arrive meanwhile.
-            self.queued_writes.push_back(request);
-        } else if matches!(request.operation, Operation::Wait(_)) {
-            if !self.leads() {
-                return refuse(
-                    request.reply,
-                    request.permit,
-                    self.not_leader(self.raft.leader()),
-                    effects,
-                );
-            }
-            self.waiters.serve(now, request, &mut self.machine, self.options.retry_after, effects);
-        } else {
-            let consistency = request.consistency;
-            let read = ReadRequest::of(request);
-            match &read.operation {
-                Operation::Cut { step: CutStep::ReadPoint(_), .. } => {
-                    self.read_point_step(now, read, effects);
-                }
-                Operation::Cut { .. } => self.backup_step(now, read, effects),
-                _ => self.read(now, consistency, read, effects),
-            }
-        }
-    }
-
-    /// The reason to refuse a request, as far as that can be decided without Raft.
-    fn refusal(&self, now: &Now, request: &Request) -> Option<Refusal> {
-        let descriptor = self.machine.descriptor();
-        if self.membership.has_ended {
-            // Not `Suspect`: a router that takes this for the only replica would report data loss.
-            return Some(Refusal::GroupNotFound);
-        }
-        if self.suspect {
-            return Some(Refusal::Suspect);
-        }
-        if self.is_replacing_rows() {
-            return Some(Refusal::Damaged);
-        }
-        if request.deadline <= now.instant {
-            return Some(Refusal::Timeout { maybe_committed: false });
-        }
-        // For a range request, client and shard must agree on the version of the shard's range.
-        let names_range = matches!(request.operation.target(), Target::Range(_));
-        if names_range
-            && !is_past_pin(&request.operation)
-            && request.epoch.version != descriptor.epoch.version
-        {
-            return Some(Refusal::EpochMismatch { descriptors: vec![descriptor.clone()] });
-        }
-        self.out_of_range(&request.operation)
-    }
-
-    /// The refusal for an operation with keys that the shard does not have, or no longer.
-    pub(super) fn out_of_range(&self, operation: &Operation) -> Option<Refusal> {
-        let descriptor = self.machine.descriptor();
-        let has = |key: &[u8]| self.machine.shard().is_within(key, &descriptor.range);
-        let is_inside = match operation.target() {
-            Target::Range(range) => is_past_pin(operation) || self.machine.has_range(range),
-            Target::Keys(keys) => keys.iter().all(|key| has(key)),
-            Target::Write(write) => {
-                let mut is_inside = true;
-                write.for_each_key(|key| is_inside &= has(key));
-                is_inside
-            }
-        };
-        let is_inside = is_inside || planted(Mutation::ReadGivenKeys) && !operation.is_write();
-        (!is_inside).then(|| Refusal::OutOfRange { descriptor: descriptor.clone() })
-    }
-
     /// Proposes queued writes, unless they wait for a merge, a new leader is not settled yet, or a
     /// backup holds them. A replica that does not lead refuses them at once in any state. Returns true
     /// if anything was proposed.
@@ -526,29 +318,6 @@ impl Replica {
         usize::try_from(bytes_max).unwrap_or(usize::MAX)
     }
 
-    /// Refuses all requests whose deadline has passed.
-    pub(super) fn expire(&mut self, now: &Now, effects: &mut Effects) {
-        self.proposals.expire(now.instant, |late| {
-            let refusal = Refusal::Timeout { maybe_committed: true };
-            refuse(late.reply, late.permit, refusal, effects);
-        });
-        self.reads.expire(now.instant, |late| {
-            let refusal = Refusal::Timeout { maybe_committed: false };
-            refuse(late.reply, late.permit, refusal, effects);
-        });
-        self.expire_calls(now, effects);
-        if self.queued_writes.iter().any(|request| request.deadline <= now.instant) {
-            let (late, waiting) = std::mem::take(&mut self.queued_writes)
-                .into_iter()
-                .partition::<Vec<_>, _>(|request| request.deadline <= now.instant);
-            self.queued_writes = waiting.into();
-            for late in late {
-                let refusal = Refusal::Timeout { maybe_committed: false };
-                refuse(late.reply, late.permit, refusal, effects);
-            }
-        }
-    }
-
     pub(super) fn write_refusal(&self, error: raft::ProposeError) -> Refusal {
         match error {
             raft::ProposeError::NotLeader { leader } => self.not_leader(leader),
@@ -561,11 +330,6 @@ impl Replica {
             }
             raft::ProposeError::Empty => unreachable!("a command is never empty"),
         }
-    }
-
-    pub(super) fn not_leader(&self, leader: Option<ReplicaId>) -> Refusal {
-        let leader = leader.filter(|leader| *leader != self.id);
-        Refusal::NotLeader { leader: leader.and_then(|leader| self.node_of(leader)) }
     }
 
     /// How many of the next queued writes can share an entry.
@@ -650,191 +414,5 @@ impl Replica {
                 false
             }
         }
-    }
-
-    /// The number of writes at the front of the queue that may be proposed now. Starts reading the
-    /// rows that the remaining writes need.
-    fn checked_writes(&mut self, now: &Now, effects: &mut Effects) -> usize {
-        if self.has_other_voters() || !self.leads() {
-            return self.queued_writes.len();
-        }
-        if self.row_checks.reading.len() >= ROW_READS_MAX {
-            return 0;
-        }
-        loop {
-            let needed = self.needed_rows();
-            self.row_checks.waiting = needed.waiting;
-            if needed.is_damaged && needed.ready == 0 && self.has_applied_all() {
-                if let Some(request) = self.queued_writes.pop_front() {
-                    self.fail_for_damage(request, effects);
-                }
-                continue;
-            }
-            let end = &mut self.row_checks.earlier_writes_end;
-            *end = (needed.ready == 0).then(|| end.unwrap_or(self.raft.last().index));
-            if needed.keys.is_empty() || self.may_read_ahead() {
-                self.read_needed(now, needed.keys, effects);
-            }
-            return needed.ready;
-        }
-    }
-
-    /// True if more rows fit into memory, or if waiting would free none.
-    fn may_read_ahead(&mut self) -> bool {
-        let last = self.raft.last().index;
-        let end = self.row_checks.earlier_writes_end.map_or(last, |end| end.min(last));
-        let is_idle = self.row_checks.reading.is_empty() && self.apply_queue.applied().index >= end;
-        let rows = self.apply_queue.read_before().values().flatten();
-        is_idle || rows.map(|row| row.value.len()).sum::<usize>() < CHECKED_BYTES_MAX
-    }
-
-    fn read_needed(&mut self, now: &Now, keys: Vec<Bytes>, effects: &mut Effects) {
-        let checks = &mut self.row_checks;
-        let under_way = checks.under_way();
-        if keys.is_empty() && under_way == 0 {
-            checks.one_by_one = false;
-        }
-        let room = if checks.one_by_one { 1 } else { CHECKED_KEYS_MAX };
-        let keys: Vec<Bytes> = keys.into_iter().take(room.saturating_sub(under_way)).collect();
-        if keys.is_empty() || now.time < checks.retry_at {
-            return;
-        }
-        checks.reads += 1;
-        let (serial, frozen_through) = (OWN_SERIALS | checks.reads, self.frozen_through);
-        checks.reading.insert(serial, PendingRowRead { keys: keys.clone(), frozen_through });
-        let view = self.machine.shard().view();
-        effects.row_reads.push(RowRead { group: self.group, serial, view, keys });
-    }
-
-    pub(super) fn has_applied_all(&self) -> bool {
-        self.apply_queue.applied().index == self.raft.last().index
-    }
-
-    fn needed_rows(&mut self) -> NeededRows {
-        let known = self.apply_queue.read_before();
-        let (shard, value_bytes_max) = (self.machine.shard(), self.options.value_bytes_max);
-        let (mut needed, mut seen) = (NeededRows::default(), BTreeSet::new());
-        let room = CHECKED_KEYS_MAX.saturating_sub(self.row_checks.under_way());
-        for (at, request) in self.queued_writes.iter().enumerate() {
-            let Operation::Write(write) = &request.operation else { continue };
-            let (mut waits, mut may_fail) = (false, false);
-            write.for_each_read(&mut |key| {
-                // A write with many cold rows is checked again for each row read, so stop looking
-                // up keys once a read is full.
-                let has_enough = waits && needed.keys.len() >= room;
-                if !has_enough && matches!(shard.lookup(key), Lookup::Below) {
-                    match known.get(key) {
-                        Some(row) => may_fail |= row.as_ref().is_some_and(is_lost),
-                        None => {
-                            waits = true;
-                            if !self.row_checks.is_reading(key) && seen.insert(key.clone()) {
-                                needed.keys.push(key.clone());
-                            }
-                        }
-                    }
-                }
-            });
-            needed.waiting += usize::from(waits);
-            if needed.waiting == 0 {
-                if may_fail && self.machine.needs_lost(write, known, value_bytes_max) {
-                    needed.is_damaged = true;
-                    break;
-                }
-                needed.ready += 1;
-            } else if needed.keys.len() >= room || at >= needed.ready + LOOK_AHEAD_WRITES {
-                break;
-            }
-        }
-        needed
-    }
-
-    /// Fails a write that needs a damaged row. If an earlier attempt was applied while the row was
-    /// intact, its reply is returned instead.
-    fn fail_for_damage(&self, request: Request, effects: &mut Effects) {
-        assert!(self.has_applied_all(), "an earlier entry could repair the row");
-        if request.is_parcel_of_writes() {
-            return refuse(request.reply, request.permit, DISSOLVED, effects);
-        }
-        let outcome = match self.machine.look_up(&request.origin) {
-            SessionLookup::Never => WriteOutcome::Failed(CommandFailure::RowDamaged),
-            SessionLookup::Answered(outcome) => outcome.clone(),
-            SessionLookup::Refused(failure) => WriteOutcome::Failed(failure),
-        };
-        let Request { reply, permit, .. } = request;
-        drop(permit);
-        answer(reply, Ok(Answer::Written(outcome)), effects);
-    }
-
-    /// Handles the rows for queued writes.
-    pub(super) fn rows_checked(
-        &mut self,
-        now: &Now,
-        serial: u64,
-        generation: u64,
-        rows: Result<Fetched, RowsUnread>,
-        effects: &mut Effects,
-    ) {
-        let reading = self.row_checks.reading.remove(&serial);
-        let Some(PendingRowRead { keys, frozen_through }) = reading else { return };
-        let is_outdated =
-            generation < self.machine.shard().generation() || frozen_through != self.frozen_through;
-        match rows {
-            _ if is_outdated => {}
-            Ok(rows) => self.apply_queue.read_before().extend(rows),
-            Err(RowsUnread::Damaged(error)) if self.has_other_voters() => {
-                self.rows_damaged(now, generation, &error, effects);
-            }
-            Err(RowsUnread::Damaged(error)) => match <[Bytes; 1]>::try_from(keys) {
-                Ok([key]) => {
-                    tracing::error!(group = self.group.0, %error, "a write needs a damaged row");
-                    self.has_damage = true;
-                    self.apply_queue.read_before().insert(key, Some(lost_row()));
-                }
-                Err(_) => self.row_checks.one_by_one = true,
-            },
-            Err(RowsUnread::Unavailable(error)) => {
-                tracing::error!(group = self.group.0, %error, "cannot read rows that writes need; trying again");
-                self.row_checks.retry_at = now.time + ROW_READ_PAUSE;
-            }
-        }
-    }
-
-    /// Drops the rows that no write needed after all.
-    fn forget_read_rows(&mut self) {
-        if !self.apply_queue.read_before().is_empty() && self.has_applied_all() {
-            self.apply_queue.read_before().clear();
-        }
-    }
-
-    /// Proposes `format` if this replica leads and its shard has a lower format. Call this
-    /// repeatedly until the shard is upgraded, since the leadership may change.
-    pub(super) fn raise_format(&mut self, now: &Now, format: Format) {
-        if format >= FORMAT_20 {
-            // On a new node no shard has been upgraded yet, and the first snapshot would become one
-            // long table, which is slow to divide in a split.
-            self.machine.shard().use_levels();
-        }
-        if format >= FORMAT_21 {
-            self.machine.shard().use_table_files();
-        }
-        let proposing = Some(FormatProposal { term: self.raft.term(), format });
-        let is_needed = self.machine.format() < format && self.proposed_format != proposing;
-        if !is_needed || !self.leads() || !self.is_settled() || self.is_replacing_rows() {
-            return;
-        }
-        let command = Command {
-            origin: Origin::default(),
-            stamp_ms: self.optional_stamp_ms(now),
-            value_bytes_max: self.options.value_bytes_max,
-            change: Change::RaiseFormat { format },
-        };
-        if self.raft.propose(now.time, command.encode()).is_ok() {
-            self.proposed_format = proposing;
-        }
-    }
-
-    /// The shard's format, as of the last applied entry.
-    pub fn format(&self) -> Format {
-        self.machine.format()
     }
 }

@@ -324,17 +324,10 @@ impl Replica {
         self.absent_keys = AbsentKeys::default();
         self.proposals.orphan();
         self.backup_points.end_drain();
-        self.read_points.end_holds();
         self.handover.given_at = Index(0);
         self.gifts.forget_leadership();
         self.preflush = None;
-        let refusal = self.not_leader(change.leader);
-        self.locks.reset(&refusal, effects);
-        self.watchers.refuse_all(&refusal, effects);
-        self.waiters.refuse_all(&refusal, &mut self.machine, effects);
-        for read in self.reads.take_timed() {
-            refuse(read.reply, read.permit, refusal.clone(), effects);
-        }
+        self.end_leader_waits(&self.not_leader(change.leader), effects);
         self.stop_sending(effects);
         self.membership.forget_plan();
         if change.leader.is_some() {

@@ -573,14 +573,14 @@ impl Replica {
     pub fn turn(&mut self, now: &Now, effects: &mut Effects) {
         self.needs_turn = false;
         if self.suspect {
-            return;
+            return self.check_invariants();
         }
         if self.log_cache_bytes_max != now.conditions.log_cache_bytes_max {
             self.log_cache_bytes_max = now.conditions.log_cache_bytes_max;
             let bytes_max = usize::try_from(self.log_cache_bytes_max).unwrap_or(usize::MAX);
             self.raft.limit_cache(bytes_max);
         }
-        if !self.queued_writes.is_empty() || self.calls.has_waiting() || self.locks.has_waiting() {
+        if self.has_queued_writes() {
             self.share.renew();
         }
         self.limit_preflush_writes(now);
@@ -613,6 +613,10 @@ impl Replica {
 
     /// Asserts the invariants that must hold at the end of every turn.
     fn check_invariants(&self) {
+        debug_assert!(
+            !self.suspect || !self.holds_requests(),
+            "a stopped replica holds no request"
+        );
         debug_assert!(
             self.frozen_through <= self.apply_queue.applied().index,
             "only applied entries are frozen"
@@ -719,12 +723,7 @@ impl Replica {
         self.status.publish_pages(self.machine.may_have_pages());
         self.status.publish_lock(self.oldest_lock());
         self.status.publish_format(self.machine.format());
-        self.status.publish_pending(
-            !self.proposals.is_empty()
-                || !self.queued_writes.is_empty()
-                || self.calls.has_waiting()
-                || self.locks.has_waiting(),
-        );
+        self.status.publish_pending(!self.proposals.is_empty() || self.has_queued_writes());
     }
 
     /// The events that the replica needs at once.

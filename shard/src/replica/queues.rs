@@ -1,4 +1,9 @@
 //! All queues in which requests wait in a replica, and the events that end their waiting.
+//!
+//! A request in a queue that this file forgets would hang. A new queue belongs into one of the first three functions, each of
+//! which includes the one before, and into one of the last two.
+//!
+//! Invariant: a replica that has stopped holds no request.
 
 use super::Replica;
 use super::effects::{Effects, Now, refuse};
@@ -6,26 +11,40 @@ use crate::request::Refusal;
 use std::time::Instant;
 
 impl Replica {
+    /// True if requests wait that may still add to the log.
+    pub(super) fn has_queued_writes(&self) -> bool {
+        !self.queued_writes.is_empty() || self.calls.has_waiting() || self.locks.has_waiting()
+    }
+
+    /// True if requests wait whose deadlines are checked at every tick.
+    fn has_queued_requests(&self) -> bool {
+        self.has_queued_writes() || !self.reads.is_empty()
+    }
+
+    /// True if any request waits for its reply.
+    pub(super) fn holds_requests(&self) -> bool {
+        self.has_queued_requests()
+            || !self.proposals.is_empty()
+            || !self.unconfirmed.is_empty()
+            || self.watchers.has_waiting()
+            || self.waiters.has_waiting()
+    }
+
+    fn needs_every_tick(&self) -> bool {
+        let applies_later = self.apply_queue.is_pausing() || self.holds_apply;
+        self.has_queued_requests() || applies_later && !self.suspect
+    }
+
     /// The time at which this replica's waiting requests need a tick; `None` if no request waits. A
     /// time in the past means that every tick is needed.
     pub fn waiting_until(&self, now: Instant) -> Option<Instant> {
-        let needs_ticks = !self.reads.is_empty()
-            || !self.queued_writes.is_empty()
-            || self.calls.has_waiting()
-            || self.locks.has_waiting()
-            || (self.apply_queue.is_pausing() || self.holds_apply) && !self.suspect;
-        if needs_ticks { Some(now) } else { self.proposals.deadline_min() }
+        if self.needs_every_tick() { Some(now) } else { self.proposals.deadline_min() }
     }
 
     /// True if a request has a deadline that may pass, or rows that could not be read are to be
     /// read again.
     pub fn has_waiting(&self) -> bool {
-        !self.proposals.is_empty()
-            || !self.reads.is_empty()
-            || !self.queued_writes.is_empty()
-            || self.calls.has_waiting()
-            || self.locks.has_waiting()
-            || (self.apply_queue.is_pausing() || self.holds_apply) && !self.suspect
+        !self.proposals.is_empty() || self.needs_every_tick()
     }
 
     /// Refuses all requests whose deadline has passed.
@@ -60,10 +79,8 @@ impl Replica {
     /// do not.
     pub(super) fn answer_all(&mut self, refusal: &Refusal, effects: &mut Effects) {
         self.revoke_grant();
-        self.read_points.end_holds();
         self.read_points.pins.clear();
-        self.watchers.refuse_all(refusal, effects);
-        self.waiters.refuse_all(refusal, &mut self.machine, effects);
+        self.end_leader_waits(refusal, effects);
         for waiting in self.proposals.drain() {
             let refusal = Refusal::Timeout { maybe_committed: true };
             refuse(waiting.reply, waiting.permit, refusal, effects);
@@ -76,6 +93,17 @@ impl Replica {
             refuse(request.reply, request.permit, refusal.clone(), effects);
         }
         self.calls.refuse_all(refusal, effects);
+        debug_assert!(!self.holds_requests(), "all queues are emptied");
+    }
+
+    /// Refuses the requests that only the present leadership can serve.
+    pub(super) fn end_leader_waits(&mut self, refusal: &Refusal, effects: &mut Effects) {
+        self.read_points.end_holds();
         self.locks.reset(refusal, effects);
+        self.watchers.refuse_all(refusal, effects);
+        self.waiters.refuse_all(refusal, &mut self.machine, effects);
+        for read in self.reads.take_timed() {
+            refuse(read.reply, read.permit, refusal.clone(), effects);
+        }
     }
 }

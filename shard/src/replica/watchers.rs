@@ -109,6 +109,11 @@ impl Watchers {
         self.due.unwrap_or(Time::NEVER)
     }
 
+    /// True if a watcher waits for its reply.
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// Refuses all watchers that wait.
     pub(super) fn refuse_all(&mut self, refusal: &Refusal, effects: &mut Effects) {
         self.due = None;

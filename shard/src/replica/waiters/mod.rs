@@ -214,6 +214,11 @@ impl Waiters {
         self.by_id.is_empty()
     }
 
+    /// True if a client is blocked, or its answer is still to be sent.
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.by_id.is_empty() || !self.answers.is_empty()
+    }
+
     /// True if a client waits for a key.
     pub(super) fn has_queues(&self) -> bool {
         !self.queues.is_empty()

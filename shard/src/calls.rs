@@ -29,6 +29,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub use crate::request::meaning::{DEFERRED, DEFERRED_FOR_REPLY, NO_INTERPRETER};
+
 /// Time limit for a call in a shared batch. A call that exceeds it is run again by itself.
 const SHORT: Duration = Duration::from_millis(5);
 
@@ -38,22 +40,11 @@ const BATCH_MAX: Duration = Duration::from_millis(20);
 /// The most bytes of an entry for several calls: what they write, their replies and guards.
 const BYTES_MAX: usize = 4 << 20;
 
-/// The error with which a leader refuses a call that it can neither run nor pass back, as in earlier
-/// releases. Routers of other nodes match on this exact text.
-pub const NO_INTERPRETER: &str = "the leader of the shard runs no scripts";
-
 /// Time limit for a call that contains only commands.
 pub const COMMAND_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A reply above this size is sent only when the client's node has room for it.
 pub const LARGE_REPLY_BYTES: usize = crate::admission::LARGE_REPLY_BYTES;
-
-/// The refusal of a request that is a long call or waits for one. Its router may restart the timeout, and sends it
-/// again. Routers of earlier releases retry it like any other `Busy`.
-pub const DEFERRED: Refusal = Refusal::Busy { retry_after: Duration::from_nanos(1) };
-
-/// As [`DEFERRED`], but the router first waits until its node has room for a large reply.
-pub const DEFERRED_FOR_REPLY: Refusal = Refusal::Busy { retry_after: Duration::from_nanos(2) };
 
 /// How long a leader keeps a large reply that it has announced. Other calls may need its memory.
 #[doc(hidden)]

@@ -1,5 +1,5 @@
 //! Backup points: a leader holds writes back for a moment and pins its rows, so that the pinned rows of all shards form
-//! one consistent state. The router sends the steps ([`CutStep`]): drain the locks, pin, confirm, read, release.
+//! one consistent state. The router sends the steps ([`BackupStep`]): drain the locks, pin, confirm, read, release.
 //!
 //! Invariants:
 //!
@@ -12,7 +12,7 @@
 //! * Pinned rows delay the reuse of disk space and memory. They are released when the backup stops reading them, when
 //!   memory is full, and before the disk's reserve is touched.
 //!
-//! What is absent: the order of the steps over all shards (see [`CutStep`]).
+//! What is absent: the order of the steps over all shards (see [`BackupStep`]).
 
 use super::Replica;
 use crate::command::{Transaction, TransactionId};
@@ -21,7 +21,7 @@ use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::locks::BlockedRequest;
 use crate::replica::read_clock::ReadClock;
 use crate::replica::reads::{ColdRead, ReadRequest};
-use crate::request::{Answer, Consistency, CutAnswer, CutStep, Operation, PinnedShard, Refusal};
+use crate::request::{Answer, BackupStep, Consistency, CutAnswer, PinnedShard, Purpose, Refusal};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, Term, Time};
@@ -61,7 +61,7 @@ pub(super) struct BackupPoints {
 struct LockDrain {
     point: u64,
     until: Time,
-    /// See [`CutStep::Drain`](crate::CutStep::Drain).
+    /// See [`BackupStep::Drain`](crate::BackupStep::Drain).
     lost: Vec<KeyRange>,
 }
 
@@ -195,36 +195,35 @@ impl Replica {
 
     /// Handles a step that has just arrived.
     pub(super) fn backup_step(&mut self, now: &Now, read: ReadRequest, effects: &mut Effects) {
-        let Operation::Cut { cut: point, step, .. } = &read.operation else {
+        let Purpose::Backup { point, step, .. } = read.operation.purpose() else {
             unreachable!("only steps of a backup come here")
         };
-        let point = *point;
         match step {
             // Start the drain at once, so that a `Release` queued behind it ends it. `Pin` detects
             // locks that a new leader has not applied yet.
-            CutStep::Drain { lost } if self.leads() && !self.backup_points.is_draining(now) => {
-                let (until, lost) = (now.time + DRAIN_MAX, lost.clone());
+            BackupStep::Drain { lost } if self.leads() && !self.backup_points.is_draining(now) => {
+                let (until, lost) = (now.time + DRAIN_MAX, lost.to_vec());
                 self.backup_points.drain = Some(LockDrain { point, until, lost });
                 self.serve_backup_step(now, read, effects);
             }
-            CutStep::Pin if !self.leads() => {
+            BackupStep::Pin if !self.leads() => {
                 let refusal = self.not_leader(self.raft.leader());
                 refuse(read.reply, read.permit, refusal, effects);
             }
-            CutStep::Pin if self.backup_points.pins.contains_key(&point) => {
+            BackupStep::Pin if self.backup_points.pins.contains_key(&point) => {
                 self.serve_backup_step(now, read, effects);
             }
-            CutStep::Pin if self.machine.restoring().is_some() => {
+            BackupStep::Pin if self.machine.restoring().is_some() => {
                 refuse(read.reply, read.permit, Refusal::Restoring, effects);
             }
-            CutStep::Pin if now.conditions.is_disk_scarce => {
+            BackupStep::Pin if now.conditions.is_disk_scarce => {
                 refuse(read.reply, read.permit, Refusal::DiskFull, effects);
             }
-            CutStep::Pin if self.is_held_for_another(now, point, read.reply.is_to_client()) => {
+            BackupStep::Pin if self.is_held_for_another(now, point, read.reply.is_to_client()) => {
                 let refusal = Refusal::Busy { retry_after: self.options.retry_after };
                 refuse(read.reply, read.permit, refusal, effects);
             }
-            CutStep::Pin => {
+            BackupStep::Pin => {
                 let (term, until) = (self.raft.term(), now.time + HOLD_MAX);
                 // Everything proposed so far belongs to the backup point, by whichever leader.
                 let index = self.raft.last().index;
@@ -232,15 +231,12 @@ impl Replica {
                 self.reads.wait_for(index, read);
                 self.needs_turn = true;
             }
-            CutStep::Confirm => self.read(now, Consistency::Linearizable, read, effects),
-            CutStep::Drain { .. }
-            | CutStep::Record
-            | CutStep::Chunk { .. }
-            | CutStep::Keep
-            | CutStep::Release => self.serve_backup_step(now, read, effects),
-            CutStep::ReadPoint(_) | CutStep::LockedPageBack { .. } => {
-                unreachable!("it is no step of a backup")
-            }
+            BackupStep::Confirm => self.read(now, Consistency::Linearizable, read, effects),
+            BackupStep::Drain { .. }
+            | BackupStep::Record
+            | BackupStep::Chunk { .. }
+            | BackupStep::Keep
+            | BackupStep::Release => self.serve_backup_step(now, read, effects),
         }
     }
 
@@ -260,11 +256,10 @@ impl Replica {
         read: ReadRequest,
         effects: &mut Effects,
     ) {
-        let Operation::Cut { cut: point, step, range } = &read.operation else {
+        let Purpose::Backup { point, step, range } = read.operation.purpose() else {
             unreachable!("only steps of a backup come here")
         };
-        let point = *point;
-        if let CutStep::Drain { .. } = step {
+        if let BackupStep::Drain { .. } = step {
             return self.drain(point, read, effects);
         }
         // Keys that have moved here since the router read its map would be in two shards of the
@@ -272,7 +267,7 @@ impl Replica {
         let is_whole = self.machine.restoring().is_none()
             && self.unfinished(point).is_none()
             && range.covers(&self.descriptor().range);
-        if matches!(step, CutStep::Confirm | CutStep::Release) {
+        if matches!(step, BackupStep::Confirm | BackupStep::Release) {
             self.backup_points.drain.take_if(|drain| drain.point == point);
         }
         let hold = self.backup_points.hold.as_ref().filter(|hold| hold.point == point);
@@ -280,21 +275,21 @@ impl Replica {
         let is_applied = hold.is_some_and(|hold| hold.index <= self.apply_queue.applied().index);
         let pin = self.backup_points.renew(now.time, point);
         let found = match (step, pin) {
-            (CutStep::Pin, Some(pin)) if is_held => CutAnswer::Pinned(pin.pinned.clone()),
-            (CutStep::Pin, None) if is_held && is_applied && is_whole => {
+            (BackupStep::Pin, Some(pin)) if is_held => CutAnswer::Pinned(pin.pinned.clone()),
+            (BackupStep::Pin, None) if is_held && is_applied && is_whole => {
                 CutAnswer::Pinned(self.pin(now, point, read.reply.is_to_client()))
             }
             // A late `Pin` must not pin again: the backup may already be reading the rows.
-            (CutStep::Pin, _) => CutAnswer::Over,
-            (CutStep::Confirm, Some(_)) if is_held => {
+            (BackupStep::Pin, _) => CutAnswer::Over,
+            (BackupStep::Confirm, Some(_)) if is_held => {
                 self.end_hold();
                 CutAnswer::Done
             }
-            (CutStep::Record, Some(pin)) => CutAnswer::Record(pin.record.clone()),
-            (CutStep::Chunk { .. }, Some(pin)) => {
+            (BackupStep::Record, Some(pin)) => CutAnswer::Record(pin.record.clone()),
+            (BackupStep::Chunk { .. }, Some(pin)) => {
                 return pin.read_chunk(self.group, self.machine.shard().view(), read, effects);
             }
-            (CutStep::Keep, Some(_)) => CutAnswer::Done,
+            (BackupStep::Keep, Some(_)) => CutAnswer::Done,
             _ => {
                 // The backup has ended, or this attempt has failed.
                 self.backup_points.release(point);
@@ -302,7 +297,7 @@ impl Replica {
                     self.end_hold();
                 }
                 match step {
-                    CutStep::Release => CutAnswer::Done,
+                    BackupStep::Release => CutAnswer::Done,
                     _ => CutAnswer::Over,
                 }
             }

@@ -4,17 +4,15 @@ use super::Replica;
 use super::effects::{Effects, Now, refuse};
 use super::reads::ReadRequest;
 use crate::command::Write;
-use crate::request::{CutStep, Operation, ReadPointStep, Refusal, Request, Target};
+use crate::request::{BackupStep, Operation, Purpose, ReadPointStep, Refusal, Request, Target};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::ReplicaId;
 
 /// True for the steps of backups and read points that do not choose rows, and so hold whichever keys the shard has.
 fn is_past_pin(operation: &Operation) -> bool {
-    match operation {
-        Operation::Cut { step: CutStep::ReadPoint(step), .. } => step.is_past_pin(),
-        Operation::Cut { step, .. } => {
-            !matches!(step, CutStep::Pin | CutStep::LockedPageBack { .. })
-        }
+    match operation.purpose() {
+        Purpose::ReadPoint { step, .. } => step.is_past_pin(),
+        Purpose::Backup { step, .. } => step != BackupStep::Pin,
         _ => false,
     }
 }
@@ -29,8 +27,10 @@ impl Replica {
             _ => request,
         };
         // This comes before the refusals, because a router's map is outdated for as long as pieces keep leaving.
-        if matches!(request.operation.as_read_point(), Some(ReadPointStep::Prepare))
-            && self.gives_keys_of(&request.operation)
+        if matches!(
+            request.operation.purpose(),
+            Purpose::ReadPoint { step: ReadPointStep::Prepare, .. }
+        ) && self.gives_keys_of(&request.operation)
         {
             self.read_points.handover_hold.want();
         }
@@ -57,11 +57,9 @@ impl Replica {
         } else {
             let consistency = request.consistency;
             let read = ReadRequest::of(request);
-            match &read.operation {
-                Operation::Cut { step: CutStep::ReadPoint(_), .. } => {
-                    self.read_point_step(now, read, effects);
-                }
-                Operation::Cut { .. } => self.backup_step(now, read, effects),
+            match read.operation.purpose() {
+                Purpose::ReadPoint { .. } => self.read_point_step(now, read, effects),
+                Purpose::Backup { .. } => self.backup_step(now, read, effects),
                 _ => self.read(now, consistency, read, effects),
             }
         }

@@ -33,6 +33,7 @@ use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::read_clock::ReadClock;
 use crate::replica::reads::ReadRequest;
 use crate::replica::reads::queue::LockPolicy;
+use crate::request::meaning::PASSED_BACK;
 use crate::request::{Answer, DISSOLVED, Operation, Refusal, Request};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, ProposeError, Time};
@@ -333,8 +334,7 @@ impl Replica {
         effects: &mut Effects,
     ) {
         if now.instant >= request.entered + CALL_WAITS_MAX && !self.locks.is_long(holder) {
-            // On `Locked`, the router runs the call as a transaction, under the same request id.
-            answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
+            answer_call(request, PASSED_BACK, effects);
         } else if self.leads() && self.machine.transactions().locks().has(holder) {
             self.locks.wait_for_lock(holder, BlockedRequest::Write(request), effects);
         } else {

@@ -13,7 +13,7 @@ use super::backup::BackupPoints;
 use super::effects::{Effects, Now, answer};
 use super::read_points::ReadPins;
 use super::reads::ReadRequest;
-use crate::request::{Answer, CutAnswer, CutStep, Operation, ReadPointStep, Request};
+use crate::request::{Answer, BackupStep, CutAnswer, Purpose, ReadPointStep, Request};
 use flotilla_storage::GroupId;
 use flotilla_storage::store::View;
 use std::cell::RefCell;
@@ -57,15 +57,12 @@ impl OrphanPins {
 
 impl RemovedReplica {
     fn serve(&mut self, now: &Now, request: Request, effects: &mut Effects) -> Option<Request> {
-        let Operation::Cut { cut: number, step, .. } = &request.operation else {
-            return Some(request);
-        };
-        let CutStep::ReadPoint(step) = step else {
+        let Purpose::ReadPoint { number, step, .. } = request.operation.purpose() else {
             return self.serve_backup(now, request, effects);
         };
-        match &**step {
+        match step {
             ReadPointStep::Get { applied, .. } | ReadPointStep::Page { applied, .. } => {
-                if let Some(pin) = self.reads.renew(now.time, (*applied, *number)) {
+                if let Some(pin) = self.reads.renew(now.time, (*applied, number)) {
                     pin.read(self.group, ReadRequest::of(request), effects);
                     return None;
                 }
@@ -74,7 +71,7 @@ impl RemovedReplica {
             ReadPointStep::Keep(names) => {
                 names.iter().for_each(|name| _ = self.reads.renew(now.time, *name));
             }
-            ReadPointStep::Release { applied } => self.reads.remove(*applied, *number),
+            ReadPointStep::Release { applied } => self.reads.remove(*applied, number),
             _ => {}
         }
         Some(request)
@@ -86,20 +83,20 @@ impl RemovedReplica {
         request: Request,
         effects: &mut Effects,
     ) -> Option<Request> {
-        let (Operation::Cut { cut: point, step, .. }, Some((points, view))) =
-            (&request.operation, &mut self.backups)
+        let (Purpose::Backup { point, step, .. }, Some((points, view))) =
+            (request.operation.purpose(), &mut self.backups)
         else {
             return Some(request);
         };
-        let found = match (step, points.renew(now.time, *point)) {
-            (CutStep::Chunk { .. }, Some(pin)) => {
+        let found = match (step, points.renew(now.time, point)) {
+            (BackupStep::Chunk { .. }, Some(pin)) => {
                 pin.read_chunk(self.group, view.clone(), ReadRequest::of(request), effects);
                 return None;
             }
-            (CutStep::Record, Some(pin)) => CutAnswer::Record(pin.record.clone()),
-            (CutStep::Keep, Some(_)) => CutAnswer::Done,
-            (CutStep::Release, Some(_)) => {
-                points.release(*point);
+            (BackupStep::Record, Some(pin)) => CutAnswer::Record(pin.record.clone()),
+            (BackupStep::Keep, Some(_)) => CutAnswer::Done,
+            (BackupStep::Release, Some(_)) => {
+                points.release(point);
                 CutAnswer::Done
             }
             _ => return Some(request),

@@ -128,20 +128,3 @@ pub struct PinnedShard {
 }
 
 codec! { struct PinnedShard { node, version, keys_estimate } }
-
-impl CutStep {
-    /// True if `answer` has the right type for this step.
-    pub(super) fn is_answered_by(&self, answer: &CutAnswer) -> bool {
-        matches!(
-            (self, answer),
-            (_, CutAnswer::Over)
-                | (CutStep::Pin, CutAnswer::Pinned(_))
-                | (
-                    CutStep::Drain { .. } | CutStep::Confirm | CutStep::Keep | CutStep::Release,
-                    CutAnswer::Done
-                )
-                | (CutStep::Record, CutAnswer::Record(_))
-                | (CutStep::Chunk { .. }, CutAnswer::Chunk(_))
-        )
-    }
-}

@@ -14,18 +14,17 @@
 
 mod answer;
 mod backup;
-mod count_slice;
 mod handover;
+pub(crate) mod meaning;
 mod operation;
-mod parcel;
 mod read_point;
 mod wait;
 
 pub use answer::{Answer, Marks, Refusal, decode_result, encode_result};
 pub use backup::{CutAnswer, CutStep, PinnedShard};
 pub use handover::{ChangedPages, HandoverAnswer, HandoverQuery, HandoverState, HandoverSummary};
+pub use meaning::{BackupStep, DISSOLVED, Directive, Purpose};
 pub use operation::{Operation, OperationKind, Target};
-pub use parcel::DISSOLVED;
 pub use read_point::{ForeignLocks, OwedRow, ReadPointStep, ShardMoment};
 pub use wait::{Standing, Turn, Wait, WaitStep};
 

@@ -6,6 +6,7 @@
 use super::answer::Answer;
 use super::backup::CutStep;
 use super::handover::HandoverQuery;
+use super::meaning::Purpose;
 use super::read_point::ReadPointStep;
 use super::wait::Wait;
 use crate::codec;
@@ -215,29 +216,6 @@ impl OperationKind {
 }
 
 impl Operation {
-    /// The read of a page of `range` by the transaction that has locked it. `reverse` needs format 20.
-    pub fn locked_page(
-        range: KeyRange,
-        rows_max: u32,
-        bytes_max: u64,
-        reverse: bool,
-        keys_only: bool,
-    ) -> Operation {
-        if !reverse {
-            return Operation::LockedPage { range, rows_max, bytes_max, keys_only };
-        }
-        let step = CutStep::LockedPageBack { rows_max, bytes_max, keys_only };
-        Operation::Cut { cut: 0, range, step }
-    }
-
-    /// The step, if the operation belongs to a read point.
-    pub(crate) fn as_read_point(&self) -> Option<&ReadPointStep> {
-        match self {
-            Operation::Cut { step: CutStep::ReadPoint(step), .. } => Some(step),
-            _ => None,
-        }
-    }
-
     /// True for operations that may change the shard.
     pub fn is_write(&self) -> bool {
         matches!(self, Operation::Write(_))
@@ -246,8 +224,19 @@ impl Operation {
     /// True if `answer` has the right type for this operation. Answers from other nodes must be
     /// checked.
     pub fn is_answered_by(&self, answer: &Answer) -> bool {
+        match self.purpose() {
+            Purpose::Backup { step, .. } => {
+                matches!(answer, Answer::Cut(answer) if step.is_answered_by(answer))
+            }
+            Purpose::ReadPoint { step, .. } => step.is_answered_by(answer),
+            Purpose::LockedPage { .. } => matches!(answer, Answer::Page { .. }),
+            Purpose::CountSlice { .. } => answer.as_counted().is_some(),
+            Purpose::Plain => self.is_variant_answered_by(answer),
+        }
+    }
+
+    fn is_variant_answered_by(&self, answer: &Answer) -> bool {
         match (self, answer) {
-            _ if self.is_count_slice() => answer.as_counted().is_some(),
             (Operation::Write(write), Answer::Written(outcome)) => write.is_answered_by(outcome),
             (
                 Operation::GetMany { keys }
@@ -259,16 +248,11 @@ impl Operation {
             )
             | (Operation::GetMarked { keys, .. }, Answer::Marked { values, .. }) => keys.len() == values.len(),
             (Operation::Get { .. }, Answer::Value(_))
-            | (Operation::Page { .. } | Operation::LockedPage { .. }, Answer::Page { .. })
+            | (Operation::Page { .. }, Answer::Page { .. })
             | (Operation::Count { .. }, Answer::Count(_))
             | (Operation::Changes { .. }, Answer::Changes(_))
             | (Operation::HasKeys { .. }, Answer::HasKeys(_))
             | (Operation::Restoring { .. }, Answer::Restoring { .. }) => true,
-            (Operation::Cut { step: CutStep::ReadPoint(step), .. }, _) => step.is_answered_by(answer),
-            (Operation::Cut { step: CutStep::LockedPageBack { .. }, .. }, _) => {
-                matches!(answer, Answer::Page { .. })
-            }
-            (Operation::Cut { step, .. }, Answer::Cut(answer)) => step.is_answered_by(answer),
             (Operation::Wait(wait), Answer::Standing(standing)) => wait.is_answered_by(standing),
             (Operation::Handover(query), Answer::Handover(answer)) => query.is_answered_by(answer),
             _ => false,
@@ -284,15 +268,17 @@ impl Operation {
             | Operation::GetWithin { .. }
             | Operation::GetMarked { .. }
             | Operation::Watch { .. } => Kind::GetMany,
-            Operation::Page { .. } if self.is_count_slice() => Kind::Count,
-            Operation::Page { .. } | Operation::LockedPage { .. } => Kind::Page,
             Operation::Count { .. } => Kind::Count,
-            Operation::Cut { step: CutStep::LockedPageBack { .. }, .. } => Kind::Page,
-            Operation::Cut { .. } => match self.as_read_point() {
-                Some(ReadPointStep::Get { .. }) => Kind::GetMany,
-                Some(ReadPointStep::Page { .. }) => Kind::Page,
-                _ => Kind::Cut,
-            },
+            Operation::Page { .. } | Operation::LockedPage { .. } | Operation::Cut { .. } => {
+                match self.purpose() {
+                    Purpose::CountSlice { .. } => Kind::Count,
+                    Purpose::ReadPoint { step: ReadPointStep::Get { .. }, .. } => Kind::GetMany,
+                    Purpose::ReadPoint { step: ReadPointStep::Page { .. }, .. }
+                    | Purpose::LockedPage { .. }
+                    | Purpose::Plain => Kind::Page,
+                    Purpose::ReadPoint { .. } | Purpose::Backup { .. } => Kind::Cut,
+                }
+            }
             Operation::Changes { .. } => Kind::Changes,
             Operation::Wait(_) => Kind::Wait,
             Operation::Write(Write::Watch { .. }) => Kind::Watch,

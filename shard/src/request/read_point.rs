@@ -10,7 +10,7 @@
 //! Only transactions are visible earlier, once their anchor has applied the commit. The anchors of all locks are therefore
 //! marked too, and return the rows that they owe.
 //!
-//! The steps travel as [`CutStep::ReadPoint`]. The operation's `cut` is a random number that the router chooses for each
+//! The steps travel as [`CutStep::ReadPoint`](super::CutStep::ReadPoint). The operation's `cut` is a random number that the router chooses for each
 //! pin, and its `range` has the keys to pin or to read.
 //!
 //! What is absent: sending the steps (the router), and carrying them out (`replica::read_points`).
@@ -120,11 +120,6 @@ pub struct ForeignLocks {
 codec! { struct ForeignLocks { id, anchor, keys, ranges } }
 
 impl ReadPointStep {
-    /// The operation that carries this step for the pin `number` of `range`.
-    pub fn into_operation(self, number: u64, range: KeyRange) -> Operation {
-        Operation::Cut { cut: number, range, step: CutStep::ReadPoint(Box::new(self)) }
-    }
-
     /// True for the steps that concern an existing pin, whichever keys the shard has by now.
     pub(crate) fn is_past_pin(&self) -> bool {
         !matches!(self, Self::Open | Self::Prepare | Self::Mark { .. })

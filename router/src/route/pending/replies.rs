@@ -50,8 +50,7 @@ use crate::route::session::Ticket;
 use crate::route::target;
 use crate::route::transaction::writes;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_shard::calls::{DEFERRED, DEFERRED_FOR_REPLY, NO_INTERPRETER};
-use flotilla_shard::request::DISSOLVED;
+use flotilla_shard::request::Directive;
 use flotilla_shard::{
     Answer, CommandFailure, Consistency, Descriptor, ENTRY_BYTES_MAX, FORMAT_19, GroupId,
     META_GROUP, NodeId, Operation, Refusal, Write, WriteOutcome,
@@ -71,6 +70,10 @@ impl Pending {
         group: GroupId,
         result: Result<Answer, Refusal>,
     ) -> Option<Answer> {
+        let directive = Directive::of(&self.operation, self.may_dissolve(), &result);
+        if directive.is_some_and(|directive| self.obey(directive)) {
+            return None;
+        }
         let refusal = match result {
             // The entry committed without effect on any replica, because its keys had left the
             // shard. The next attempt's refusal will carry the new range.
@@ -82,13 +85,7 @@ impl Pending {
                 Refusal::Restoring
             }
             Ok(Answer::Written(WriteOutcome::Failed(CommandFailure::Locked))) => {
-                // A call has met a lock or was passed back, and retries as a transaction. Other writes
-                // wait for the lock at their next attempt.
-                self.needs_locks = matches!(self.operation, Operation::Write(Write::Call(_)));
-                if self.needs_locks && planted(Mutation::RenamePassedCall) {
-                    let ticket = self.core.sessions.begin(self.core.environment.thread_slot());
-                    (self.terms.origin, self.ticket) = (ticket.origin(), Some(ticket));
-                }
+                // The next attempt waits for the lock.
                 self.follow(Cause::Locked);
                 return None;
             }
@@ -103,7 +100,8 @@ impl Pending {
             Ok(Answer::Written(WriteOutcome::Failed(CommandFailure::TooLarge)))
                 if self.may_dissolve() =>
             {
-                DISSOLVED
+                self.fail(RouteError::Dissolved);
+                return None;
             }
             Ok(answer) if self.operation.is_answered_by(&answer) => return Some(answer),
             // An earlier write used this request id. Only the first write with an id takes effect,
@@ -122,17 +120,32 @@ impl Pending {
                 self.lost(node, group);
                 return None;
             }
-            Err(Refusal::Storage(why))
-                if why == NO_INTERPRETER && writes::can_run_calls(&self.core) =>
-            {
-                self.needs_locks = true;
-                self.follow(Cause::Unable);
-                return None;
-            }
             Err(refusal) => refusal,
         };
         self.judge_refusal(node, group, refusal);
         None
+    }
+
+    /// Continues as the leader has asked. Returns false if this node cannot.
+    fn obey(&mut self, directive: Directive) -> bool {
+        match directive {
+            Directive::Deferred { is_for_reply } => self.deferred(is_for_reply),
+            Directive::Dissolved => self.fail(RouteError::Dissolved),
+            Directive::PassedBack => {
+                if planted(Mutation::RenamePassedCall) {
+                    let ticket = self.core.sessions.begin(self.core.environment.thread_slot());
+                    (self.terms.origin, self.ticket) = (ticket.origin(), Some(ticket));
+                }
+                self.needs_locks = true;
+                self.follow(Cause::Locked);
+            }
+            Directive::NoInterpreter if writes::can_run_calls(&self.core) => {
+                self.needs_locks = true;
+                self.follow(Cause::Unable);
+            }
+            Directive::NoInterpreter => return false,
+        }
+        true
     }
 
     /// Evaluates the result of a transaction; `None` if its task was lost.
@@ -154,12 +167,6 @@ impl Pending {
 
     /// Ends the request after a refusal, or prepares the next attempt.
     fn judge_refusal(&mut self, node: NodeId, group: GroupId, refusal: Refusal) {
-        if refusal == DISSOLVED && self.may_dissolve() {
-            return self.fail(RouteError::Dissolved);
-        }
-        if refusal == DEFERRED || refusal == DEFERRED_FOR_REPLY {
-            return self.deferred(refusal == DEFERRED_FOR_REPLY);
-        }
         if let Refusal::Busy { .. } = refusal {
             // `Busy` is transient: the leader is short of memory for forwarded requests or large
             // responses. For a backup step it means that the leader takes part in another backup.

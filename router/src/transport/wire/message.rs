@@ -13,11 +13,12 @@ use crate::metadata::node_list::NodeList;
 use crate::metadata::order::Order;
 use crate::metadata::user_list::UserList;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use flotilla_shard::request::{BackupStep, Purpose};
 use flotilla_shard::{
-    Answer, Codec, Consistency, CutStep, DecodeError, Epoch, FORMAT_10, FORMAT_19, FORMAT_20,
-    FORMAT_OLDEST, FORMAT_WITH_USERS, Format, GroupId, GroupMessage, HandoverQuery, LaneHeartbeat,
-    NodeId, Operation, Origin, OutboundMessage, Placement, Reader, Refusal, ReplicaNote,
-    ShardReport, SnapshotMessage, Write, Writer, codec, is_counted,
+    Answer, Codec, Consistency, DecodeError, Epoch, FORMAT_10, FORMAT_19, FORMAT_20, FORMAT_OLDEST,
+    FORMAT_WITH_USERS, Format, GroupId, GroupMessage, HandoverQuery, LaneHeartbeat, NodeId,
+    Operation, Origin, OutboundMessage, Placement, Reader, Refusal, ReplicaNote, ShardReport,
+    SnapshotMessage, Write, Writer, codec, is_counted,
 };
 use std::time::Duration;
 
@@ -344,6 +345,18 @@ fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
     if reads < flotilla_shard::FORMAT_20 && !remove_aliases(operation, reads) {
         return false;
     }
+    match operation.purpose() {
+        Purpose::CountSlice { .. } => reads >= flotilla_shard::FORMAT_21,
+        Purpose::ReadPoint { .. } | Purpose::LockedPage { reverse: true, .. } => reads >= FORMAT_20,
+        Purpose::LockedPage { .. } | Purpose::Backup { step: BackupStep::Drain { .. }, .. } => {
+            reads >= FORMAT_19
+        }
+        Purpose::Backup { .. } => reads >= FORMAT_10,
+        Purpose::Plain => fit_plain_operation(operation, reads),
+    }
+}
+
+fn fit_plain_operation(operation: &mut Operation, reads: Format) -> bool {
     match operation {
         Operation::Watch { keys } if reads < FORMAT_10 => {
             *operation = Operation::GetMany { keys: std::mem::take(keys) };
@@ -359,22 +372,17 @@ fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
             *operation = Operation::GetWithin { keys, bytes_max, keys_only };
             fit_operation(operation, reads)
         }
-        Operation::Handover(HandoverQuery::Summary { .. } | HandoverQuery::Halves)
-        | Operation::Cut { step: CutStep::ReadPoint(_) | CutStep::LockedPageBack { .. }, .. } => {
+        Operation::Handover(HandoverQuery::Summary { .. } | HandoverQuery::Halves) => {
             reads >= FORMAT_20
         }
-        _ if operation.is_count_slice() => reads >= flotilla_shard::FORMAT_21,
         Operation::Changes { seen, .. } if seen.kind() != flotilla_shard::WatchKind::Values => {
             reads >= FORMAT_20
         }
         Operation::Handover(_) | Operation::Write(Write::Handover(_)) => reads >= FORMAT_19,
-        Operation::LockedPage { .. }
-        | Operation::Cut { step: CutStep::Drain { .. }, .. }
-        | Operation::Write(Write::Conditional { .. } | Write::Transaction { .. }) => {
+        Operation::Write(Write::Conditional { .. } | Write::Transaction { .. }) => {
             reads >= FORMAT_19
         }
-        Operation::Cut { .. }
-        | Operation::HasKeys { .. }
+        Operation::HasKeys { .. }
         | Operation::Restoring { .. }
         | Operation::Write(Write::Restore { .. } | Write::Call(_)) => reads >= FORMAT_10,
         _ => true,

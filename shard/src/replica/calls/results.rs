@@ -9,6 +9,7 @@ use crate::command::{Called, CalledRow, CommandFailure, Write, WriteOutcome};
 use crate::format::FORMAT_19;
 use crate::replica::Replica;
 use crate::replica::effects::{Effects, Now, refuse};
+use crate::request::meaning::PASSED_BACK;
 use crate::request::{Refusal, Request};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
@@ -138,7 +139,7 @@ impl Replica {
                 CallEnd::Unread(why)
                     if why == NO_INTERPRETER && self.machine.format() >= FORMAT_19 =>
                 {
-                    answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
+                    answer_call(request, PASSED_BACK, effects);
                     continue;
                 }
                 CallEnd::Unread(error) => {
@@ -222,7 +223,7 @@ impl Replica {
             } else if self.machine.format() >= FORMAT_19 {
                 // Its router runs it as a transaction, which locks only the listed ranges.
                 for (request, _) in answers {
-                    answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
+                    answer_call(request, PASSED_BACK, effects);
                 }
                 return;
             }
@@ -341,7 +342,7 @@ impl Replica {
                     for (request, reply) in answers {
                         let outcome = match written {
                             true => WriteOutcome::Called { reply: reply.bytes },
-                            false => WriteOutcome::Failed(CommandFailure::Locked),
+                            false => PASSED_BACK,
                         };
                         answer_call(request, outcome, effects);
                     }

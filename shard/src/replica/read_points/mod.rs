@@ -25,7 +25,7 @@ use crate::replica::read_clock::ReadClock;
 use crate::replica::reads::serve::LATE_MS;
 use crate::replica::reads::{ColdRead, ReadRequest};
 use crate::request::{
-    Answer, Consistency, CutAnswer, CutStep, ForeignLocks, Operation, ReadPointStep, Refusal,
+    Answer, Consistency, CutAnswer, ForeignLocks, Operation, Purpose, ReadPointStep, Refusal,
     ShardMoment,
 };
 use flotilla_mutation::{Mutation, planted};
@@ -57,10 +57,10 @@ impl ReadPoints {
 
 /// The pin's number, the range and the step of a read point's operation.
 fn parts(operation: &Operation) -> (u64, &KeyRange, &ReadPointStep) {
-    let Operation::Cut { cut, range, step: CutStep::ReadPoint(step) } = operation else {
+    let Purpose::ReadPoint { number, range, step } = operation.purpose() else {
         unreachable!("only steps of read points come here")
     };
-    (*cut, range, step)
+    (number, range, step)
 }
 
 fn reply(read: ReadRequest, found: CutAnswer, effects: &mut Effects) {

@@ -45,7 +45,7 @@ use super::Replica;
 use crate::command::Write;
 use crate::replica::effects::{Effects, Now, Observed, answer, refuse};
 use crate::replica::read_clock::ReadClock;
-use crate::request::{Consistency, Marks, Operation, Refusal, Reply};
+use crate::request::{Consistency, Marks, Operation, Purpose, Refusal, Reply};
 use crate::status::direct_reads::ReadGrant;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{self as raft, Index, Time};
@@ -233,12 +233,10 @@ impl Replica {
         if matches!(read.operation, Operation::Changes { .. }) {
             return self.serve_changes(now, read, effects);
         }
-        if read.operation.as_read_point().is_some() {
-            return self.serve_read_point(now, read, effects);
-        }
-        if matches!(read.operation, Operation::Cut { .. }) {
-            self.serve_backup_step(now, read, effects);
-            return;
+        match read.operation.purpose() {
+            Purpose::ReadPoint { .. } => return self.serve_read_point(now, read, effects),
+            Purpose::Backup { .. } => return self.serve_backup_step(now, read, effects),
+            _ => {}
         }
         let Some(mut read) = self.read_past_locks(read, effects) else { return };
         if let Operation::GetMarked { keys, .. } = &read.operation {

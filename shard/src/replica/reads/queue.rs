@@ -10,7 +10,7 @@
 //! What is absent: looking up rows (`serve`), and how Raft confirms a round.
 
 use crate::admission::Permit;
-use crate::request::{Consistency, CutStep, Marks, Operation, Reply, Request};
+use crate::request::{Consistency, Marks, Operation, Purpose, Reply, Request};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, ReadId};
 use flotilla_storage::KeyRange;
@@ -59,24 +59,16 @@ impl ReadRequest {
     /// The read that a request asks for.
     pub fn of(request: Request) -> ReadRequest {
         let Request { operation, consistency, reply, deadline, entered, permit, .. } = request;
-        let (operation, at_locks) = match operation {
-            Operation::LockedPage { range, rows_max, bytes_max, keys_only } => {
-                let reverse = false;
+        let (operation, at_locks) = match operation.purpose() {
+            Purpose::LockedPage { range, rows_max, bytes_max, reverse, keys_only } => {
+                let range = range.clone();
                 (
                     Operation::Page { range, rows_max, bytes_max, reverse, keys_only },
                     LockPolicy::Pass,
                 )
             }
-            Operation::Cut {
-                range,
-                step: CutStep::LockedPageBack { rows_max, bytes_max, keys_only },
-                ..
-            } => {
-                let page = Operation::Page { range, rows_max, bytes_max, reverse: true, keys_only };
-                (page, LockPolicy::Pass)
-            }
-            other if consistency == Consistency::Local => (other, LockPolicy::Pass),
-            other => (other, LockPolicy::Wait),
+            _ if consistency == Consistency::Local => (operation, LockPolicy::Pass),
+            _ => (operation, LockPolicy::Wait),
         };
         let (is_timed, watched_at, marks) = (false, None, None);
         ReadRequest {
@@ -93,7 +85,8 @@ impl ReadRequest {
     }
 
     fn needs_same_leader(&self) -> bool {
-        let is_step = matches!(self.operation, Operation::Cut { .. });
+        let is_step =
+            matches!(self.operation.purpose(), Purpose::Backup { .. } | Purpose::ReadPoint { .. });
         self.is_timed || self.watched_at.is_some() || is_step
     }
 }

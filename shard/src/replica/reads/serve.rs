@@ -17,8 +17,8 @@ use crate::replica::reads::responses::{
     COUNTED_BYTES_MIN, LargeResponse, charge_response, is_counted, is_large,
 };
 use crate::request::{
-    Answer, ChangedPages, CutAnswer, CutStep, DISSOLVED, HandoverAnswer, HandoverQuery, Operation,
-    Refusal, Reply, SharedReply,
+    Answer, BackupStep, ChangedPages, CutAnswer, DISSOLVED, HandoverAnswer, HandoverQuery,
+    Operation, Purpose, Refusal, Reply, SharedReply,
 };
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
@@ -326,6 +326,18 @@ impl ColdRead {
 
     /// Looks up the answer; `None` if the read must go back to its replica.
     fn find(&self, now: &dyn Fn() -> Instant) -> Result<Option<Answer>, Refusal> {
+        match self.request.operation.purpose() {
+            Purpose::CountSlice { range } => Ok(Some(self.count_slice(range, now)?)),
+            Purpose::Backup { step: BackupStep::Chunk { after, since, bytes_max }, .. } => {
+                let rows = self.pinned.as_ref().expect("the replica passes the rows");
+                let chunk = rows.chunk(after, since, (bytes_max as usize).min(CHUNK_BYTES_MAX))?;
+                Ok(Some(Answer::Cut(CutAnswer::Chunk(chunk))))
+            }
+            _ => self.find_plain(),
+        }
+    }
+
+    fn find_plain(&self) -> Result<Option<Answer>, Refusal> {
         let clock = self.clock;
         Ok(Some(match &self.request.operation {
             Operation::Get { key } => match self.view.get(key)? {
@@ -336,9 +348,6 @@ impl ColdRead {
             | Operation::GetWithin { keys, .. }
             | Operation::GetMarked { keys, .. }
             | Operation::Watch { keys } => return self.find_many(keys),
-            slice @ Operation::Page { range, .. } if slice.is_count_slice() => {
-                self.count_slice(range, now)?
-            }
             Operation::Page { range, rows_max, bytes_max, reverse, keys_only } => {
                 let Some(part) = range.clip(&self.range) else {
                     return Ok(Some(Answer::Page { rows: Vec::new(), rest: None }));
@@ -370,12 +379,6 @@ impl ColdRead {
             Operation::HasKeys { range } => Answer::HasKeys(
                 range.clip(&self.range).map_or(Ok(false), |part| self.has_keys(part))?,
             ),
-            Operation::Cut { step: CutStep::Chunk { after, since, bytes_max }, .. } => {
-                let rows = self.pinned.as_ref().expect("the replica passes the rows");
-                let bytes_max = (*bytes_max as usize).min(CHUNK_BYTES_MAX);
-                let chunk = rows.chunk(after.as_deref(), *since, bytes_max)?;
-                Answer::Cut(CutAnswer::Chunk(chunk))
-            }
             Operation::Handover(query) => Answer::Handover(self.find_for_handover(query)?),
             Operation::Cut { .. }
             | Operation::Changes { .. }

@@ -2,7 +2,8 @@
 //! fails unless all operations end, and its history is strictly serializable.
 
 use flotilla_router::transport::PeerMessage;
-use flotilla_shard::{CutStep, Operation, ReadPointStep, TransactionStep, Write};
+use flotilla_shard::request::Purpose;
+use flotilla_shard::{Operation, ReadPointStep, TransactionStep, Write};
 
 use crate::sim::clients::embedded::{Program, Reads};
 use crate::sim::judges::Violation;
@@ -14,7 +15,7 @@ pub(super) fn operation(message: &PeerMessage) -> Option<&Operation> {
 }
 
 fn step(message: &PeerMessage) -> Option<&ReadPointStep> {
-    let Operation::Cut { step: CutStep::ReadPoint(step), .. } = operation(message)? else {
+    let Purpose::ReadPoint { step, .. } = operation(message)?.purpose() else {
         return None;
     };
     Some(step)

@@ -1,15 +1,14 @@
 //! A slice of a count: as [`Operation::Count`], but it stops after half of the time until its deadline. From format 21 on.
 //!
-//! Programs match on all variants of operations and answers, so both travel as pages. The request has limits that no scan
-//! uses, and the answer has one row, whose version is the number of keys.
+//! Request and answer travel as pages. The request has limits that no scan uses, and the answer has one row, whose version is
+//! the number of keys.
 
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
-use super::answer::Answer;
-use super::operation::Operation;
 use crate::collection::Kind;
 use crate::command::Entry;
+use crate::request::{Answer, Operation};
 
 /// The `bytes_max` that marks a page of no rows as a slice.
 const MARK: u64 = u64::from_be_bytes(*b"counting");

@@ -1,21 +1,16 @@
 //! Parcels: operations that carry the independent requests of several callers. From format 21 on.
 //!
-//! No caller must wait for the key of another. So a replica refuses a parcel with [`DISSOLVED`] where it would let another
+//! No caller must wait for the key of another. So a replica refuses a parcel with `DISSOLVED` where it would let another
 //! operation wait: for a lock, for the disk, or for an entry that decides an expiry. The router then sends each request alone.
 //!
-//! Programs match on all variants of operations, so a parcel is a batch, an atomic write or a read of several keys that has
-//! a mark. The mark is not logged.
+//! A parcel is a batch, an atomic write or a read of several keys that has a mark. The mark is not logged.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Consistency, Operation, Refusal, Request};
 use crate::command::Write;
-
-/// The refusal of a parcel whose requests must be sent alone.
-#[doc(hidden)]
-pub const DISSOLVED: Refusal = Refusal::Locked;
+use crate::request::{Consistency, Operation, Request};
 
 /// A number that no caller uses as a limit.
 const MARK: u64 = u64::from_be_bytes(*b"\0\0parcel");

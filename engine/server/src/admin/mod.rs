@@ -3,7 +3,7 @@
 //! | path | response |
 //! | --- | --- |
 //! | `/healthz` | 200 while the process serves; 500 once the node stopped itself |
-//! | `/readyz` | 200 when clients may use the node and other nodes may be stopped; else 503 with the reasons (see [`health`]) |
+//! | `/readyz` | 200 when clients may use the node and other nodes may be stopped; else 503 with the reasons (see [`Readiness::judge`]) |
 //! | `/metrics` | Prometheus text format 0.0.4 |
 //! | `/status` | replicas on the node and its health, as JSON ([`view`], [`health`]) |
 //! | `/cluster/status`, `/cluster/upgrade` | `/status` or `/upgrade` of all nodes ([`cluster`]) |
@@ -33,8 +33,8 @@
 //!   health probes can always connect.
 //!
 //! Each public module is a route, or its JSON. Of the internal modules, `access` decides who may
-//! use the port, `problems` detects what is wrong with the cluster, and `telemetry` has this node's
-//! measurements.
+//! use the port, `readiness` whether the node is ready, `problems` detects what is wrong with the
+//! cluster, and `telemetry` has this node's measurements.
 
 mod access;
 mod admin_node;
@@ -49,6 +49,7 @@ pub mod health;
 pub mod nodes;
 pub mod placement;
 pub(crate) mod problems;
+mod readiness;
 pub mod recover;
 pub mod restore;
 pub mod shards;

@@ -19,5 +19,7 @@ pub mod process;
 pub mod settings;
 
 // For the commands of the binary. The crate `flotilla` does not offer them to programs.
+#[doc(hidden)]
+pub use admin::client::{AdminError, call_admin};
 pub use admin::diagnosis::thresholds::Leadership;
 pub use admin::problems::Assessment;

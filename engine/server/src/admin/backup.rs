@@ -7,7 +7,6 @@
 //! What is absent: the format of backups; the client writes the files.
 
 use std::collections::HashMap;
-use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Weak};
@@ -25,7 +24,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::admin_node::AdminNode;
-use super::client;
+use super::client::{self, AdminError};
 use super::digest::{DIGEST_BYTES, PARAMETER, digest, parameter_in};
 use super::file_system::file_system_of;
 use super::refuse;
@@ -588,29 +587,27 @@ fn exchange(
     body: &client::Body<'_>,
     timeout: Duration,
 ) -> Result<client::Response, RequestError> {
-    let response =
-        client::send(address, path, body, timeout).map_err(|error| match error.kind() {
-            ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
-                RequestError::Broken
-            }
-            _ => {
-                let text = format!("no answer from {address}: {error}. Is that its admin port?");
-                RequestError::Failed(BackupError::Node(text))
-            }
-        })?;
-    let is_cut_json = response.header("content-type") == Some("application/json")
-        && serde_json::from_slice::<IgnoredAny>(&response.body).is_err_and(|it| it.is_eof());
-    Err(RequestError::Failed(match response.code {
-        200 if is_cut_json => return Err(RequestError::Broken),
-        200 | 204 => return Ok(response),
-        // A proxy has lost its connection to the node.
-        502 | 504 => return Err(RequestError::Broken),
-        404 => BackupError::Refused(format!(
+    let response = client::send(address, path, body, timeout);
+    Err(RequestError::Failed(match client::successful(response, timeout) {
+        Ok(response) if !is_cut_json(&response) => return Ok(response),
+        Ok(_) | Err(AdminError::Broken(_) | AdminError::Gateway(_)) => {
+            return Err(RequestError::Broken);
+        }
+        Err(error) if error.is_unanswered() => {
+            BackupError::Node(format!("no answer from {address}: {error}. Is that its admin port?"))
+        }
+        Err(AdminError::UnknownPath(_)) => BackupError::Refused(format!(
             "the release of the node at {address} cannot do that: install the newer one"
         )),
-        503 => BackupError::Node(response.refusal()),
-        _ => BackupError::Refused(response.refusal()),
+        Err(AdminError::Unavailable(reason)) => BackupError::Node(reason),
+        Err(error) => BackupError::Refused(error.to_string()),
     }))
+}
+
+fn is_cut_json(response: &client::Response) -> bool {
+    response.code == 200
+        && response.header("content-type") == Some("application/json")
+        && serde_json::from_slice::<IgnoredAny>(&response.body).is_err_and(|it| it.is_eof())
 }
 
 #[cfg(test)]

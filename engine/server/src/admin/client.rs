@@ -1,4 +1,6 @@
 //! A minimal HTTP client for the admin server: one request, one response, one connection.
+//!
+//! Status codes and IO errors are interpreted only here, as [`AdminError`]. Each caller has its own retry policy.
 
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
@@ -6,6 +8,7 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use httparse::Status;
+use serde::de::DeserializeOwned;
 
 use crate::login::{self, NodeStream};
 
@@ -43,6 +46,81 @@ impl Response {
     /// True if only the end of the connection has ended the body, so that HTTP cannot tell whether it is whole.
     pub(super) fn is_close_delimited(&self) -> bool {
         self.header("content-length").or(self.header("transfer-encoding")).is_none()
+    }
+}
+
+/// Why a request to an admin port has no usable response.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum AdminError {
+    /// The response did not arrive within this time. The request may have taken effect.
+    #[error("no response within {}", humantime::format_duration(*.0))]
+    Timeout(Duration),
+    /// The connection ended before the response did. The request may have taken effect.
+    #[error(transparent)]
+    Broken(io::Error),
+    /// The connection failed in another way, or the port does not speak HTTP.
+    #[error(transparent)]
+    Unreachable(io::Error),
+    /// A proxy has lost its connection to the node (HTTP 502 or 504).
+    #[error("{0}")]
+    Gateway(String),
+    /// The node cannot serve the request now, for example while it starts or stops (HTTP 503).
+    #[error("{0}")]
+    Unavailable(String),
+    /// The node's release does not know the path (HTTP 404).
+    #[error("{0}")]
+    UnknownPath(String),
+    /// The node has refused the request with any other status.
+    #[error("{0}")]
+    Refused(String),
+    /// The body is not the expected JSON.
+    #[error("the response is invalid: {0}")]
+    Invalid(serde_json::Error),
+}
+
+impl AdminError {
+    /// True if no whole HTTP response has arrived.
+    pub fn is_unanswered(&self) -> bool {
+        matches!(self, AdminError::Timeout(_) | AdminError::Broken(_) | AdminError::Unreachable(_))
+    }
+}
+
+/// POSTs `json` to `path`, or sends a GET if it is `None`, and parses the JSON response.
+///
+/// # Errors
+///
+/// [`AdminError`]. The request is not retried.
+pub fn call_admin<T: DeserializeOwned>(
+    address: &str,
+    path: &str,
+    json: Option<&str>,
+    timeout: Duration,
+) -> Result<T, AdminError> {
+    let response = match json {
+        Some(json) => post(address, path, json, timeout),
+        None => get(address, path, timeout),
+    };
+    serde_json::from_slice(&successful(response, timeout)?.body).map_err(AdminError::Invalid)
+}
+
+/// Returns the response if it reports success. `timeout` is that of its request.
+pub(super) fn successful(
+    response: io::Result<Response>,
+    timeout: Duration,
+) -> Result<Response, AdminError> {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, TimedOut, UnexpectedEof, WouldBlock};
+    let response = response.map_err(|error| match error.kind() {
+        WouldBlock | TimedOut => AdminError::Timeout(timeout),
+        UnexpectedEof | ConnectionReset | BrokenPipe => AdminError::Broken(error),
+        _ => AdminError::Unreachable(error),
+    })?;
+    match response.code {
+        200 | 204 => Ok(response),
+        404 => Err(AdminError::UnknownPath(response.refusal())),
+        502 | 504 => Err(AdminError::Gateway(response.refusal())),
+        503 => Err(AdminError::Unavailable(response.refusal())),
+        _ => Err(AdminError::Refused(response.refusal())),
     }
 }
 
@@ -242,5 +320,29 @@ mod tests {
         {
             assert!(parse(bad).is_err(), "{bad:?}");
         }
+    }
+
+    #[test]
+    fn each_failed_response_has_its_kind_of_error() {
+        let error = |rest: &str| {
+            let response = read_response(format!("HTTP/1.0 {rest}").as_bytes());
+            successful(response, Duration::ZERO).unwrap_err()
+        };
+        assert!(matches!(error("200 OK\r\nContent-Length: 9\r\n\r\n{}"), AdminError::Broken(_)));
+        assert!(matches!(error("nonsense\r\n\r\n"), AdminError::Unreachable(_)));
+        assert!(matches!(error("404 No\r\n\r\n"), AdminError::UnknownPath(_)));
+        assert!(matches!(error("502 No\r\n\r\n"), AdminError::Gateway(_)));
+        assert!(matches!(error("503 No\r\n\r\n"), AdminError::Unavailable(_)));
+        let refused = error("409 No\r\n\r\n{\"error\":\"why\"}");
+        assert!(matches!(refused, AdminError::Refused(reason) if reason == "why"));
+    }
+
+    #[test]
+    fn a_silent_node_is_reported_with_the_timeout() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let error = call_admin::<()>(&address, "/", None, Duration::from_millis(20)).unwrap_err();
+        assert!(error.is_unanswered());
+        assert_eq!(error.to_string(), "no response within 20ms");
     }
 }

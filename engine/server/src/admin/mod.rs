@@ -39,7 +39,7 @@
 mod access;
 mod admin_node;
 pub mod backup;
-mod client;
+pub(crate) mod client;
 pub mod cluster;
 mod console;
 pub mod diagnosis;

@@ -2,12 +2,11 @@
 
 use crate::context::destination::AdminAddr;
 use clap::Args;
-use flotilla::server::admin::{Response, get, post};
 use flotilla::server::process::Failure;
 use flotilla::settings::typed;
+use flotilla_server::{AdminError, call_admin};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::io::ErrorKind;
 use std::time::Duration;
 
 /// The flags that choose the admin ports to query. The first node that responds is used.
@@ -44,34 +43,30 @@ impl AdminTarget {
         }
         let mut silent = Vec::new();
         for address in &destination.addresses {
-            let response = match &body {
-                Some(body) => post(address, path, body, self.timeout),
-                None => get(address, path, self.timeout),
-            };
-            match response {
-                Ok(response) if response.code != 503 => return read(address, &response, lack),
-                Ok(_) => silent.push(format!("{address} has not opened its data, or is stopping")),
-                Err(error)
-                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
-                {
-                    let timeout = humantime::format_duration(self.timeout);
-                    silent.push(format!("no answer from {address} within {timeout} (--timeout)"));
+            silent.push(match call_admin(address, path, body.as_deref(), self.timeout) {
+                Ok(response) => return Ok(response),
+                Err(AdminError::Unavailable(_)) => {
+                    format!("{address} has not opened its data, or is stopping")
                 }
-                Err(error) => silent.push(format!("no answer from {address}: {error}")),
-            }
+                Err(AdminError::Timeout(timeout)) => {
+                    let timeout = humantime::format_duration(timeout);
+                    format!("no answer from {address} within {timeout} (--timeout)")
+                }
+                Err(error) if error.is_unanswered() => format!("no answer from {address}: {error}"),
+                Err(error) => return Err(Failure::runtime(explain(&error, address, lack))),
+            });
         }
         Err(Failure::runtime(silent.join("; ")))
     }
 }
 
-fn read<T: DeserializeOwned>(address: &str, response: &Response, lack: &str) -> Result<T, Failure> {
-    let invalid =
-        |error| Failure::runtime(format!("the response of {address} is invalid: {error}"));
-    match response.code {
-        200 => serde_json::from_slice(&response.body).map_err(invalid),
-        404 => Err(Failure::runtime(format!(
-            "the release of the node at {address} {lack}: install the newer one"
-        ))),
-        _ => Err(Failure::runtime(response.refusal())),
+/// The message for an error that ends a command. `lack` is as in [`AdminTarget::call`].
+pub fn explain(error: &AdminError, address: &str, lack: &str) -> String {
+    match error {
+        AdminError::Invalid(error) => format!("the response of {address} is invalid: {error}"),
+        AdminError::UnknownPath(_) => {
+            format!("the release of the node at {address} {lack}: install the newer one")
+        }
+        error => error.to_string(),
     }
 }

@@ -10,16 +10,14 @@
 //!   on the other nodes' reports, as in that release, and the output says so.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
 use std::time::Duration;
 
 use flotilla::server::admin::cluster::Gathered;
 use flotilla::server::admin::health::NodeReport;
-use flotilla::server::admin::{Verdict, get};
+use flotilla::server::admin::Verdict;
 use flotilla::server::process::Failure;
 use flotilla_router::printable;
-use flotilla_server::Assessment;
-use serde::de::DeserializeOwned;
+use flotilla_server::{AdminError, Assessment, call_admin};
 use serde_json::{Value, json};
 
 /// The status reports of a cluster's nodes, and the errors of the nodes that sent none.
@@ -78,15 +76,15 @@ impl NodeReports<'_> {
 pub fn ask_all(addresses: &[String], timeout: Duration) -> Result<NodeReports<'_>, Failure> {
     let (mut reports, mut answered, mut unreachable) = (Vec::new(), Vec::new(), Vec::new());
     for address in addresses {
-        match ask::<NodeReport>(address, "/status", timeout) {
+        match call_admin::<NodeReport>(address, "/status", None, timeout) {
             Ok(report) => {
                 reports.push(report);
                 answered.push(address);
             }
-            Err(unanswered) => unreachable.push((address, unanswered.reason)),
+            Err(error) => unreachable.push((address, error.to_string())),
         }
     }
-    let reasons = add_others(&mut reports, |at| ask(answered[at], "/cluster/status", timeout));
+    let reasons = add_others(&mut reports, |at| call_admin(answered[at], "/cluster/status", None, timeout));
     if let Some(other) = reports.iter().find(|one| one.view.cluster != reports[0].view.cluster) {
         return Err(Failure::usage(format!(
             "the nodes belong to different clusters: {} and {}",
@@ -104,7 +102,7 @@ type Reasons = BTreeMap<u64, Option<String>>;
 /// report.
 fn add_others(
     reports: &mut Vec<NodeReport>,
-    mut gather: impl FnMut(usize) -> Result<Gathered<NodeReport>, RequestError>,
+    mut gather: impl FnMut(usize) -> Result<Gathered<NodeReport>, AdminError>,
 ) -> Reasons {
     let mut reasons = Reasons::new();
     for at in 0..reports.len() {
@@ -123,11 +121,11 @@ fn add_others(
                     (silent.node_id, Some(silent.reason).filter(|_| !silent.is_earlier_release))
                 }));
             }
-            Err(unanswered) if unanswered.is_unknown => {
+            Err(AdminError::UnknownPath(_)) => {
                 wanted.into_iter().for_each(|node| _ = reasons.entry(node).or_default());
             }
-            Err(RequestError { reason, .. }) => {
-                let reason = format!("node {} cannot ask it: {reason}", reports[at].view.node_id);
+            Err(error) => {
+                let reason = format!("node {} cannot ask it: {error}", reports[at].view.node_id);
                 reasons.extend(wanted.into_iter().map(|node| (node, Some(reason.clone()))));
             }
         }
@@ -170,33 +168,6 @@ pub fn unreported(reports: &[NodeReport], witnesses: &[NodeReport]) -> BTreeSet<
     connected.filter(|node| !has_report(reports, *node) && !has_left(node)).collect()
 }
 
-/// Why a node gave no usable response.
-pub struct RequestError {
-    pub reason: String,
-    /// True if the node's release does not know the path (HTTP 404).
-    pub is_unknown: bool,
-}
-
-/// GETs `path` from a node's admin port, and parses the JSON response.
-pub fn ask<T: DeserializeOwned>(
-    address: &str,
-    path: &str,
-    timeout: Duration,
-) -> Result<T, RequestError> {
-    let failed = |reason| RequestError { reason, is_unknown: false };
-    let response = get(address, path, timeout).map_err(|error| match error.kind() {
-        ErrorKind::WouldBlock | ErrorKind::TimedOut => {
-            failed(format!("no response within {}", humantime::format_duration(timeout)))
-        }
-        _ => failed(error.to_string()),
-    })?;
-    if response.code != 200 {
-        return Err(RequestError { reason: response.refusal(), is_unknown: response.code == 404 });
-    }
-    serde_json::from_slice(&response.body)
-        .map_err(|error| failed(format!("the response is not a status: {error}")))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -234,12 +205,12 @@ mod tests {
         let mut reports = own.collect::<Result<_, _>>().expect("reports");
         let reasons = add_others(&mut reports, |at| {
             let relay = named[at].1;
-            let (is_only_new, is_unknown) =
-                (matches!(relay, Relay::IsOnlyNew), matches!(relay, Relay::IsOld));
+            let is_only_new = matches!(relay, Relay::IsOnlyNew);
             let reached = match relay {
                 Relay::Reaches(reached) => reached,
                 Relay::IsOnlyNew => std::slice::from_ref(&named[at].0),
-                _ => return Err(RequestError { reason: "timeout".to_owned(), is_unknown }),
+                Relay::IsOld => return Err(AdminError::UnknownPath("not found".to_owned())),
+                Relay::Fails => return Err(AdminError::Gateway("timeout".to_owned())),
             };
             let answer = |node: &u64| json!({ "node_id": node, "body": report(*node, fourth) });
             let silent = (1..=4).filter(|node| !reached.contains(node));

@@ -7,12 +7,11 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use flotilla::server::admin::cluster::Gathered;
 use flotilla::server::admin::upgrade::{OrderName, OrderView, UpgradeView};
-use flotilla::server::admin::{Response, get, post};
 use flotilla::server::process::{Failure, complain};
 use flotilla::settings::typed;
+use flotilla_server::{AdminError, call_admin};
 use serde_json::json;
 
-use crate::client::node_reports;
 use crate::context::destination::{AdminAddr, Origin};
 use crate::output::Format;
 use crate::output::tables;
@@ -131,8 +130,8 @@ impl Answers<'_> {
         let mut reason = String::new();
         let gathered = addresses.iter().filter(|_| !self.absent().is_empty()).find_map(|address| {
             let gathered =
-                node_reports::ask::<Gathered<UpgradeView>>(address, "/cluster/upgrade", timeout);
-            gathered.map_err(|unanswered| reason = not_asked(address, &unanswered)).ok()
+                call_admin::<Gathered<UpgradeView>>(address, "/cluster/upgrade", None, timeout);
+            gathered.map_err(|error| reason = not_asked(address, &error)).ok()
         });
         let Some(gathered) = gathered else {
             let silent = |node| (node, reason.clone());
@@ -181,32 +180,29 @@ impl Answers<'_> {
     }
 }
 
-fn not_asked(address: &str, unanswered: &node_reports::RequestError) -> String {
-    match unanswered.is_unknown {
-        true => format!("the release at {address} asks no other nodes: name this one too"),
-        false => format!("{address} cannot ask it: {}", unanswered.reason),
+fn not_asked(address: &str, error: &AdminError) -> String {
+    match error {
+        AdminError::UnknownPath(_) => format!("the release at {address} asks no other nodes: name this one too"),
+        _ => format!("{address} cannot ask it: {error}"),
     }
 }
 
 fn ask(address: &str, timeout: Duration) -> Result<UpgradeView, String> {
-    read(get(address, "/upgrade", timeout))
+    call_admin(address, "/upgrade", None, timeout).map_err(explain)
 }
 
 fn tell(address: &str, order: OrderName, timeout: Duration) -> Result<UpgradeView, String> {
     let body = serde_json::to_string(&OrderView { order }).map_err(|error| error.to_string())?;
-    read(post(address, "/upgrade", &body, timeout))
+    call_admin(address, "/upgrade", Some(&body), timeout).map_err(explain)
 }
 
-fn read(response: std::io::Result<Response>) -> Result<UpgradeView, String> {
-    let response = response.map_err(|error| error.to_string())?;
-    if response.code == 404 {
-        return Err("its release reads format 1 only: install the newer one".to_owned());
+fn explain(error: AdminError) -> String {
+    match error {
+        AdminError::UnknownPath(_) => {
+            "its release reads format 1 only: install the newer one".to_owned()
+        }
+        error => error.to_string(),
     }
-    if response.code != 200 {
-        return Err(response.refusal());
-    }
-    serde_json::from_slice(&response.body)
-        .map_err(|error| format!("the response is invalid: {error}"))
 }
 
 /// Polls a node after `upgrade back` until its format mark is removed, which happens once all other

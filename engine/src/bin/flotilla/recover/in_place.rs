@@ -3,10 +3,11 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use flotilla::server::admin::post;
 use flotilla::server::admin::recover::{FateView, LeftView, LogView, RecoverOrder, RecoverView};
 use flotilla::server::process::{Failure, complain};
+use flotilla_server::{AdminError, call_admin};
 
+use crate::client::admin::explain;
 use crate::context::destination::Destination;
 use crate::output::Format;
 use crate::output::backup_messages::{say_lost, time};
@@ -135,30 +136,27 @@ fn ask(order: &RecoverOrder, addresses: &[String]) -> Result<RecoverView, Failur
     let (mut silent, until) = (Vec::new(), Instant::now() + NOT_READY_MAX);
     // A node that has just started cannot authorize requests yet, and responds with 503.
     let ask = |address: &str| loop {
-        match post(address, "/recover", &body, TIMEOUT) {
-            Ok(response) if response.code == 503 && Instant::now() < until => {
+        match call_admin(address, "/recover", Some(&body), TIMEOUT) {
+            Err(AdminError::Unavailable(_)) if Instant::now() < until => {
                 std::thread::sleep(PAUSE);
             }
             response => break response,
         }
     };
     for address in addresses {
-        let response = match ask(address) {
-            Ok(response) => response,
-            Err(error) => {
+        match ask(address) {
+            Ok(view) => return Ok(view),
+            Err(error) if error.is_unanswered() => {
                 silent.push(format!("no answer from {address}: {error}"));
-                continue;
             }
-        };
-        return match response.code {
-            200 => serde_json::from_slice(&response.body).map_err(|error| {
-                Failure::runtime(format!("the response of {address} is invalid: {error}"))
-            }),
-            404 => Err(Failure::runtime(format!(
-                "the release of the node at {address} cannot recover: install the newer one on the nodes that are left"
-            ))),
-            _ => Err(Failure::runtime(response.refusal())),
-        };
+            Err(error) => {
+                let mut text = explain(&error, address, "cannot recover");
+                if matches!(error, AdminError::UnknownPath(_)) {
+                    text += " on the nodes that are left";
+                }
+                return Err(Failure::runtime(text));
+            }
+        }
     }
     Err(Failure::runtime(silent.join("; ")))
 }

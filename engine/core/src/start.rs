@@ -3,6 +3,7 @@
 //! Options that contradict each other are refused here, before anything is written. Contradictions to the
 //! directory or to other nodes are refused when the node starts.
 
+use crate::config::bounds::budget_bytes_min;
 use crate::background::{Drivers, on_own_thread};
 use crate::config::builder::Builder;
 use crate::config::check::refuse;
@@ -55,7 +56,7 @@ impl Builder {
     async fn start_engine(mut self) -> Result<Engine, Error> {
         self.options.directory = absolute(&self.options.directory)?;
         let limits = self.complete()?;
-        self.check()?;
+        self.check(limits)?;
         let stored_bytes_max = self.options.value_bytes_max;
         let (request_timeout, has_servers) = (self.request_timeout, self.has_servers);
         self = self.procedure::<crate::replicated::Append>();
@@ -79,7 +80,7 @@ impl Builder {
     }
 
     /// Fills in the options that depend on other options or on the machine. Returns the limits for clients.
-    fn complete(&mut self) -> Result<Limits, Error> {
+    pub(crate) fn complete(&mut self) -> Result<Limits, Error> {
         match (self.shards, &self.options.split_keys) {
             (Some(_), Some(_)) => return refuse("give either shards or split_at, not both"),
             (Some(shards), None) => self.options.split_keys = Some(even_splits(shards)?),
@@ -103,7 +104,7 @@ impl Builder {
     fn set_sizes(&mut self, sizes: Sizes) {
         let options = &mut self.options;
         // Even on a small machine the budget must fit the largest values.
-        let budget_bytes = sizes.budget_bytes.max(options.value_bytes_max.saturating_mul(2));
+        let budget_bytes = sizes.budget_bytes.max(budget_bytes_min(options.value_bytes_max));
         options.budget_bytes = self.budget_bytes.unwrap_or(budget_bytes);
         options.memtable_bytes =
             self.memtable_bytes.filter(|bytes| *bytes > 0).unwrap_or(sizes.memtable_bytes);

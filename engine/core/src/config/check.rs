@@ -1,12 +1,14 @@
-//! Refuses options that contradict each other, with error messages that say how to fix them.
+//! Refuses options that contradict each other, with error messages that say how to fix them, and warns
+//! of other options outside their [`bounds`].
 //!
 //! What is absent: checks of the options against the data directory and against other nodes.
 
+use super::bounds;
 use super::builder::Builder;
-use super::node_options::{LOAD_PERIODS, ZONE_BYTES_MAX, segment_bytes_min};
+use super::node_options::{ZONE_BYTES_MAX, segment_bytes_min};
 use super::read_mode::ClockDrift;
 use crate::error::Error;
-use flotilla_router::cluster::membership::COPIES_MAX;
+use crate::options::Limits;
 use std::collections::BTreeSet;
 
 /// Maximum number of nodes of [`Builder::replicas`].
@@ -35,21 +37,67 @@ impl FoundersFault<'_> {
 }
 
 impl Builder {
-    pub(crate) fn check(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self, limits: Limits) -> Result<(), Error> {
         self.check_nodes()?;
         self.check_founders()?;
         self.check_placement()?;
-        self.check_limits()
+        self.check_limits()?;
+        for problem in self.out_of_bounds(limits) {
+            tracing::warn!("an option is used although a server would refuse it: {problem}");
+        }
+        Ok(())
+    }
+
+    /// Describes the options that are accepted although they are outside their bounds.
+    fn out_of_bounds(&self, limits: Limits) -> Vec<String> {
+        let options = &self.options;
+        let mut numbers = vec![
+            ("key_bytes_max", options.key_bytes_max, bounds::KEY_BYTES),
+            ("value_bytes_max", options.value_bytes_max, bounds::VALUE_BYTES),
+            ("budget_bytes", options.budget_bytes, bounds::BUDGET_BYTES),
+            ("memtable_bytes", options.memtable_bytes, bounds::MEMTABLE_BYTES),
+            ("merged_memtable_bytes", options.merged_memtable_bytes, bounds::MERGED_MEMTABLE_BYTES),
+            ("cache_bytes", options.cache_bytes as u64, bounds::CACHE_BYTES),
+            ("segment_bytes", options.segment_bytes, bounds::SEGMENT_BYTES),
+            ("log_retain_bytes", options.log_retain_bytes, bounds::LOG_RETAIN_BYTES),
+            ("snapshot_bytes_per_second", options.snapshot_bytes_per_second, bounds::BYTES_PER_SECOND),
+            ("verify_bytes_per_second", options.verify_bytes_per_second, bounds::BYTES_PER_SECOND),
+            ("lanes", self.lanes.unwrap_or(1) as u64, 1..=bounds::LANES_MAX as u64),
+            ("split_idle_percent", options.placement.idle_percent.into(), 0..=bounds::IDLE_PERCENT_MAX.into()),
+        ];
+        // The data of a temporary engine needs no space for a repair.
+        if !self.is_temporary {
+            let reserve = options.disk_reserve_bytes;
+            numbers.push(("disk_reserve_bytes", reserve, bounds::DISK_RESERVE_BYTES));
+        }
+        let mut problems = Vec::new();
+        for (name, number, range) in numbers {
+            if !range.contains(&number) {
+                let (min, max) = range.into_inner();
+                problems.push(format!("{name} {number} is out of range: {min} to {max}"));
+            }
+        }
+        for (name, time, bound) in [
+            ("election_timeout", options.election_timeout, bounds::ELECTION_TIMEOUT),
+            ("checkpoint_age", options.checkpoint_age, bounds::CHECKPOINT_AGE),
+            ("disk_stall_max", options.disk_stall_max, bounds::DISK_STALL),
+            ("clock_skew_max", options.clock_skew_max, bounds::CLOCK_SKEW),
+        ] {
+            problems.extend(bound.problem(name, time));
+        }
+        if options.heartbeat_interval > bounds::heartbeat_interval_max(options.election_timeout) {
+            problems.push("heartbeat_interval is more than a fifth of election_timeout".to_owned());
+        }
+        if options.budget_bytes < bounds::budget_bytes_min(limits.value_bytes_max) {
+            problems.push("budget_bytes is less than twice value_bytes_max".to_owned());
+        }
+        problems
     }
 
     fn check_placement(&self) -> Result<(), Error> {
-        let (policy, [shortest, longest]) = (&self.options.placement, LOAD_PERIODS);
-        if !(shortest..=longest).contains(&policy.period) {
-            return refuse("load_period must be from a second to an hour");
-        }
-        if policy.replace_after < shortest {
-            return refuse("replace_after must be at least a second");
-        }
+        let policy = &self.options.placement;
+        bounds::LOAD_PERIOD.problem("load_period", policy.period).map_or(Ok(()), refuse)?;
+        bounds::REPLACE_AFTER.problem("replace_after", policy.replace_after).map_or(Ok(()), refuse)?;
         if self.options.zone.len() > ZONE_BYTES_MAX {
             return refuse(format!("zone must have at most {ZONE_BYTES_MAX} bytes"));
         }
@@ -102,7 +150,7 @@ impl Builder {
             }
         }
         if let Some(copies) = self.options.copies
-            && (copies.is_multiple_of(2) || copies > COPIES_MAX)
+            && !bounds::permits_copies(copies)
         {
             return refuse(format!("copies must be 1, 3, 5 or 7, not {copies}"));
         }
@@ -183,4 +231,53 @@ impl Builder {
 
 pub(crate) fn refuse<T>(why: impl Into<String>) -> Result<T, Error> {
     Err(Error::Options(why.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::path::Path;
+    use std::time::Duration;
+
+    fn builder() -> Builder {
+        Builder::new(Path::new("unused"))
+    }
+
+    fn warnings(mut builder: Builder) -> Result<Vec<String>, Error> {
+        let limits = builder.complete()?;
+        builder.check(limits).map(|()| builder.out_of_bounds(limits))
+    }
+
+    #[test]
+    fn defaults_are_within_their_bounds() {
+        for builder in [builder(), Builder::temporary(), builder().memory_bytes(96 << 20)] {
+            assert_eq!(warnings(builder), Ok(Vec::new()));
+        }
+    }
+
+    #[test]
+    fn what_only_servers_refuse_is_accepted_with_a_warning() {
+        for (name, builder) in [
+            ("heartbeat_interval", builder().heartbeat_interval(Duration::from_millis(150))),
+            ("election_timeout", builder().election_timeout(Duration::from_secs(61))),
+            ("checkpoint_age", builder().checkpoint_age(Duration::ZERO)),
+            ("key_bytes_max", builder().key_bytes_max(1 << 20)),
+            ("value_bytes_max", builder().value_bytes_max(61 << 20)),
+            ("budget_bytes", builder().budget_bytes(1 << 20)),
+            ("disk_reserve_bytes", builder().disk_reserve_bytes(0)),
+            ("lanes", builder().lanes(257)),
+        ] {
+            let warnings = warnings(builder).unwrap();
+            assert!(matches!(&warnings[..], [one] if one.starts_with(name)), "{warnings:?}");
+        }
+    }
+
+    #[test]
+    fn periods_of_the_placement_are_refused_with_their_bounds() {
+        let short = Duration::from_millis(5);
+        let refused = warnings(builder().load_period(short));
+        assert_eq!(refused, refuse("load_period 5ms is out of range: 1s to 1h"));
+        let refused = warnings(builder().replace_after(short));
+        assert_eq!(refused, refuse("replace_after 5ms is too short: at least 1s"));
+    }
 }

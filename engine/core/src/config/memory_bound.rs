@@ -6,6 +6,7 @@
 //!
 //! What is absent: counting allocations. Each part enforces its own size.
 
+use super::bounds::budget_bytes_min;
 use super::builder::Builder;
 use super::check::refuse;
 use super::memory_sizes::{available_bytes, read_threads_within};
@@ -105,7 +106,7 @@ impl NodeOptions {
         self.merged_memtable_bytes = self.merged_memtable_bytes.min(share / MERGED_PART);
         self.cache_bytes = (self.cache_bytes as u64).min(share / CACHE_PART) as usize;
         // One large value must not block all other requests.
-        let budget_bytes = (share / BUDGET_PART).max(2 * value_bytes_max);
+        let budget_bytes = (share / BUDGET_PART).max(budget_bytes_min(value_bytes_max));
         self.budget_bytes = self.budget_bytes.min(budget_bytes);
         Ok(())
     }

@@ -5,7 +5,8 @@
 //! | --- | --- |
 //! | `builder` | the options of the engine as a whole |
 //! | `node_options` | the options of one node, with their setters |
-//! | `check` | refuses options that contradict each other |
+//! | `bounds` | the supported range of each option, for the builder and for servers |
+//! | `check` | refuses options that contradict each other, and warns of those out of bounds |
 //! | `read_mode` | leases or ReadIndex, and the clock drift that leases tolerate |
 //! | `memory_sizes`, `memory_limit` | default sizes, derived from the memory that the process may use |
 //! | `memory_bound` | the one setting that lowers all these sizes |
@@ -15,6 +16,8 @@
 //!
 //! What is absent: starting the engine (`start`), and configuration files, which belong to the server.
 
+#[doc(hidden)]
+pub mod bounds;
 pub(crate) mod builder;
 pub(crate) mod check;
 pub(crate) mod credentials;

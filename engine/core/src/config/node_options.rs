@@ -3,6 +3,7 @@
 //! What is absent: options that depend on the machine or on other nodes (`builder`), and those of single calls
 //! (`options`).
 
+use super::bounds::BYTES_PER_SECOND;
 use super::builder::Builder;
 use super::memory_sizes::Sizes;
 use super::read_mode::{ClockDrift, ReadMode};
@@ -268,7 +269,8 @@ impl Builder {
         self
     }
 
-    /// Sets the interval of the leaders' heartbeats: at most half of the election timeout. Default: 60 ms.
+    /// Sets the interval of the leaders' heartbeats: at most half of the election timeout. More than a
+    /// fifth gets a warning, because one late heartbeat can then start an election. Default: 60 ms.
     pub fn heartbeat_interval(mut self, interval: Duration) -> Builder {
         self.options.heartbeat_interval = interval;
         self
@@ -337,7 +339,7 @@ impl Builder {
     /// Limits how fast a comparison that this node drives reads each replica, in bytes per second: at least 1 MiB.
     /// Default: 16 MiB.
     pub fn verify_bytes_per_second(mut self, bytes: u64) -> Builder {
-        self.options.verify_bytes_per_second = bytes.max(1 << 20);
+        self.options.verify_bytes_per_second = bytes.max(*BYTES_PER_SECOND.start());
         self
     }
 

@@ -13,6 +13,8 @@ pub use self::forced_recovery::ForcedRecovery;
 pub use crate::backup_file::source::BackupPointSource;
 #[doc(hidden)]
 pub use crate::compat::{CutSource, Ending, Recovering};
+#[doc(hidden)]
+pub use crate::config::bounds;
 pub use crate::config::check::FoundersFault;
 pub use crate::config::memory_sizes::Sizes;
 pub use crate::config::node_options::{

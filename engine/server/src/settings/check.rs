@@ -4,17 +4,14 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use super::ports::{ADMIN_PORT, PEER_PORT, RESP_PORT};
 use super::size::Size;
 use super::typed::{self, split_address};
 use super::values::Settings;
 use flotilla_engine::ClockDrift;
-use flotilla_engine::host::{
-    FoundersFault, LOAD_PERIODS, VALUE_BYTES_LIMIT, ZONE_BYTES_MAX, segment_bytes_min,
-};
-use flotilla_router::cluster::membership::COPIES_MAX;
+use flotilla_engine::host::bounds::{self, IDLE_PERCENT_MAX, LANES_MAX};
+use flotilla_engine::host::{FoundersFault, ZONE_BYTES_MAX, segment_bytes_min};
 
 /// All problems of some settings. Its text has one line per problem.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,15 +28,7 @@ impl fmt::Display for Invalid {
 
 impl std::error::Error for Invalid {}
 
-/// Upper limits for the configurable limits on keys and values, set by formats and buffers.
-const KEY_BYTES_MAX: Size = Size::kib(64);
-/// Upper bound for the configurable value size. A log entry with the largest value must fit into
-/// one frame between peers, which holds 64 MiB.
-const VALUE_BYTES_MAX: Size = Size::bytes(VALUE_BYTES_LIMIT);
-const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(50);
-const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 const NAME_BYTES_MAX: usize = 64;
-const LANES_MAX: usize = 256;
 
 impl Settings {
     /// Checks all values, without touching files or sockets.
@@ -54,10 +43,9 @@ impl Settings {
         self.check_shards(&mut problems);
         self.check_cluster(&mut problems);
         self.check_founders(&mut problems);
+        self.check_bounds(&mut problems);
         self.check_raft(&mut problems);
         self.check_sizes(&mut problems);
-        self.check_disk(&mut problems);
-        self.check_placement(&mut problems);
         if problems.is_empty() { Ok(()) } else { Err(Invalid { problems }) }
     }
 
@@ -256,7 +244,7 @@ impl Settings {
     /// Checks `copies`, and the settings that conflict with `join`.
     fn check_cluster(&self, problems: &mut Vec<String>) {
         if let Some(copies) = self.copies
-            && (copies.is_multiple_of(2) || copies > COPIES_MAX)
+            && !bounds::permits_copies(copies)
         {
             problems.push(format!(
                 "copies is {copies}: choose 1, 3, 5 or 7. One more than an odd number would not survive the \
@@ -298,15 +286,7 @@ impl Settings {
     fn check_raft(&self, problems: &mut Vec<String>) {
         let (election, heartbeat) = (self.raft.election_timeout, self.raft.heartbeat_interval);
         let written = humantime::format_duration;
-        if election < ELECTION_TIMEOUT_MIN || election > ELECTION_TIMEOUT_MAX {
-            problems.push(format!(
-                "raft.election_timeout {} is out of range: {} to {}",
-                written(election),
-                written(ELECTION_TIMEOUT_MIN),
-                written(ELECTION_TIMEOUT_MAX)
-            ));
-        }
-        if heartbeat.is_zero() || heartbeat > election / 5 {
+        if heartbeat.is_zero() || heartbeat > bounds::heartbeat_interval_max(election) {
             problems.push(format!(
                 "raft.heartbeat_interval {} must be above 0 and at most a fifth of \
                  raft.election_timeout {}: else one late heartbeat starts an election",
@@ -318,23 +298,6 @@ impl Settings {
 
     fn check_sizes(&self, problems: &mut Vec<String>) {
         let limits = &self.limits;
-        let mut within = |key: &str, size: Size, min: Size, max: Size| {
-            if size < min || size > max {
-                problems.push(format!("{key} {size} is out of range: {min} to {max}"));
-            }
-        };
-        let terabyte = Size::mib(1 << 20);
-        within("limits.key_bytes_max", limits.key_bytes_max, Size::bytes(1), KEY_BYTES_MAX);
-        within("limits.value_bytes_max", limits.value_bytes_max, Size::bytes(1), VALUE_BYTES_MAX);
-        within("limits.budget_bytes", limits.budget_bytes, Size::mib(1), terabyte);
-        if self.storage.memtable_bytes.get() > 0 {
-            let key = "storage.memtable_bytes (0: by the machine's memory)";
-            within(key, self.storage.memtable_bytes, Size::mib(1), terabyte);
-        }
-        if self.storage.cache_bytes.get() > 0 {
-            within("storage.cache_bytes", self.storage.cache_bytes, Size::mib(1), terabyte);
-        }
-        within("storage.segment_bytes", self.storage.segment_bytes, Size::mib(1), Size::mib(1024));
         let segment_bytes_min = segment_bytes_min(limits.value_bytes_max.get());
         if self.storage.segment_bytes.get() < segment_bytes_min {
             problems.push(format!(
@@ -344,7 +307,7 @@ impl Settings {
                 Size::bytes(segment_bytes_min)
             ));
         }
-        if limits.budget_bytes.get() < limits.value_bytes_max.get().saturating_mul(2) {
+        if limits.budget_bytes.get() < bounds::budget_bytes_min(limits.value_bytes_max.get()) {
             problems.push(format!(
                 "limits.budget_bytes {} is less than twice limits.value_bytes_max {}: one large \
                  value would block all other requests",
@@ -354,58 +317,50 @@ impl Settings {
         if limits.connections_max == 0 {
             problems.push("limits.connections_max is 0: no client could connect".to_owned());
         }
-        if self.storage.checkpoint_age < Duration::from_secs(1) {
-            problems.push(format!(
-                "storage.checkpoint_age {} is too short: at least 1s",
-                humantime::format_duration(self.storage.checkpoint_age)
-            ));
-        }
     }
 
-    fn check_placement(&self, problems: &mut Vec<String>) {
-        let (placement, [shortest, longest]) = (&self.placement, LOAD_PERIODS);
-        if !(shortest..=longest).contains(&placement.load_period) {
-            let period = humantime::format_duration(placement.load_period);
-            problems.push(format!("placement.load_period {period} is out of range: 1s to 1h"));
+    /// Checks the values whose bounds depend on no other setting.
+    fn check_bounds(&self, problems: &mut Vec<String>) {
+        let Settings { limits, storage, raft, placement, .. } = self;
+        let sizes = [
+            ("limits.key_bytes_max", limits.key_bytes_max, bounds::KEY_BYTES),
+            ("limits.value_bytes_max", limits.value_bytes_max, bounds::VALUE_BYTES),
+            ("limits.budget_bytes", limits.budget_bytes, bounds::BUDGET_BYTES),
+            ("storage.segment_bytes", storage.segment_bytes, bounds::SEGMENT_BYTES),
+            ("storage.disk_reserve", storage.disk_reserve, bounds::DISK_RESERVE_BYTES),
+            ("storage.merged_memtable_bytes", storage.merged_memtable_bytes, bounds::MERGED_MEMTABLE_BYTES),
+            ("storage.log_retain", storage.log_retain, bounds::LOG_RETAIN_BYTES),
+            ("storage.snapshot_rate", storage.snapshot_rate, bounds::BYTES_PER_SECOND),
+            ("storage.verify_rate", storage.verify_rate, bounds::BYTES_PER_SECOND),
+        ];
+        let automatic = [
+            ("storage.memtable_bytes (0: by the machine's memory)", storage.memtable_bytes, bounds::MEMTABLE_BYTES),
+            ("storage.cache_bytes", storage.cache_bytes, bounds::CACHE_BYTES),
+        ];
+        let given = automatic.into_iter().filter(|(_, size, _)| size.get() > 0);
+        for (key, size, range) in sizes.into_iter().chain(given) {
+            if !range.contains(&size.get()) {
+                let [min, max] = [*range.start(), *range.end()].map(Size::bytes);
+                problems.push(format!("{key} {size} is out of range: {min} to {max}"));
+            }
         }
-        if placement.replace_after < shortest {
-            let after = humantime::format_duration(placement.replace_after);
-            problems.push(format!("placement.replace_after {after} is too short: at least 1s"));
+        for (key, time, bound) in [
+            ("raft.election_timeout", raft.election_timeout, bounds::ELECTION_TIMEOUT),
+            ("raft.clock_skew_max", raft.clock_skew_max, bounds::CLOCK_SKEW),
+            ("storage.checkpoint_age", storage.checkpoint_age, bounds::CHECKPOINT_AGE),
+            ("storage.disk_stall_max", storage.disk_stall_max, bounds::DISK_STALL),
+            ("placement.load_period", placement.load_period, bounds::LOAD_PERIOD),
+            ("placement.replace_after", placement.replace_after, bounds::REPLACE_AFTER),
+        ] {
+            problems.extend(bound.problem(key, time));
         }
-        if placement.split_idle_percent > 100 {
-            problems.push("placement.split_idle_percent is out of range: 0 to 100".to_owned());
+        if placement.split_idle_percent > IDLE_PERCENT_MAX {
+            problems.push(format!("placement.split_idle_percent is out of range: 0 to {IDLE_PERCENT_MAX}"));
         }
         if placement.zone.len() > ZONE_BYTES_MAX {
             problems.push(format!("placement.zone is too long: at most {ZONE_BYTES_MAX} bytes"));
         }
-    }
-
-    fn check_disk(&self, problems: &mut Vec<String>) {
-        let storage = &self.storage;
-        let mut within = |key: &str, size: Size, min: Size, max: Size| {
-            if size < min || size > max {
-                problems.push(format!("{key} {size} is out of range: {min} to {max}"));
-            }
-        };
-        let terabyte = Size::mib(1 << 20);
-        within("storage.disk_reserve", storage.disk_reserve, Size::mib(16), terabyte);
-        let merged = storage.merged_memtable_bytes;
-        within("storage.merged_memtable_bytes", merged, Size::bytes(0), terabyte);
-        within("storage.log_retain", storage.log_retain, Size::mib(16), terabyte);
-        within("storage.snapshot_rate", storage.snapshot_rate, Size::mib(1), terabyte);
-        within("storage.verify_rate", storage.verify_rate, Size::mib(1), terabyte);
-        let mut at_least = |key: &str, duration: Duration, min: Duration| {
-            if duration < min {
-                problems.push(format!(
-                    "{key} {} is too short: at least {}",
-                    humantime::format_duration(duration),
-                    humantime::format_duration(min)
-                ));
-            }
-        };
-        at_least("storage.disk_stall_max", storage.disk_stall_max, Duration::from_millis(100));
-        at_least("raft.clock_skew_max", self.raft.clock_skew_max, Duration::from_millis(100));
-        let drift = self.raft.clock_drift_max;
+        let drift = raft.clock_drift_max;
         if drift > ClockDrift::MAX {
             let most = ClockDrift::MAX;
             problems.push(format!("raft.clock_drift_max {drift} is too much: at most {most}"));

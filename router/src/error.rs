@@ -3,6 +3,9 @@
 use flotilla_shard::{GroupId, Refusal};
 use std::time::Duration;
 
+/// The admin port passes errors on only as text, so commands of all releases look for these words.
+const NO_LEADER_OF_SHARD: &str = "no leader of shard";
+
 /// Why a request failed, after all possible retries.
 ///
 /// The engine's public error has the same variants, and takes their messages and classification
@@ -22,9 +25,9 @@ pub enum RouteError {
         maybe_committed: bool,
     },
     /// No leader of the shard was found before the deadline. The request had no effect.
-    #[error("no leader of {} was found in time; it may be retried", match group {
-        Some(group) => format!("shard {group}"),
-        None => "the key's shard".to_owned(),
+    #[error("{} was found in time; it may be retried", match group {
+        Some(group) => format!("{NO_LEADER_OF_SHARD} {group}"),
+        None => "no leader of the key's shard".to_owned(),
     })]
     NoLeader {
         /// The shard; `None` if the map does not cover the key.
@@ -121,6 +124,12 @@ impl RouteError {
                 | RouteError::Partial { .. }
                 | RouteError::FutureSession { .. }
         )
+    }
+
+    /// True if `text`, an error of another process, quotes [`RouteError::NoLeader`] for a known shard.
+    #[doc(hidden)]
+    pub fn quotes_no_leader(text: &str) -> bool {
+        text.contains(NO_LEADER_OF_SHARD)
     }
 
     /// True if the request had no effect and may succeed later, so that it can safely be repeated.

@@ -128,7 +128,7 @@ impl BackupError {
         match self.cause() {
             BackupError::Moment(BackupPointError::Route(RouteError::NoLeader { .. })) => true,
             // An error from another process arrives only as text.
-            BackupError::Node(text) => text.contains("no leader of shard "),
+            BackupError::Node(text) => RouteError::quotes_no_leader(text),
             _ => false,
         }
     }
@@ -165,6 +165,7 @@ mod tests {
         let error = RouteError::NoLeader { group: Some(GroupId(5)) };
         let error = BackupError::Moment(BackupPointError::Route(error));
         assert!(error.lacks_majority() && BackupError::Node(error.to_string()).lacks_majority());
+        assert!(error.to_string().contains("no leader of shard 5"), "earlier releases match this");
         assert!(!BackupError::Node("no answer".to_owned()).lacks_majority());
     }
 }

@@ -50,21 +50,43 @@ pub fn read(
 /// A subcommand: its name, its arity (as [`Command::arity`](super::command::Command::arity)), and its value.
 pub type Subcommand<T> = (&'static str, i32, T);
 
+/// Why a subcommand is refused, with the reply for clients. Scripts get another reply for each case.
+#[derive(Debug)]
+pub enum SubcommandError {
+    Unknown(CommandError),
+    Arity(CommandError),
+}
+
+impl From<SubcommandError> for CommandError {
+    fn from(error: SubcommandError) -> CommandError {
+        let (SubcommandError::Unknown(reply) | SubcommandError::Arity(reply)) = error;
+        reply
+    }
+}
+
 /// Finds the subcommand named by the second argument.
 pub fn subcommand<T: Copy>(
     container: &str,
     table: &[Subcommand<T>],
     arguments: &Arguments,
 ) -> Result<T, CommandError> {
+    Ok(find_subcommand(container, table, arguments)?)
+}
+
+fn find_subcommand<T: Copy>(
+    container: &str,
+    table: &[Subcommand<T>],
+    arguments: &Arguments,
+) -> Result<T, SubcommandError> {
     let asked = arguments.get(1);
     let found = table.iter().find(|(name, ..)| name.as_bytes().eq_ignore_ascii_case(asked));
     let Some((name, arity, which)) = found else {
-        return Err(CommandError::unknown_subcommand(container, asked));
+        return Err(SubcommandError::Unknown(CommandError::unknown_subcommand(container, asked)));
     };
     let wanted = arity.unsigned_abs() as usize;
     let accepted = if *arity < 0 { arguments.len() >= wanted } else { arguments.len() == wanted };
     if !accepted {
-        return Err(CommandError::arity(&format!("{container}|{name}")));
+        return Err(SubcommandError::Arity(CommandError::arity(&format!("{container}|{name}"))));
     }
     Ok(*which)
 }
@@ -74,8 +96,8 @@ pub fn check_subcommand<T: Copy>(
     container: &str,
     table: &[Subcommand<T>],
     arguments: &Arguments,
-) -> Result<(), CommandError> {
-    subcommand(container, table, arguments).map(drop)
+) -> Result<(), SubcommandError> {
+    find_subcommand(container, table, arguments).map(drop)
 }
 
 /// Replies to `HELP` with the list of subcommands.

@@ -7,6 +7,7 @@
 
 use super::call::plan_call;
 use super::plan::{CallAction, Plan};
+use super::arguments::SubcommandError;
 use crate::acl::{AclRequest, CommandShape, KeyPositions, MovableKeys, NAMES};
 use crate::call::{Run, RunResult};
 use crate::clients::state::ConnectionState;
@@ -90,7 +91,7 @@ pub struct Command {
     pub in_transactions: InTransactions,
     pub in_scripts: InScripts,
     /// Checks the name and the arity of a subcommand.
-    pub check_subcommand: Option<fn(&Arguments) -> Result<(), CommandError>>,
+    pub check_subcommand: Option<fn(&Arguments) -> Result<(), SubcommandError>>,
     /// True if leaders of releases before format 20 do not know the command.
     pub needs_format_20: bool,
     is_limited_by_rows: fn(&ServerState) -> bool,
@@ -214,7 +215,7 @@ impl Command {
     /// queued.
     pub const fn with_subcommands(
         self,
-        check: fn(&Arguments) -> Result<(), CommandError>,
+        check: fn(&Arguments) -> Result<(), SubcommandError>,
     ) -> Command {
         Command { check_subcommand: Some(check), ..self }
     }

@@ -8,6 +8,7 @@ use super::plan::{CallAction, KeysForm};
 use super::scan_in_call;
 use super::steps::Steps;
 use super::table;
+use super::arguments::SubcommandError;
 use crate::acl::{AclRequest, Violation};
 use crate::call::{Execution, RowAccess, Run, RunResult, execute_with_events};
 use crate::codec::{Arguments, Protocol, Replies};
@@ -184,8 +185,10 @@ fn find(
     // For scripts a subcommand is a command like any other.
     if is_in_script && let Some(Err(error)) = command.check_subcommand.map(|check| check(arguments))
     {
-        let is_unknown = error.text.starts_with(b"ERR unknown subcommand");
-        return Err(if is_unknown { UNKNOWN } else { ARITY });
+        return Err(match error {
+            SubcommandError::Unknown(_) => UNKNOWN,
+            SubcommandError::Arity(_) => ARITY,
+        });
     }
     if let Some(user) = scope.viewer
         && let Err(denied) = user.check(&AclRequest::new(command.shape(), 0, arguments))

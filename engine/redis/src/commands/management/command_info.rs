@@ -2,7 +2,7 @@
 
 use crate::acl::{AclRequest, KeyPositions, MovableKeys};
 use crate::codec::{Arguments, Replies};
-use crate::commands::arguments::{Subcommand, check_subcommand, help, integer, subcommand};
+use crate::commands::arguments::{Subcommand, SubcommandError, check_subcommand, help, integer, subcommand};
 use crate::commands::command::{Command, NO_KEYS, Request, commands};
 use crate::commands::plan::Plan;
 use crate::commands::table;
@@ -75,7 +75,7 @@ fn command(request: &mut Request<'_>) -> Result<Plan, CommandError> {
 }
 
 /// Validates the subcommand. `COMMAND` without one is valid and lists all commands.
-fn check_subcommands(arguments: &Arguments) -> Result<(), CommandError> {
+fn check_subcommands(arguments: &Arguments) -> Result<(), SubcommandError> {
     match arguments.len() {
         1 => Ok(()),
         _ => check_subcommand("command", &SUBCOMMANDS, arguments),

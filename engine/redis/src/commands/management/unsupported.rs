@@ -5,7 +5,7 @@
 //! flushing them succeeds. Commands that would use a feature are refused.
 
 use crate::codec::Arguments;
-use crate::commands::arguments::{Subcommand, check_flush, check_subcommand, help, subcommand};
+use crate::commands::arguments::{Subcommand, SubcommandError, check_flush, check_subcommand, help, subcommand};
 use crate::commands::command::{Command, NO_KEYS, Request, commands};
 use crate::commands::plan::Plan;
 use crate::error::CommandError;
@@ -69,7 +69,7 @@ const MODULE: Container = Container {
 };
 
 impl Container {
-    fn check(&self, arguments: &Arguments) -> Result<(), CommandError> {
+    fn check(&self, arguments: &Arguments) -> Result<(), SubcommandError> {
         check_subcommand(self.name, self.subcommands, arguments)
     }
 

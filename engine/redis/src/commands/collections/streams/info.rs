@@ -7,7 +7,7 @@ use super::trim::STEP_ENTRIES;
 use super::{no_group, subcommand_syntax};
 use crate::call::{Run, RunError, RunResult};
 use crate::codec::Arguments;
-use crate::commands::arguments::{Subcommand, check_subcommand, help, subcommand};
+use crate::commands::arguments::{Subcommand, SubcommandError, check_subcommand, help, subcommand};
 use crate::error::CommandError;
 
 const SUBCOMMANDS: [Subcommand<fn(&mut Run<'_>) -> RunResult>; 4] = [
@@ -29,7 +29,7 @@ const HELP: [&str; 6] = [
 /// The default `COUNT` of `XINFO STREAM FULL`: the most entries in each list.
 const DEFAULT_COUNT: u64 = 10;
 
-pub fn check(arguments: &Arguments) -> Result<(), CommandError> {
+pub fn check(arguments: &Arguments) -> Result<(), SubcommandError> {
     check_subcommand("xinfo", &SUBCOMMANDS, arguments)
 }
 

@@ -6,7 +6,7 @@ use super::stream::Stream;
 use super::{no_group, subcommand_syntax};
 use crate::call::{Run, RunError, RunResult};
 use crate::codec::Arguments;
-use crate::commands::arguments::{Subcommand, check_subcommand, help, subcommand};
+use crate::commands::arguments::{Subcommand, SubcommandError, check_subcommand, help, subcommand};
 use crate::error::CommandError;
 
 const SUBCOMMANDS: [Subcommand<fn(&mut Run<'_>) -> RunResult>; 6] = [
@@ -36,7 +36,7 @@ const NO_STREAM: CommandError = CommandError::fixed(
      the MKSTREAM option to create an empty stream automatically.",
 );
 
-pub fn check(arguments: &Arguments) -> Result<(), CommandError> {
+pub fn check(arguments: &Arguments) -> Result<(), SubcommandError> {
     check_subcommand("xgroup", &SUBCOMMANDS, arguments)
 }
 

@@ -6,6 +6,7 @@
 //! everything else is `ERR`, or Redis's code for the same case.
 
 use super::codec::TooLarge;
+use super::error_text::{self, UNKNOWN_COMMAND};
 use super::limit::Limit;
 use flotilla_router::RouteError;
 use flotilla_shard::CommandFailure;
@@ -65,7 +66,7 @@ impl CommandError {
         CommandError::fixed("ERR value is not an integer or out of range");
 
     /// Redis's reply if a required key does not exist.
-    pub const NO_SUCH_KEY: CommandError = CommandError::fixed("ERR no such key");
+    pub const NO_SUCH_KEY: CommandError = CommandError::fixed(error_text::NO_SUCH_KEY);
     /// Redis's reply if the key holds a different type than the command needs.
     pub const WRONG_TYPE: CommandError =
         CommandError::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
@@ -180,7 +181,7 @@ impl CommandError {
         let name = printed(name);
         let name = &name[..name.len().min(SHOWN_BYTES_MAX)];
         let between = b"', with args beginning with: ".as_slice();
-        CommandError::request([b"ERR unknown command '", name, between, &shown].concat())
+        CommandError::request([UNKNOWN_COMMAND.as_bytes(), b" '", name, between, &shown].concat())
     }
 
     /// The command `container` has no subcommand `name`.

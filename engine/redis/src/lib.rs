@@ -47,6 +47,8 @@ mod context;
 mod cursor;
 mod database;
 mod error;
+#[doc(hidden)]
+pub mod error_text;
 mod flow_control;
 mod glob;
 mod info;

@@ -7,21 +7,23 @@
 //! What is absent: limits on time and on the size of log entries (`OverlayError`), full disks
 //! (`RouteError`), and unsupported features, for which clients probe.
 
+use crate::error_text::{EMPTY_KEY, EXCEEDS_LIMIT, RESERVED_KEYS};
+
 /// A refusal that depends on sizes, on the cluster's format, or on damage. Its text follows the code `ERR`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Limit {
-    #[error("the key is empty; keys have at least one byte")]
+    #[error("{EMPTY_KEY}; keys have at least one byte")]
     EmptyKey,
-    #[error("the key of {bytes} bytes exceeds the limit of {bytes_max}")]
+    #[error("the key of {bytes} bytes {EXCEEDS_LIMIT} {bytes_max}")]
     Key { bytes: usize, bytes_max: usize },
-    #[error("keys that begin with \\xff\\xffredis are those of databases 1 to 15: use SELECT")]
+    #[error("{RESERVED_KEYS} \\xff\\xffredis are those of databases 1 to 15: use SELECT")]
     KeyOfDatabases,
     #[error(
-        "keys that begin with \\xff\\xffredis\\xff or end like an alias are reserved: choose another one. Those of \
+        "{RESERVED_KEYS} \\xff\\xffredis\\xff or end like an alias are reserved: choose another one. Those of \
          earlier releases begin with \\xff\\xffredit\\x00 once the upgrade is complete"
     )]
     KeyOfPages,
-    #[error("the value of {bytes} bytes exceeds the limit of {bytes_max}")]
+    #[error("the value of {bytes} bytes {EXCEEDS_LIMIT} {bytes_max}")]
     Value { bytes: usize, bytes_max: usize },
     /// A value would grow beyond the limit. The text begins like that of Redis, whose limit is
     /// higher.
@@ -29,11 +31,11 @@ pub enum Limit {
         "string exceeds maximum allowed size (proto-max-bulk-len), which is limits.value_bytes_max here"
     )]
     GrownValue,
-    #[error("the name of a channel exceeds the limit of {bytes_max} bytes")]
+    #[error("the name of a channel {EXCEEDS_LIMIT} {bytes_max} bytes")]
     Channel { bytes_max: usize },
     #[error("the messages are too large together: publish fewer at a time")]
     Messages,
-    #[error("the reply exceeds the limit of {bytes_max} bytes: ask for less at a time")]
+    #[error("the reply {EXCEEDS_LIMIT} {bytes_max} bytes: ask for less at a time")]
     Reply { bytes_max: usize },
     #[error("the keys exceed the limit of {bytes_max} bytes in one reply: use SCAN")]
     ListedKeys { bytes_max: usize },
@@ -70,11 +72,11 @@ pub enum Limit {
     #[error("this command needs release 0.2.2 on all nodes: see `flotilla upgrade status`")]
     FormatWithoutCommand,
     #[error(
-        "the payload exceeds the limit of {bytes_max} bytes: use `flotilla export`, or read the collection in parts"
+        "the payload {EXCEEDS_LIMIT} {bytes_max} bytes: use `flotilla export`, or read the collection in parts"
     )]
     Dump { bytes_max: usize },
     #[error(
-        "the restored value exceeds the limit of {bytes_max} bytes, and nothing was written: use `flotilla import`"
+        "the restored value {EXCEEDS_LIMIT} {bytes_max} bytes, and nothing was written: use `flotilla import`"
     )]
     Restore { bytes_max: usize },
     #[error(
@@ -84,7 +86,7 @@ pub enum Limit {
     #[error("the stream is damaged: restore the key from a backup, or delete it")]
     DamagedStream,
     #[error(
-        "the script of {bytes} bytes exceeds the limit of {bytes_max}; pass values as arguments instead of writing \
+        "the script of {bytes} bytes {EXCEEDS_LIMIT} {bytes_max}; pass values as arguments instead of writing \
          them into it"
     )]
     ScriptSource { bytes: usize, bytes_max: usize },

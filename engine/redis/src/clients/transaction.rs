@@ -5,6 +5,7 @@
 //!
 //! Invariant: the queued bytes are bounded for each transaction, and for all transactions together ([`QueueMemory`]).
 
+use crate::error_text::EXCEEDS_LIMIT;
 use crate::codec::Arguments;
 use crate::error::CommandError;
 use crate::metrics::CommandId;
@@ -63,7 +64,7 @@ impl Transaction {
         if self.bytes > bytes_max {
             self.fail();
             return Err(CommandError::request(format!(
-                "ERR the transaction exceeds the limit of {bytes_max} bytes"
+                "ERR the transaction {EXCEEDS_LIMIT} {bytes_max} bytes"
             )));
         }
         if !self.has_failed {

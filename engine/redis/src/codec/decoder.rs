@@ -88,11 +88,14 @@ pub enum Decoded {
     TooLarge(TooLarge),
 }
 
+/// Imports recognize a rejected size by these words, because such errors have no code of their own.
+pub const EXCEEDS_LIMIT: &str = "exceeds the limit of";
+
 /// The limit that a request exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TooLarge {
     /// The length of one argument.
-    #[error("an argument of {bytes} bytes exceeds the limit of {bytes_max}")]
+    #[error("an argument of {bytes} bytes {EXCEEDS_LIMIT} {bytes_max}")]
     Argument {
         /// The announced length.
         bytes: u64,
@@ -100,7 +103,7 @@ pub enum TooLarge {
         bytes_max: u64,
     },
     /// The length of the whole request.
-    #[error("the request exceeds the limit of {bytes_max} bytes")]
+    #[error("the request {EXCEEDS_LIMIT} {bytes_max} bytes")]
     Request {
         /// The limit.
         bytes_max: u64,

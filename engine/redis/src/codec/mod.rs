@@ -18,7 +18,7 @@ mod decoder_tests;
 mod inline;
 mod reply;
 
-pub use decoder::{Decoded, Decoder, DecoderLimits, ProtocolError, TooLarge};
+pub use decoder::{Decoded, Decoder, DecoderLimits, EXCEEDS_LIMIT, ProtocolError, TooLarge};
 pub(crate) use reply::elements_of;
 pub use reply::{Protocol, Replies};
 

@@ -21,6 +21,7 @@ use super::filtered_scan::{
 };
 use super::partial::unavailable_shard;
 use super::plan::{Compound, Plan, RangeRead};
+use crate::error_text::EXCEEDS_LIMIT;
 use crate::acl::User;
 use crate::backend::Backend;
 use crate::codec::Arguments;
@@ -100,7 +101,7 @@ fn bound(scope: Scope<'_>, arguments: &Arguments, index: usize) -> Result<Bytes,
     let (bytes, bytes_max) = (arguments.get(index).len(), scope.options.key_bytes_max + 1);
     if bytes > bytes_max {
         return Err(CommandError::request(format!(
-            "ERR the bound of {bytes} bytes exceeds the limit of {bytes_max}"
+            "ERR the bound of {bytes} bytes {EXCEEDS_LIMIT} {bytes_max}"
         )));
     }
     Ok(arguments.share(index))

@@ -3,6 +3,7 @@
 //! The error texts and the order of the checks are those of Redis, because client libraries
 //! recognize them.
 
+use crate::error_text;
 use crate::acl::{AclRequest, DEFAULT, Denial, DenialContext, Login, NAMES, Violation};
 use crate::clients::state::ConnectionState;
 use crate::codec::Arguments;
@@ -26,10 +27,7 @@ const NOT_LOGGED_IN: CommandError = CommandError::fixed("NOAUTH Authentication r
 const WRONG_PASSWORD: CommandError =
     CommandError::fixed("WRONGPASS invalid username-password pair or user is disabled.");
 
-const NO_PASSWORDS: CommandError = CommandError::fixed(
-    "ERR AUTH <password> called without any password configured for the default user. Are you \
-     sure your configuration is correct?",
-);
+const NO_PASSWORDS: CommandError = CommandError::fixed(error_text::NO_PASSWORDS);
 
 /// The reason in the `LOADING` error while the user list is not available.
 const USERS_UNKNOWN: &str = "the node does not know the cluster's users yet; try again soon";

@@ -8,6 +8,7 @@ use std::fmt;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::time::{Duration, Instant};
 
+use flotilla_redis::error_text::is_needless_password;
 use flotilla::server::addresses::connect;
 use flotilla::server::login::{self, NodeStream};
 
@@ -103,7 +104,7 @@ impl Client {
         if let Some(password) = login::password() {
             match client.call(&[b"AUTH", login::user().as_bytes(), password])? {
                 // The node requires no password.
-                Reply::Error(text) if text.starts_with("ERR AUTH") => {}
+                Reply::Error(text) if is_needless_password(&text) => {}
                 Reply::Error(text) => return Err(ClientError::Refused(text)),
                 _ => {}
             }

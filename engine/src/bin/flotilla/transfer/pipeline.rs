@@ -7,6 +7,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use flotilla_redis::error_text::is_unknown_command;
 use flotilla::server::process::Failure;
 
 use super::collections::from_server::Server;
@@ -81,7 +82,7 @@ impl<'a> Pipeline<'a> {
 
     /// The failure for an error reply.
     pub fn refused(&self, error: &str) -> Failure {
-        let hint = match error.starts_with("ERR unknown command") {
+        let hint = match is_unknown_command(error) {
             true => " (is it the Redis port of a Flotilla node?)",
             false => "",
         };

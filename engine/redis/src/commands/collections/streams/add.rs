@@ -4,6 +4,7 @@ use super::id::{Id, NewId};
 use super::record::encode_fields;
 use super::stream::Stream;
 use super::trim::Trim;
+use crate::error_text::{STREAM_ID_TOO_SMALL, STREAM_IDS_EXHAUSTED};
 use crate::call::{Run, RunResult};
 use crate::error::CommandError;
 
@@ -40,12 +41,12 @@ pub fn xadd(run: &mut Run<'_>) -> RunResult {
     }
     if stream.metadata.last_id == Id::MAX {
         return refuse(
-            "ERR The stream has exhausted the last possible ID, unable to add more items",
+            STREAM_IDS_EXHAUSTED,
         );
     }
     let Some(id) = wanted.after(stream.metadata.last_id, run.now_ms()) else {
         return refuse(
-            "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+            STREAM_ID_TOO_SMALL,
         );
     };
     let fields = encode_fields(strings, arguments.iter_from(index));

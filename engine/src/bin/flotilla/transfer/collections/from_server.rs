@@ -8,6 +8,7 @@
 
 use std::collections::VecDeque;
 
+use flotilla_redis::error_text::is_no_such_key;
 use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
 use flotilla_shard::collection::Kind;
@@ -233,7 +234,7 @@ impl<E: From<Failure>> CollectionReader<'_, '_, E> {
                 self.warn("has changed its type while it was read, and is left out");
                 Ok(None)
             }
-            Reply::Error(error) if error.starts_with("NOGROUP") || error == "ERR no such key" => {
+            Reply::Error(error) if error.starts_with("NOGROUP") || is_no_such_key(&error) => {
                 Ok(None)
             }
             Reply::Error(error) => Err(self.server.failure(&error)),

@@ -9,6 +9,7 @@
 //! commands can fail, is *staged* like any collection of several parts: it is built under a temporary key, and renamed
 //! once all replies are checked.
 
+use flotilla_redis::error_text::{is_no_such_key, is_past_stream_id};
 use flotilla_shard::collection::Kind;
 
 use super::part::{Part, StreamItem, parse_id, parsed};
@@ -25,9 +26,9 @@ const PARTS_GONE: &str =
 #[derive(Clone, Copy)]
 enum Check {
     Nothing,
-    /// An error reply that contains one of these texts means that an earlier attempt has already
+    /// An error reply that this function accepts means that an earlier attempt has already
     /// executed the command.
-    Repeatable(&'static [&'static str]),
+    Repeatable(fn(&str) -> bool),
     Length(u64),
     /// The size of a hash, set or sorted set before a part. A retry finds more, since the part is stored already.
     AtLeast(u64),
@@ -157,7 +158,7 @@ impl Transaction {
                 *length += 1;
                 let mut words: Vec<&[u8]> = vec![b"XADD", key, id];
                 words.extend(fields.iter().map(Vec::as_slice));
-                self.add(&words, Check::Repeatable(&["is equal or smaller than", "has exhausted"]));
+                self.add(&words, Check::Repeatable(is_past_stream_id));
             }
             StreamItem::Last { id, counts } => {
                 if let Some([added, deleted]) = counts {
@@ -177,7 +178,7 @@ impl Transaction {
                 if let Some(read) = read.filter(|read| is_count(read)) {
                     words.extend([b"ENTRIESREAD", read]);
                 }
-                self.add(&words, Check::Repeatable(&["BUSYGROUP"]));
+                self.add(&words, Check::Repeatable(|error| error.starts_with("BUSYGROUP")));
             }
             StreamItem::Consumer { group, name } => {
                 self.add(&[b"XGROUP", b"CREATECONSUMER", key, group, name], Check::Nothing);
@@ -290,7 +291,7 @@ impl ReplyChecks {
         for (check, reply) in self.checks.iter().zip(replies) {
             let found = match (check, reply) {
                 (Check::Renamed, Reply::Integer(0)) => return Some(StoreOutcome::Existing),
-                (Check::Renamed, Reply::Error(error)) if error.contains("no such key") => {
+                (Check::Renamed, Reply::Error(error)) if is_no_such_key(error) => {
                     // Unless its expiry has deleted the staging key, an earlier attempt has renamed it.
                     let is_over = self.expires_at_ms.is_some_and(|time| time <= now_ms());
                     if problem.is_none() && (got_expiry || is_over) {
@@ -303,8 +304,8 @@ impl ReplyChecks {
                     continue;
                 }
                 (Check::Registered, Reply::Integer(0)) => PARTS_GONE.to_owned(),
-                (Check::Repeatable(words), Reply::Error(error))
-                    if words.iter().any(|it| error.contains(it)) =>
+                (Check::Repeatable(is_repeat), Reply::Error(error))
+                    if is_repeat(error) =>
                 {
                     continue;
                 }

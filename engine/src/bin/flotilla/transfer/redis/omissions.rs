@@ -3,6 +3,7 @@
 //!
 //! What is absent: skipped keys, which are counted where they are read.
 
+use flotilla_redis::error_text::is_unknown_command;
 use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
 
@@ -73,7 +74,7 @@ impl Server<'_> {
             Reply::Error(error) if !error.starts_with("WRONGTYPE") => {
                 let known = self.omissions.expiring_hashes.replace(0);
                 // Before Redis 7.4 and Valkey 9 no field expires.
-                if known.is_some() || !error.starts_with("ERR unknown command") {
+                if known.is_some() || !is_unknown_command(&error) {
                     self.omit(&format!("does not tell whether fields of hashes expire: {error}"));
                 }
                 return Ok(());

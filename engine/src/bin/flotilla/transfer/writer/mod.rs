@@ -12,6 +12,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 
+use flotilla_redis::error_text::permanent;
 use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
 use flotilla_shard::collection::Kind;
@@ -536,16 +537,6 @@ impl<'a> Writer<'a> {
         self.shown.finish_and_clear();
         self.totals
     }
-}
-
-/// The text of an error reply that rejects the key or value itself, so that no retry can help;
-/// `None` for other errors.
-fn permanent(error: &str) -> Option<&str> {
-    let text = error.strip_prefix("ERR ")?;
-    let starts = ["the key is empty", "keys that begin with ", "keys with "];
-    let is_permanent = text.contains(" exceeds the limit of ")
-        || starts.iter().any(|start| text.starts_with(start));
-    is_permanent.then_some(text)
 }
 
 /// The counts of an import: keys written, merged and skipped.

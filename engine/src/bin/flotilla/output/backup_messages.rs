@@ -23,9 +23,13 @@ static LACKS_KEYS: AtomicBool = AtomicBool::new(false);
 /// errors, with exit code 2.
 pub fn failed(error: &BackupError) -> Failure {
     match error.cause() {
-        BackupError::Exists => Failure::usage(
-            format!("{error}, or replace it with --force").replace(", or have it replaced", ""),
-        ),
+        BackupError::Exists => {
+            let text = "it exists: choose another name, or replace it with --force";
+            match error {
+                BackupError::File { path, .. } => Failure::usage(format!("{}: {text}", path.display())),
+                _ => Failure::usage(text),
+            }
+        }
         BackupError::NotEmpty => Failure::usage(error),
         BackupError::Incomplete(_) => {
             Failure::usage(format!("{error}. To get what there is, add --partial"))

@@ -281,14 +281,9 @@ fn read_page(
     if is_partial {
         command.push(b"PARTIAL");
     }
-    let reply = pipeline.call(&[encode(&command)]).map_err(|failure| match failure {
-        Failure::Runtime(text) if text.contains(": TRYAGAIN ") && !is_partial => {
-            let hint = "To leave out shards that do not respond, add --partial";
-            Failure::runtime(format!("{text}. {hint}"))
-        }
-        other => other,
-    });
-    let reply = reply?.pop();
+    let hint =
+        if is_partial { "" } else { ". To leave out shards that do not respond, add --partial" };
+    let reply = pipeline.call_with_hint(&encode(&command), hint)?.pop();
     let page = match reply {
         Some(Reply::List(parts)) => rows_of(parts),
         Some(Reply::Error(error)) => return Err(pipeline.refused(&error)),

@@ -23,7 +23,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The codes of transient errors, after which a command is retried. After `INDOUBT` it may have
 /// been executed.
-const TEMPORARY: [&str; 4] = ["BUSY ", "INDOUBT ", "LOADING ", "TRYAGAIN "];
+const TEMPORARY: [&str; 4] = ["BUSY ", "INDOUBT ", "LOADING ", TRY_AGAIN];
+/// A node replies with this code if a shard does not respond.
+const TRY_AGAIN: &str = "TRYAGAIN ";
 
 /// Encoded commands that are sent and retried as a unit: a single command, or a transaction from
 /// `MULTI` to `EXEC`.
@@ -72,10 +74,15 @@ impl<'a> Pipeline<'a> {
         self.call_each(&requests.iter().map(|it| (&it.bytes[..], it.commands)).collect::<Vec<_>>())
     }
 
+    /// As [`Pipeline::call`], for one command. If a shard does not respond, the failure ends with `hint`.
+    pub fn call_with_hint(&mut self, command: &[u8], hint: &str) -> Result<Vec<Reply>, Failure> {
+        self.call_together(&[(command, 1)], hint)
+    }
+
     fn call_each(&mut self, commands: &[RequestRef<'_>]) -> Result<Vec<Reply>, Failure> {
         let mut replies = Vec::with_capacity(commands.len());
         for commands in commands.chunks(COMMANDS_MAX) {
-            replies.extend(self.call_together(commands)?);
+            replies.extend(self.call_together(commands, "")?);
         }
         Ok(replies)
     }
@@ -94,7 +101,7 @@ impl<'a> Pipeline<'a> {
         Failure::runtime(format!("{} sent an invalid reply to {command}", self.target.addr))
     }
 
-    fn call_together(&mut self, commands: &[RequestRef<'_>]) -> Result<Vec<Reply>, Failure> {
+    fn call_together(&mut self, commands: &[RequestRef<'_>], hint: &str) -> Result<Vec<Reply>, Failure> {
         let mut replies: Vec<Option<Reply>> = commands.iter().map(|_| None).collect();
         let mut left = commands.len();
         let (mut since, mut pause) = (Instant::now(), PAUSE_MIN);
@@ -111,8 +118,9 @@ impl<'a> Pipeline<'a> {
             if still_left < left {
                 (left, since, pause) = (still_left, Instant::now(), PAUSE_MIN);
             } else if since.elapsed() >= self.patience {
+                let hint = if reason.starts_with(TRY_AGAIN) { hint } else { "" };
                 return Err(Failure::runtime(format!(
-                    "{} has executed nothing for {:?}: {reason}",
+                    "{} has executed nothing for {:?}: {reason}{hint}",
                     self.target.addr, self.patience
                 )));
             }
@@ -259,6 +267,18 @@ mod tests {
         pipeline.patience = Duration::ZERO;
         let failure = pipeline.call(&[encode(&[b"A"])]).unwrap_err();
         assert!(failure.to_string().contains("BUSY try later"), "{failure}");
+        serving.join().unwrap();
+    }
+
+    #[test]
+    fn only_a_silent_shard_gets_the_hint() {
+        let (target, serving) = serve(&["-TRYAGAIN no leader\r\n|-BUSY not: TRYAGAIN now\r\n"]);
+        let mut pipeline = Pipeline::connect(&target, 0).unwrap();
+        pipeline.patience = Duration::ZERO;
+        for end in ["no leader. Hint", "now"] {
+            let failure = pipeline.call_with_hint(&encode(&[b"A"]), ". Hint").unwrap_err();
+            assert!(failure.to_string().ends_with(end), "{failure}");
+        }
         serving.join().unwrap();
     }
 }

@@ -269,7 +269,7 @@ async fn a_procedure_that_breaks_a_rule_fails_without_effect() {
             ("key", "a key must have"),
             ("reserved", "reserved"),
             ("value", "9437184"),
-            ("sum", "no counter"),
+            ("sum", "not a counter"),
             ("writes", "more than"),
             ("loop", "ran for more than"),
         ] {

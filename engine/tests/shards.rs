@@ -92,8 +92,8 @@ async fn what_cannot_be_split_or_merged_is_refused_with_a_reason() {
     assert!(refusal(db.split_in_halves(GroupId(9)).await).contains("no shard 9"));
     assert!(refusal(db.split_in_halves(GroupId(0)).await).contains("no shard 0"));
     let (second, third) = (db.split("b").await.unwrap(), db.split("c").await.unwrap());
-    assert!(refusal(db.merge(GroupId(1), third).await).contains("no neighbours"));
-    assert!(refusal(db.merge(second, second).await).contains("no neighbours"));
+    assert!(refusal(db.merge(GroupId(1), third).await).contains("not neighbours"));
+    assert!(refusal(db.merge(second, second).await).contains("not neighbours"));
     assert_eq!(db.merge(second, third).await.unwrap(), second);
     assert!(refusal(db.merge(second, third).await).contains("no shard"));
     db.shutdown().await.unwrap();

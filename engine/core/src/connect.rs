@@ -119,7 +119,7 @@ impl ClientBuilder {
             })
         };
         if let Some(address) = self.addresses.iter().find(|address| !is_valid(address)) {
-            return Err(format!("{address:?} is no address of a peer port: write HOST:PORT"));
+            return Err(format!("{address:?} is not the address of a peer port: write HOST:PORT"));
         }
         if self.addresses.is_empty() {
             return Err("a client needs the address of at least one node".to_owned());

@@ -366,7 +366,7 @@ impl fmt::Display for Error {
             }
             Error::DataLost { losses } => write!(
                 f,
-                "data of this directory is lost: {}; start once with accept_data_loss to go on \
+                "data of this directory is lost: {}; start once with accept_data_loss to continue \
                  without it",
                 losses.join("; ")
             ),
@@ -414,7 +414,7 @@ impl Error {
             Error::Unmet { key } => write!(f, "the condition on `{}` is unmet", key.escape_ascii()),
             Error::NotANumber { key } => {
                 let key = key.escape_ascii();
-                write!(f, "`{key}` is no counter: store a decimal integer there, or delete it")
+                write!(f, "`{key}` is not a counter: store a decimal integer there, or delete it")
             }
             Error::Overflow { key } => {
                 let key = key.escape_ascii();

@@ -21,7 +21,7 @@ use std::ops::{Bound, Range, RangeBounds, RangeFrom, RangeInclusive, RangeTo, Ra
 /// # Ok::<(), flotilla::Error>(())
 /// ```
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is no range of keys",
+    message = "`{Self}` is not a range of keys",
     note = "write `..`, `\"a\"..\"c\"`, a range of byte strings, or `KeyRange::prefix(\"a\")`"
 )]
 pub trait Keys<Kind> {

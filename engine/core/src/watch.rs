@@ -167,7 +167,7 @@ impl WatchPosition {
             Some(WatchPosition { cluster: u64::from_le_bytes(*cluster), seen })
         };
         let words =
-            "these bytes are no position of a watch: store those of `WatchPosition::to_bytes`";
+            "these bytes are not a watch position: store those of `WatchPosition::to_bytes`";
         read().ok_or_else(|| Error::InvalidArgument(words.to_owned()))
     }
 }

@@ -265,7 +265,7 @@ fn what_cannot_be_done_is_refused_with_a_reason() {
         (&["list", &path("missing")], 1, "No such file"),
         (&["verify", &path("text")], 1, "1 of 1"),
         (&["verify", &path("empty")], 1, "no backups"),
-        (&["restore", &path("text"), "--data-dir", &path("new")], 1, "no backup of Flotilla"),
+        (&["restore", &path("text"), "--data-dir", &path("new")], 1, "not a Flotilla backup"),
         (&["restore", &path("text"), "--data-dir", &path("used")], 2, "is not empty"),
         (&["create", &path("new"), "--data-dir", &path("used"), "--same-disk"], 2, "not the data"),
         (&["create", &path("new"), "--rate", "50"], 2, "write a unit"),

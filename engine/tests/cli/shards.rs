@@ -38,7 +38,7 @@ fn an_operator_splits_and_merges_and_is_told_what_cannot_be_done() {
     assert_eq!(starts, ["", "c", "\\xff"]);
     says(&node, &["list"], 0, "(highest)");
 
-    says(&node, &["merge", "1", "3"], 1, "no neighbours");
+    says(&node, &["merge", "1", "3"], 1, "not neighbours");
     says(&node, &["merge", "1", "9"], 1, "there is no shard 9");
     says(&node, &["split", "one"], 2, "a shard is a number");
     says(&node, &["split"], 2, "--at <KEY>");

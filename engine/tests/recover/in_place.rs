@@ -36,7 +36,7 @@ fn one_of_three_goes_on_and_the_others_never_return() {
     let recovered = order("2,3");
     assert_eq!(recovered.code, Some(0), "{recovered:?}");
     // The log of group 0 may still have been empty.
-    assert!(recovered.stdout.matches("node 1 goes on").count() >= 4, "{recovered:?}");
+    assert!(recovered.stdout.matches("node 1 continues").count() >= 4, "{recovered:?}");
     assert_eq!(recovered.stdout.matches(" in term ").count(), 5, "{recovered:?}");
     assert_eq!(order("2,3").code, Some(0), "the order is repeated");
     let key = |number| format!("\"\\x{:02x}key\"", number * 4);
@@ -85,7 +85,7 @@ fn who_lacks_the_newest_list_of_nodes_is_not_asked() {
     assert!(refused.stderr.contains("node 1 does not respond"), "{refused:?}");
     let ended = order(&fourth, "1,2,3");
     assert!(matches!(ended.code, Some(0 | 3)), "{ended:?}");
-    assert!(ended.stdout.contains("goes on without the nodes 1, 2, 3"), "{ended:?}");
+    assert!(ended.stdout.contains("continues without the nodes 1, 2, 3"), "{ended:?}");
 }
 
 /// Paused machines are taken for lost, and resume after the other nodes have recovered without
@@ -261,7 +261,7 @@ fn a_second_recovery_goes_on_with_the_other_copy_and_keeps_the_lost_out() {
     nodes.pop().unwrap().process.end_by(Signal::KILL);
     let first = apply(&nodes[1], "3,4,5", &[]);
     assert_eq!(first.code, Some(0), "{first:?}");
-    let chosen = if first.stdout.contains("node 1 goes on") { 1 } else { 2 };
+    let chosen = if first.stdout.contains("node 1 continues") { 1 } else { 2 };
     nodes.remove(chosen - 1).process.end_by(Signal::KILL);
 
     let second = apply(&nodes[0], &chosen.to_string(), &[]);
@@ -411,8 +411,8 @@ fn shards_that_keep_their_majority_are_counted_and_not_listed() {
     nodes.pop();
     nodes[0].await_disconnected(&[3]);
     let words = ["recover", "--lost", "3", "--admin-addr", &nodes[0].admin];
-    let shown = eventually("all shards serve on", || {
-        such_that(run_with(&words).stdout, |text| text.contains("All shards serve on"))
+    let shown = eventually("all shards stay available", || {
+        such_that(run_with(&words).stdout, |text| text.contains("All shards stay available"))
     });
     assert_eq!(shown.lines().count(), 1, "{shown}");
     let json = run_with(&[&words[..], &["-o", "json"]].concat()).stdout;

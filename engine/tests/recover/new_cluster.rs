@@ -66,7 +66,7 @@ fn the_last_of_three_nodes_becomes_a_new_cluster() {
     let ended = recover(&data, &new, &[]);
     assert_eq!(ended.code, Some(0), "{ended:?}");
     assert!(ended.stdout.contains("recovered 120 keys"), "{ended:?}");
-    assert!(ended.stderr.contains("the newest write is of 20"), "{ended:?}");
+    assert!(ended.stderr.contains("the newest write was at 20"), "{ended:?}");
     let backup = cluster.path().join("last.backup");
     let words =
         ["backup", "create", path_text(&backup), "--data-dir", path_text(&data), "--same-disk"];

@@ -42,7 +42,7 @@ fn what_still_has_a_majority_is_backed_up() {
     let recovering = ["recover", "--lost", &lost, "--admin-addr", &nodes[0].admin];
     let plan = run_with(&recovering);
     assert_eq!(plan.code, Some(0), "{plan:?}");
-    assert_eq!(plan.stdout.matches(" goes on, complete until 20").count(), dead, "{plan:?}");
+    assert_eq!(plan.stdout.matches(" continues, complete until 20").count(), dead, "{plan:?}");
     assert!(plan.stdout.contains(&format!("{dead} of 9 have no majority")), "{plan:?}");
 
     let file = cluster.path().join("rest.backup");

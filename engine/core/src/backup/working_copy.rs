@@ -25,7 +25,7 @@ impl WorkingCopy {
     /// Copies the directory of a stopped node to a new place beside `target`.
     pub(super) fn copy(directory: &Path, target: &Path) -> Result<WorkingCopy, BackupError> {
         if !directory.is_dir() {
-            return Err(BackupError::Refused("it is no directory".to_owned()).at(directory));
+            return Err(BackupError::Refused("it is not a directory".to_owned()).at(directory));
         }
         WorkingCopy::copy_to(directory, place(directory, target)?)
     }
@@ -47,7 +47,7 @@ impl WorkingCopy {
         // marker file was not yet written or already deleted.
         if path.exists() && fs::remove_dir(&path).is_err() {
             if !is_copy(&path) {
-                let text = "the data directory is copied to there first, but it exists, and is no such copy: move it away";
+                let text = "the data directory is copied to this path first, but something else is there: move it away";
                 return Err(BackupError::Refused(text.to_owned()).at(&path));
             }
             remove_unused(&path)?;

@@ -43,11 +43,11 @@ pub enum BackupError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// The file is not a Flotilla backup.
-    #[error("it is no backup of Flotilla")]
+    #[error("it is not a Flotilla backup")]
     Foreign,
     /// The file is not a backup, but of another known kind. The [cause](BackupError::cause) is
     /// [`BackupError::Foreign`].
-    #[error("it is no backup of Flotilla: {0}")]
+    #[error("it is not a Flotilla backup: {0}")]
     Mistaken(FileKind),
     /// The file has this format version, which only a later release can read.
     #[error(

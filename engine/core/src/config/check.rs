@@ -122,7 +122,7 @@ impl Builder {
             }
             if socket || !self.peers.is_empty() || self.node_id.is_some() {
                 return refuse(
-                    "replicas puts all nodes into this process: it goes without node_id, listen \
+                    "replicas puts all nodes into this process: leave out node_id, listen \
                      and peers",
                 );
             }

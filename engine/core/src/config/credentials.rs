@@ -133,7 +133,7 @@ fn read_passwords(file: &Path) -> io::Result<Vec<Vec<u8>>> {
     check_privacy(file).map_err(io::Error::other)?;
     let text = read(file)?;
     if text.contains(&0) {
-        let text = "the file is no UTF-8 text: save it as UTF-8";
+        let text = "the file is not UTF-8 text: save it as UTF-8";
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
     // Windows editors add a byte order mark and carriage returns.

@@ -88,7 +88,7 @@ pub(super) async fn enter_cluster(
         ),
         None => tracing::info!(
             address = own,
-            "this node is none of the founders: it joins their cluster"
+            "this node is not a founder: it joins their cluster"
         ),
     }
     // Try the running members first: a node that is itself joining accepts connections but does not

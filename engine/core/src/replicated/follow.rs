@@ -187,7 +187,7 @@ pub(super) async fn advance<S: StateMachine>(
 
 fn gap(next: u64, last: u64) -> String {
     let last_resort = match next {
-        1 => "delete its keyspace to begin anew".to_owned(),
+        1 => "delete its keyspace to start over".to_owned(),
         _ => format!("call `salvage` with this state to give up the commands {next} to {last}"),
     };
     format!(

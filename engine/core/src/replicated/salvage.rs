@@ -44,7 +44,7 @@ impl Engine {
         let is_stuck = follow::advance(&log, state).await?.is_some();
         if is_stuck && state.applied().index == 0 {
             return Err(log.error(
-                "no command can be salvaged; restore a backup, or delete its keyspace to begin anew",
+                "no command can be salvaged; restore a backup, or delete its keyspace to start over",
             ));
         }
         let (mut position, spool) = state.snapshot(log.spool()).await?;

@@ -54,7 +54,7 @@ pub fn key(keyspace: impl AsRef<[u8]>, key: &impl Key) -> Bytes {
 
 fn key_of<K: Key>(mut bytes: &[u8]) -> Result<K, String> {
     let key = K::decode(&mut bytes).filter(|_| bytes.is_empty());
-    key.ok_or_else(|| format!("its key is no {}", std::any::type_name::<K>()))
+    key.ok_or_else(|| format!("its key is not a valid {}", std::any::type_name::<K>()))
 }
 
 fn bytes_of(key: &impl Key) -> Vec<u8> {

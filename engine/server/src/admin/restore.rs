@@ -169,7 +169,7 @@ fn engine(node: &dyn AdminNode) -> Result<Engine, BackupError> {
 
 fn number(text: &str) -> Result<u64, BackupError> {
     u64::from_str_radix(text, 16)
-        .map_err(|_| BackupError::Refused(format!("{text:?} is no number in hex")))
+        .map_err(|_| BackupError::Refused(format!("{text:?} is not a hexadecimal number")))
 }
 
 fn key(text: &str) -> Result<Bytes, BackupError> {

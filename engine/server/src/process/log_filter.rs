@@ -38,7 +38,7 @@ fn plain(directive: &str) -> Result<String, String> {
         None => match level(directive) {
             Some(level) => Ok(level.to_owned()),
             None if is_module(directive) => Ok(module_named(directive)),
-            None => Err(format!("`{directive}` is no level")),
+            None => Err(format!("`{directive}` is not a log level")),
         },
     }
 }

@@ -271,13 +271,13 @@ impl Settings {
         let host = split_address(own).and_then(|(host, _)| host.parse::<IpAddr>().ok());
         if host.is_some_and(|host| host.is_unspecified()) {
             problems.push(format!(
-                "peer_addr {own} is no address to which the other nodes could connect: a node that joins \
+                "peer_addr {own} is not an address to which the other nodes could connect: a node that joins \
                  needs one that they can reach, such as the name of its machine, or peer_announce"
             ));
         }
         if self.join.iter().all(|member| member == own) {
             problems.push(format!(
-                "join names {own}, where this node itself is to listen for others: give it another address \
+                "join names {own}, where this node itself listens for others: give it another address \
                  with --peer-addr"
             ));
         }

@@ -51,7 +51,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), Failure> {
                 }
                 Some(_) => say!("ok: {own} is one of the {nodes} founders of cluster {cluster}"),
                 None => say!(
-                    "ok: {own} is none of the {nodes} founders of cluster {cluster}, and joins them"
+                    "ok: {own} is not one of the {nodes} founders of cluster {cluster}, and joins them"
                 ),
             })
         }

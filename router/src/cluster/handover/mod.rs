@@ -106,7 +106,7 @@ pub enum HandoverError {
     #[error("the key does not lie inside of shard {}: name one after its first key, and before its end", .0.0)]
     Outside(GroupId),
     /// The two shards to merge are not adjacent, or are the same shard.
-    #[error("shards {} and {} are no neighbours: `flotilla shard list` shows their order", .0.0, .1.0)]
+    #[error("shards {} and {} are not neighbours: `flotilla shard list` shows their order", .0.0, .1.0)]
     Apart(GroupId, GroupId),
     /// Too few nodes respond for the new shard to get as many replicas as the old shard.
     #[error(

@@ -122,7 +122,7 @@ pub(super) fn store(pem: &[u8]) -> Result<RootCertStore, CertsError> {
     for certificate in certificates(AUTHORITIES, pem)? {
         store.add(certificate).map_err(|error| CertsError {
             file: AUTHORITIES,
-            problem: format!("has a certificate that is none of an authority: {error}"),
+            problem: format!("has a certificate that is not a valid CA certificate: {error}"),
         })?;
     }
     Ok(store)
@@ -135,7 +135,7 @@ fn certificates(
     let found: Vec<_> =
         CertificateDer::pem_slice_iter(&plain_pem(pem))
             .collect::<Result<_, _>>()
-            .map_err(|error| CertsError { file, problem: format!("is no PEM file: {error}") })?;
+            .map_err(|error| CertsError { file, problem: format!("is not a PEM file: {error}") })?;
     if found.is_empty() {
         return Err(CertsError { file, problem: "has no certificate in PEM format".to_owned() });
     }

@@ -390,7 +390,7 @@ impl CreateArgs {
         bar.finish_and_clear();
         let result = file_json(&file);
         if let Some(damage) = file.replaced {
-            complain(format_args!("{damage}: it is no base any more, and this backup is full"));
+            complain(format_args!("{damage}: it can no longer be a base, so this backup is full"));
         }
         let info = file.info?;
         let kind =

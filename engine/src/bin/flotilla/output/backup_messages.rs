@@ -45,7 +45,7 @@ pub fn failed(error: &BackupError) -> Failure {
 pub fn say_newest_write(newest: Option<SystemTime>) {
     if let Some(newest) = newest {
         complain(format_args!(
-            "the newest write is of {}; what other nodes acknowledged later without this one is missing",
+            "the newest write was at {}; what other nodes acknowledged later without this one is missing",
             time(newest)
         ));
     }

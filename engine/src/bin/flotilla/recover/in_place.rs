@@ -59,7 +59,7 @@ fn show(view: &RecoverView, order: &RecoverOrder, gone: usize) {
         say!("{table}");
         if !serving.is_empty() {
             say!(
-                "Shards that keep their majority and serve on: {}. -o json lists them.",
+                "Shards that keep their majority and stay available: {}. -o json lists them.",
                 serving.len()
             );
         }
@@ -168,18 +168,18 @@ fn log(log: &LogView) -> String {
 
 fn fate(shard: &LeftView, order: &RecoverOrder) -> String {
     match shard.fate {
-        FateView::Serves => "serves on".to_owned(),
+        FateView::Serves => "stays available".to_owned(),
         FateView::GoesOn { node, complete_until_ms: None } => {
-            format!("node {node} goes on, nothing is missing")
+            format!("node {node} continues, nothing is missing")
         }
         FateView::GoesOn { node, complete_until_ms: Some(0) } => {
-            format!("node {node} goes on, complete until an unknown time")
+            format!("node {node} continues, complete until an unknown time")
         }
         FateView::GoesOn { node, complete_until_ms: Some(ms) } => {
             let until = SystemTime::UNIX_EPOCH + Duration::from_millis(ms);
-            format!("node {node} goes on, complete until {}", time(until))
+            format!("node {node} continues, complete until {}", time(until))
         }
-        FateView::Lost if shard.group == 0 => "is made again".to_owned(),
+        FateView::Lost if shard.group == 0 => "is recreated".to_owned(),
         FateView::Lost if order.begin_empty => "begins empty: all its keys are lost".to_owned(),
         FateView::Lost => "stays closed: all its keys are lost".to_owned(),
         _ if order.begin_empty => "begins empty: what is left is damaged".to_owned(),
@@ -200,7 +200,7 @@ fn summary(view: &RecoverView, order: &RecoverOrder) -> String {
         ),
         (0, false) => {
             format!(
-                "All shards serve on. Run `flotilla node replace` for each of the nodes {nodes}."
+                "All shards stay available. Run `flotilla node replace` for each of the nodes {nodes}."
             )
         }
         (_, false) => format!(
@@ -209,7 +209,7 @@ fn summary(view: &RecoverView, order: &RecoverOrder) -> String {
             view.shards.len()
         ),
         (_, true) => format!(
-            "The cluster goes on without the nodes {nodes}. They are refused if they return. Let others join, and \
+            "The cluster continues without the nodes {nodes}. They are refused if they return. Let others join, and \
              `flotilla node list` shows when all shards have their copies again."
         ),
     }

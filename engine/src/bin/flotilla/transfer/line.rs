@@ -128,7 +128,7 @@ impl Fields<'_> {
     fn into_part(self, db: u8, key: Vec<u8>) -> Result<Part, String> {
         let kind = self.r#type.and_then(|name| kind_named(name.as_bytes()));
         let kind =
-            kind.ok_or("`type` is none of hash, set, zset, list, stream; strings have none")?;
+            kind.ok_or("`type` is not one of hash, set, zset, list, stream; strings have none")?;
         if self.value.is_some() || self.value_base64.is_some() {
             return Err("a line with a `type` has `items`, and no `value`".to_owned());
         }

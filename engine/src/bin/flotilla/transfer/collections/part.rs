@@ -322,7 +322,7 @@ mod tests {
     #[test]
     fn bad_collections_are_refused_with_the_reason() {
         for (fields, reason) in [
-            (r#""type":"json","items":["a"]"#, "`type` is none of"),
+            (r#""type":"json","items":["a"]"#, "`type` is not one of"),
             (r#""type":"set""#, "`items` is missing or empty"),
             (r#""type":"set","items":[]"#, "`items` is missing or empty"),
             (r#""type":"set","items":["a"],"value":"""#, "no `value`"),

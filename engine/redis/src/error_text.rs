@@ -70,4 +70,12 @@ mod tests {
         }
         assert_eq!(permanent(&format!("ERR {}", Limit::FormatWithoutCollections)), None);
     }
+
+    #[test]
+    fn the_refusal_of_a_reserved_key_names_the_reserved_suffix() {
+        use flotilla_shard::pages;
+        let key = pages::name(b"key", 1, 1);
+        let suffix = pages::alias(key.clone())[key.len()..].escape_ascii().to_string();
+        assert!(Limit::KeyOfPages.to_string().contains(&suffix));
+    }
 }

@@ -19,8 +19,8 @@ pub enum Limit {
     #[error("{RESERVED_KEYS} \\xff\\xffredis are those of databases 1 to 15: use SELECT")]
     KeyOfDatabases,
     #[error(
-        "{RESERVED_KEYS} \\xff\\xffredis\\xff or end like an alias are reserved: choose another one. Those of \
-         earlier releases begin with \\xff\\xffredit\\x00 once the upgrade is complete"
+        "{RESERVED_KEYS} \\xff\\xffredis\\xff or end with \\xff\\xffredis\\xffflotilla:key:7c41e9d20b5 are reserved: \
+         choose another one. Those of earlier releases begin with \\xff\\xffredit\\x00 once the upgrade is complete"
     )]
     KeyOfPages,
     #[error("the value of {bytes} bytes {EXCEEDS_LIMIT} {bytes_max}")]

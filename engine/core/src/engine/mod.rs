@@ -67,7 +67,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 pub(crate) const RESERVED: &str = "keys with \\xff\\xffredis\\xff at their beginning are reserved for collections, as are those that \
-    end like an alias: choose another one. Those of earlier releases begin with \\xff\\xffredit\\x00 now";
+    end with \\xff\\xffredis\\xffflotilla:key:7c41e9d20b5: choose another one. Those of earlier releases begin with \
+    \\xff\\xffredit\\x00 now";
 pub use transaction::{OpenTransaction, Transaction};
 pub(crate) use writes::{put_of, version_of_put};
 

@@ -52,6 +52,7 @@ async fn an_invalid_row_ends_a_load_after_all_rows_before_it() {
     let error = db.load(rows, |_| {}).await.unwrap_err();
     assert!(matches!(error, LoadError { cause: Error::InvalidKey { .. }, uncertain: 0, .. }));
     assert_eq!((error.stored.rows, db.count(..).await), (2, Ok(2)));
+    assert!(error.to_string().contains("its first 2 rows: "), "{error}");
     assert!(Error::from(error).maybe_committed());
     let error = db.load([("d", largest + "v")], |_| {}).await.unwrap_err();
     assert!(matches!(Error::from(error), Error::TooLarge { .. }));
@@ -68,6 +69,7 @@ async fn a_client_continues_its_load_where_a_full_disk_has_stopped_it() {
     let error = db.load_stream(rows(0), |_| set_full(true)).await.unwrap_err();
     assert_eq!(error.cause, Error::DiskFull);
     assert!(error.stored.rows > 0 && error.uncertain > 0, "{error}");
+    assert!(error.to_string().contains(&format!("some of the next {}: ", error.uncertain)));
     assert_eq!(db.count(..).await, Ok(error.stored.rows));
     let stalled = rows(1500).chain(stream::pending());
     assert_eq!(db.load_stream(stalled, |_| {}).await.unwrap_err().cause, Error::DiskFull);

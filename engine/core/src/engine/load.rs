@@ -47,7 +47,10 @@ pub struct Loaded {
 
 /// Why a load has stopped, and what it has stored. To continue, load the rows again without the first `stored.rows`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the load has stored its first {} rows, and perhaps some of the next {uncertain}: {cause}", stored.rows)]
+#[error("the load has stored its first {} rows{}: {cause}", stored.rows, match uncertain {
+    0 => String::new(),
+    rows => format!(", and perhaps some of the next {rows}"),
+})]
 #[non_exhaustive]
 pub struct LoadError {
     /// The failure. If a key or value is invalid, it is that of the row after the stored ones.

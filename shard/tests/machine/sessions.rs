@@ -288,11 +288,13 @@ fn called(replies: Vec<(Origin, Bytes)>) -> Write {
 
 #[test]
 fn an_entry_that_names_a_call_twice_records_it_once() {
-    let mut fixture = Fixture::new();
-    fixture.write_as(
-        Origin::default(),
-        called(vec![(origin(5, 1, 1), Bytes::new()), (origin(5, 1, 1), Bytes::new())]),
-    );
+    let (mut once, mut twice) = (Fixture::new(), Fixture::new());
+    let call = |reply| (origin(5, 1, 1), bytes(reply));
+    once.write_as(Origin::default(), called(vec![call("first")]));
+    twice.write_as(Origin::default(), called(vec![call("first"), call("second")]));
+    assert_eq!(table(&twice), table(&once));
+    let repeated = twice.write_as(origin(5, 1, 1), add("n"));
+    assert_eq!(repeated, WriteOutcome::Called { reply: bytes("first") });
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! The paths and names that earlier releases exported. They stay usable, and are hidden from the documentation.
 //!
-//! Nothing in this workspace uses them, except for the tests that check that they exist.
+//! Nothing in this workspace uses them, except for `router/tests/compat.rs`, which checks that they exist.
 
 pub use crate::backup::restore;
 pub use crate::cluster::upgrade::{self, Upgrade};
 pub use crate::cluster::{handover, users};
 pub use crate::route::{transaction, watch};
-pub use crate::transport::lobby; // Unreleased.
+pub use crate::transport::lobby;
 pub use crate::transport::{access, sockets, tls};
 
 #[doc(hidden)]
@@ -165,9 +165,9 @@ pub mod recovering {
         ShardPlan as LeftShard,
     };
 
-    pub use crate::cluster::forced_recovery::SetAsideOutcome as AsideOutcome; // Unreleased.
-    pub use crate::cluster::forced_recovery::SetAsideRows as SetAside; // Unreleased.
-    pub use crate::cluster::forced_recovery::SetAsideWriter as AsideWriter; // Unreleased.
+    pub use crate::cluster::forced_recovery::SetAsideOutcome as AsideOutcome;
+    pub use crate::cluster::forced_recovery::SetAsideRows as SetAside;
+    pub use crate::cluster::forced_recovery::SetAsideWriter as AsideWriter;
 
     pub mod plan {
         pub use crate::cluster::forced_recovery::plan::ShardPlan as LeftShard;

@@ -1,6 +1,7 @@
 //! Tests of the router through its public API.
 
 mod bootstrap;
+mod compat;
 mod lobby;
 mod peer;
 mod route;

@@ -6,7 +6,7 @@
 //!
 //! What is absent: the clock itself (`replica::expiry`).
 
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 
 /// Clients get expiry times as they set them, unless the shard's clock and the wall clocks differ by more than this.
 const UNSHIFTED_MAX_MS: u64 = 1_000;

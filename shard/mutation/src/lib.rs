@@ -11,22 +11,33 @@
 //! What is absent: the effect of a mutation. The code that calls [`planted`] defines it.
 #![forbid(unsafe_code)]
 
+mod compat;
 mod list;
 #[cfg(feature = "mutations")]
 mod selection;
 
-pub use list::Mutation;
 #[cfg(feature = "mutations")]
-pub use selection::{Planted, plant, planted, reached};
+pub use compat::plant;
+pub use compat::{Mutation, planted};
+#[cfg(feature = "mutations")]
+pub use selection::{Planted, reached};
 
 /// True if bugs can be planted in this build.
 pub const ENABLED: bool = cfg!(feature = "mutations");
 
-/// True if this bug is planted: never, in this build.
-#[cfg(not(feature = "mutations"))]
-#[inline(always)]
-pub const fn planted(_: Mutation) -> bool {
-    false
+/// All bugs, also those that are newer than [`Mutation`]. Only for this workspace, since the list grows.
+#[doc(hidden)]
+pub mod all {
+    pub use crate::list::Mutation;
+    #[cfg(feature = "mutations")]
+    pub use crate::selection::{plant, planted};
+
+    /// True if this bug is planted: never, in this build.
+    #[cfg(not(feature = "mutations"))]
+    #[inline(always)]
+    pub const fn planted(_: Mutation) -> bool {
+        false
+    }
 }
 
 #[cfg(all(test, not(feature = "mutations")))]

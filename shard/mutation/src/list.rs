@@ -1,4 +1,4 @@
-//! The list of bugs that can be planted.
+//! The list of bugs that can be planted. Import it from `flotilla_mutation::all`.
 
 /// Declares the mutations with their names, so that lists are always complete.
 macro_rules! mutations {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::Mutation;
+use crate::list::Mutation;
 
 /// The number of the mutation, from 1; 0 is none.
 static SELECTED: AtomicU32 = AtomicU32::new(0);

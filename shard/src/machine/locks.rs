@@ -9,7 +9,7 @@
 use crate::codec::{Codec, DecodeError, Reader, Writer};
 use crate::command::{Claim, Lock, Transaction, TransactionId, Write};
 use bytes::Bytes;
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{into_unaliased, unaliased};
 use std::collections::{BTreeMap, BTreeSet};

@@ -37,7 +37,7 @@ use crate::replica::effects::{Effects, Now, Observed, SnapshotOrder, refuse};
 use crate::request::Refusal;
 use crate::snapshot::{SnapshotEvent, TransferId};
 use bytes::Bytes;
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 use flotilla_raft::{self as raft, FollowerState, Index, Position, ReplicaId};
 use flotilla_storage::journal::{Change, ReadError, Write as JournalWrite};
 use flotilla_storage::store::Shard;

@@ -17,7 +17,7 @@ use crate::comparison::{ComparisonOrder, Proposal, RowsSum, SliceScan, SumId, Su
 use crate::forced_recovery::PinnedCopy;
 use crate::format::FORMAT_20;
 use crate::replica::effects::{Effects, Now, RowsUnread};
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 use flotilla_raft::{Index, Position, Recovered};
 use std::collections::VecDeque;
 

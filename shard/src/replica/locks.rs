@@ -35,7 +35,7 @@ use crate::replica::reads::ReadRequest;
 use crate::replica::reads::queue::LockPolicy;
 use crate::request::meaning::PASSED_BACK;
 use crate::request::{Answer, DISSOLVED, Operation, Refusal, Request};
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 use flotilla_raft::{Index, ProposeError, Time};
 use flotilla_storage::KeyRange;
 use std::cell::LazyCell;

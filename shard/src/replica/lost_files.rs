@@ -11,7 +11,7 @@ use super::Replica;
 use crate::descriptor::NodeId;
 use crate::file_losses::FileLosses;
 use crate::request::Refusal;
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 use flotilla_raft::{Message, ReplicaId};
 
 impl Replica {

@@ -20,7 +20,7 @@ use std::panic::{self, AssertUnwindSafe};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use flotilla_mutation::Mutation;
+use flotilla_mutation::all::Mutation;
 
 use crate::sim::options::Options;
 use crate::sim::options::embedding::Embedding;
@@ -146,7 +146,7 @@ fn play(scene: Scene) -> Option<String> {
 /// Runs `work` with a planted bug; also returns how often the bug's code was reached.
 #[cfg(feature = "mutations")]
 fn with<T>(mutation: Option<Mutation>, work: impl FnOnce() -> T) -> (T, u64) {
-    let _planted = flotilla_mutation::plant(mutation);
+    let _planted = flotilla_mutation::all::plant(mutation);
     let done = work();
     (done, flotilla_mutation::reached())
 }

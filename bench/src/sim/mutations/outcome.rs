@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use flotilla_mutation::Mutation;
+use flotilla_mutation::all::Mutation;
 
 /// How a mutation was caught.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use flotilla_mutation::Mutation;
+use flotilla_mutation::all::Mutation;
 use flotilla_shard::FORMAT_NEWEST;
 
 use super::scenes::{

@@ -29,7 +29,7 @@ use crate::error::RouteError;
 use crate::metadata::cluster_view::FormatMissing;
 use crate::router::Router;
 use bytes::Bytes;
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 use flotilla_shard::effects::Event;
 use flotilla_shard::{
     Descriptor, Epoch, FORMAT_19, FORMAT_20, GroupId, Handover, HandoverAnswer, HandoverOutcome,

@@ -4,7 +4,7 @@ use super::record::{self, Difference, Repair, VerifyRow};
 use crate::cluster::handover::requests::known_descriptor;
 use crate::cluster::meta_row::MetaRowError;
 use crate::router::Router;
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 use flotilla_shard::{FORMAT_20, FORMAT_21, GroupId, NodeId, ReplicaDescriptor, codec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

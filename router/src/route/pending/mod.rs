@@ -33,7 +33,7 @@ use crate::route::session::Ticket;
 use crate::route::target::{self, RetryState, Target};
 use crate::route::timing::{FinishedRequest, first_key};
 use crate::route::transaction::writes::{self, WriteId};
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 use flotilla_shard::admission::ReplyTurn;
 use flotilla_shard::calls::procedure;
 use flotilla_shard::request::OperationKind;

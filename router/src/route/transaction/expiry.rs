@@ -15,7 +15,7 @@
 
 use crate::route::map::RangeMap;
 use bytes::Bytes;
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 use flotilla_shard::{Entry, GroupId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -27,7 +27,7 @@
 
 use std::time::Duration;
 
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 
 use crate::{
     core::Core,

@@ -11,7 +11,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 
 use crate::{
     core::Core,

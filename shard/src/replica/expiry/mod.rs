@@ -29,7 +29,7 @@ use crate::replica::effects::{Effects, ExpiredScan, Now, refuse};
 use crate::replica::reads::queue::ReadRequest;
 use crate::request::{DISSOLVED, Operation};
 use bytes::Bytes;
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 use flotilla_raft::{Index, Time};
 use flotilla_storage::store::MetExpiries;
 use flotilla_storage::{KeyRange, pages};

@@ -17,7 +17,7 @@
 use super::message::{AbortReason, DeclineReason, Offer, SnapshotMessage, Summary, TransferId};
 use crate::descriptor::NodeId;
 use bytes::Bytes;
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 
 use super::plan::{LevelMerge, MergeConditions, MergePlan};
 use crate::GroupId;

@@ -10,7 +10,7 @@
 
 use std::ops::Range;
 
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 
 use super::{Extent, ShardState};
 use crate::range::KeyRange;

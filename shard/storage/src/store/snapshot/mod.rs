@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 use foldhash::fast::FixedState;
 use redb::ReadTransaction;
 

@@ -4,7 +4,7 @@ use std::io;
 use std::mem::take;
 use std::sync::Arc;
 
-use flotilla_mutation::{Mutation, planted};
+use flotilla_mutation::all::{Mutation, planted};
 
 use super::block::{LENGTHS_BYTES, put_entry};
 use super::folder::TableFolder;

@@ -13,7 +13,6 @@ use clap::Args;
 
 use super::mutations::{self, Search};
 use super::options::Options;
-use super::options::embedding::Embedding;
 use super::trace::Trace;
 use super::world::phases::live;
 use super::world::report::{Report, Sum};
@@ -72,7 +71,7 @@ impl SimArgs {
     fn options(&self, seed: u64) -> Options {
         let mut options = self.cluster_options(seed);
         match self.programs {
-            Some(0) => options.embedding = Embedding::default(),
+            Some(0) => options.embedding.remove_programs(),
             Some(ms) => options.embedding.interval_max = Duration::from_millis(ms.into()),
             None => {}
         }

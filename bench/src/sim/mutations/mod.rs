@@ -23,7 +23,6 @@ use std::time::{Duration, Instant};
 use flotilla_mutation::all::Mutation;
 
 use crate::sim::options::Options;
-use crate::sim::options::embedding::Embedding;
 use crate::sim::trace::Trace;
 use crate::sim::world::phases::live;
 use outcome::{Detection, Outcome, Table};
@@ -101,7 +100,7 @@ fn look_for(mutation: Mutation, search: &Search) -> Outcome {
             let lived = || {
                 let mut options = Options::plain(seed, Some(search.life));
                 // Only the shapes that need embedding programs pay for them.
-                options.embedding = Embedding::default();
+                options.embedding.remove_programs();
                 shape(&mut options);
                 live(options, Trace::new(None)).violation
             };

@@ -519,7 +519,7 @@ fn slews_before_the_upgrade(options: &mut Options) {
 /// The run goes straight to the check of progress.
 fn narrow_links(options: &mut Options) {
     busy(options);
-    (options.life, options.checks_catch_up) = (Duration::from_secs(1), true);
+    (options.life, options.embedding.surroundings.checks_catch_up) = (Duration::from_secs(1), true);
 }
 
 /// Leaders are cut off while voters restart, and promises last long.

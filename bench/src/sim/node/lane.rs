@@ -91,7 +91,8 @@ impl Incarnation {
         let groups = self.replicas.len().max(1) as u64;
         let stats = self.journal.stats();
         // The journal's capacity limits the log: less is kept while its files are too large.
-        let most = options.log_retain_bytes.unwrap_or(options.segment_bytes * 6);
+        let most =
+            options.embedding.surroundings.log_retain_bytes.unwrap_or(options.segment_bytes * 6);
         let keep = if log > most || stats.oversized > 0 { most / 2 / groups } else { u64::MAX };
         Conditions {
             is_disk_full: is_full || stats.full || self.room.is_full,

@@ -305,7 +305,7 @@ impl Node {
         let damaged: BTreeMap<GroupId, String> =
             store.damaged().iter().map(|shard| (shard.group, shard.error.to_string())).collect();
         start.replica.format_newest = self.choose_release(sim);
-        if sim.options.has_slews {
+        if sim.options.embedding.surroundings.has_slews {
             // Only one node has the earlier default: two such nodes would form a quorum that no later release protects.
             let is_earlier = self.at == 0 && start.replica.format_newest <= FORMAT_20;
             start.leases.clock_drift_max_ppm =

@@ -12,7 +12,6 @@ use std::time::Duration;
 use flotilla_shard::{FORMAT_19, FORMAT_20, FORMAT_NEWEST, FORMAT_OLDEST, Format};
 
 use super::Options;
-use super::embedding::Embedding;
 use crate::sim::random::Random;
 
 /// The share of combined runs, in thousandths.
@@ -131,7 +130,7 @@ impl Options {
         // Use one client, because the locks of other clients would hold up the merge. A call needs
         // time to run twice.
         (self.clients, self.transactions, self.groups) = (1, 800, 5);
-        self.embedding = Embedding::default();
+        self.embedding.remove_programs();
         (self.patience, self.think_max) = (ms(5000), ms(20));
         (self.fault_interval_max, self.lost) = (ms(8000), self.lost.min(5));
         self.latency.1 = self.latency.1.min(ms(10));

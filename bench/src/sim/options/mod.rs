@@ -92,8 +92,6 @@ pub struct Options {
     pub replicas: u64,
     /// Number of concurrent clients.
     pub clients: u64,
-    /// The clients begin on one node, and share parcels.
-    pub has_parcels: bool,
     /// Number of keys with values, and of counters.
     pub keys: u64,
     /// The longest value, in bytes.
@@ -120,12 +118,6 @@ pub struct Options {
     pub lease_reads: bool,
     /// The largest difference between clock speeds, in parts per million.
     pub drift_max_ppm: u32,
-    /// If true, NTP slews the clocks by `drift_max_ppm`, and the nodes have the product's default bound instead of that.
-    pub has_slews: bool,
-    /// If true, the run ends with a replica that must catch up under load, over a narrow link.
-    pub checks_catch_up: bool,
-    /// Bytes of log that a node retains; `None`: six segments.
-    pub log_retain_bytes: Option<u64>,
     /// The longest delay before a lane handles an event.
     pub lane_delay_max: Duration,
     /// The longest sync.
@@ -176,7 +168,7 @@ pub struct Options {
     pub has_sorted_sets: bool,
     /// The share of calls that are too long for a batch while the faults last, in thousandths.
     pub long_calls: u64,
-    /// The programs that embed a node.
+    /// The programs that embed a node, and its other surroundings.
     pub embedding: Embedding,
     /// The options of a combined run, in which all features are in use at once; `None` for other
     /// runs.
@@ -204,18 +196,21 @@ impl Options {
         if random.permille(250) {
             self.slew_clocks();
         }
-        Options { checks_catch_up: random.permille(500), has_parcels: random.permille(250), ..self }
+        self.embedding.surroundings.checks_catch_up = random.permille(500);
+        self.embedding.surroundings.has_parcels = random.permille(250);
+        self
     }
 
     /// Lets NTP slew the clocks of nodes that have default settings.
-    pub fn slew_clocks(&mut self) {
-        (self.has_slews, self.lease_reads, self.drift_max_ppm) = (true, true, SLEW_PPM);
+    pub(crate) fn slew_clocks(&mut self) {
+        (self.embedding.surroundings.has_slews, self.lease_reads, self.drift_max_ppm) =
+            (true, true, SLEW_PPM);
     }
 
     /// A clock's deviation from true speed, drawn by `random`. NTP slews at its full rate or not at all.
-    pub fn drift_ppm(&self, random: u64) -> i64 {
+    pub(crate) fn drift_ppm(&self, random: u64) -> i64 {
         let most = i64::from(self.drift_max_ppm);
-        match self.has_slews {
+        match self.embedding.surroundings.has_slews {
             true => ((random % 3) as i64 - 1) * most,
             false => (random % (2 * most as u64 + 1)) as i64 - most,
         }
@@ -237,7 +232,6 @@ impl Options {
             groups: random.between(1, 8),
             replicas,
             clients,
-            has_parcels: false,
             keys: clients * random.between(1, 8),
             value_bytes_max: random.pick(&[40, 40, 400, 4000]),
             life: life.unwrap_or(chosen),
@@ -278,9 +272,6 @@ impl Options {
             adopt_bytes_min: if seed.is_multiple_of(2) { 0 } else { u64::MAX },
             has_worst_day: Random::new(seed.rotate_left(16)).permille(500),
             has_sorted_sets: false,
-            has_slews: false,
-            checks_catch_up: false,
-            log_retain_bytes: None,
             long_calls: 0,
             embedding: Embedding::of(seed),
             combined: None,
@@ -456,7 +447,7 @@ impl fmt::Display for Options {
         if self.embedding.has_programs() {
             writeln!(f, "{}", self.embedding)?;
         }
-        if self.has_slews {
+        if self.embedding.surroundings.has_slews {
             writeln!(f, "NTP slews the clocks, and leases have their default bound")?;
         }
         if self.has_sorted_sets {

@@ -135,7 +135,8 @@ impl World {
         (options.lost, options.doubled, options.reordered) = (0, 0, 0);
         (options.latency.1, options.sync_max) =
             (Duration::from_millis(1), Duration::from_millis(1));
-        (options.memtable_bytes, options.log_retain_bytes) = (16 << 10, Some(48 << 10));
+        (options.memtable_bytes, options.embedding.surroundings.log_retain_bytes) =
+            (16 << 10, Some(48 << 10));
     }
 
     /// Starts the next write at the shard's leader, so that no request crosses the narrow link.

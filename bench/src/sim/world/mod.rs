@@ -122,7 +122,7 @@ impl World {
         let count = sim.options.nodes as usize;
         let nodes: Vec<Node> = (0..count).map(|at| Node::new(at, &mut sim)).collect();
         let woken = WakeQueue::default();
-        let homes = if sim.options.has_parcels { 1 } else { count };
+        let homes = if sim.options.embedding.surroundings.has_parcels { 1 } else { count };
         let clients = (0..sim.options.clients as usize)
             .map(|number| Client::new(number, number % homes, sim.random.fork(), &woken))
             .collect();

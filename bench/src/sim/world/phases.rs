@@ -61,7 +61,7 @@ impl World {
             self.happen_and_judge(event)?;
         }
         let has_small_disks = self.sim.options.combined.is_some_and(|it| it.ballast.is_some());
-        if self.sim.options.checks_catch_up && !has_small_disks {
+        if self.sim.options.embedding.surroundings.checks_catch_up && !has_small_disks {
             self.check_catch_up()?;
         }
         for node in &self.nodes {

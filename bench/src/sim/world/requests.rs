@@ -99,7 +99,7 @@ impl World {
                 (None, Operation::GetMany { keys }) => {
                     Box::pin(life.router.get_many(keys, deadline).map_ok(Answer::Values))
                 }
-                (None, operation) if sim.options.has_parcels => {
+                (None, operation) if sim.options.embedding.surroundings.has_parcels => {
                     match life.router.join_parcel(operation, Caller::Program, 64, deadline + wait) {
                         Ok(item) => {
                             // The lane is slow to send a new parcel, so that others join it.

@@ -20,7 +20,6 @@ pub use crate::compat::in_calls::*;
 use crate::command::{Call, Called, TransactionId};
 use crate::format::Format;
 use crate::machine::{Locks, Overlay, OverlayClock, OverlayContext};
-use crate::request::Refusal;
 use allowance::Allowance;
 use bytes::Bytes;
 use flotilla_storage::store::PinnedRows;

@@ -3,8 +3,8 @@
 //! Options that contradict each other are refused here, before anything is written. Contradictions to the
 //! directory or to other nodes are refused when the node starts.
 
-use crate::config::bounds::budget_bytes_min;
 use crate::background::{Drivers, on_own_thread};
+use crate::config::bounds::budget_bytes_min;
 use crate::config::builder::Builder;
 use crate::config::check::refuse;
 use crate::config::credentials;

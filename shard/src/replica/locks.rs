@@ -23,8 +23,8 @@
 use super::Replica;
 use crate::calls::{COMMAND_TIME_MAX, DEFERRED, HELD};
 use crate::command::{
-    Claim, CommandFailure, Lock, Origin, Transaction, TransactionId, TransactionOutcome,
-    TransactionStep, Write, WriteOutcome,
+    Claim, Lock, Origin, Transaction, TransactionId, TransactionOutcome, TransactionStep, Write,
+    WriteOutcome,
 };
 use crate::format::FORMAT_20;
 use crate::machine::Locks;

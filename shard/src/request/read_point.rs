@@ -15,7 +15,7 @@
 //!
 //! What is absent: sending the steps (the router), and carrying them out (`replica::read_points`).
 
-use super::{Answer, CutAnswer, CutStep, Operation};
+use super::{Answer, CutAnswer};
 use crate::codec;
 use crate::command::{Entry, TransactionId};
 use crate::descriptor::NodeId;
@@ -43,7 +43,7 @@ pub enum ReadPointStep {
         /// The locks in other shards whose anchors lie in this one.
         locks: Vec<ForeignLocks>,
     },
-    /// As [`Operation::GetMany`], from pinned rows.
+    /// As [`Operation::GetMany`](super::Operation::GetMany), from pinned rows.
     Get {
         /// The pin's [`ShardMoment::applied`].
         applied: Index,
@@ -52,7 +52,7 @@ pub enum ReadPointStep {
         /// Leave the values empty.
         keys_only: bool,
     },
-    /// As [`Operation::Page`], from pinned rows.
+    /// As [`Operation::Page`](super::Operation::Page), from pinned rows.
     Page {
         /// The pin's [`ShardMoment::applied`].
         applied: Index,

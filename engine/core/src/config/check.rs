@@ -60,10 +60,18 @@ impl Builder {
             ("cache_bytes", options.cache_bytes as u64, bounds::CACHE_BYTES),
             ("segment_bytes", options.segment_bytes, bounds::SEGMENT_BYTES),
             ("log_retain_bytes", options.log_retain_bytes, bounds::LOG_RETAIN_BYTES),
-            ("snapshot_bytes_per_second", options.snapshot_bytes_per_second, bounds::BYTES_PER_SECOND),
+            (
+                "snapshot_bytes_per_second",
+                options.snapshot_bytes_per_second,
+                bounds::BYTES_PER_SECOND,
+            ),
             ("verify_bytes_per_second", options.verify_bytes_per_second, bounds::BYTES_PER_SECOND),
             ("lanes", self.lanes.unwrap_or(1) as u64, 1..=bounds::LANES_MAX as u64),
-            ("split_idle_percent", options.placement.idle_percent.into(), 0..=bounds::IDLE_PERCENT_MAX.into()),
+            (
+                "split_idle_percent",
+                options.placement.idle_percent.into(),
+                0..=bounds::IDLE_PERCENT_MAX.into(),
+            ),
         ];
         // The data of a temporary engine needs no space for a repair.
         if !self.is_temporary {
@@ -97,7 +105,9 @@ impl Builder {
     fn check_placement(&self) -> Result<(), Error> {
         let policy = &self.options.placement;
         bounds::LOAD_PERIOD.problem("load_period", policy.period).map_or(Ok(()), refuse)?;
-        bounds::REPLACE_AFTER.problem("replace_after", policy.replace_after).map_or(Ok(()), refuse)?;
+        bounds::REPLACE_AFTER
+            .problem("replace_after", policy.replace_after)
+            .map_or(Ok(()), refuse)?;
         if self.options.zone.len() > ZONE_BYTES_MAX {
             return refuse(format!("zone must have at most {ZONE_BYTES_MAX} bytes"));
         }

@@ -86,10 +86,7 @@ pub(super) async fn enter_cluster(
             address = own,
             "the cluster exists, and this founder has no data: it joins as a new node"
         ),
-        None => tracing::info!(
-            address = own,
-            "this node is not a founder: it joins their cluster"
-        ),
+        None => tracing::info!(address = own, "this node is not a founder: it joins their cluster"),
     }
     // Try the running members first: a node that is itself joining accepts connections but does not
     // answer.

@@ -5,9 +5,9 @@
 //!
 //! Invariant: the queued bytes are bounded for each transaction, and for all transactions together ([`QueueMemory`]).
 
-use crate::error_text::EXCEEDS_LIMIT;
 use crate::codec::Arguments;
 use crate::error::CommandError;
+use crate::error_text::EXCEEDS_LIMIT;
 use crate::metrics::CommandId;
 use crate::options::RespOptions;
 use bytes::Bytes;

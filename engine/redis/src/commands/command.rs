@@ -5,9 +5,9 @@
 //! A row does not repeat the ACL categories. They are stated once, in `acl/commands.txt`, which has to list every command
 //! and subcommand of Redis anyway, so that rules can also name those that this server lacks.
 
+use super::arguments::SubcommandError;
 use super::call::plan_call;
 use super::plan::{CallAction, Plan};
-use super::arguments::SubcommandError;
 use crate::acl::{AclRequest, CommandShape, KeyPositions, MovableKeys, NAMES};
 use crate::call::{Run, RunResult};
 use crate::clients::state::ConnectionState;

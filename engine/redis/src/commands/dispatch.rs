@@ -3,12 +3,12 @@
 //! Collection commands run directly. Commands on strings and keys are planned as on the client's node, and their steps are
 //! then executed here, so each command has one implementation, whether it stands alone or in a script or transaction.
 
+use super::arguments::SubcommandError;
 use super::command::{Command, InScripts, Planner};
 use super::plan::{CallAction, KeysForm};
 use super::scan_in_call;
 use super::steps::Steps;
 use super::table;
-use super::arguments::SubcommandError;
 use crate::acl::{AclRequest, Violation};
 use crate::call::{Execution, RowAccess, Run, RunResult, execute_with_events};
 use crate::codec::{Arguments, Protocol, Replies};

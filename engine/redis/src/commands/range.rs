@@ -21,13 +21,13 @@ use super::filtered_scan::{
 };
 use super::partial::unavailable_shard;
 use super::plan::{Compound, Plan, RangeRead};
-use crate::error_text::EXCEEDS_LIMIT;
 use crate::acl::User;
 use crate::backend::Backend;
 use crate::codec::Arguments;
 use crate::context::ServerContext;
 use crate::database::Scope;
 use crate::error::CommandError;
+use crate::error_text::EXCEEDS_LIMIT;
 use bytes::Bytes;
 use flotilla_router::PageOptions;
 use flotilla_shard::KeyRange;

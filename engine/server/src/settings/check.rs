@@ -328,13 +328,21 @@ impl Settings {
             ("limits.budget_bytes", limits.budget_bytes, bounds::BUDGET_BYTES),
             ("storage.segment_bytes", storage.segment_bytes, bounds::SEGMENT_BYTES),
             ("storage.disk_reserve", storage.disk_reserve, bounds::DISK_RESERVE_BYTES),
-            ("storage.merged_memtable_bytes", storage.merged_memtable_bytes, bounds::MERGED_MEMTABLE_BYTES),
+            (
+                "storage.merged_memtable_bytes",
+                storage.merged_memtable_bytes,
+                bounds::MERGED_MEMTABLE_BYTES,
+            ),
             ("storage.log_retain", storage.log_retain, bounds::LOG_RETAIN_BYTES),
             ("storage.snapshot_rate", storage.snapshot_rate, bounds::BYTES_PER_SECOND),
             ("storage.verify_rate", storage.verify_rate, bounds::BYTES_PER_SECOND),
         ];
         let automatic = [
-            ("storage.memtable_bytes (0: by the machine's memory)", storage.memtable_bytes, bounds::MEMTABLE_BYTES),
+            (
+                "storage.memtable_bytes (0: by the machine's memory)",
+                storage.memtable_bytes,
+                bounds::MEMTABLE_BYTES,
+            ),
             ("storage.cache_bytes", storage.cache_bytes, bounds::CACHE_BYTES),
         ];
         let given = automatic.into_iter().filter(|(_, size, _)| size.get() > 0);
@@ -355,7 +363,9 @@ impl Settings {
             problems.extend(bound.problem(key, time));
         }
         if placement.split_idle_percent > IDLE_PERCENT_MAX {
-            problems.push(format!("placement.split_idle_percent is out of range: 0 to {IDLE_PERCENT_MAX}"));
+            problems.push(format!(
+                "placement.split_idle_percent is out of range: 0 to {IDLE_PERCENT_MAX}"
+            ));
         }
         if placement.zone.len() > ZONE_BYTES_MAX {
             problems.push(format!("placement.zone is too long: at most {ZONE_BYTES_MAX} bytes"));

@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn the_borrowed_forms_keep_their_own_meanings() {
-        let write = Operation::Write(Write::DeleteRange { range: KeyRange::all() });
+        let write = Operation::Write(Write::DeleteRange { range: KeyRange::whole() });
         let of = |reply| Directive::of(&write, false, &reply);
         let busy = |nanos| Err(Refusal::Busy { retry_after: Duration::from_nanos(nanos) });
         assert_eq!(of(busy(1)), Some(Directive::Deferred { is_for_reply: false }));

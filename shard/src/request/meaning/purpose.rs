@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn an_operation_has_the_purpose_that_it_was_made_for() {
-        let range = &KeyRange::all();
+        let range = &KeyRange::whole();
         for reverse in [false, true] {
             assert_eq!(
                 Operation::locked_page(range.clone(), 1, 2, reverse, true).purpose(),

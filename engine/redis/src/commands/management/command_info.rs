@@ -2,7 +2,9 @@
 
 use crate::acl::{AclRequest, KeyPositions, MovableKeys};
 use crate::codec::{Arguments, Replies};
-use crate::commands::arguments::{Subcommand, SubcommandError, check_subcommand, help, integer, subcommand};
+use crate::commands::arguments::{
+    Subcommand, SubcommandError, check_subcommand, help, integer, subcommand,
+};
 use crate::commands::command::{Command, NO_KEYS, Request, commands};
 use crate::commands::plan::Plan;
 use crate::commands::table;

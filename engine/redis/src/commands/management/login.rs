@@ -3,7 +3,6 @@
 //! The error texts and the order of the checks are those of Redis, because client libraries
 //! recognize them.
 
-use crate::error_text;
 use crate::acl::{AclRequest, DEFAULT, Denial, DenialContext, Login, NAMES, Violation};
 use crate::clients::state::ConnectionState;
 use crate::codec::Arguments;
@@ -13,6 +12,7 @@ use crate::commands::plan::Plan;
 use crate::commands::table;
 use crate::context::ServerState;
 use crate::error::CommandError;
+use crate::error_text;
 use bytes::Bytes;
 use std::time::Instant;
 

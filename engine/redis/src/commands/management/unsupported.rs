@@ -5,7 +5,9 @@
 //! flushing them succeeds. Commands that would use a feature are refused.
 
 use crate::codec::Arguments;
-use crate::commands::arguments::{Subcommand, SubcommandError, check_flush, check_subcommand, help, subcommand};
+use crate::commands::arguments::{
+    Subcommand, SubcommandError, check_flush, check_subcommand, help, subcommand,
+};
 use crate::commands::command::{Command, NO_KEYS, Request, commands};
 use crate::commands::plan::Plan;
 use crate::error::CommandError;

@@ -12,9 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use flotilla::server::admin::Verdict;
 use flotilla::server::admin::cluster::Gathered;
 use flotilla::server::admin::health::NodeReport;
-use flotilla::server::admin::Verdict;
 use flotilla::server::process::Failure;
 use flotilla_router::printable;
 use flotilla_server::{AdminError, Assessment, call_admin};
@@ -84,7 +84,8 @@ pub fn ask_all(addresses: &[String], timeout: Duration) -> Result<NodeReports<'_
             Err(error) => unreachable.push((address, error.to_string())),
         }
     }
-    let reasons = add_others(&mut reports, |at| call_admin(answered[at], "/cluster/status", None, timeout));
+    let reasons =
+        add_others(&mut reports, |at| call_admin(answered[at], "/cluster/status", None, timeout));
     if let Some(other) = reports.iter().find(|one| one.view.cluster != reports[0].view.cluster) {
         return Err(Failure::usage(format!(
             "the nodes belong to different clusters: {} and {}",

@@ -8,9 +8,9 @@ use std::fmt;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::time::{Duration, Instant};
 
-use flotilla_redis::error_text::is_needless_password;
 use flotilla::server::addresses::connect;
 use flotilla::server::login::{self, NodeStream};
+use flotilla_redis::error_text::is_needless_password;
 
 /// Maximum length of a line in a reply; errors are one line.
 const LINE_BYTES_MAX: u64 = 64 << 10;

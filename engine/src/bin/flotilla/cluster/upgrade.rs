@@ -182,7 +182,9 @@ impl Answers<'_> {
 
 fn not_asked(address: &str, error: &AdminError) -> String {
     match error {
-        AdminError::UnknownPath(_) => format!("the release at {address} asks no other nodes: name this one too"),
+        AdminError::UnknownPath(_) => {
+            format!("the release at {address} asks no other nodes: name this one too")
+        }
         _ => format!("{address} cannot ask it: {error}"),
     }
 }

@@ -26,7 +26,9 @@ pub fn failed(error: &BackupError) -> Failure {
         BackupError::Exists => {
             let text = "it exists: choose another name, or replace it with --force";
             match error {
-                BackupError::File { path, .. } => Failure::usage(format!("{}: {text}", path.display())),
+                BackupError::File { path, .. } => {
+                    Failure::usage(format!("{}: {text}", path.display()))
+                }
                 _ => Failure::usage(text),
             }
         }

@@ -7,8 +7,8 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use flotilla_redis::error_text::is_unknown_command;
 use flotilla::server::process::Failure;
+use flotilla_redis::error_text::is_unknown_command;
 
 use super::collections::from_server::Server;
 use crate::client::resp::{Client, ClientError, Reply};
@@ -101,7 +101,11 @@ impl<'a> Pipeline<'a> {
         Failure::runtime(format!("{} sent an invalid reply to {command}", self.target.addr))
     }
 
-    fn call_together(&mut self, commands: &[RequestRef<'_>], hint: &str) -> Result<Vec<Reply>, Failure> {
+    fn call_together(
+        &mut self,
+        commands: &[RequestRef<'_>],
+        hint: &str,
+    ) -> Result<Vec<Reply>, Failure> {
         let mut replies: Vec<Option<Reply>> = commands.iter().map(|_| None).collect();
         let mut left = commands.len();
         let (mut since, mut pause) = (Instant::now(), PAUSE_MIN);

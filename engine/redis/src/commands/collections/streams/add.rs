@@ -4,9 +4,9 @@ use super::id::{Id, NewId};
 use super::record::encode_fields;
 use super::stream::Stream;
 use super::trim::Trim;
-use crate::error_text::{STREAM_ID_TOO_SMALL, STREAM_IDS_EXHAUSTED};
 use crate::call::{Run, RunResult};
 use crate::error::CommandError;
+use crate::error_text::{STREAM_ID_TOO_SMALL, STREAM_IDS_EXHAUSTED};
 
 fn refuse(text: &'static str) -> RunResult {
     Err(CommandError::fixed(text).into())
@@ -40,14 +40,10 @@ pub fn xadd(run: &mut Run<'_>) -> RunResult {
         return Ok(());
     }
     if stream.metadata.last_id == Id::MAX {
-        return refuse(
-            STREAM_IDS_EXHAUSTED,
-        );
+        return refuse(STREAM_IDS_EXHAUSTED);
     }
     let Some(id) = wanted.after(stream.metadata.last_id, run.now_ms()) else {
-        return refuse(
-            STREAM_ID_TOO_SMALL,
-        );
+        return refuse(STREAM_ID_TOO_SMALL);
     };
     let fields = encode_fields(strings, arguments.iter_from(index));
     stream.append(id, &fields)?;

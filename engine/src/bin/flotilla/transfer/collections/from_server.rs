@@ -8,9 +8,9 @@
 
 use std::collections::VecDeque;
 
-use flotilla_redis::error_text::is_no_such_key;
 use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
+use flotilla_redis::error_text::is_no_such_key;
 use flotilla_shard::collection::Kind;
 
 use super::part::{FRAMING_BYTES, Item, Part, PartSplitter, id_text, parse_id, parsed};

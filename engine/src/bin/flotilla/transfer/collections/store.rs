@@ -304,9 +304,7 @@ impl ReplyChecks {
                     continue;
                 }
                 (Check::Registered, Reply::Integer(0)) => PARTS_GONE.to_owned(),
-                (Check::Repeatable(is_repeat), Reply::Error(error))
-                    if is_repeat(error) =>
-                {
+                (Check::Repeatable(is_repeat), Reply::Error(error)) if is_repeat(error) => {
                     continue;
                 }
                 (_, Reply::Error(error)) => error.strip_prefix("ERR ").unwrap_or(error).to_owned(),

@@ -3,9 +3,9 @@
 //!
 //! What is absent: skipped keys, which are counted where they are read.
 
-use flotilla_redis::error_text::is_unknown_command;
 use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
+use flotilla_redis::error_text::is_unknown_command;
 
 use super::server::{Omissions, Server, info};
 use crate::client::resp::Reply;

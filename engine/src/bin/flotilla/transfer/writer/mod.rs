@@ -12,9 +12,9 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 
-use flotilla_redis::error_text::permanent;
 use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
+use flotilla_redis::error_text::permanent;
 use flotilla_shard::collection::Kind;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 

@@ -18,7 +18,7 @@ use flotilla_bench::benchmark::{compare, embedded, idle, peers, run, scale, size
 use flotilla_bench::cluster::{Cluster, ClusterArgs};
 use flotilla_bench::faults::{
     absence, backups, chaos, crash, edges, elastic, endurance, failover, increments, machines,
-    overload, restart, shards, transfers, upgrade,
+    overload, restart, shards, soak, transfers, upgrade,
 };
 use flotilla_bench::judge::check;
 use flotilla_bench::load::drive::{Rate, Spacing};
@@ -70,6 +70,8 @@ enum Command {
     Increments(increments::IncrementsArgs),
     /// Inject all kinds of faults from a seeded schedule, and check the recorded history.
     Chaos(Box<chaos::ChaosArgs>),
+    /// Run five servers for hours, with an upgrade, faults and backups: no write may be lost, and nothing may grow. Needs root.
+    Soak(soak::SoakArgs),
     /// Check state machines, procedures and locks of embedding programs under kills, partitions and full disks.
     Machines(machines::MachinesArgs),
     /// Run one program of `machines`, which starts this command.
@@ -287,6 +289,7 @@ async fn run(command: Command, interrupt: &Interrupt) -> anyhow::Result<ExitCode
         Command::Crash(args) => crash::run(&args).await,
         Command::Increments(args) => increments::run(&args).await,
         Command::Chaos(args) => chaos::run(&args).await,
+        Command::Soak(args) => soak::run(&args).await,
         Command::Machines(args) => machines::run(&args).await,
         Command::Absence(args) => absence::run(&args).await,
         Command::Endurance(args) => endurance::run(&args).await,

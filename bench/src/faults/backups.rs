@@ -158,7 +158,10 @@ fn measured(name: &str, result: &ProbeResult) -> String {
 }
 
 /// Takes a backup through the last node. Also returns how long writes were blocked.
-async fn back_up(cluster: &Cluster, folder: &Path) -> anyhow::Result<(BackupFile, Duration)> {
+pub(super) async fn back_up(
+    cluster: &Cluster,
+    folder: &Path,
+) -> anyhow::Result<(BackupFile, Duration)> {
     let last = cluster.nodes().into_iter().max().context("it has nodes")?;
     let (admin, folder) = (cluster.admin_address(last).to_string(), folder.to_owned());
     let created = tokio::task::spawn_blocking(move || {
@@ -169,9 +172,9 @@ async fn back_up(cluster: &Cluster, folder: &Path) -> anyhow::Result<(BackupFile
     created.await?
 }
 
-/// Restores the newest backup into the directory of a new node, then lets other nodes join it.
-async fn restore(args: &BackupArgs, folder: &Path) -> anyhow::Result<Runner> {
-    let one = ClusterArgs { nodes: 1, ..args.cluster.clone() };
+/// Restores the newest backup into the directory of a new node, and starts it.
+pub(super) async fn restore_node(args: &ClusterArgs, folder: &Path) -> anyhow::Result<Runner> {
+    let one = ClusterArgs { nodes: 1, ..args.clone() };
     let mut runner = Runner::new(Cluster::start(&one).await?);
     runner.cluster.stop(1).await?;
     let directory = runner.cluster.data_directory(1).to_owned();
@@ -184,8 +187,15 @@ async fn restore(args: &BackupArgs, folder: &Path) -> anyhow::Result<Runner> {
     println!("{} keys restored in {:.1} s", info.keys, begun.elapsed().as_secs_f64());
     runner.revive(&[1]).await?;
     println!("served after {:.1} s", begun.elapsed().as_secs_f64());
+    Ok(runner)
+}
+
+/// Restores the newest backup into a new node, then lets other nodes join it.
+async fn restore(args: &BackupArgs, folder: &Path) -> anyhow::Result<Runner> {
+    let begun = Instant::now();
+    let mut runner = restore_node(&args.cluster, folder).await?;
     while (runner.cluster.nodes().len() as u64) < RESTORED_NODES {
-        runner.cluster.join(&one, READY_TIMEOUT).await?;
+        runner.cluster.join(&args.cluster, READY_TIMEOUT).await?;
     }
     runner.settle().await.context("the restored cluster does not settle")?;
     println!("on {RESTORED_NODES} nodes after {:.1} s", begun.elapsed().as_secs_f64());

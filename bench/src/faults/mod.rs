@@ -12,6 +12,7 @@
 //! * [`transfers`] checks transactions over several shards, with faults or without.
 //! * [`machines`] checks the state machines, procedures and locks of programs that embed the engine.
 //! * [`chaos`] combines all faults in a seeded schedule and checks the recorded history.
+//! * `soak` runs for hours, and also checks that nothing grows.
 //!
 //! Each command has a `run` that returns true if all guarantees held. The shared code, from
 //! starting the cluster to the verdict, is in [`runner`]. `steps` prints the table of what clients
@@ -31,6 +32,8 @@ pub mod overload;
 pub mod restart;
 pub mod runner;
 pub mod shards;
+#[doc(hidden)]
+pub mod soak;
 mod steps;
 pub mod transfers;
 pub mod upgrade;

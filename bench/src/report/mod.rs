@@ -11,7 +11,7 @@
 //!
 //! What is absent: measuring, and comparison ([`crate::benchmark::compare`]).
 
-mod chart;
+pub(crate) mod chart;
 pub(crate) mod format;
 mod grid;
 mod hgrm;
@@ -20,6 +20,7 @@ mod nodes;
 mod page;
 mod pictures;
 pub mod result;
+mod standalone;
 mod table;
 mod timeline;
 
@@ -31,6 +32,7 @@ pub use grid::Grid;
 pub use hgrm::hgrm;
 pub use live::Live;
 pub use page::html;
+pub(crate) use standalone::standalone_picture;
 pub use table::{background, grid_text, machine, table, table_of_width, terminal_width};
 pub use timeline::write_timeline;
 

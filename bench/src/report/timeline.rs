@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use super::chart::{Axis, LineChart, Scale, Series, Size, plain};
+use super::chart::{Axis, LineChart, Scale, Series, plain};
 use super::format::short_duration;
-use super::page::STYLE;
+use super::standalone::standalone_picture;
 use crate::load::drive::STEP;
 use crate::load::latency::Summary;
 
@@ -64,12 +64,7 @@ fn picture(title: &str, steps: &[Summary]) -> String {
         series,
         events: Vec::new(),
     };
-    // A standalone SVG must include the style sheet for its colours.
-    let style = format!("<style>{STYLE} svg {{ background: var(--paper); }}</style>\n");
-    let mut svg = chart.render(Size::Wide);
-    let head = svg.find('\n').map_or(0, |end| end + 1);
-    svg.insert_str(head, &style);
-    svg
+    standalone_picture(&[chart])
 }
 
 #[cfg(test)]

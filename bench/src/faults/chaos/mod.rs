@@ -23,7 +23,7 @@ mod clients;
 pub(crate) mod disk;
 mod fault;
 mod keys;
-mod namespaces;
+pub(super) mod namespaces;
 mod nemesis;
 mod network;
 mod report;
@@ -195,7 +195,7 @@ async fn recover(cluster: &mut Cluster) -> anyhow::Result<()> {
 }
 
 /// Panic messages in the nodes' logs.
-fn panics(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+pub(super) fn panics(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     let mut found = Vec::new();
     for (node, log) in cluster.logs() {
         let log = std::fs::read(log)?;

@@ -4,7 +4,6 @@
 //! router with transactions in flight. No transfer is sent twice.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -107,34 +106,46 @@ pub fn name(kind: Kind) -> &'static str {
 pub struct Client {
     bank: Arc<Bank>,
     connection: RotatingConnection,
-    record: Record,
+    /// What the client has observed so far.
+    pub record: Record,
 }
 
 impl Client {
     /// Connects on first use.
-    pub fn new(bank: Arc<Bank>, address: SocketAddr) -> Client {
-        let connection = RotatingConnection::new(Servers::new(&[address]), 0, REPLY_TIMEOUT);
+    pub fn new(bank: Arc<Bank>, servers: Servers) -> Client {
+        let connection = RotatingConnection::new(servers, 0, REPLY_TIMEOUT);
         Client { bank, connection, record: Record::default() }
     }
 
     /// Transfers between random accounts or, if `own` is set, in either direction between that
     /// account and account 0.
     pub async fn transfer(mut self, own: Option<usize>, seed: u64, stop: Stop) -> Record {
-        let (bank, mut random) = (Arc::clone(&self.bank), SmallRng::seed_from_u64(seed));
+        let mut random = SmallRng::seed_from_u64(seed);
         while !stop.is_requested() {
-            let accounts = own.map_or_else(|| bank.pair(&mut random), |own| [own, 0]);
-            let amount = random.random_range(-AMOUNT_MAX..=AMOUNT_MAX);
-            let halves = [(accounts[0], -amount), (accounts[1], amount)];
-            let changes = halves.map(|(_, amount)| ledger::change(amount).to_string());
-            let add =
-                |at: usize| vec![b"INCRBY", &bank.keys[accounts[at]][..], changes[at].as_bytes()];
-            match self.call(Kind::Transfer, vec![add(0), add(1)], &accounts).await {
-                WriteResult::Acknowledged => self.record.acknowledged.extend(halves),
-                WriteResult::InDoubt(_) => self.record.unknown.extend(halves),
-                WriteResult::Refused(_) => {}
-            }
+            self.transfer_once(own, &mut random).await;
         }
         self.record
+    }
+
+    /// Makes one transfer of [`Client::transfer`].
+    pub async fn transfer_once(
+        &mut self,
+        own: Option<usize>,
+        random: &mut SmallRng,
+    ) -> WriteResult {
+        let bank = Arc::clone(&self.bank);
+        let accounts = own.map_or_else(|| bank.pair(random), |own| [own, 0]);
+        let amount = random.random_range(-AMOUNT_MAX..=AMOUNT_MAX);
+        let halves = [(accounts[0], -amount), (accounts[1], amount)];
+        let changes = halves.map(|(_, amount)| ledger::change(amount).to_string());
+        let add = |at: usize| vec![b"INCRBY", &bank.keys[accounts[at]][..], changes[at].as_bytes()];
+        let result = self.call(Kind::Transfer, vec![add(0), add(1)], &accounts).await;
+        match result {
+            WriteResult::Acknowledged => self.record.acknowledged.extend(halves),
+            WriteResult::InDoubt(_) => self.record.unknown.extend(halves),
+            WriteResult::Refused(_) => {}
+        }
+        result
     }
 
     /// Repeatedly reads all accounts, alternating between `MGET` and `MULTI`.
@@ -192,14 +203,15 @@ impl Client {
         self.record
     }
 
-    async fn read_all(&mut self, kind: Kind) {
+    /// Reads all accounts with one request.
+    pub async fn read_all(&mut self, kind: Kind) -> WriteResult {
         let bank = Arc::clone(&self.bank);
         let keys = bank.keys.iter().map(Vec::as_slice);
         let commands = match kind {
             Kind::Looks => vec![[&b"MGET"[..]].into_iter().chain(keys).collect()],
             _ => keys.map(|key| vec![b"GET", key]).collect(),
         };
-        self.call(kind, commands, &(0..bank.keys.len()).collect::<Vec<_>>()).await;
+        self.call(kind, commands, &(0..bank.keys.len()).collect::<Vec<_>>()).await
     }
 
     /// Sends a request that returns the values of `accounts`, and records them or the failure.

@@ -9,7 +9,7 @@
 //!
 //! What is absent: the driver of the other workloads, whose operations have no results to judge.
 
-mod clients;
+pub(super) mod clients;
 mod nemesis;
 mod report;
 
@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use clap::Args;
 
+use crate::clients::rotation::Servers;
 use crate::clients::running::RunningClients;
 use crate::cluster::handovers::RandomHandovers;
 use crate::cluster::{Cluster, ClusterArgs, READY_TIMEOUT};
@@ -163,7 +164,9 @@ pub async fn run(plan: &Plan) -> anyhow::Result<bool> {
 async fn exercise(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Vec<String>> {
     let bank = Arc::new(Bank::new(plan.keys(), plan.warmup));
     let addresses = cluster.resp_addresses();
-    let client = |id: usize| Client::new(Arc::clone(&bank), addresses[id % addresses.len()]);
+    let client = |id: usize| {
+        Client::new(Arc::clone(&bank), Servers::new(&[addresses[id % addresses.len()]]))
+    };
     let (mut load, mut probes) = (RunningClients::default(), RunningClients::default());
     for id in 0..plan.clients {
         let own = plan.args.common_account.then_some(id + 1);
@@ -209,7 +212,11 @@ async fn exercise(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Vec<Stri
 
 /// Checks the recorded transfers and returns the violations. `last` has the final reads of all
 /// accounts, one through each node.
-fn judge(record: Record, last: Vec<Transaction>, accounts: usize) -> anyhow::Result<Vec<String>> {
+pub(super) fn judge(
+    record: Record,
+    last: Vec<Transaction>,
+    accounts: usize,
+) -> anyhow::Result<Vec<String>> {
     let mut violations = report::check_counts(&record, &last, accounts);
     let mut history = record.history;
     history.extend(last);

@@ -230,7 +230,7 @@ fn calls<B: Backend>(inner: &B, operation: fn() -> Operation, options: PageOptio
     spawned::<Result<Result<(), _>, RouteError>>(inner.change_users(unchanged, at));
 }
 
-#[test]
+/// Never called, since that would generate the code of a server for each backend.
 fn backends_of_other_programs_can_be_served() {
     type Serve<B> = fn(TcpListener, B, Wiring) -> std::io::Result<RespServer>;
     let _: Serve<Minimal> = RespServer::serve;

@@ -84,6 +84,18 @@ pub struct UncomparedView {
 pub enum VerifyOrderView {
     /// [`Engine::verify`], unless the node is running one.
     Start,
+}
+
+/// Every body that a POST to `/verify` accepts. [`VerifyOrderView`] takes no variant with fields, because programs can
+/// cast it to a number.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "order", rename_all = "lowercase")]
+#[serde(expecting = "internally tagged enum VerifyOrderView")] // As released in error responses.
+#[non_exhaustive]
+pub enum VerifyRequest {
+    /// As [`VerifyOrderView::Start`].
+    Start,
     /// [`Engine::trust_replica`], and then as `Start`.
     Trust {
         /// The shard with an open finding.
@@ -207,13 +219,13 @@ pub(super) async fn show(
 pub(super) async fn order(
     State(node): State<Arc<dyn AdminNode>>,
     Extension(latest): Extension<LatestRun>,
-    Json(order): Json<VerifyOrderView>,
+    Json(order): Json<VerifyRequest>,
 ) -> Response {
     let Some(engine) = node.engine() else {
         let reason = "the node has not opened its data yet, or is stopping";
         return refuse(StatusCode::SERVICE_UNAVAILABLE, reason);
     };
-    if let VerifyOrderView::Trust { shard, node } = order
+    if let VerifyRequest::Trust { shard, node } = order
         && let Err(error) = engine.trust_replica(GroupId(shard), NodeId(node)).await
     {
         return refuse(StatusCode::CONFLICT, &error.to_string());

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use flotilla::server::admin::verify::{VerifyOrderView, VerifyView};
+use flotilla::server::admin::verify::{VerifyRequest, VerifyView};
 use flotilla::server::process::Failure;
 use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
@@ -61,8 +61,8 @@ pub fn run(args: &VerifyArgs) -> Result<(), Failure> {
 /// Starts a comparison, or joins the one that is running, and waits for its end.
 fn follow(args: &VerifyArgs, bar: &ProgressBar) -> Result<VerifyView, Failure> {
     let order = match args.shard.zip(args.trust) {
-        Some((shard, node)) => VerifyOrderView::Trust { shard, node },
-        None => VerifyOrderView::Start,
+        Some((shard, node)) => VerifyRequest::Trust { shard, node },
+        None => VerifyRequest::Start,
     };
     let asked = &args.asked;
     let mut view: VerifyView = asked.call("/verify", Some(order), LACK)?;

@@ -27,7 +27,7 @@ impl Judges {
         let before = self.forgery.as_mut().and_then(|it| it.holders.replace(holders.clone()));
         if let Some((group, node)) = before.and_then(|it| holders.difference(&it).next().copied()) {
             let text = format!("{group}: the replica on node {node} has got the disputed value");
-            self.keep(Err(Violation::new(Rule::DisputeContained, text)));
+            self.keep(Err(Violation::new(Rule::SameContents, text)));
         }
     }
 }

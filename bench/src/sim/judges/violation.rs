@@ -4,10 +4,10 @@
 
 use std::fmt;
 
-/// The rules, by the names that tables show.
+/// The rules, by the names that tables show. The enum is released and exhaustive, so a new check joins the nearest rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
-    /// At most one leader in a term of a group.
+    /// At most one leader in a term of a group, and its lease has ended when the next one is elected.
     OneLeader,
     /// Two logs that share a position agree on everything up to it, and have no gaps.
     LogMatching,
@@ -48,10 +48,10 @@ pub enum Rule {
     /// A key that no client deletes exists for as long as a replica has its row.
     KeysLast,
     /// Replicas that applied the same entries have the same rows.
-    SameContents,
+    ///
     /// A wrong value that a comparison has found reaches no other shard, replaces no compared copy, and does not
     /// return to a rebuilt replica.
-    DisputeContained,
+    SameContents,
     /// An increment counts once if it was acknowledged, at most once if its outcome is unknown, and
     /// not at all if it was refused.
     ExactlyOnce,
@@ -64,12 +64,9 @@ pub enum Rule {
     /// One serial order of whole transactions explains the values that all transactions and readers
     /// saw.
     Serializability,
-    /// Every request ends, and every replica catches up.
+    /// Every request ends, and every replica catches up: also under load, and it is sent little more than it lacked.
+    /// A store finishes its background work.
     Liveness,
-    /// A lease has ended when the next leader is elected.
-    OneLease,
-    /// A replica catches up under load, and is sent little more than it lacked.
-    Progress,
 }
 
 impl Rule {
@@ -94,15 +91,12 @@ impl Rule {
             Rule::WholeCollections => "whole collections",
             Rule::KeysLast => "keys last",
             Rule::SameContents => "same contents",
-            Rule::DisputeContained => "dispute contained",
             Rule::ExactlyOnce => "exactly once",
             Rule::OneMoment => "one moment",
             Rule::WholeRestores => "whole restores",
             Rule::Linearizability => "linearizability",
             Rule::Serializability => "serializability",
             Rule::Liveness => "liveness",
-            Rule::OneLease => "one lease",
-            Rule::Progress => "progress",
         }
     }
 }

@@ -91,7 +91,7 @@ impl World {
                     "node {node} has not caught up in group {group} after {writes} writes: it lacked {lacked} \
                      bytes at most, and was sent {carried} at {bandwidth} a second"
                 );
-                return Err(Violation::new(Rule::Progress, text));
+                return Err(Violation::new(Rule::Liveness, text));
             }
         }
         self.sim.count("replicas that caught up over a narrow link");

@@ -23,7 +23,7 @@ impl World {
                     let text = format!(
                         "group {group} has elected node {other}, and node {node} may read for {left:?} more"
                     );
-                    return Err(Violation::new(Rule::OneLease, text));
+                    return Err(Violation::new(Rule::OneLeader, text));
                 }
             }
         }

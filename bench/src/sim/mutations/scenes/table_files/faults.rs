@@ -65,7 +65,7 @@ fn at_each_operation(fault: &str, play: impl Fn(&Job, Host, u64) -> Verdict<bool
         })? {
             at += 1;
         }
-        ensure(at > 2, Rule::Progress, format_args!("a {work:?} takes only {at} operations"))?;
+        ensure(at > 2, Rule::Liveness, format_args!("a {work:?} takes only {at} operations"))?;
     }
     Ok(())
 }

@@ -375,6 +375,6 @@ impl Host {
     pub fn check_no_leftovers(&self) -> Verdict {
         let used = self.shards.keys().flat_map(|group| self.tables_of(*group)).collect();
         let unused = &self.volume.tables() - &used;
-        ensure(unused.is_empty(), Rule::Progress, format_args!("{unused:?} are never removed"))
+        ensure(unused.is_empty(), Rule::Liveness, format_args!("{unused:?} are never removed"))
     }
 }

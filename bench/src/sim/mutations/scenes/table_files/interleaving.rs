@@ -103,15 +103,15 @@ pub fn readers_keep_their_own_files() -> Verdict {
     for round in 1..4 {
         [FIRST, SECOND].into_iter().try_for_each(|group| host.write(group, puts(0..100, round)))?;
     }
-    ensure(host.tables_of(FIRST).is_disjoint(&own), Rule::Progress, "levels are not merged")?;
+    ensure(host.tables_of(FIRST).is_disjoint(&own), Rule::Liveness, "levels are not merged")?;
     let is_freed = host.volume.tables().is_disjoint(&others);
-    ensure(is_freed, Rule::Progress, "a reader keeps the files of another shard")?;
+    ensure(is_freed, Rule::Liveness, "a reader keeps the files of another shard")?;
     let is_same = pinned.sum(None, u64::MAX).map_err(failed)? == sum.map_err(failed)?;
     ensure(is_same, Rule::OneMoment, "pinned rows have changed")?;
     host.import(SECOND, (export, rows.clone()))?;
     drop(pinned);
     host.settle()?;
-    ensure(host.volume.file.replacements() > 0, Rule::Progress, "redb is not compacted")?;
+    ensure(host.volume.file.replacements() > 0, Rule::Liveness, "redb is not compacted")?;
     ensure(
         scan(&point, false).map_err(failed)? == rows,
         Rule::OneMoment,

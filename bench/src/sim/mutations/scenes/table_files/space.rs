@@ -26,14 +26,14 @@ pub fn a_taker_shrinks_to_one_file() -> Verdict {
         host.check()?;
         host.write(SECOND, vec![cut(15..999)])?;
         let extents = host.store.state(SECOND).map_or(0, |state| state.extents.len());
-        ensure(extents == 1, Rule::Progress, format_args!("the taker has {extents} extents"))?;
+        ensure(extents == 1, Rule::Liveness, format_args!("the taker has {extents} extents"))?;
         host = host.crash()?;
         host.check()?;
         host.write(SECOND, [puts(3..4, 3), deletes(7..8)].concat())?;
         host.write(FIRST, vec![cut(0..190)])?;
         host.check_at_rest()?;
         let bytes = host.volume.table_bytes();
-        ensure(bytes < 20_000, Rule::Progress, format_args!("24 rows take {bytes} bytes"))?;
+        ensure(bytes < 20_000, Rule::Liveness, format_args!("24 rows take {bytes} bytes"))?;
         let views = host.shards.values().map(|(shard, _)| shard.view());
         views.map(|view| view.pin_rows().sum(None, u64::MAX).map_err(failed)).collect()
     };
@@ -58,7 +58,7 @@ pub fn deleted_rows_free_the_disk() -> Verdict {
     }
     host.check_at_rest()?;
     let bytes = host.volume.table_bytes();
-    ensure(bytes < before / 2, Rule::Progress, format_args!("{bytes} of {before} bytes are left"))?;
+    ensure(bytes < before / 2, Rule::Liveness, format_args!("{bytes} of {before} bytes are left"))?;
 
     for (turns, kept) in [(Some(0), 10), (Some(50), 2), (Some(80), 10), (None, 2), (None, 10)] {
         case(format!("a full disk after {turns:?} turns, 1/{kept}"), || {

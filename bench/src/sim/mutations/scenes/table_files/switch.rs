@@ -60,7 +60,7 @@ pub fn files_wait_for_the_upgrade() -> Verdict {
     for mut host in [host.kill()?, restored.crash()?] {
         host.check_at_rest()?;
         let left = host.store.redb_live_bytes();
-        ensure(left == 0, Rule::Progress, format_args!("{left} bytes stay in redb"))?;
+        ensure(left == 0, Rule::Liveness, format_args!("{left} bytes stay in redb"))?;
     }
     Ok(())
 }

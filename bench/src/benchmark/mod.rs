@@ -2,7 +2,7 @@
 //!
 //! * [`run`]: one workload against one store.
 //! * [`scale`]: the same workload over numbers of shards and of clients, or of nodes.
-//! * [`size`]: the costs of data that is larger than memory.
+//! * `size`: the costs of data that is larger than memory.
 //! * [`idle`]: the cost of idle shards.
 //! * [`embedded`]: the embedded engine, compared with redb and fjall.
 //! * [`peers`]: the same workloads against several stores in turn.
@@ -19,4 +19,5 @@ pub mod interrupt;
 pub mod peers;
 pub mod run;
 pub mod scale;
+#[doc(hidden)]
 pub mod size;

@@ -24,6 +24,7 @@ pub mod proxy;
 mod rest;
 
 pub use cpu_groups::{CpuGroups, Quota};
+#[doc(hidden)]
 pub use memory_groups::MemoryGroups;
 pub use options::{ClusterArgs, Layout};
 pub use placement::{NodePlace, Placement};

@@ -10,7 +10,7 @@
 //!   [`edges`] sends large values and does not read replies.
 //! * [`increments`] checks that each increment counts once while leaders and networks fail.
 //! * [`transfers`] checks transactions over several shards, with faults or without.
-//! * [`machines`] checks the state machines, procedures and locks of programs that embed the engine.
+//! * `machines` checks the state machines, procedures and locks of programs that embed the engine.
 //! * [`chaos`] combines all faults in a seeded schedule and checks the recorded history.
 //! * `soak` runs for hours, and also checks that nothing grows.
 //!
@@ -27,6 +27,7 @@ pub mod elastic;
 pub mod endurance;
 pub mod failover;
 pub mod increments;
+#[doc(hidden)]
 pub mod machines;
 pub mod overload;
 pub mod restart;

@@ -62,6 +62,7 @@ fn words(document: &Document) -> String {
 }
 
 /// One line about the machine.
+#[doc(hidden)]
 pub fn machine(machine: &Machine) -> String {
     let disk = machine.disk.map_or_else(String::new, |disk| {
         let (p50, p99) = (duration(disk.p50_ms), duration(disk.p99_ms));

@@ -18,12 +18,13 @@
 //!
 //! All of these share `state` (the event queue and counters), `clock`, `random` (the only source of randomness) and
 //! `trace` (a hash that makes two runs comparable). `command` is the command line, and [`regressions`] has scripted
-//! runs for single bugs. [`restored_backups`] compares each way to restore a backup with its source.
-//! In the runs of [`disputes`], one replica has a wrong value.
+//! runs for single bugs. `restored_backups` compares each way to restore a backup with its source.
+//! In the runs of `disputes`, one replica has a wrong value.
 
 mod clients;
 mod clock;
 mod command;
+#[doc(hidden)]
 pub mod disputes;
 pub mod judges;
 mod mutations;
@@ -32,6 +33,7 @@ mod observers;
 mod options;
 mod random;
 pub mod regressions;
+#[doc(hidden)]
 pub mod restored_backups;
 mod state;
 mod trace;

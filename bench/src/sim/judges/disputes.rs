@@ -14,6 +14,7 @@ pub(super) struct Forgery {
 
 impl Judges {
     /// A replica of `group` gets a wrong entry, so the group's logs and rows need not be equal any more.
+    #[doc(hidden)]
     pub fn forged(&mut self, group: Group) {
         self.forgery = Some(Forgery { group, holders: None });
     }
@@ -23,6 +24,7 @@ impl Judges {
     }
 
     /// These replicas have the wrong value now, by group and node.
+    #[doc(hidden)]
     pub fn wrong_copies(&mut self, holders: &BTreeSet<(Group, u64)>) {
         let before = self.forgery.as_mut().and_then(|it| it.holders.replace(holders.clone()));
         if let Some((group, node)) = before.and_then(|it| holders.difference(&it).next().copied()) {

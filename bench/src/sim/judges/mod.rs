@@ -37,6 +37,7 @@ mod contents;
 mod counters;
 mod disputes;
 mod durability;
+#[doc(hidden)]
 pub mod expiry;
 mod group_record;
 mod ids;

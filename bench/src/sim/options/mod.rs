@@ -310,6 +310,7 @@ impl Options {
     }
 
     /// How long the sender of a snapshot waits for a response.
+    #[doc(hidden)]
     pub fn snapshot_timeout(&self) -> Duration {
         self.election_timeout * 10
     }

@@ -218,6 +218,7 @@ impl Store {
     /// # Errors
     ///
     /// As [`Store::open`].
+    #[doc(hidden)]
     pub fn open_read_only(
         dir: &Path,
         options: StoreOptions,

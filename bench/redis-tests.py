@@ -14,12 +14,21 @@ def read(unit, run):
     return {name: failure[0] if outcome == "fails" else None for outcome, name, *failure in rows}
 
 
+def read_known():
+    """For each unit and name in KNOWN_FAILURES: whether the test must fail, or only may."""
+    path = os.environ.get("KNOWN_FAILURES")
+    lines = pathlib.Path(path).read_text().splitlines() if path else []
+    rows = [line.split(maxsplit=2) for line in lines if line and not line.startswith("#")]
+    return {(unit, name): {"always": True, "sometimes": False}[when] for when, unit, name in rows}
+
+
 def print_row(name, cells):
     print(f"{name:22}" + "".join(f"{cell:>11}" for cell in cells))
 
 
 print_row("unit", ["tests", "internals", "settings", "Redis", *clusters])
-table, notes, failures = [], [], []
+known = read_known()
+table, notes, failures, surprises = [], [], [], []
 for unit in units:
     plain, restricted = read(unit, "redis"), read(unit, "restricted")
     tests = [name for name, failure in plain.items() if failure is None]
@@ -33,10 +42,13 @@ for unit in units:
         outcomes = read(unit, cluster)
         failed = [name for name in counted if outcomes.get(name, "") is not None]
         failures += [f"{cluster} {unit}: {name}: {outcomes.get(name, 'not reached')[:160]}" for name in failed]
+        surprises += [f"NEW FAILURE {cluster} {unit}: {name}" for name in failed if (unit, name) not in known]
+        due = [name for (its_unit, name), must_fail in known.items() if its_unit == unit and must_fail]
+        surprises += [f"NO LONGER FAILS {cluster} {unit}: {name}" for name in due if name not in failed]
         row.append(len(counted) - len(failed))
     print_row(unit, row)
     table.append(row)
 print_row("all", map(sum, zip(*table)))
-for line in notes + failures:
+for line in notes + failures + surprises:
     print(line)
-sys.exit(len(failures) > int(os.environ.get("FAILURES_MAX", "0")))
+sys.exit(bool(surprises))

@@ -18,7 +18,7 @@
 #   Redis      the rest
 #   N:S        of the rest, those that pass on N nodes of Flotilla with S shards. The others are listed below the table.
 #
-# The exit code is 1 if there are more such others than FAILURES_MAX; default: 0.
+# The exit code is 1 unless these others are those in the file KNOWN_FAILURES, such as redis-tests-known.txt; default: none.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 # shellcheck source=bench/servers.sh

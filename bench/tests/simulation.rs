@@ -11,6 +11,7 @@ fn lived(seed: u64, seconds: u64) -> Report {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lives_of_any_kind_break_no_rule() {
     let mut faults: BTreeMap<&str, u64> = BTreeMap::new();
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
@@ -36,6 +37,7 @@ fn lives_of_any_kind_break_no_rule() {
 
 /// Splits that adopt tables meet all faults, also together with backups, upgrades and forced recoveries.
 #[test]
+#[ignore = "slow"]
 fn splits_that_adopt_tables_break_no_rule() {
     let life = |seed: u64| {
         let length = Some(Duration::from_secs(12));
@@ -131,6 +133,7 @@ fn torn_tails_are_cut() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_seed_lives_the_same_life_each_time() {
     let (first, second) = (lived(7, 30), lived(7, 30));
     assert_eq!(first.to_string(), second.to_string());

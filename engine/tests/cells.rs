@@ -62,6 +62,7 @@ async fn check_keys(node: &Engine) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn nine_founders_begin_on_three_cells_and_lead_equally_many_shards() {
     let name = "cells::nine_founders_begin_on_three_cells_and_lead_equally_many_shards";
     if !runs_with_short_waits(name) {
@@ -127,6 +128,7 @@ async fn shards_move_to_the_cell_of_new_nodes_and_a_replacement_inherits_its_pla
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn leaders_gather_in_the_preferred_zone_also_after_it_has_failed_under_load() {
     let name = "cells::leaders_gather_in_the_preferred_zone_also_after_it_has_failed_under_load";
     if !runs_with_short_waits(name) {

@@ -282,6 +282,7 @@ async fn requests_go_to_their_leaders_in_one_hop() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn counters_stay_exact_while_leaders_stop_and_return_elsewhere() {
     let (mut cluster, mut nodes) = three_nodes().await;
     // First stop the only node whose address the client was given.

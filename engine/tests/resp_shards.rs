@@ -77,6 +77,7 @@ fn a_watch_sees_what_happens_to_its_key_in_another_shard() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scripts_counts_and_flushes_take_all_keys_while_they_move() {
     let (cluster, mut clients) = filled();
 

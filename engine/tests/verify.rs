@@ -136,6 +136,7 @@ async fn a_changed_added_or_removed_row_or_page_is_found_set_aside_and_repaired(
 
 /// A wrong replica leads, so it is rebuilt first.
 #[tokio::test]
+#[ignore = "slow"]
 async fn one_or_two_of_five_replicas_are_rebuilt() {
     let cluster = filled(5).await;
     for wrong in [&[4_u64][..], &[5, 2][..]] {

@@ -102,6 +102,7 @@ fn two_zones_are_healthy_and_the_verdict_names_the_one_that_is_needed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_whose_replicas_were_rebuilt_elsewhere_is_no_problem_for_any_command() {
     let cluster = cluster_in(&[""; 5]).variable("FLOTILLA_PLACEMENT__REPLACE_AFTER", "5s");
     let mut nodes = cluster.serve_all();

@@ -175,6 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn under_constant_load_steps_end_and_do_not_oscillate() {
         for (seed, nodes, zones) in [(1, 15, 0), (2, 15, 3), (3, 15, 5), (4, 14, 0), (5, 16, 3)] {
             let outcome = simulate(&PlacementArgs::small(nodes, zones, seed));

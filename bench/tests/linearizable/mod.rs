@@ -125,6 +125,7 @@ fn explanation(judgement: &Judgement) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hundred_thousand_operations_are_judged_fast_and_each_planted_violation_is_found() {
     let lines = simulated::history(Load::usual());
     let begun = Instant::now();
@@ -182,6 +183,7 @@ fn too_concurrent() -> Vec<(usize, Line)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_key_with_thousands_at_once_is_judged_within_its_bound_or_not_at_all() {
     // All values are distinct, so the order is found without backtracking.
     let mix = [50, 50, 0, 0, 0];

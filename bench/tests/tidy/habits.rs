@@ -76,7 +76,9 @@ fn check_ignored(source: &Source, slow_checks: &str, report: &mut Report) {
         .split("cargo test")
         .any(|command| command.contains(&filter) && command.contains("-- --ignored"));
     for (number, line) in source.code.iter().enumerate() {
-        if line.contains("#[ignore") && !is_run {
+        // One step of `.ci/run` takes all tests that need nothing but time.
+        let is_slow = source.raw[number].contains("#[ignore = \"slow\"]");
+        if line.contains("#[ignore") && !is_run && !is_slow {
             report.problem(
                 &source.path,
                 number + 1,

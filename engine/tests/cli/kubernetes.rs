@@ -110,6 +110,7 @@ impl StatefulSet {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pods_are_added_and_return_without_their_volumes() {
     let mut set = StatefulSet::with_key();
     set.start(4);

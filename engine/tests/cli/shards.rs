@@ -48,6 +48,7 @@ fn an_operator_splits_and_merges_and_is_told_what_cannot_be_done() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_split_goes_on_after_all_nodes_were_killed_in_its_middle() {
     const KEYS: usize = 60;
     let (cluster, nodes) = TestCluster::serve_three();

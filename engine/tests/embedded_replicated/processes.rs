@@ -116,6 +116,7 @@ async fn trimmed(db: &Engine, index: u64) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_hundred_machines_stay_equal_under_faults() {
     if let Ok(setting) = std::env::var(NODE) {
         return run_node(&setting).await;

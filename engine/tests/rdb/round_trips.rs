@@ -143,6 +143,7 @@ fn random_values_of_all_types_are_read_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn values_of_extreme_sizes_are_read_back() {
     let (directory, node) = serve();
     let long = "x".repeat(300_000);

@@ -162,6 +162,7 @@ mod tests {
 
     /// Without a bug every scene passes.
     #[test]
+    #[ignore = "slow"]
     fn every_scene_is_well_without_a_bug() {
         for mutation in Mutation::ALL {
             if let Some(scene) = plan::of(mutation).scene {

@@ -58,6 +58,7 @@ fn three_voters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn five_voters() {
     run(5, Faults::All);
 }
@@ -69,6 +70,7 @@ fn isolated_leaders_of_three() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn isolated_leaders_of_five() {
     run(5, Faults::IsolatedLeaders);
 }

@@ -118,6 +118,7 @@ pub fn is_flipped(disk: &Disk, at: usize) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn whatever_byte_is_damaged_no_row_is_wrong_and_none_is_missing_without_a_word() {
     judge_flips(&filled(), StoreOptions::default());
     judge_flips(&filled_with_levels(), StoreOptions::default());
@@ -125,6 +126,7 @@ fn whatever_byte_is_damaged_no_row_is_wrong_and_none_is_missing_without_a_word()
 
 /// A file that is too large to be verified on opening: damage is noticed when it is read.
 #[test]
+#[ignore = "slow"]
 fn whatever_byte_of_a_large_file_is_damaged_no_row_is_missing_without_a_word() {
     let options = StoreOptions { scrub_file_bytes_max: 0, ..StoreOptions::default() };
     judge_flips(&filled(), options);

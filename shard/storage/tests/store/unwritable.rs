@@ -178,6 +178,7 @@ fn damage_in_many_places_is_met_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn whatever_byte_is_damaged_checkpoints_go_on_and_sound_shards_stay_sound() {
     judge_checkpoints(&flips::filled(), 3, |disk, at| {
         disk.flip(at, 1 << (at % 8));
@@ -188,6 +189,7 @@ fn whatever_byte_is_damaged_checkpoints_go_on_and_sound_shards_stay_sound() {
 /// A damaged row or tombstone in a level must not bring back an older row, even when levels are
 /// merged.
 #[test]
+#[ignore = "slow"]
 fn whatever_byte_of_a_level_is_damaged_no_older_row_comes_back() {
     let options =
         StoreOptions { scrub_file_bytes_max: 0, levels_max: 1, ..StoreOptions::default() };
@@ -507,6 +509,7 @@ fn beside_a_damaged_page_the_file_does_not_grow_for_ever() {
 /// So many shards that their records fill a tree of pages: a damaged page could mislead a
 /// checkpoint.
 #[test]
+#[ignore = "slow"]
 fn whatever_byte_is_damaged_no_record_is_lost_or_doubled() {
     const SHARDS: u64 = 300;
     let write = |store: &Store, index| {

@@ -160,8 +160,9 @@ impl Namespaces {
         let at = |port| SocketAddr::from((self.address(node, 2), port));
         let addresses =
             Addresses { peer: at(PEER_PORT), resp: at(RESP_PORT), admin: at(ADMIN_PORT) };
-        let enter = ["ip", "netns", "exec", &self.name(&node.to_string())].map(str::to_owned);
-        NodePlace { addresses, data: None, wrapper: enter.to_vec() }
+        // `ip netns exec` would mount another /sys, in which the server does not find its memory limit.
+        let enter = format!("--net=/run/netns/{}", self.name(&node.to_string()));
+        NodePlace { addresses, data: None, wrapper: vec!["nsenter".to_owned(), enter] }
     }
 
     /// Sets the quality of all links.

@@ -1,7 +1,7 @@
 //! All queues in which requests wait in a replica, and the events that end their waiting.
 //!
 //! A request in a queue that this file forgets would hang. A new queue belongs into one of the first three functions, each of
-//! which includes the one before, and into one of the last two.
+//! which includes the one before, and into `answer_all`. If only a leader serves it, `end_leader_waits` empties it too.
 //!
 //! Invariant: a replica that has stopped holds no request.
 
@@ -80,7 +80,7 @@ impl Replica {
     pub(super) fn answer_all(&mut self, refusal: &Refusal, effects: &mut Effects) {
         self.revoke_grant();
         self.read_points.pins.clear();
-        self.end_leader_waits(refusal, effects);
+        self.end_key_waits(refusal, effects);
         for waiting in self.proposals.drain() {
             let refusal = Refusal::Timeout { maybe_committed: true };
             refuse(waiting.reply, waiting.permit, refusal, effects);
@@ -93,15 +93,21 @@ impl Replica {
             refuse(request.reply, request.permit, refusal.clone(), effects);
         }
         self.calls.refuse_all(refusal, effects);
+        self.locks.reset(refusal, effects);
         debug_assert!(!self.holds_requests(), "all queues are emptied");
+    }
+
+    /// Ends the holds of read points, and refuses the clients that wait for keys to change.
+    fn end_key_waits(&mut self, refusal: &Refusal, effects: &mut Effects) {
+        self.read_points.end_holds();
+        self.watchers.refuse_all(refusal, effects);
+        self.waiters.refuse_all(refusal, &mut self.machine, effects);
     }
 
     /// Refuses the requests that only the present leadership can serve.
     pub(super) fn end_leader_waits(&mut self, refusal: &Refusal, effects: &mut Effects) {
-        self.read_points.end_holds();
         self.locks.reset(refusal, effects);
-        self.watchers.refuse_all(refusal, effects);
-        self.waiters.refuse_all(refusal, &mut self.machine, effects);
+        self.end_key_waits(refusal, effects);
         for read in self.reads.take_timed() {
             refuse(read.reply, read.permit, refusal.clone(), effects);
         }

@@ -56,6 +56,7 @@ pub async fn run(args: &SoakArgs) -> anyhow::Result<bool> {
     );
     let filled = rows.fill(testbed.servers(0)).await;
     testbed.check_alive().and(filled)?;
+    testbed.wait_idle().await?;
     testbed.set_links(None)?;
 
     let record = SharedRecord::default();

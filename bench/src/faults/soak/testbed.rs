@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use tokio::sync::watch;
@@ -13,6 +14,8 @@ use crate::clients::rotation::Servers;
 use crate::cluster::proxy::LinkQuality;
 use crate::cluster::{Cluster, ClusterArgs, MemoryGroups, NodePlace};
 use crate::faults::chaos::namespaces::Namespaces;
+use crate::faults::runner::poll;
+use crate::measure::sampling::process_fields;
 
 pub const SLOTS: usize = 5;
 /// The zone of each slot. Each zone stores one copy of all rows.
@@ -122,6 +125,23 @@ impl Testbed {
             }
         }
         self.namespaces.set_quality(&links)
+    }
+
+    /// Waits until the servers have merged what they were filled with, since writes may stall until then.
+    pub async fn wait_idle(&self) -> anyhow::Result<()> {
+        let written = || -> anyhow::Result<u64> {
+            let processes = self.cluster.processes().into_iter();
+            processes.map(|process| Ok(process_fields(process, "io", ["write_bytes"])?[0])).sum()
+        };
+        poll(Duration::from_secs(3600), Duration::ZERO, async || {
+            let before = written()?;
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            let is_idle = written()? - before < 1 << 20;
+            Ok(is_idle
+                .then_some(())
+                .ok_or_else(|| "the servers keep writing without load".to_owned()))
+        })
+        .await
     }
 
     /// Fails if a server has ended by itself.

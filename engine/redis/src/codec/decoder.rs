@@ -17,6 +17,9 @@ use bytes::{Buf, BytesMut};
 /// An upper bound on the length of a command name.
 const NAME_BYTES_MAX: usize = 32;
 
+/// A larger request has made the receive buffer grow.
+const ORDINARY_REQUEST_BYTES_MAX: usize = 64 << 10;
+
 /// Limits of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct DecoderLimits {
@@ -348,9 +351,8 @@ impl Decoder {
             let name = &input[name.start as usize..name.end as usize];
             self.dropped_name.extend_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]);
         }
-        input.advance(self.position);
-        self.position = 0;
-        self.spans.clear();
+        self.take_parsed(input);
+        self.spans = Vec::new();
         self.remaining -= 1;
         self.skip = length + 2;
     }
@@ -368,11 +370,20 @@ impl Decoder {
             assert!(self.position == 0, "bytes of a dropped request remain in the input");
             return Decoded::TooLarge(too_large);
         }
-        out.frame = input.split_to(self.position).freeze();
+        out.frame = self.take_parsed(input).freeze();
         out.spans.clear();
         std::mem::swap(&mut out.spans, &mut self.spans);
-        self.position = 0;
         Decoded::Request
+    }
+
+    /// Removes the parsed bytes from `input`. If they are many, they take the buffer with them: otherwise each
+    /// connection of a pool would keep the memory of its largest request, which no budget counts.
+    fn take_parsed(&mut self, input: &mut BytesMut) -> BytesMut {
+        let parsed = input.split_to(std::mem::take(&mut self.position));
+        if parsed.len() > ORDINARY_REQUEST_BYTES_MAX.max(input.len()) {
+            *input = BytesMut::from(&input[..]);
+        }
+        parsed
     }
 
     /// Parses an inline request: whether it had any words, or `None` if the line is incomplete.

@@ -167,6 +167,22 @@ fn an_announced_length_reserves_nothing() {
     assert_eq!(decoder.missing_bytes(&input), 8_388_608 + 2 - 3);
 }
 
+#[test]
+fn the_memory_of_a_large_request_is_not_kept_for_later_ones() {
+    let stream = format!("*100000\r\n{}PING\r\n", "$1\r\nk\r\n".repeat(100_000));
+    // The lower limit drops the request near its end.
+    for request_bytes_max in [1 << 20, 690_000] {
+        let mut decoder =
+            Decoder::new(DecoderLimits { request_bytes_max, ..DecoderLimits::default() });
+        let (mut input, mut arguments) = (BytesMut::from(&stream[..]), Arguments::default());
+        assert_ne!(decoder.decode(&mut input, &mut arguments).unwrap(), Decoded::Incomplete);
+        arguments.clear();
+        assert_eq!(input, "PING\r\n");
+        assert!(!input.try_reclaim(64 << 10));
+        assert!(decoder.spans_capacity() + arguments.spans.capacity() <= 1024);
+    }
+}
+
 /// Fragments that are likely to interact when concatenated.
 fn fragment() -> impl Strategy<Value = Vec<u8>> {
     let literal = prop::sample::select(vec![

@@ -145,8 +145,10 @@ impl Arguments {
 
     /// Clears the request and releases its bytes.
     pub fn clear(&mut self) {
+        const KEPT_SPANS_MAX: usize = 1024;
         self.frame = Bytes::new();
         self.spans.clear();
+        self.spans.shrink_to(KEPT_SPANS_MAX);
     }
 }
 

@@ -111,7 +111,7 @@ struct CreateArgs {
     #[command(flatten)]
     secret: SecretArgs,
 
-    /// How long to wait for each response.
+    /// How long to wait for each response; for the first one, at least 45s.
     #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = typed::seconds)]
     timeout: Duration,
 

@@ -452,7 +452,9 @@ async fn a_procedure_that_crashes_its_leaders_is_given_up_after_the_second() {
     let mut nodes = [1, 2, 3].map(|id| {
         let setting = format!("{id}\n{}\n{addresses}", cluster.dir(id).display());
         let mut command = crate::kit::this_program();
-        Process::start(command.args(["--exact", TEST, "--nocapture"]).env(NODE, setting))
+        Process::start(
+            command.args(["--include-ignored", "--exact", TEST, "--nocapture"]).env(NODE, setting),
+        )
     });
     for node in &mut nodes {
         node.await_line(|line| line.starts_with("ready").then_some(()));

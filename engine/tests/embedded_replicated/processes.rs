@@ -82,7 +82,10 @@ impl Member {
         let setting = format!("{id}\n{}\n{addresses}", cluster.dir(id).display());
         let (input, orders) = std::io::pipe().unwrap();
         let mut command = crate::kit::this_program();
-        command.args(["--exact", TEST, "--nocapture"]).env(NODE, setting).stdin(input);
+        command
+            .args(["--include-ignored", "--exact", TEST, "--nocapture"])
+            .env(NODE, setting)
+            .stdin(input);
         Member { process: Process::start(&mut command), orders }
     }
 

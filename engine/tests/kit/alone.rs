@@ -24,7 +24,7 @@ pub fn runs_alone(test: &str, prepare: impl FnOnce(&mut Command)) -> bool {
         return true;
     }
     let mut command = this_program();
-    command.args(["--exact", test]).env(ALONE, "1");
+    command.args(["--include-ignored", "--exact", test]).env(ALONE, "1");
     prepare(&mut command);
     let output = command.output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);

@@ -450,6 +450,26 @@ proptest! {
     }
 }
 
+/// Bytes that cannot be decoded would halt every replica if they reached the log.
+#[test]
+fn no_request_of_a_parcel_with_a_malformed_one_is_delivered() {
+    let PeerMessage::Request { id, mut body } = request(1, 0) else { unreachable!() };
+    let put = |key: &'static str| BatchChange::Put { key: key.into(), value: "value".into() };
+    let changes = ["first", "second", "third"].map(put).into();
+    body.operation = Operation::Write(Write::Batch { changes, if_all_absent: false });
+    body.consistency = Consistency::PARCEL;
+    let parcel = [PeerMessage::Request { id, body }];
+    let mut frame = encode(&parcel, CUT);
+    assert_eq!(decode(&mut frame.clone()).unwrap(), [parcel]);
+
+    // The length of a key stands before it.
+    let key = frame.windows(6).position(|bytes| bytes == b"second").unwrap();
+    frame[key - 1] = 127;
+    let mut delivered = Vec::new();
+    let result = decode_frame(frame.split_off(8).freeze(), &mut Assembly::new(99), &mut delivered);
+    assert!(matches!(result, Err(FrameError::Message(_))) && delivered.is_empty());
+}
+
 #[test]
 fn wild_lengths_fail_with_four_bytes() {
     for length in [0, 3, 1 << 20, u32::MAX] {

@@ -5,6 +5,7 @@ mod cursors;
 mod handovers;
 mod once;
 mod over_shards;
+mod parcels;
 mod reads;
 mod restores;
 mod silent_nodes;

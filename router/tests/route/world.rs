@@ -5,9 +5,10 @@ use bytes::Bytes;
 use flotilla_router::transport::{Inbound, LocalNetwork};
 use flotilla_router::{LocalShards, Router, RouterMetrics, RouterOptions, TransportSlot};
 use flotilla_shard::{
-    Answer, Budget, CommandFailure, Condition, Consistency, Descriptor, Entry, Epoch, FORMAT_10,
-    GroupId, GroupMessage, KeyRange, LaneHeartbeat, NodeId, Operation, Origin, OutboundMessage,
-    Outbox, Refusal, ReplicaDescriptor, ReplicaId, Reply, Request, Write, WriteOutcome,
+    Answer, BatchChange, Budget, CommandFailure, Condition, Consistency, Descriptor, Entry, Epoch,
+    FORMAT_10, GroupId, GroupMessage, KeyRange, LaneHeartbeat, NodeId, Operation, Origin,
+    OutboundMessage, Outbox, Refusal, ReplicaDescriptor, ReplicaId, Reply, Request, Write,
+    WriteOutcome,
 };
 use flotilla_testkit::DEADLINE;
 use parking_lot::Mutex;
@@ -388,7 +389,15 @@ impl MockShards {
                 self.rows.retain(|key, _| !(range.contains(key) && shard.contains(key)));
                 WriteOutcome::RangeDeleted { version: 1 }
             }
-            Write::Batch { .. } => WriteOutcome::Batch { version: 1, written: true },
+            Write::Batch { changes, .. } => {
+                for change in changes {
+                    if let BatchChange::Put { key, value } = change {
+                        self.effects.push((key.clone(), value.clone()));
+                        self.rows.insert(key.clone(), value.clone());
+                    }
+                }
+                WriteOutcome::Batch { version: 1, written: true }
+            }
             other => panic!("the mock shard does not support {other:?}"),
         }
     }

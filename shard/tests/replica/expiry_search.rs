@@ -1,6 +1,6 @@
 //! A leader reads rows only when one may have expired, and misses none.
 
-use crate::common::Group;
+use crate::common::{self, Group};
 use crate::replica::key;
 use flotilla_shard::effects::Event;
 use flotilla_shard::*;
@@ -95,4 +95,38 @@ fn keys_that_return_from_a_handover_are_swept() {
     group.answer(1, step(HandoverStep::Finish(nothing))).unwrap();
     group.pass(LONG);
     assert!(!stores(&mut group, 1, "z"));
+}
+
+/// A group with 32 MiB in 64 rows that never expire, after one pass that has removed `expired` rows.
+fn large_after_a_pass(expired: usize) -> Group {
+    let (mut group, _) = filled(1);
+    let value = "v".repeat(512 << 10);
+    for n in 0..64 {
+        group.answer(1, Operation::Write(common::put(&format!("k{n}"), &value))).unwrap();
+    }
+    (0..expired).for_each(|n| put(&mut group, 1, &format!("a{n}"), Expiry::After(10)));
+    group.pass(Duration::from_secs(2));
+    assert!(!stores(&mut group, 1, "a0"));
+    group.member(1).searches = 0;
+    put(&mut group, 1, "next", Expiry::After(10));
+    group
+}
+
+#[test]
+fn a_trickle_of_expiries_does_not_keep_a_large_shard_reading() {
+    let mut group = large_after_a_pass(1);
+    group.pass(LONG);
+    assert_eq!(group.member(1).searches, 0);
+    group.pass(2 * LONG);
+    assert!(!stores(&mut group, 1, "next"));
+}
+
+#[test]
+fn a_large_shard_does_not_rest_after_a_rich_pass_or_on_a_full_disk() {
+    for (expired, is_disk_full) in [(16, false), (1, true)] {
+        let mut group = large_after_a_pass(expired);
+        group.conditions.is_disk_full = is_disk_full;
+        group.pass(LONG);
+        assert!(!stores(&mut group, 1, "next"), "{expired}");
+    }
 }

@@ -3,6 +3,7 @@
 //! | file or folder | subject |
 //! | --- | --- |
 //! | `log_clock` | the shard's clock, which timestamps log entries |
+//! | `pacing` | how often a large shard is searched |
 //!
 //! Invariants:
 //!
@@ -19,6 +20,7 @@
 //! (`lanes`).
 
 pub(super) mod log_clock;
+mod pacing;
 
 use super::read_clock::{ReadClock, shift_ms};
 
@@ -81,6 +83,8 @@ pub(super) struct ExpiryState {
     removed_at: Index,
     /// The end of the pause after a search; `None`: there is no pause.
     search_at: Option<Time>,
+    /// No pass begins before this time, unless the disk is full.
+    paced_until: Time,
     /// When the first expiry calls for a search, if that lies ahead.
     needed_at: Option<Time>,
 }
@@ -298,11 +302,13 @@ impl Replica {
         let at_ms = self.machine.earliest_expiry.bound_ms().filter(|_| self.leads())?;
         let mut clock = self.expiry.clock;
         let clock_ms = clock.read(now, self.machine.clock_floor_ms())?;
-        Some(Duration::from_millis(at_ms.saturating_add(DELAY_MS).saturating_sub(clock_ms)))
+        let left = Duration::from_millis(at_ms.saturating_add(DELAY_MS).saturating_sub(clock_ms));
+        let is_paced = self.expiry.rest.is_none() && !now.conditions.is_disk_full;
+        Some(if is_paced { left.max(self.expiry.paced_until.since(now.time)) } else { left })
     }
 
     /// Sets the timer for the first expiry. A distant one is looked at again in between, because the
-    /// shard's clock may be corrected.
+    /// shard's clock may be corrected, and the disk may fill up.
     pub(super) fn schedule_search(&mut self, now: &Now) {
         let left = self.until_search(now).filter(|left| !left.is_zero());
         self.expiry.needed_at = left.map(|left| now.time + left.min(IDLE_PAUSE));
@@ -352,6 +358,9 @@ impl Replica {
             self.machine.earliest_expiry.complete_pass();
             let found = std::mem::take(&mut self.expiry.found);
             self.expiry.search_at = Some(now.time + if found > 0 { PAUSE } else { IDLE_PAUSE });
+            let shard = self.machine.shard();
+            let (rows, row_bytes) = (shard.rows_estimate(), shard.row_bytes_estimate());
+            self.expiry.paced_until = now.time + pacing::pause(rows, row_bytes, found as u64);
         }
         self.expiry.rest = rest;
         if !keys.is_empty() {

@@ -332,6 +332,8 @@ impl Replica {
         self.expiry.is_searching = true;
         if self.expiry.rest.is_none() || planted(Mutation::ForgetExpiryBehindPass) {
             self.machine.earliest_expiry.begin_pass();
+            // The rows of an abandoned pass do not count.
+            self.expiry.met.take_rows();
         }
         let whole = || self.machine.descriptor().range.clone();
         let range = self.expiry.rest.take().unwrap_or_else(whole);
@@ -358,8 +360,8 @@ impl Replica {
             self.machine.earliest_expiry.complete_pass();
             let found = std::mem::take(&mut self.expiry.found);
             self.expiry.search_at = Some(now.time + if found > 0 { PAUSE } else { IDLE_PAUSE });
-            let shard = self.machine.shard();
-            let (rows, row_bytes) = (shard.rows_estimate(), shard.row_bytes_estimate());
+            let (rows, row_bytes) =
+                (self.expiry.met.take_rows(), self.machine.shard().row_bytes_estimate());
             self.expiry.paced_until = now.time + pacing::pause(rows, row_bytes, found as u64);
         }
         self.expiry.rest = rest;

@@ -14,7 +14,7 @@ const FREE_BYTES: u64 = 8 << 20;
 /// The mean rate at which a shard reads all other rows.
 const BYTES_PER_SECOND: u64 = 256 << 10;
 
-/// The time between a pass that has found `expired` of `rows` and the next one.
+/// The time between a pass and the next one, if `expired` of the `rows` that it read had expired.
 pub(super) fn pause(rows: u64, row_bytes: u64, expired: u64) -> Duration {
     let wasted_bytes = rows.saturating_sub(expired * ROWS_PER_EXPIRED).saturating_mul(row_bytes);
     Duration::from_secs(wasted_bytes.saturating_sub(FREE_BYTES) / BYTES_PER_SECOND)

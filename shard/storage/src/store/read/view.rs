@@ -365,9 +365,9 @@ impl View {
             self.retry_reopened(|view| view.verified(|| view.walk_page(range.clone(), options)));
         match (&self.met, &page) {
             (Some(met), Ok(page)) => {
-                met.note(page.rows.iter().filter_map(|(_, row)| row.expires_at_ms))
+                met.note(page.rows.len(), page.rows.iter().filter_map(|(_, row)| row.expires_at_ms))
             }
-            (Some(met), Err(_)) => met.note([0]),
+            (Some(met), Err(_)) => met.note(0, [0]),
             (None, _) => {}
         }
         page

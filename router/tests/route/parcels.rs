@@ -24,8 +24,9 @@ fn send(
     keys: [&'static str; 3],
 ) -> impl Future<Output = Vec<Result<(), RouteError>>> + use<> {
     let deadline = late();
-    let join = |key| world.router(3).join_parcel(put(key, key), Caller::Connection, 64, deadline);
-    join_all(keys.map(|key| join(key).unwrap()).map(async |item| item.await.map(drop)))
+    let join =
+        |key| world.router(3).join_parcel(put(key, key), Caller::Connection, 64, deadline).unwrap();
+    join_all(keys.map(join).map(async |item| item.await.map(drop)))
 }
 
 fn effects(world: &World) -> [usize; 3] {
@@ -89,10 +90,10 @@ async fn requests_wait_for_an_election_alone() {
 async fn no_parcel_opens_while_a_peer_may_restart_as_an_older_release() {
     let world = World::new(&[]);
     let router = world.router(3);
-    let join = || router.join_parcel(put("a", "a"), Caller::Connection, 64, late());
+    let join = || router.join_parcel(put("a", "a"), Caller::Connection, 64, late()).ok();
     router.cluster().note_risen(FORMAT_20);
     router.cluster().note_rising(true);
-    assert_eq!(join().err(), Some(put("a", "a")));
+    assert!(join().is_none());
     router.cluster().note_risen(FORMAT_21);
     join().unwrap().await.unwrap();
 }

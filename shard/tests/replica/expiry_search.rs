@@ -123,10 +123,10 @@ fn a_trickle_of_expiries_does_not_keep_a_large_shard_reading() {
 
 #[test]
 fn a_large_shard_does_not_rest_after_a_rich_pass_or_on_a_full_disk() {
-    for (expired, is_disk_full) in [(16, false), (1, true)] {
+    for (expired, is_scarce, is_full) in [(16, false, false), (1, true, false), (1, false, true)] {
         let mut group = large_after_a_pass(expired);
-        group.conditions.is_disk_full = is_disk_full;
+        (group.conditions.is_disk_scarce, group.conditions.is_disk_full) = (is_scarce, is_full);
         group.pass(LONG);
-        assert!(!stores(&mut group, 1, "next"), "{expired}");
+        assert!(!stores(&mut group, 1, "next"), "{expired} {is_scarce} {is_full}");
     }
 }

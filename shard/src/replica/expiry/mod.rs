@@ -83,7 +83,7 @@ pub(super) struct ExpiryState {
     removed_at: Index,
     /// The end of the pause after a search; `None`: there is no pause.
     search_at: Option<Time>,
-    /// No pass begins before this time, unless the disk is full.
+    /// No pass begins before this time, unless the disk is nearly full.
     paced_until: Time,
     /// When the first expiry calls for a search, if that lies ahead.
     needed_at: Option<Time>,
@@ -303,7 +303,8 @@ impl Replica {
         let mut clock = self.expiry.clock;
         let clock_ms = clock.read(now, self.machine.clock_floor_ms())?;
         let left = Duration::from_millis(at_ms.saturating_add(DELAY_MS).saturating_sub(clock_ms));
-        let is_paced = self.expiry.rest.is_none() && !now.conditions.is_disk_full;
+        let needs_space = now.conditions.is_disk_scarce || now.conditions.is_disk_full;
+        let is_paced = self.expiry.rest.is_none() && !needs_space;
         Some(if is_paced { left.max(self.expiry.paced_until.since(now.time)) } else { left })
     }
 

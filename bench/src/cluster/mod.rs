@@ -385,6 +385,11 @@ impl Cluster {
         self.server_mut(id).spawn()
     }
 
+    /// Lets node `id` accept whichever shards its directory has, from its next start on.
+    pub(crate) fn forget_layout(&mut self, id: u64) {
+        self.server_mut(id).remove_flag(&["--shards", "--split-at"]);
+    }
+
     /// Uses another release for node `id` from its next start on.
     ///
     /// # Errors

@@ -62,6 +62,13 @@ impl Server {
         subcommand.clone_into(&mut self.arguments[0]);
     }
 
+    /// Omits the flag that has one of these names, and its value, from the next start on.
+    pub(super) fn remove_flag(&mut self, names: &[&str]) {
+        if let Some(at) = self.arguments.iter().position(|it| names.contains(&it.as_str())) {
+            self.arguments.drain(at..at + 2);
+        }
+    }
+
     pub(super) fn wrapped(mut self, wrapper: Vec<String>) -> Server {
         self.wrapper = wrapper;
         self

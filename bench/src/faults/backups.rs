@@ -185,6 +185,8 @@ pub(super) async fn restore_node(args: &ClusterArgs, folder: &Path) -> anyhow::R
         tokio::task::spawn_blocking(move || restore_from(&from, &directory, &options, &mut |_| {}));
     let info = restored.await??;
     println!("{} keys restored in {:.1} s", info.keys, begun.elapsed().as_secs_f64());
+    // Shards may have split before the backup.
+    runner.cluster.forget_layout(1);
     runner.revive(&[1]).await?;
     println!("served after {:.1} s", begun.elapsed().as_secs_f64());
     Ok(runner)

@@ -1,6 +1,7 @@
 //! Tests of the harness from outside, of its checkers, and of the repository's rules.
 
 mod judge;
+mod lent_space;
 mod linearizable;
 mod scale;
 mod serializable;

@@ -42,5 +42,7 @@ mod world;
 pub use command::{SimArgs, run};
 pub use options::Options;
 pub use trace::Trace;
+#[doc(hidden)]
+pub use world::lent_space;
 pub use world::phases::live;
 pub use world::report::{Report, Sum};

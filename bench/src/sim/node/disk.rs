@@ -240,6 +240,7 @@ pub struct SpaceMonitor {
     place: SimStoreFile,
     /// The size of the disk; `None` if it has no limit.
     disk_bytes: Option<u64>,
+    is_enlarged: bool,
     /// True if the disk is so full that the node refuses new data.
     pub is_full: bool,
     /// True if space is so scarce that the node keeps no rows for backups, and takes none from
@@ -250,7 +251,14 @@ pub struct SpaceMonitor {
 impl SpaceMonitor {
     /// A monitor that has taken its first reading.
     pub fn new(store: Store, place: SimStoreFile, disk_bytes: Option<u64>) -> SpaceMonitor {
-        let mut room = SpaceMonitor { store, place, disk_bytes, is_full: false, is_scarce: false };
+        let mut room = SpaceMonitor {
+            store,
+            place,
+            disk_bytes,
+            is_enlarged: false,
+            is_full: false,
+            is_scarce: false,
+        };
         room.measure();
         room
     }
@@ -260,11 +268,23 @@ impl SpaceMonitor {
         self.store.live_bytes()
     }
 
+    /// True while the disk has more than its original size.
+    pub fn is_enlarged(&self) -> bool {
+        self.is_enlarged
+    }
+
+    /// Triples the size of the disk, so that all rows fit twice, or restores it. The reserve stays.
+    pub fn set_enlarged(&mut self, is_enlarged: bool) {
+        self.is_enlarged = is_enlarged;
+        self.measure();
+    }
+
     /// Measures the free space, and updates `is_full` and `is_scarce`.
     pub fn measure(&mut self) {
         let Some(disk_bytes) = self.disk_bytes else { return };
         let (taken, reserve) = (self.taken_bytes(), reserve_of(disk_bytes));
-        let free = disk_bytes.saturating_sub(taken);
+        let size = if self.is_enlarged { disk_bytes * 3 } else { disk_bytes };
+        let free = size.saturating_sub(taken);
         self.is_full = free < if self.is_full { reserve + reserve / 2 } else { reserve };
         self.is_scarce = free < reserve * 2;
         self.place.set_space(Space { taken: self.store.redb_live_bytes(), free });

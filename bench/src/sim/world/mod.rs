@@ -12,6 +12,7 @@ mod faults;
 pub mod forgery;
 mod garbage;
 mod leases;
+pub mod lent_space;
 mod network;
 mod operator;
 pub mod phases;

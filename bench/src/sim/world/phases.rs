@@ -107,6 +107,9 @@ impl World {
     pub(super) fn review(&mut self) {
         let phase = self.phase;
         let is_audited = phase == Phase::Reading && self.is_audited();
+        if phase == Phase::Quiet {
+            self.lend_space();
+        }
         match phase {
             Phase::Faults if self.begin_loss_during_faults() => {}
             Phase::Faults => {

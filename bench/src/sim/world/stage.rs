@@ -12,7 +12,7 @@ use std::time::Duration;
 use flotilla_router::transport::PeerMessage;
 use flotilla_shard::effects::Event;
 use flotilla_shard::file_losses::FileLosses;
-use flotilla_shard::{FORMAT_NEWEST, GroupId};
+use flotilla_shard::{FORMAT_NEWEST, Format, GroupId};
 use tokio::runtime::Runtime;
 
 use super::operator::OperatorTask;
@@ -70,19 +70,28 @@ impl Stage {
 
     /// A cluster with adjusted options.
     pub fn with(adjust: impl FnOnce(&mut Options)) -> Result<Stage, Violation> {
+        let mut stage = Stage::unprepared(adjust);
+        stage.prepare(FORMAT_NEWEST)?;
+        Ok(stage)
+    }
+
+    /// A cluster with adjusted options, before its first event.
+    pub(super) fn unprepared(adjust: impl FnOnce(&mut Options)) -> Stage {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         let (runtime, mut options) = (runtime.expect("a runtime that runs nothing"), calm());
         adjust(&mut options);
         let world = World::new(options, Trace::new(None), runtime.handle().clone());
-        let mut stage =
-            Stage { world, filter: None, held: Vec::new(), watched: Vec::new(), _runtime: runtime };
-        stage.until("the upgrade of all shards", |stage| {
+        Stage { world, filter: None, held: Vec::new(), watched: Vec::new(), _runtime: runtime }
+    }
+
+    /// Waits until all shards have `format` and their first leaders.
+    pub(super) fn prepare(&mut self, format: Format) -> Result<(), Violation> {
+        self.until("the upgrade of all shards", |stage| {
             let mut all = stage.world.groups().into_iter().flat_map(|it| stage.world.hosted(it));
-            all.all(|(_, hosted)| hosted.replica.format() == FORMAT_NEWEST)
+            all.all(|(_, hosted)| hosted.replica.format() == format)
         })?;
-        stage.lead(SHARDS[0], 0)?;
-        stage.lead(SHARDS[1], 1)?;
-        Ok(stage)
+        self.lead(SHARDS[0], 0)?;
+        self.lead(SHARDS[1], 1)
     }
 
     /// Starts a program on the node `at`.

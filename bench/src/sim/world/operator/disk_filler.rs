@@ -2,7 +2,8 @@
 //! begins again.
 //!
 //! No disk grows when the faults end. The client deletes once more, and then all disks must regain
-//! free space without further help, whatever was in progress when they filled.
+//! free space without further help, whatever was in progress when they filled. The one exception is
+//! a handover below format 20 (`lent_space`).
 //!
 //! What is absent: when a disk counts as full (`disk`).
 
@@ -95,9 +96,14 @@ impl World {
         self.nodes.iter().filter_map(|node| node.life.as_ref()).any(|life| life.room.is_full)
     }
 
+    /// True if the client has deleted all that it wrote.
+    pub(crate) fn is_ballast_deleted(&self) -> bool {
+        self.filling.written == 0 && self.filling.stage != FillStage::Deletes
+    }
+
     /// Describes a disk that still lacks free space; `None` if there is none.
     pub(crate) fn lack_of_room(&self) -> Option<String> {
-        if self.filling.written > 0 || self.filling.stage == FillStage::Deletes {
+        if !self.is_ballast_deleted() {
             return Some("the data that fill the disks cannot be deleted".to_owned());
         }
         let mut lives = self.nodes.iter().filter_map(|node| node.life.as_ref());

@@ -42,6 +42,7 @@ mod world;
 pub use command::{SimArgs, run};
 pub use options::Options;
 pub use trace::Trace;
+pub use world::forgotten_merges;
 #[doc(hidden)]
 pub use world::lent_space;
 pub use world::phases::live;

@@ -79,7 +79,7 @@ impl GroupRecord {
 
     /// True if a final configuration without `replica` is committed. Later configurations never
     /// contain an id that earlier ones have removed.
-    fn is_removed(&self, replica: Replica) -> bool {
+    pub(super) fn is_removed(&self, replica: Replica) -> bool {
         self.final_members().is_some_and(|members| members.has_removed(replica))
     }
 

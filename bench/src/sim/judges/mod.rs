@@ -327,6 +327,18 @@ impl Judges {
         self.lasting.survives(group, copy);
     }
 
+    /// `node` has only the replicas `left`, and no forced recovery has begun yet. A deleted replica
+    /// is no survivor if its removal was committed before the loss: the confirmation may have been
+    /// under way, and the node cannot know that its sender is lost.
+    pub fn copies_are_left(&mut self, node: u64, left: &BTreeSet<(Group, Replica)>) {
+        // The records of the groups do not change after the loss.
+        self.lasting.forget(|group, copy| {
+            copy.node == node
+                && !left.contains(&(group, copy.replica))
+                && self.cases.get(&group).is_some_and(|case| case.is_removed(copy.replica))
+        });
+    }
+
     /// `keys` are all keys of the cluster at the end of the run, including those that a forced
     /// recovery has set aside.
     pub fn all_keys_read(&mut self, keys: &BTreeSet<Bytes>) {

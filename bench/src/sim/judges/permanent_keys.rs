@@ -9,19 +9,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Group, Rule, Violation};
+use super::{Group, Replica, Rule, Violation};
 
 /// The observed state of the permanent keys, which no client deletes.
 #[derive(Debug, Default)]
 pub(super) struct PermanentKeys {
     acknowledged: BTreeSet<Bytes>,
-    /// The most advanced surviving replica of each group; `None` before a loss of history.
-    survivors: Option<BTreeMap<Group, SurvivingCopy>>,
+    /// The most advanced state of each surviving replica; `None` before a loss of history.
+    survivors: Option<BTreeMap<Group, BTreeMap<Replica, SurvivingCopy>>>,
 }
 
 /// A replica that has survived the loss of nodes.
 #[derive(Clone, Debug)]
 pub struct SurvivingCopy {
+    /// The replica's id.
+    pub replica: Replica,
     /// The replica's node.
     pub node: u64,
     /// The index of the last entry that the replica has applied.
@@ -29,6 +31,12 @@ pub struct SurvivingCopy {
     /// The permanent keys whose rows the replica has, in its range or not. Empty if the replica is
     /// unusable.
     pub keys: Vec<Bytes>,
+}
+
+impl SurvivingCopy {
+    fn rank(&self) -> (u64, usize) {
+        (self.applied, self.keys.len())
+    }
 }
 
 impl PermanentKeys {
@@ -42,9 +50,15 @@ impl PermanentKeys {
 
     pub(super) fn survives(&mut self, group: Group, copy: SurvivingCopy) {
         let Some(survivors) = &mut self.survivors else { return };
-        let rank = |copy: &SurvivingCopy| (copy.applied, copy.keys.len());
-        if survivors.get(&group).is_none_or(|known| rank(known) < rank(&copy)) {
-            survivors.insert(group, copy);
+        let copies = survivors.entry(group).or_default();
+        if copies.get(&copy.replica).is_none_or(|known| known.rank() < copy.rank()) {
+            copies.insert(copy.replica, copy);
+        }
+    }
+
+    pub(super) fn forget(&mut self, is_gone: impl Fn(Group, &SurvivingCopy) -> bool) {
+        for (group, copies) in self.survivors.iter_mut().flatten() {
+            copies.retain(|_, copy| !is_gone(*group, copy));
         }
     }
 
@@ -57,7 +71,9 @@ impl PermanentKeys {
             let lost = self.acknowledged.difference(found).next();
             return lost.map_or(Ok(()), |key| absent(key, "its write was acknowledged"));
         };
-        for (group, SurvivingCopy { node, applied, keys }) in survivors {
+        for (group, copies) in survivors {
+            let best = copies.values().max_by_key(|copy| copy.rank());
+            let Some(SurvivingCopy { node, applied, keys, .. }) = best else { continue };
             if let Some(key) = keys.iter().find(|key| !found.contains(*key)) {
                 let copy = format!("the copy of {group} on node {node}, at entry {applied}");
                 return absent(key, &format!("{copy}, had its row after the loss"));

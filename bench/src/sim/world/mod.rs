@@ -24,6 +24,8 @@ mod restarts;
 pub mod stage;
 mod upgrades;
 
+pub use operator::forgotten_merges;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

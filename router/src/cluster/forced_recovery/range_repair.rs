@@ -59,6 +59,9 @@ impl Router {
         repair.set_aside_given(&remains.plan).await?;
         repair.begin(&remains.plan).await?;
         self.go_on(remains, |_| true, deadline).await?;
+        if remains.plan.may_have_missed_merges() {
+            group_ids::read_groups(&self.core, deadline).await?;
+        }
         // The logs may have contained handover steps that no replica had applied when the inventory
         // was taken.
         let plan = repair.repair_ranges(false).await?;
@@ -130,7 +133,7 @@ impl RangeRepair<'_> {
             return Ok(self.skipped_to);
         }
         let shards: Vec<Descriptor> = plan.stored().cloned().collect();
-        let living: Vec<GroupId> = shards.iter().map(|shard| shard.group).collect();
+        let living: Vec<GroupId> = plan.shards.keys().copied().collect();
         let core = &self.router.core;
         let groups = group_ids::renew_groups(core, plan.next_group, &living, self.deadline).await?;
         let request = RecoveryRequest::Learn { groups, shards };
@@ -152,8 +155,8 @@ impl RangeRepair<'_> {
         loop {
             let plan = router.look_at_remains(self.lost, false, deadline).await?.plan;
             let Some(skipped_to) = self.begin(&plan).await? else { return Ok(plan) };
-            // A group that has ended now holds the only copy of some rows, and has to be revived.
-            if plan.stored().any(|shard| router.cluster().has_ended(shard.group)) {
+            // A group that has ended is now needed for some keys, and has to be revived.
+            if plan.shards.keys().any(|group| router.cluster().has_ended(*group)) {
                 return Err(ForcedRecoveryError::Changed);
             }
             let states = self.states(&plan).await;

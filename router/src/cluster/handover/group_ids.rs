@@ -82,7 +82,7 @@ async fn change_groups(
 }
 
 /// Reads the group list from the meta group, and processes the groups that have ended.
-pub(super) async fn read_groups(
+pub(crate) async fn read_groups(
     core: &Arc<RouterCore>,
     deadline: Instant,
 ) -> Result<(), RouteError> {

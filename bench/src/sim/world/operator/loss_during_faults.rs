@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 
 use super::{FillStage, LossDuringFaults, QuorumLoss};
 use crate::sim::clock::nanos;
-use crate::sim::judges::{Group, SurvivingCopy};
+use crate::sim::judges::{Group, Replica, SurvivingCopy};
 use crate::sim::node::HostedReplica;
 use crate::sim::observers::replica::keys_of;
 use crate::sim::state::{Phase, SimEvent, name};
@@ -167,6 +167,8 @@ impl World {
                 let copy = examine(name(life.at), hosted, &self.lasting.keys);
                 self.sim.judges.copy_survives(Group(group.0), copy);
             }
+            let left = life.replicas.iter().map(|(group, it)| (Group(group.0), Replica(it.id.0)));
+            self.sim.judges.copies_are_left(name(life.at).0, &left.collect());
         }
         true
     }
@@ -231,7 +233,12 @@ fn examine(node: NodeId, hosted: &HostedReplica, lasting: &[Bytes]) -> Surviving
     let (view, is_usable) = (hosted.replica.view(), hosted.is_whole());
     let has_row = |key: &&Bytes| is_usable && view.get(key).is_ok_and(|row| row.is_some());
     let applied = hosted.status.snapshot(hosted.replica.descriptor()).applied_index;
-    SurvivingCopy { node: node.0, applied, keys: lasting.iter().filter(has_row).cloned().collect() }
+    SurvivingCopy {
+        replica: Replica(hosted.id.0),
+        node: node.0,
+        applied,
+        keys: lasting.iter().filter(has_row).cloned().collect(),
+    }
 }
 
 /// Runs the steps of `flotilla recover --apply`. Returns false if keys without a replica are left,

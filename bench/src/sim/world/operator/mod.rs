@@ -14,6 +14,7 @@ mod audit;
 mod backups;
 mod comparisons;
 mod disk_filler;
+pub mod forgotten_merges;
 mod handovers;
 pub(super) mod loss_during_faults;
 mod quorum_loss;

@@ -38,7 +38,7 @@ pub struct Plan {
     /// The surviving nodes.
     pub left: BTreeSet<NodeId>,
     /// The shards and the meta group. Includes an ended shard if it has the newest rows of some
-    /// keys.
+    /// keys, or if no other shard is left.
     pub shards: BTreeMap<GroupId, ShardPlan>,
     /// Key ranges for which no replica has rows and no shard is known.
     pub unowned: Vec<KeyRange>,
@@ -53,6 +53,8 @@ pub struct Plan {
     pub(super) next_group: u64,
     /// The highest range version that any surviving node knows.
     pub(super) highest_version: u64,
+    /// True if a known shard has ended. After a restart this may be the only sign of a merge.
+    has_ended_shards: bool,
     /// The format to which the cluster is upgraded. A leaderless shard may not have applied the
     /// upgrade yet.
     risen: Format,
@@ -105,6 +107,7 @@ impl Plan {
                 .max()
                 .unwrap_or(0),
             highest_version: 0,
+            has_ended_shards: false,
         };
         let unreported = unreported_meta(&inventories).filter(|_| !plan.is_older_format());
         let mut shards = known_shards(inventories);
@@ -124,12 +127,18 @@ impl Plan {
     ) {
         self.highest_version = shards.values().map(|it| it.epoch.version).max().unwrap_or(0);
         self.next_group = shards.keys().map(|group| group.0 + 1).fold(self.next_group, u64::max);
+        self.has_ended_shards = shards.keys().any(|group| has_ended(*group));
         let living = || shards.iter().filter(|(group, _)| !has_ended(**group));
         let known = RangeMap::new().learn(living().map(|(group, it)| it.descriptor(*group)));
         let without_copy = living().filter(|(_, shard)| shard.fate.has_no_copy());
         let holdings: Vec<HeldKeys<'_>> = shards.values().filter_map(ShardPlan::holding).collect();
         let mut ranges =
             divide(&holdings, without_copy.map(|(group, it)| it.descriptor(*group)).collect());
+        if ranges.is_empty() {
+            // No neighbour could take the missing keys, so they return to the ended shards.
+            let lost = shards.iter().filter(|(_, shard)| shard.fate.has_no_copy());
+            ranges = divide(&[], lost.map(|(group, it)| it.descriptor(*group)).collect());
+        }
         if self.risen >= FORMAT_19 {
             self.unowned = KeyRange::gaps_between(ranges.values());
         }
@@ -191,7 +200,14 @@ impl Plan {
 
     /// True if a split or merge has ever begun, so that the shard ranges may overlap or leave gaps.
     pub(super) fn has_handovers(&self) -> bool {
-        self.highest_version > Epoch::FIRST.version || !self.stillborn.is_empty()
+        self.highest_version > Epoch::FIRST.version
+            || self.has_ended_shards
+            || !self.stillborn.is_empty()
+    }
+
+    /// True if the meta group may list ended shards, although nothing else shows a handover.
+    pub(super) fn may_have_missed_merges(&self) -> bool {
+        !self.has_handovers() && self.risen >= FORMAT_19 && self.shards.contains_key(&META_GROUP)
     }
 
     /// For each shard with a usable replica, the descriptor of the range whose rows that replica

@@ -86,6 +86,22 @@ fn embedding_programs_break_no_rule() {
     }
 }
 
+/// Moving a sorted set to another shard takes a round trip for each level of its trees, and so longer than clients wait here.
+#[test]
+fn a_write_in_doubt_ends_although_it_outlasts_its_first_timeout() {
+    let ms = Duration::from_millis;
+    let mut options = Options::plain(1, Some(Duration::from_secs(30)));
+    (options.nodes, options.replicas, options.groups, options.clients) = (3, 3, 4, 8);
+    (options.faults, options.changes) = Default::default();
+    (options.changes.starts_newest, options.has_worst_day, options.has_sorted_sets) =
+        (true, false, true);
+    (options.latency, options.patience, options.think_max) = ((ms(30), ms(40)), ms(300), ms(20));
+    (options.faults.kill, options.fault_interval_max) = (1000, ms(3000));
+    let report = live(options, Trace::new(None));
+    assert_eq!(report.violation, None);
+    assert!(report.counts.contains_key("writes repeated under their name"), "{report}");
+}
+
 #[test]
 fn a_split_on_slow_disks_is_reported_as_done() {
     assert_eq!(regressions::a_split_ends_before_its_first_reply(), Ok(()));

@@ -19,6 +19,10 @@ use crate::sim::state::{Phase, SimEvent};
 /// The longest pause before a client retries a write with the same request id.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
 
+/// The least timeout of a retry after the load has ended. A write in doubt is repeated until it succeeds, and a call over
+/// several shards may need more round trips for its pages than fit into a short timeout.
+const LAST_RETRY_PATIENCE: Duration = Duration::from_secs(5);
+
 /// The longest time for which a parcel stays open.
 const PARCEL_WAIT_MAX: Duration = Duration::from_millis(100);
 
@@ -80,7 +84,10 @@ impl World {
             return;
         };
         self.clients[number].at = at;
-        let patience = self.sim.options.patience;
+        let patience = match self.phase {
+            Phase::Quiet => self.sim.options.patience.max(LAST_RETRY_PATIENCE),
+            _ => self.sim.options.patience,
+        };
         let client = &mut self.clients[number];
         let call = client.call.as_ref().expect("it is about to be asked");
         let (operation, origin): (Operation, _) = (call.operation.clone(), call.origin);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 
 use super::clients::DISK_PROBE;
-use super::record::{Record, Stall};
+use super::record::{Event, Record, Stall};
 use super::testbed::SLOTS;
 use super::trends::{self, FIGURES, Figure, P99, server_name};
 use crate::report::chart::{Axis, LineChart, Scale, Series, plain};
@@ -70,10 +70,7 @@ fn summary(record: &Record) -> Result<String, std::fmt::Error> {
     }
     out += "\nevents, with the longest stall of a client at an unharmed server:\n";
     for event in &record.events {
-        let stalls = record.stalls.iter().filter(|stall| {
-            stall.overlaps(&event.time) && (event.victim.is_none() || stall.slot != event.victim)
-        });
-        let longest = stalls.max_by_key(|stall| stall.length()).map(describe).unwrap_or_default();
+        let longest = longest_stall(record, event).map(describe).unwrap_or_default();
         let (at, took) = (clock(record, event.time.start), event.time.end - event.time.start);
         let victim = event.victim.map(server_name).unwrap_or_default();
         writeln!(out, "  {at}  {:<10}{victim:<9}{:>5} s  {longest}", event.name, took.as_secs())?;
@@ -103,6 +100,16 @@ fn summary(record: &Record) -> Result<String, std::fmt::Error> {
         writeln!(out, "{:>12} failed: {reason}", count(*steps))?;
     }
     Ok(out)
+}
+
+/// The longest stall during `event` at a server that neither this event nor an adjacent one has harmed.
+fn longest_stall<'a>(record: &'a Record, event: &Event) -> Option<&'a Stall> {
+    let is_harmed = |stall: &Stall| {
+        let mut events = record.events.iter().filter(|event| stall.overlaps(&event.time));
+        stall.slot.is_some() && events.any(|event| event.victim == stall.slot)
+    };
+    let stalls = record.stalls.iter().filter(|it| it.overlaps(&event.time) && !is_harmed(it));
+    stalls.max_by_key(|stall| stall.length())
 }
 
 /// The stalls that no fault explains, in the order of their start.
@@ -175,7 +182,6 @@ fn samples(record: &Record) -> Result<String, std::fmt::Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::Event;
     use super::*;
 
     #[test]
@@ -191,5 +197,10 @@ mod tests {
         }
         let starts = unexplained_stalls(&record).into_iter().map(|it| it.time.start.as_secs());
         assert_eq!(starts.collect::<Vec<_>>(), [2, 11, 15, 52]);
+
+        record.events.push(Event { name: "format", time: time(8, 10), victim: None });
+        let longest = record.events.iter().map(|event| longest_stall(&record, event));
+        let starts: Vec<_> = longest.map(|stall| Some(stall?.time.start.as_secs())).collect();
+        assert_eq!(starts, [Some(11), Some(52), None]);
     }
 }

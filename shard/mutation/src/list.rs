@@ -339,6 +339,8 @@ mutations! {
     RestoreShardTimes "restore expiry times unconverted",
     /// A backup is converted to wall clocks that were hours behind when it was made.
     TrustBackupWallClocks "restore by wall clocks that were wrong",
+    /// A transaction compares times that two leaders have converted by different offsets.
+    ExtendInheritedLocks "grant further locks to a transaction of an earlier leader",
 }
 
 impl Mutation {

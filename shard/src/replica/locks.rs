@@ -87,8 +87,9 @@ pub(super) struct LeaderLocks {
     /// lifetime that starts anew by that.
     renewed: BTreeMap<TransactionId, Duration>,
     /// The [shift](ReadClock::shift_ms) in the first reply to each transaction with locks. Its router compares the times
-    /// of several replies, so the later ones keep it, whatever the wall clocks do.
-    shifts_ms: BTreeMap<TransactionId, i64>,
+    /// of several replies, so the later ones keep it, whatever the wall clocks do. It is `None` until that reply, and
+    /// a transaction whose first locks an earlier leader has granted has no entry.
+    shifts_ms: BTreeMap<TransactionId, Option<i64>>,
     checked_at: Time,
     /// The transaction with the oldest locks at the last check, and when it was first seen.
     oldest: Option<(Time, TransactionId)>,
@@ -299,7 +300,11 @@ impl Replica {
             let gives_up = blocker.is_some_and(|id| !lock.waits || self.locks.is_overdue(id));
             // A renewal must not bring back a lock that a forced recovery has lost.
             let is_renewal = lock.all_keys().next().is_none() && lock.ranges.is_empty();
+            // The times in a further reply could not be compared with those that an earlier leader has converted.
+            let is_inherited =
+                !is_first && !self.locks.shifts_ms.contains_key(&lock.transaction.id());
             if gives_up
+                || is_inherited && !is_renewal && !planted(Mutation::ExtendInheritedLocks)
                 || is_first && is_renewal
                 || is_first && self.backup_points.is_draining(now)
                 || self.handover.locks_leaving_keys(now, lock)
@@ -426,6 +431,8 @@ impl Replica {
             if self.machine.transactions().locks().has(id) {
                 let lifetime = Duration::from_millis(lock.transaction.lifetime_ms.into());
                 self.locks.renewed.insert(id, lifetime);
+            } else {
+                self.locks.shifts_ms.entry(id).or_default();
             }
             return;
         }
@@ -446,8 +453,10 @@ impl Replica {
     /// The clock for the reply to the entry at `index`, which was just applied.
     pub(super) fn outcome_clock(&mut self, now: &Now, index: Index) -> ReadClock {
         let mut clock = self.read_clock(now, true);
-        if let Some((_, id)) = self.locks.steps.front().filter(|(at, _)| *at == index) {
-            clock.shift_ms = *self.locks.shifts_ms.entry(*id).or_insert(clock.shift_ms);
+        if let Some((_, id)) = self.locks.steps.front().filter(|(at, _)| *at == index)
+            && let Some(shift_ms) = self.locks.shifts_ms.get_mut(id)
+        {
+            clock.shift_ms = *shift_ms.get_or_insert(clock.shift_ms);
         }
         clock
     }
@@ -459,7 +468,7 @@ impl Replica {
             return clock;
         };
         let holder = self.machine.transactions().locks().holder(Claim::Range(range), |_| true);
-        let shift_ms = holder.and_then(|id| self.locks.shifts_ms.get(&id).copied());
+        let shift_ms = holder.and_then(|id| *self.locks.shifts_ms.get(&id)?);
         ReadClock { shift_ms: shift_ms.unwrap_or(clock.shift_ms), ..clock }
     }
 

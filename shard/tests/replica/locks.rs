@@ -762,6 +762,21 @@ fn a_backup_does_not_wait_for_a_lock_that_was_only_waiting() {
 }
 
 #[test]
+fn a_new_leader_renews_and_commits_a_transaction_but_tells_it_no_further_times() {
+    let mut shard = Shard::with(&["a", "b", "c"]);
+    let first_ms = granted(shard.write(lock(1, &["a"]))).now_ms;
+    shard.set_wall_clocks_back();
+    assert!(granted(shard.write(lock(1, &["b"]))).now_ms >= first_ms);
+    shard.hand_over(shard.follower());
+    granted(shard.write(lock(1, &[])));
+    for text in ["b", "c"] {
+        assert_eq!(shard.write(lock(1, &[text])), CONFLICT);
+    }
+    shard.write(commit(1, &[row("b", "new")], &[]));
+    assert_eq!(shard.value("b"), "new");
+}
+
+#[test]
 fn a_new_leader_keeps_no_rows_beside_a_lock() {
     let mut shard = Shard::with(&[]);
     assert_eq!(shard.answer(drain()), CUT_DONE);
@@ -830,14 +845,16 @@ fn shared_locks_stop_writers_but_no_reader() {
         rows: vec![row(text, "new")],
     };
     assert!(matches!(shard.write(fenced("b")), WriteOutcome::Batch { written: true, .. }));
-    assert_eq!(shard.write(lock(1, &["a"])), CONFLICT, "no upgrade beside another reader");
+    granted(shard.write(take(share(4, &["a"]))));
+    shard.write(release(1, &[]));
+    assert_eq!(shard.write(lock(4, &["a"])), CONFLICT, "no upgrade beside another reader");
     assert_eq!(shard.write(lock_reading(3, &["y"])), CONFLICT);
     let clear = Write::DeleteRange { range: KeyRange::only(&key("a")) };
     let mut writers = [fenced("a"), put("y", "new"), clear].map(|it| shard.waiting_write(it));
     assert_eq!(shard.write(commit(2, &[], &[])), COMMITTED);
-    granted(shard.write(lock(1, &["a"])));
+    granted(shard.write(lock(4, &["a"])));
     writers.iter_mut().for_each(assert_waits);
-    shard.write(release(1, &[]));
+    shard.write(release(4, &[]));
     writers.into_iter().for_each(|it| drop(written(it)));
 }
 

@@ -235,6 +235,9 @@ fn of_embedding(mutation: Mutation) -> Plan {
         }
         Mutation::TrustTornReads => scene(optimistic::reads_are_torn),
         Mutation::JudgeExpiryPerRead | Mutation::CommitBeforeExpiry => lives(programs),
+        Mutation::ExtendInheritedLocks => {
+            scene(timing::a_transaction_outlasts_a_leader_and_its_wall_clock)
+        }
         Mutation::ConfirmLapsedMark => scene(read_points::writes_fall_between_two_marks),
         Mutation::ConfirmWithoutLeading => scene(read_points::a_leader_is_deposed),
         Mutation::KeepMarkForever => scene(read_points::two_routers_mark_in_opposite_orders),

@@ -36,6 +36,33 @@ impl Program {
             self.router.is_in_one_shard(&keys).then_some((shard.group, shard.epoch.version))
         };
         let (before, step_ms) = (shard(), random.pick(&[5, 20, 60, 150]));
+        let ttls_ms = self.write_cart(&keys, step_ms).await?;
+
+        let pause = random.delay(Duration::ZERO, Duration::from_millis(step_ms / 2));
+        let found = match random.below(4) {
+            0 => self.call_for_cart(&cart, &keys).await?,
+            1 => self.read_cart_optimistically(&keys, pause).await?,
+            way => self.read_cart_locked(&keys, pause, way == 2).await?,
+        };
+        let found_later = self.find_cart(&keys).await?;
+        // A split or merge may prolong the lives of the rows in one piece, and not of those in the next.
+        if before.is_some() && before == shard() {
+            self.history.add_expiring(ExpiringRead { ttls_ms, found, found_later });
+            self.history.count("transactions on expiring rows");
+        }
+        Some(())
+    }
+
+    /// Writes a cart whose pairs expire `step_ms` apart, and reads it under locks so slowly that they do so meanwhile.
+    pub async fn use_cart_slowly(self, step_ms: u64) -> Option<ExpiringRead> {
+        let keys = keys_of(b"00/y/");
+        let ttls_ms = self.write_cart(&keys, step_ms).await?;
+        let found = self.read_cart_locked(&keys, Duration::from_millis(step_ms), false).await?;
+        Some(ExpiringRead { ttls_ms, found, found_later: self.find_cart(&keys).await? })
+    }
+
+    /// Returns the time to live of each row.
+    async fn write_cart(&self, keys: &[Bytes], step_ms: u64) -> Option<Vec<u64>> {
         let ttls_ms: Vec<u64> =
             (0..2 * PAIRS).map(|row| step_ms * u64::from(1 + row % PAIRS)).collect();
         let rows = keys.iter().zip(&ttls_ms).map(|(key, ttl_ms)| {
@@ -46,21 +73,12 @@ impl Program {
         unless_fault(
             self.router.commit_optimistic(&no_reads, rows.collect(), self.deadline).await,
         )?;
+        Some(ttls_ms)
+    }
 
-        let pause = random.delay(Duration::ZERO, Duration::from_millis(step_ms / 2));
-        let found = match random.below(4) {
-            0 => self.call_for_cart(&cart, &keys).await?,
-            1 => self.read_cart_optimistically(&keys, pause).await?,
-            way => self.read_cart_locked(&keys, pause, way == 2).await?,
-        };
-        let later = unless_fault(self.router.get_many(keys.clone(), self.deadline).await)?;
-        // A split or merge may prolong the lives of the rows in one piece, and not of those in the next.
-        if before.is_some() && before == shard() {
-            let found_later = later.iter().map(Option::is_some).collect();
-            self.history.add_expiring(ExpiringRead { ttls_ms, found, found_later });
-            self.history.count("transactions on expiring rows");
-        }
-        Some(())
+    async fn find_cart(&self, keys: &[Bytes]) -> Option<Vec<bool>> {
+        let rows = unless_fault(self.router.get_many(keys.to_vec(), self.deadline).await)?;
+        Some(rows.iter().map(Option::is_some).collect())
     }
 
     /// Reads as a closure does in its first run, and under locks after a conflict.

@@ -1,5 +1,5 @@
-//! Scenes in which a plain read or write falls into a short gap: before a renewal commits, between
-//! the pins of a backup, and just after a split.
+//! Scenes in which a read or write falls into a short gap: before a renewal commits, between
+//! the pins of a backup, just after a split, and between two leaders.
 
 use flotilla_router::cluster::handover::SplitAt;
 use flotilla_router::transport::PeerMessage;
@@ -88,4 +88,14 @@ pub fn reads_arrive_after_a_split() -> Result<(), Violation> {
         }
     }
     Ok(())
+}
+
+/// A transaction reads expiring rows under two leaders, which convert their shard's times by different offsets.
+pub fn a_transaction_outlasts_a_leader_and_its_wall_clock() -> Result<(), Violation> {
+    let mut stage = Stage::new()?;
+    let reading = stage.start(2, |program| program.use_cart_slowly(400));
+    stage.wait(100)?;
+    stage.set_wall_clocks(-60_000);
+    stage.lead(SHARDS[0], 1)?;
+    stage.finish(&reading)?.judge()
 }

@@ -24,6 +24,8 @@ pub struct Driver {
     threads: Vec<oneshot::Receiver<ThreadResult>>,
     measure_from: Instant,
     progress: Arc<Progress>,
+    /// The seconds in `progress` that earlier runs with the same options have left.
+    earlier_seconds: usize,
 }
 
 /// Runs `workload` against `target` until the configured end.
@@ -55,7 +57,9 @@ impl Driver {
         let threads = options.threads.min(options.clients);
         let generators =
             Generators::new(workload, options.clients, options.batch, options.seed, options.phase);
-        let seconds = Arc::new(Seconds::new(threads, Arc::clone(&options.progress)));
+        let progress = Arc::clone(&options.progress);
+        let earlier_seconds = progress.seconds().len();
+        let seconds = Arc::new(Seconds::new(threads, Arc::clone(&progress)));
         let steps = options.timeline.clone().map(|it| Arc::new(Steps::new(threads, it)));
         let mut started = Vec::with_capacity(threads);
         let mut dues = Vec::new();
@@ -102,7 +106,7 @@ impl Driver {
             let _ = begin.send(Arc::clone(&shared));
             threads.push(ended);
         }
-        Ok(Driver { threads, measure_from, progress: Arc::clone(&options.progress) })
+        Ok(Driver { threads, measure_from, progress, earlier_seconds })
     }
 
     /// When the measurement begins: after the warm-up.
@@ -130,7 +134,7 @@ impl Driver {
         }
         let last_reply = last_reply.unwrap_or(self.measure_from);
         driven.elapsed = last_reply.saturating_duration_since(self.measure_from);
-        driven.series = self.progress.seconds();
+        driven.series = self.progress.seconds().split_off(self.earlier_seconds);
         Ok(driven)
     }
 }

@@ -216,6 +216,17 @@ async fn a_closed_loop_counts_seconds_without_the_warm_up() {
 }
 
 #[tokio::test]
+async fn a_second_drive_with_the_same_options_has_only_its_own_seconds() {
+    let store = Store::new(Replies::Well);
+    let end = End::After(Duration::from_secs(1));
+    let options = DriveOptions { clients: 1, end, ..DriveOptions::default() };
+    for _ in 0..2 {
+        let driven = drive(&store.target(), &workload("c"), &options).await.unwrap();
+        assert_eq!(driven.series.len(), 1);
+    }
+}
+
+#[tokio::test]
 async fn a_stall_counts_for_all_that_were_due_in_an_open_loop() {
     let options = DriveOptions {
         clients: 4,

@@ -94,8 +94,8 @@ pub enum Error {
     /// A node no longer keeps the snapshot's rows: it has stopped, or had no capacity for them.
     /// Take a new snapshot.
     SnapshotOver,
-    /// Other writers changed what a transaction had read, or held its keys until its timeout.
-    /// Without effect.
+    /// Other writers changed what a transaction had read, or held its keys until its timeout; or leaders
+    /// kept changing while it took locks. Without effect.
     Conflict {
         /// Number of attempts.
         attempts: u32,

@@ -38,7 +38,7 @@ pub struct Plan {
     /// The surviving nodes.
     pub left: BTreeSet<NodeId>,
     /// The shards and the meta group. Includes an ended shard if it has the newest rows of some
-    /// keys, or if no other shard is left.
+    /// keys, if no other shard is left, or if its recovery began before its end was known.
     pub shards: BTreeMap<GroupId, ShardPlan>,
     /// Key ranges for which no replica has rows and no shard is known.
     pub unowned: Vec<KeyRange>,

@@ -45,8 +45,8 @@ fn accepts(is_removed: bool, is_deleted: bool, found: &'static str) -> bool {
     judges.most_are_lost();
     judges.history_is_lost();
     for (replica, applied, key) in [(voter, 1, "old"), (learner, 2, "new")] {
-        let copy = SurvivingCopy { replica, node: replica.0, applied, keys: vec![key.into()] };
-        judges.copy_survives(group, copy);
+        let copy = SurvivingCopy { node: replica.0, applied, keys: vec![key.into()] };
+        judges.replica_survives(group, replica, copy);
     }
     judges.copies_are_left(1, &[(group, voter)].into());
     judges.copies_are_left(2, &BTreeSet::from_iter((!is_deleted).then_some((group, learner))));

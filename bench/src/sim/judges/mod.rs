@@ -324,7 +324,13 @@ impl Judges {
 
     /// A replica of `group` has survived the loss reported by [`Judges::history_is_lost`].
     pub fn copy_survives(&mut self, group: Group, copy: SurvivingCopy) {
-        self.lasting.survives(group, copy);
+        self.replica_survives(group, Replica(copy.node), copy);
+    }
+
+    /// Like [`Judges::copy_survives`], for a replica whose id may differ from its node's.
+    #[doc(hidden)]
+    pub fn replica_survives(&mut self, group: Group, replica: Replica, copy: SurvivingCopy) {
+        self.lasting.survives(group, replica, copy);
     }
 
     /// `node` has only the replicas `left`, and no forced recovery has begun yet. A deleted replica
@@ -332,10 +338,10 @@ impl Judges {
     /// under way, and the node cannot know that its sender is lost.
     pub fn copies_are_left(&mut self, node: u64, left: &BTreeSet<(Group, Replica)>) {
         // The records of the groups do not change after the loss.
-        self.lasting.forget(|group, copy| {
+        self.lasting.forget(|group, replica, copy| {
             copy.node == node
-                && !left.contains(&(group, copy.replica))
-                && self.cases.get(&group).is_some_and(|case| case.is_removed(copy.replica))
+                && !left.contains(&(group, replica))
+                && self.cases.get(&group).is_some_and(|case| case.is_removed(replica))
         });
     }
 

@@ -22,8 +22,6 @@ pub(super) struct PermanentKeys {
 /// A replica that has survived the loss of nodes.
 #[derive(Clone, Debug)]
 pub struct SurvivingCopy {
-    /// The replica's id.
-    pub replica: Replica,
     /// The replica's node.
     pub node: u64,
     /// The index of the last entry that the replica has applied.
@@ -48,17 +46,17 @@ impl PermanentKeys {
         self.survivors = Some(BTreeMap::new());
     }
 
-    pub(super) fn survives(&mut self, group: Group, copy: SurvivingCopy) {
+    pub(super) fn survives(&mut self, group: Group, replica: Replica, copy: SurvivingCopy) {
         let Some(survivors) = &mut self.survivors else { return };
         let copies = survivors.entry(group).or_default();
-        if copies.get(&copy.replica).is_none_or(|known| known.rank() < copy.rank()) {
-            copies.insert(copy.replica, copy);
+        if copies.get(&replica).is_none_or(|known| known.rank() < copy.rank()) {
+            copies.insert(replica, copy);
         }
     }
 
-    pub(super) fn forget(&mut self, is_gone: impl Fn(Group, &SurvivingCopy) -> bool) {
+    pub(super) fn forget(&mut self, is_gone: impl Fn(Group, Replica, &SurvivingCopy) -> bool) {
         for (group, copies) in self.survivors.iter_mut().flatten() {
-            copies.retain(|_, copy| !is_gone(*group, copy));
+            copies.retain(|replica, copy| !is_gone(*group, *replica, copy));
         }
     }
 

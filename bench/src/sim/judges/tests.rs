@@ -765,12 +765,8 @@ fn a_lasting_key_is_owed_if_it_was_acknowledged() {
 
 #[test]
 fn after_a_loss_the_keys_of_the_newest_surviving_copies_are_owed() {
-    let copy = |node, applied, key: &'static str| SurvivingCopy {
-        replica: Replica(node),
-        node,
-        applied,
-        keys: vec![key.into()],
-    };
+    let copy =
+        |node, applied, key: &'static str| SurvivingCopy { node, applied, keys: vec![key.into()] };
     let mut observer = Observer::new();
     observer.judges.lasting_key_written("lost".into());
     observer.judges.history_is_lost();

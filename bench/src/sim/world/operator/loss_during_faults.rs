@@ -165,7 +165,7 @@ impl World {
         for life in self.nodes.iter().filter_map(|node| node.life.as_ref()) {
             for (group, hosted) in &life.replicas {
                 let copy = examine(name(life.at), hosted, &self.lasting.keys);
-                self.sim.judges.copy_survives(Group(group.0), copy);
+                self.sim.judges.replica_survives(Group(group.0), Replica(hosted.id.0), copy);
             }
             let left = life.replicas.iter().map(|(group, it)| (Group(group.0), Replica(it.id.0)));
             self.sim.judges.copies_are_left(name(life.at).0, &left.collect());
@@ -233,12 +233,7 @@ fn examine(node: NodeId, hosted: &HostedReplica, lasting: &[Bytes]) -> Surviving
     let (view, is_usable) = (hosted.replica.view(), hosted.is_whole());
     let has_row = |key: &&Bytes| is_usable && view.get(key).is_ok_and(|row| row.is_some());
     let applied = hosted.status.snapshot(hosted.replica.descriptor()).applied_index;
-    SurvivingCopy {
-        replica: Replica(hosted.id.0),
-        node: node.0,
-        applied,
-        keys: lasting.iter().filter(has_row).cloned().collect(),
-    }
+    SurvivingCopy { node: node.0, applied, keys: lasting.iter().filter(has_row).cloned().collect() }
 }
 
 /// Runs the steps of `flotilla recover --apply`. Returns false if keys without a replica are left,

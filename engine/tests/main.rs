@@ -92,6 +92,7 @@ mod resp_script_guards;
 mod resp_scripts;
 mod resp_shards;
 mod resp_sorted_sets;
+mod retained_log;
 mod server_ends;
 mod shards;
 #[cfg(feature = "server")]

@@ -127,6 +127,12 @@ impl Lanes {
         self.inner.shared.history_bytes_max.store(bytes, Relaxed);
     }
 
+    /// Limits the retained log to about this many records of the journal, whose index is in memory.
+    #[doc(hidden)]
+    pub fn limit_log_records(&self, records: u64) {
+        self.inner.shared.log_records_max.store(records, Relaxed);
+    }
+
     /// Sets whether the disk will soon be full. While it is, no rows are kept for backups, because
     /// these delay the reuse of space.
     pub fn set_disk_scarce(&self, is_scarce: bool) {

@@ -72,6 +72,9 @@ const FIRST_CLASS_BYTES: u64 = 64 << 10;
 /// Number of size classes for logs. The last begins at 16 TiB.
 const CLASSES: usize = 30;
 
+/// Records that each group may have beyond the node's limit: its vote and the like, and a few entries.
+const RECORDS_PER_GROUP: u64 = 16;
+
 /// Sizes of logs, by class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogSizes {
@@ -105,6 +108,16 @@ impl LogSizes {
     /// The number of logs.
     pub(crate) fn groups(&self) -> u64 {
         self.counts.iter().sum()
+    }
+
+    /// The size that the logs would have with `records_max` records, given the journal's live records and their bytes.
+    /// It is below their total only if the journal has more records than that.
+    pub(crate) fn bytes_of_records(&self, records_max: u64, records: u64, bytes: u64) -> u64 {
+        let records_max = records_max.saturating_add(self.groups() * RECORDS_PER_GROUP);
+        // The journal learns late of appends and of compactions. Neither must make its records seem smaller.
+        let bytes = bytes.max(self.total_bytes());
+        let size = (u128::from(bytes) * u128::from(records_max)).checked_div(records.into());
+        size.and_then(|size| size.try_into().ok()).unwrap_or(u64::MAX)
     }
 
     /// The limit for each log so that all together hold no more than `bytes_max`. Logs of one class
@@ -158,6 +171,18 @@ mod tests {
 
     fn cut(logs: &[u64], line: u64) -> u64 {
         logs.iter().map(|bytes| line.min(*bytes)).sum()
+    }
+
+    #[test]
+    fn a_limit_of_records_binds_only_when_the_journal_has_more() {
+        let budget = |log, records, bytes| {
+            sizes(&[log]).bytes_of_records(1_000 - RECORDS_PER_GROUP, records, bytes)
+        };
+        assert_eq!(budget(200_000, 2_000, 200_000), 100_000);
+        assert_eq!(budget(80_000, 2_000, 200_000), 100_000, "a compaction is not written yet");
+        assert_eq!(budget(9_000_000, 500, 50_000), 18_000_000, "a large entry is not written yet");
+        assert_eq!(budget(100, 0, 0), u64::MAX);
+        assert_eq!(sizes(&[100]).bytes_of_records(u64::MAX, 1, 100), u64::MAX);
     }
 
     #[test]

@@ -9,7 +9,7 @@
 
 use super::LaneOptions;
 use super::control::Reasons;
-use super::load::LaneLoad;
+use super::load::{LaneLoad, LogSizes};
 use super::stalls::WriteStalls;
 use crate::admission::{Account, Budget, Part};
 use crate::diagnosis::Diagnosis;
@@ -130,6 +130,8 @@ pub(crate) struct LanesShared {
     is_cache_over: AtomicBool,
     /// See [`Lanes::limit_watch_history`](super::Lanes::limit_watch_history).
     pub(super) history_bytes_max: AtomicU64,
+    /// See [`Lanes::limit_log_records`](super::Lanes::limit_log_records).
+    pub(super) log_records_max: AtomicU64,
     /// True if this node runs on an old copy of its data, so that its replicas must not participate
     /// in their groups.
     is_old_copy: AtomicBool,
@@ -188,6 +190,7 @@ impl LanesShared {
             log_keep_bytes: AtomicU64::new(u64::MAX),
             log_cache_bytes_max: AtomicU64::new(LOG_CACHE_BYTES_MAX),
             history_bytes_max: AtomicU64::new(u64::MAX),
+            log_records_max: AtomicU64::new(u64::MAX),
             is_cache_over: AtomicBool::new(false),
             is_old_copy: AtomicBool::new(false),
             middle_ms: [const { AtomicI64::new(NOT_COMPARED) }; 2],
@@ -406,6 +409,15 @@ impl LanesShared {
         }
     }
 
+    /// The bytes of log that the node may retain: fewer than configured if its records are small.
+    fn log_budget_bytes(&self, logs: &LogSizes) -> u64 {
+        let indexed = self.accounts.get().map_or(u64::MAX, |Accounts { journal, .. }| {
+            let records_max = self.log_records_max.load(Relaxed);
+            logs.bytes_of_records(records_max, journal.live_records(), journal.live_bytes())
+        });
+        indexed.min(self.options.log_retain_bytes)
+    }
+
     /// Derives the conditions of the node from the load of all lanes.
     fn update_conditions(&self, sum: LaneLoad) {
         // Repeatedly overwritten rows take no more memory, but their log grows.
@@ -413,7 +425,7 @@ impl LanesShared {
         self.is_memory_full
             .store(waiting_bytes > full_bytes(self.options.memtable_bytes_max), Relaxed);
         self.refill_account(&sum);
-        let retain = self.options.log_retain_bytes;
+        let retain = self.log_budget_bytes(&sum.logs);
         self.log_share_bytes.store(retain / sum.logs.groups().max(1), Relaxed);
         let log_bytes = sum.logs.total_bytes();
         let mut line = u64::MAX;
@@ -475,7 +487,6 @@ fn permille(bytes: u64, permille: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::load::LogSizes;
     use super::*;
 
     fn shared(lanes: usize) -> LanesShared {

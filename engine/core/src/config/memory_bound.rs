@@ -32,6 +32,12 @@ const CACHE_PART: u64 = 16;
 const BUDGET_PART: u64 = 16;
 const WATCHES_PART: u64 = 16;
 
+/// Keeps the journal's index within half the size of the cache, which follows the machine's memory.
+const CACHE_BYTES_PER_LOG_RECORD: u64 = 256;
+
+/// With fewer records, a follower's short pause would cost a snapshot.
+const LOG_RECORDS_MIN: u64 = 16_384;
+
 impl Builder {
     /// Keeps the engine's resident memory within about this many bytes, for all its
     /// [`replicas`](Builder::replicas) together. Each needs at least 96 MiB, and twelve times
@@ -115,6 +121,11 @@ impl NodeOptions {
     pub(crate) fn read_threads_max(&self, nodes: usize, limits: Limits) -> usize {
         let bytes = self.memory_bytes.or_else(|| available_bytes(nodes));
         read_threads_within(bytes.unwrap_or(u64::MAX), limits.value_bytes_max)
+    }
+
+    /// The most records of the journal that the node retains for followers.
+    pub(crate) fn log_records_max(&self) -> u64 {
+        (self.cache_bytes as u64 / CACHE_BYTES_PER_LOG_RECORD).max(LOG_RECORDS_MIN)
     }
 
     /// The most bytes of changes that all shards of the node keep for watches.

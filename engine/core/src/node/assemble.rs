@@ -77,6 +77,7 @@ pub(super) fn start_lanes(options: &NodeOptions) -> Result<Provisional<Lanes>, E
         log_retain_bytes: options.log_retain_bytes,
     })
     .inspect(|lanes| {
+        lanes.limit_log_records(options.log_records_max());
         lanes.limit_watch_history(options.watch_history_bytes());
         lanes.diagnosis().slow.set_after(Some(options.slow_after));
         lanes.diagnosis().slow.set_logs_keys(options.log_keys);

@@ -19,6 +19,11 @@ use std::sync::Arc;
 use crate::GroupId;
 use crate::fs::File;
 
+/// The room for a group's runs grows by their number divided by this. A compaction that leaves twice as much unused,
+/// and [`SPARE_RUNS`] more, returns memory.
+const SLACK_PART: usize = 4;
+const SPARE_RUNS: usize = 64;
+
 /// Position and checksum of a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::journal) struct Location {
@@ -77,6 +82,7 @@ pub(in crate::journal) struct SegmentUsage {
 #[derive(Debug, Default)]
 pub(in crate::journal) struct LiveBytes {
     segments: BTreeMap<u64, SegmentUsage>,
+    live_records: u64,
     live_bytes: u64,
 }
 
@@ -91,10 +97,16 @@ impl LiveBytes {
         self.live_bytes
     }
 
+    /// Live records in all segments.
+    pub(in crate::journal) fn live_records(&self) -> u64 {
+        self.live_records
+    }
+
     fn add(&mut self, segment: u64, bytes: u64) {
         let usage = self.segments.entry(segment).or_default();
         usage.live_records += 1;
         usage.live_bytes += bytes;
+        self.live_records += 1;
         self.live_bytes += bytes;
     }
 
@@ -102,6 +114,7 @@ impl LiveBytes {
         let usage = self.segments.get_mut(&segment).expect("what is removed was added");
         usage.live_records -= 1;
         usage.live_bytes -= bytes;
+        self.live_records -= 1;
         self.live_bytes -= bytes;
         if usage.live_records == 0 {
             assert_eq!(usage.live_bytes, 0, "live bytes without a live record");
@@ -215,7 +228,15 @@ impl GroupLog {
     pub(in crate::journal) fn push(&mut self, run: Run, space: &mut LiveBytes) {
         debug_assert!(run.first > self.last());
         space.add_run(&run);
+        self.reserve(1);
         self.runs.push(run);
+    }
+
+    /// Makes room for `more` runs. The vector would double by itself.
+    fn reserve(&mut self, more: usize) {
+        if self.runs.len() + more > self.runs.capacity() {
+            self.runs.reserve_exact(more + self.runs.len() / SLACK_PART);
+        }
     }
 
     /// Inserts a run of entries, replacing existing entries at the same indexes.
@@ -242,6 +263,7 @@ impl GroupLog {
         for new in &replacement {
             space.add_run(new);
         }
+        self.reserve(replacement.len().saturating_sub(to - from));
         self.runs.splice(from..to, replacement);
     }
 
@@ -261,8 +283,10 @@ impl GroupLog {
             }
             self.dropped += 1;
         }
-        if self.dropped > 64 && self.dropped * 2 > self.runs.len() {
+        let live = self.runs().len();
+        if self.runs.capacity() > SPARE_RUNS + live + 2 * live / SLACK_PART {
             self.runs.drain(..std::mem::take(&mut self.dropped));
+            self.runs.shrink_to(live + live / SLACK_PART);
         }
     }
 
@@ -271,7 +295,7 @@ impl GroupLog {
         for run in &self.runs[self.dropped..] {
             space.remove_run(run);
         }
-        self.runs.clear();
+        self.runs = Vec::new();
         self.dropped = 0;
     }
 
@@ -342,6 +366,21 @@ mod tests {
         assert_eq!(space.usage(1), SegmentUsage { live_records: 2, live_bytes: 90 });
         log.compact(40, &mut space);
         assert_eq!((log.base(), log.last(), space.live_bytes()), (40, 40, 0));
+    }
+
+    #[test]
+    fn memory_follows_the_live_records() {
+        let (mut log, mut space) = (GroupLog::default(), LiveBytes::default());
+        for index in 1..=50_000_u64 {
+            log.push(run(index, 1, index, index), &mut space);
+            if index % 1_000 == 0 {
+                let kept = if index < 40_000 { 10_000 } else { 100 };
+                log.compact(index.saturating_sub(kept), &mut space);
+                assert_eq!(space.live_records(), kept.min(index));
+            }
+            let bytes = log.runs.capacity() * size_of::<Run>();
+            assert!(bytes <= (log.runs().len() + SPARE_RUNS) * 128, "{bytes} bytes at {index}");
+        }
     }
 
     #[test]

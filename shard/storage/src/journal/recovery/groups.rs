@@ -7,14 +7,14 @@ use super::result::{Corruption, Recovery};
 use super::scan::ScannedBatch;
 use super::select::{Gap, Selected};
 use crate::GroupId;
+use crate::journal::index::JournalIndex;
 use crate::journal::index::head::GroupHead;
-use crate::journal::index::{JournalIndex, Location};
 
 /// Replays all groups. Returns two lists in ascending order: the groups that have lost data and are
 /// not yet marked for it, and the groups that are suspect only because of a mark that an operator
 /// may clear.
 pub(super) fn replay_all(
-    selected: &mut Selected,
+    selected: &Selected,
     shared: &mut JournalIndex,
     heads: &mut HashMap<GroupId, GroupHead>,
     recovery: &mut Recovery,
@@ -57,39 +57,28 @@ pub(super) fn replay_all(
 
 /// Sorts the records of the log by group, and collects the damaged records in `lost`, by sequence
 /// number.
-fn records_by_group(
-    selected: &mut Selected,
+fn records_by_group<'a>(
+    selected: &'a Selected,
     lost: &mut BTreeMap<u64, Corruption>,
     recovery: &mut Recovery,
-) -> BTreeMap<GroupId, Vec<PlacedRecord>> {
-    let mut groups: BTreeMap<GroupId, Vec<PlacedRecord>> = BTreeMap::new();
-    for ScannedBatch { header, records, end_damaged } in selected.kept.drain(..) {
+) -> BTreeMap<GroupId, Vec<PlacedRecord<'a>>> {
+    let mut groups: BTreeMap<GroupId, Vec<PlacedRecord<'_>>> = BTreeMap::new();
+    for ScannedBatch { header, records, end_damaged } in &selected.kept {
         let corruption = |group, harmful| Corruption {
             segment: Some(header.segment),
             batch: header.sequence,
             group,
             harmful,
         };
-        if end_damaged && records.is_some() && header.sequence <= selected.synced_through {
+        if *end_damaged && records.is_some() && header.sequence <= selected.synced_through {
             recovery.corrupt.push(corruption(None, false));
         }
-        let body_start = header.offset + header.body_start() as u32;
-        for (record, sequence) in records.into_iter().flatten().zip(header.first_record..) {
+        for (record, sequence) in records.iter().flatten().zip(header.first_record..) {
             let entry = &record.entry;
-            if !record.intact {
+            if !record.is_intact() {
                 lost.insert(sequence, corruption(Some(entry.group), false));
             }
-            let location = Location {
-                segment: header.segment,
-                offset: body_start + entry.offset,
-                length: entry.length,
-                crc: entry.crc,
-            };
-            groups.entry(entry.group).or_default().push(PlacedRecord {
-                sequence,
-                location,
-                record,
-            });
+            groups.entry(entry.group).or_default().push(PlacedRecord { sequence, header, record });
         }
     }
     groups

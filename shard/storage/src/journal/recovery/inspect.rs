@@ -142,12 +142,12 @@ pub fn inspect(dir: &Path) -> io::Result<Inspection> {
         scanned.push(segment);
     }
 
-    let mut selected = select(scanned);
+    let selected = select(scanned);
     (inspection.synced_through, inspection.last_batch) =
         (selected.synced_through, selected.last_batch);
     let (mut shared, mut heads) = (JournalIndex::default(), HashMap::new());
     let mut recovery = Recovery::default();
-    replay_all(&mut selected, &mut shared, &mut heads, &mut recovery);
+    replay_all(&selected, &mut shared, &mut heads, &mut recovery);
     for (group, recovered) in recovery.groups {
         let log = shared.groups.get(&group);
         let singles = SingleKind::ALL.iter().filter_map(|single| log?.single(*single));

@@ -94,7 +94,7 @@ fn open_once(
     fs.create_dir_all(&dir).map_err(|error| JournalError::io("creation", &dir, &error))?;
     let (files, scanned, unread) = scan_all(fs.as_ref(), &dir)?;
     let first_number = files.keys().last().map_or(1, |number| number + 1);
-    let mut selected = select(scanned);
+    let selected = select(scanned);
     let hidden = unread.hides_end(&selected);
     if let Some((segment, offset)) = hidden.filter(|_| !options.accept_lost_end) {
         return Err(JournalError::EndUnreadable { path: dir.join(segment_name(segment)), offset });
@@ -111,7 +111,7 @@ fn open_once(
     // Data that could not be read or found this time may still exist.
     let is_complete = unread.is_empty() && selected.gaps.is_empty();
     let ends = if is_complete { ends_of(&selected) } else { BTreeMap::new() };
-    let (mut lost, mut lifted) = replay_all(&mut selected, &mut shared, &mut heads, &mut recovery);
+    let (mut lost, mut lifted) = replay_all(&selected, &mut shared, &mut heads, &mut recovery);
     lifted.retain(|_| options.lift_marks && hidden.is_none());
     for group in &lifted {
         recovery.groups.entry(*group).and_modify(|recovered| recovered.suspect = false);

@@ -3,22 +3,34 @@
 //!
 //! Pure: takes records; returns the group's state, its index and the lost records that were live.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use super::result::RecoveredGroup;
-use super::scan::{ScannedRecord, Terms};
+use super::scan::ScannedRecord;
 use super::select::Gap;
 use crate::journal::format::batch::{
-    DirectoryEntry, FLAG_LIFTED, FLAG_LOST, FLAG_RESET, Kind, u64_at,
+    DirectoryEntry, FLAG_LIFTED, FLAG_LOST, FLAG_RESET, Header, Kind, u64_at,
 };
 use crate::journal::index::head::GroupHead;
 use crate::journal::index::{GroupLog, LiveBytes, Location, Run, SingleKind, SingleRecord};
 
-/// A record with its sequence number and its location on disk.
-pub(super) struct PlacedRecord {
+/// A record with its sequence number and the header of its batch.
+pub(super) struct PlacedRecord<'a> {
     pub sequence: u64,
-    pub location: Location,
-    pub record: ScannedRecord,
+    pub header: &'a Header,
+    pub record: &'a ScannedRecord,
+}
+
+impl PlacedRecord<'_> {
+    fn location(&self) -> Location {
+        let (header, entry) = (self.header, &self.record.entry);
+        Location {
+            segment: header.segment,
+            offset: header.offset + header.body_start() as u32 + entry.offset,
+            length: entry.length,
+            crc: entry.crc,
+        }
+    }
 }
 
 /// A group that exists after replay.
@@ -38,7 +50,7 @@ pub(super) struct ReplayedGroup {
 ///
 /// Returns `None` if the group was removed. Records before `oldest_record` were freed.
 pub(super) fn replay(
-    records: &[PlacedRecord],
+    records: &[PlacedRecord<'_>],
     gaps: &[Gap],
     oldest_record: u64,
     space: &mut LiveBytes,
@@ -48,7 +60,7 @@ pub(super) fn replay(
         of_kind.map(|placed| placed.record.entry.order).max().unwrap_or(0)
     };
     let (birth, death) = (orders(Kind::Birth), orders(Kind::Death));
-    let mut counting: Vec<&PlacedRecord> = records
+    let mut counting: Vec<&PlacedRecord<'_>> = records
         .iter()
         .filter(|placed| {
             let entry = &placed.record.entry;
@@ -63,8 +75,9 @@ pub(super) fn replay(
     }
     // Copies have the same order as their original and follow it. Sort intact records last, so that
     // they win.
-    counting
-        .sort_by_key(|placed| (placed.record.entry.order, placed.record.intact, placed.sequence));
+    counting.sort_by_key(|placed| {
+        (placed.record.entry.order, placed.record.is_intact(), placed.sequence)
+    });
 
     let mut replay =
         Replay { log: GroupLog::default(), singles: [None; 4], lost: Vec::new(), space };
@@ -81,15 +94,15 @@ fn key(location: &Location) -> (u64, u32) {
     (location.segment, location.offset)
 }
 
-fn order(placed: &PlacedRecord) -> u64 {
+fn order(placed: &PlacedRecord<'_>) -> u64 {
     placed.record.entry.order
 }
 
 /// True if the `previous` links of the group's records do not prove that no record is missing since
 /// the group was created.
-fn is_chain_broken(records: &[PlacedRecord], gaps: &[Gap], oldest_record: u64) -> bool {
+fn is_chain_broken(records: &[PlacedRecord<'_>], gaps: &[Gap], oldest_record: u64) -> bool {
     let mut broken = false;
-    let mut before: Option<&PlacedRecord> = None;
+    let mut before: Option<&PlacedRecord<'_>> = None;
     for placed in records {
         let entry = &placed.record.entry;
         let is_original_birth = entry.kind == Kind::Birth && entry.order == placed.sequence;
@@ -111,15 +124,15 @@ fn is_chain_broken(records: &[PlacedRecord], gaps: &[Gap], oldest_record: u64) -
 struct Replay<'a> {
     log: GroupLog,
     /// The latest record of each `SingleKind`.
-    singles: [Option<&'a PlacedRecord>; 4],
+    singles: [Option<&'a PlacedRecord<'a>>; 4],
     /// Damaged records of entries, live or not.
-    lost: Vec<&'a PlacedRecord>,
+    lost: Vec<&'a PlacedRecord<'a>>,
     space: &'a mut LiveBytes,
 }
 
 impl<'a> Replay<'a> {
     /// Applies all records of one order: an original, its copies, or both.
-    fn apply(&mut self, records: &[&'a PlacedRecord]) {
+    fn apply(&mut self, records: &[&'a PlacedRecord<'a>]) {
         let Some(best) = records.last() else {
             return;
         };
@@ -140,7 +153,7 @@ impl<'a> Replay<'a> {
         self.singles[single as usize] = Some(best);
     }
 
-    fn apply_entries(&mut self, records: &[&'a PlacedRecord]) {
+    fn apply_entries(&mut self, records: &[&'a PlacedRecord<'a>]) {
         let runs = records.iter().filter(|placed| placed.record.entry.kind == Kind::Entries);
         let Some(cut) = runs.clone().map(|placed| placed.record.entry.first).min() else {
             return;
@@ -149,13 +162,13 @@ impl<'a> Replay<'a> {
         for placed in runs {
             let DirectoryEntry { first, count, order, .. } = placed.record.entry;
             let run = Run {
-                location: placed.location,
+                location: placed.location(),
                 order,
                 record_first: first,
                 record_count: count,
                 first,
                 last: first + u64::from(count) - 1,
-                lost: !placed.record.intact,
+                lost: !placed.record.is_intact(),
             };
             self.log.lay(run, self.space);
             if run.lost {
@@ -177,11 +190,11 @@ impl<'a> Replay<'a> {
             };
             let entry = &placed.record.entry;
             let item = SingleRecord {
-                location: placed.location,
+                location: placed.location(),
                 order: entry.order,
                 first: if single == SingleKind::Base { entry.first } else { 0 },
                 flags: entry.flags,
-                lost: !placed.record.intact,
+                lost: !placed.record.is_intact(),
             };
             self.log.set_single(single, Some(item), self.space);
             if item.lost {
@@ -193,10 +206,7 @@ impl<'a> Replay<'a> {
 
     fn finish(mut self, broken: bool, previous: u64) -> ReplayedGroup {
         let mut missed = self.set_singles();
-        let payload = |single: SingleKind| {
-            let placed = self.singles[single as usize]?;
-            placed.record.intact.then(|| placed.record.payload.clone())
-        };
+        let payload = |single: SingleKind| self.singles[single as usize]?.record.payload().cloned();
         let birth = payload(SingleKind::Birth);
         let mark = self.singles[SingleKind::Suspect as usize].map(|it| it.record.entry.flags);
         let was_suspect = mark.is_some_and(|flags| flags & FLAG_LIFTED == 0);
@@ -207,7 +217,7 @@ impl<'a> Replay<'a> {
 
         let lost_runs: HashSet<(u64, u32)> =
             self.log.runs().iter().filter(|run| run.lost).map(|run| key(&run.location)).collect();
-        let counts = |placed: &&&PlacedRecord| lost_runs.contains(&key(&placed.location));
+        let counts = |placed: &&&PlacedRecord<'_>| lost_runs.contains(&key(&placed.location()));
         missed.extend(self.lost.iter().filter(counts).map(|placed| placed.sequence));
         let has_hole = self.cut_at_hole();
         let is_damaged = broken || has_hole || birth.is_none() || !missed.is_empty();
@@ -254,16 +264,18 @@ impl<'a> Replay<'a> {
 }
 
 /// Fills in the group's `term_starts` from its live entries.
-pub(super) fn fill_terms(group: &mut ReplayedGroup, records: &[PlacedRecord]) {
-    let terms: HashMap<(u64, u32), &Terms> =
-        records.iter().map(|placed| (key(&placed.location), &placed.record.terms)).collect();
+pub(super) fn fill_terms(group: &mut ReplayedGroup, records: &[PlacedRecord<'_>]) {
+    let mut entries: Vec<_> =
+        records.iter().filter(|placed| placed.record.terms().next().is_some()).collect();
+    entries.sort_unstable_by_key(|placed| key(&placed.location()));
     let starts = &mut group.recovered.term_starts;
     for run in group.log.runs() {
-        let Some(terms) = terms.get(&key(&run.location)) else {
+        let found = entries.binary_search_by_key(&key(&run.location), |it| key(&it.location()));
+        let Ok(at) = found else {
             continue;
         };
         let mut current = None;
-        for (start, term) in terms.iter().filter(|(start, _)| *start <= run.last) {
+        for (start, term) in entries[at].record.terms().filter(|(start, _)| *start <= run.last) {
             if start <= run.first {
                 current = Some((run.first, term));
                 continue;

@@ -17,29 +17,45 @@ use crate::journal::options::BLOCK_BYTES;
 /// A record that the scan found in the directory of its batch.
 pub(super) struct ScannedRecord {
     pub entry: DirectoryEntry,
-    /// The payload matches its CRC.
-    pub intact: bool,
-    /// The payload. Empty for entries, whose bytes stay on disk, and for lost records.
-    pub payload: Bytes,
+    content: Content,
+}
+
+// Recovery holds all records of the journal at once, which may be millions.
+const _: () = assert!(size_of::<ScannedRecord>() <= 64);
+
+/// What recovery keeps of a payload. The bytes of entries stay on disk, and the rare cases are boxed.
+enum Content {
+    Damaged,
+    /// The term of all entries.
+    Term(u64),
     /// (index, term) of the first entry of each run of equal terms.
-    pub terms: Terms,
+    #[expect(clippy::box_collection, reason = "a thin pointer keeps every record small")]
+    Terms(Box<Vec<(u64, u64)>>),
+    Payload(Box<Bytes>),
 }
 
-/// Terms of a record's entries; nearly always one.
-#[derive(Default)]
-pub(super) struct Terms {
-    first: Option<(u64, u64)>,
-    later: Vec<(u64, u64)>,
-}
+impl ScannedRecord {
+    /// True if the payload matches its CRC, and is well formed.
+    pub(super) fn is_intact(&self) -> bool {
+        !matches!(self.content, Content::Damaged)
+    }
 
-impl Terms {
-    fn new(starts: &[(u64, u64)]) -> Terms {
-        Terms { first: starts.first().copied(), later: starts.iter().skip(1).copied().collect() }
+    /// The payload of an intact record without entries.
+    pub(super) fn payload(&self) -> Option<&Bytes> {
+        match &self.content {
+            Content::Payload(payload) => Some(payload),
+            _ => None,
+        }
     }
 
     /// Yields (index, term) of the first entry of each run of equal terms, in ascending order.
-    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, u64)> + '_ {
-        self.first.iter().chain(&self.later).copied()
+    pub(super) fn terms(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        let (only, several): (_, &[_]) = match &self.content {
+            Content::Term(term) => (Some((self.entry.first, *term)), &[]),
+            Content::Terms(starts) => (None, starts),
+            Content::Damaged | Content::Payload(_) => (None, &[]),
+        };
+        only.into_iter().chain(several.iter().copied())
     }
 }
 
@@ -55,7 +71,7 @@ pub(super) struct ScannedBatch {
 impl ScannedBatch {
     /// True if all records are intact.
     pub(super) fn is_whole(&self) -> bool {
-        self.records.as_ref().is_some_and(|records| records.iter().all(|record| record.intact))
+        self.records.as_ref().is_some_and(|records| records.iter().all(ScannedRecord::is_intact))
     }
 }
 
@@ -174,21 +190,23 @@ fn read_batch(header: Header, has_head: bool, content: &[u8]) -> ScannedBatch {
 fn read_record(header: &Header, entry: DirectoryEntry, batch: &[u8]) -> ScannedRecord {
     let start = header.body_start() + entry.offset as usize;
     let payload = &batch[start..start + entry.length as usize];
-    let is_entries = entry.kind == Kind::Entries;
     let intact = crc32c::crc32c(payload) == entry.crc
         && match entry.kind {
             Kind::Entries => is_well_formed(payload, entry.count),
             Kind::Base => payload.len() == 8,
             _ => true,
         };
-    let terms = if intact && is_entries {
-        Terms::new(&term_starts(payload, entry.count, entry.first))
+    let content = if !intact {
+        Content::Damaged
+    } else if entry.kind == Kind::Entries {
+        match &term_starts(payload, entry.count, entry.first)[..] {
+            [(_, term)] => Content::Term(*term),
+            starts => Content::Terms(Box::new(starts.to_vec())),
+        }
     } else {
-        Terms::default()
+        Content::Payload(Box::new(Bytes::copy_from_slice(payload)))
     };
-    let payload =
-        if intact && !is_entries { Bytes::copy_from_slice(payload) } else { Bytes::new() };
-    ScannedRecord { entry, intact, payload, terms }
+    ScannedRecord { entry, content }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ async fn a_small_node_retains_few_single_writes_although_their_bytes_would_fit()
     for _ in 0..8_000 {
         db.put("key", vec![b'v'; 1_000]).await.unwrap();
     }
-    // A follower keeps a quarter of 16,384 records, and compacts 1,024 at a time.
+    // A follower keeps at most a quarter of about 18,000 records, and compacts 1,024 at a time.
     eventually_async("no node retains more than 6,000 writes", async || {
         let families = db.registry().gather();
         let logs = families.iter().find(|it| it.name() == "flotilla_journal_live_bytes").unwrap();

@@ -68,12 +68,13 @@ impl std::ops::Add for LaneLoad {
 }
 
 /// Sizes below this share the first class.
-const FIRST_CLASS_BYTES: u64 = 64 << 10;
-/// Number of size classes for logs. The last begins at 16 TiB.
-const CLASSES: usize = 30;
+const FIRST_CLASS_BYTES: u64 = 1 << 10;
+/// Number of size classes for logs. The last begins at 1 TiB.
+const CLASSES: usize = 32;
 
-/// Records that each group may have beyond the node's limit: its vote and the like, and a few entries.
-const RECORDS_PER_GROUP: u64 = 16;
+/// Records that each group may have beyond the node's limit. A replica waits for as many entries before it compacts
+/// them, so the logs of many slow shards would otherwise displace those of busy ones.
+const RECORDS_PER_GROUP: u64 = 1_024;
 
 /// Sizes of logs, by class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -176,11 +177,15 @@ mod tests {
     #[test]
     fn a_limit_of_records_binds_only_when_the_journal_has_more() {
         let budget = |log, records, bytes| {
-            sizes(&[log]).bytes_of_records(1_000 - RECORDS_PER_GROUP, records, bytes)
+            sizes(&[log]).bytes_of_records(10_000 - RECORDS_PER_GROUP, records, bytes)
         };
-        assert_eq!(budget(200_000, 2_000, 200_000), 100_000);
-        assert_eq!(budget(80_000, 2_000, 200_000), 100_000, "a compaction is not written yet");
-        assert_eq!(budget(9_000_000, 500, 50_000), 18_000_000, "a large entry is not written yet");
+        assert_eq!(budget(200_000, 20_000, 200_000), 100_000);
+        assert_eq!(budget(80_000, 20_000, 200_000), 100_000, "a compaction is not written yet");
+        assert_eq!(
+            budget(9_000_000, 5_000, 50_000),
+            18_000_000,
+            "a large entry is not written yet"
+        );
         assert_eq!(budget(100, 0, 0), u64::MAX);
         assert_eq!(sizes(&[100]).bytes_of_records(u64::MAX, 1, 100), u64::MAX);
     }
@@ -195,6 +200,13 @@ mod tests {
         assert_eq!(sizes(&logs).limit_bytes(2 << 30), u64::MAX, "all fit");
         assert_eq!(sizes(&[]).limit_bytes(0), u64::MAX);
         assert_eq!(sizes(&[1, 1 << 40]).limit_bytes(0), 0);
+    }
+
+    #[test]
+    fn idle_shards_leave_a_small_budget_to_the_busy_one() {
+        let mut logs = vec![100; 1_000];
+        logs.push(50 << 20);
+        assert!(sizes(&logs).limit_bytes(40 << 20) > 39 << 20);
     }
 
     proptest! {

@@ -319,8 +319,9 @@ impl Builder {
     /// Sets how much log a node keeps for followers that lag behind, over all its shards. Followers that
     /// need older entries get a snapshot. Default: 1 GiB.
     ///
-    /// The log's index is in memory, so a node keeps at most one batch of writes for each 256 of
-    /// [`cache_bytes`](Builder::cache_bytes).
+    /// The log's index is in memory, so a node also keeps only about 4,000 batches of writes for each MiB
+    /// of [`cache_bytes`](Builder::cache_bytes), which [`memory_bytes`](Builder::memory_bytes) lowers, and
+    /// 1,000 for each shard.
     pub fn log_retain_bytes(mut self, bytes: u64) -> Builder {
         self.options.log_retain_bytes = bytes;
         self

@@ -139,9 +139,7 @@ impl World {
     /// Gives a running survivor the node list, so that its recovery also queries nodes on which the
     /// survivor knows of no replica.
     pub(crate) fn send_node_list_to_survivor(&mut self, at: usize) {
-        let (Some(_), Some(life)) = (self.loss_during_faults(), &self.nodes[at].life) else {
-            return;
-        };
+        let (Some(loss), Some(life)) = (&self.quorum_loss, &self.nodes[at].life) else { return };
         let listed = |is_lost| ListedNode {
             incarnation: 1,
             address: String::new(),
@@ -150,8 +148,10 @@ impl World {
         };
         let nodes = self.nodes.iter().map(|node| (name(node.at), listed(node.is_lost))).collect();
         life.router.cluster().receive_nodes(NodeList { version: 1, nodes, copies: None });
-        life.router.set_aside_with(Arc::new(SetAsideKeys(self.lasting.set_aside.clone())));
-        self.examine_copies();
+        if loss.harsh.is_some() {
+            life.router.set_aside_with(Arc::new(SetAsideKeys(self.lasting.set_aside.clone())));
+            self.examine_copies();
+        }
     }
 
     /// Reports the surviving replicas to the judges. Returns false once the time for that is over.

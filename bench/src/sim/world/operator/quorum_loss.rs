@@ -116,6 +116,7 @@ impl World {
         self.sim.count("worst days");
         self.sim.add("groups without a majority", versions.len() as u64);
         self.lose(lost, versions, None);
+        (0..self.nodes.len()).for_each(|at| self.send_node_list_to_survivor(at));
         for client in 0..self.clients.len() {
             self.sim.after(Duration::ZERO, SimEvent::Client(client));
         }
@@ -293,11 +294,6 @@ async fn recover(router: Router, lost: BTreeSet<NodeId>) -> Result<bool, ForcedR
     let deadline = router.environment().now() + PATIENCE;
     let remains = router.prepare_recovery(&lost, deadline).await?;
     router.go_on(&remains, |group| group == META_GROUP, deadline).await?;
-    // Simulated nodes have no node list, so a router asks only the nodes of the shards that it
-    // knows. A replica always survives, so the operator retries through any node.
-    if remains.plan.dead().any(|(_, shard)| shard.copies.is_empty()) {
-        return Err(ForcedRecoveryError::Changed);
-    }
     let remains = router.prepare_recovery(&lost, deadline).await?;
     router.recover_shards(&remains, false, deadline).await.map(|_| true)
 }

@@ -140,6 +140,10 @@ impl World {
     /// survivor knows of no replica.
     pub(crate) fn send_node_list_to_survivor(&mut self, at: usize) {
         let (Some(loss), Some(life)) = (&self.quorum_loss, &self.nodes[at].life) else { return };
+        // A recovery concludes from a node list that there is a meta group.
+        if loss.harsh.is_none() && !self.groups().contains(&META_GROUP) {
+            return;
+        }
         let listed = |is_lost| ListedNode {
             incarnation: 1,
             address: String::new(),

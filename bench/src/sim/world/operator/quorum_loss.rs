@@ -294,6 +294,11 @@ async fn recover(router: Router, lost: BTreeSet<NodeId>) -> Result<bool, ForcedR
     let deadline = router.environment().now() + PATIENCE;
     let remains = router.prepare_recovery(&lost, deadline).await?;
     router.go_on(&remains, |group| group == META_GROUP, deadline).await?;
+    // A run without a meta group has no node list, so a router asks only the nodes of the shards
+    // that it knows. A replica always survives, so the operator retries through any node.
+    if remains.plan.dead().any(|(_, shard)| shard.copies.is_empty()) {
+        return Err(ForcedRecoveryError::Changed);
+    }
     let remains = router.prepare_recovery(&lost, deadline).await?;
     router.recover_shards(&remains, false, deadline).await.map(|_| true)
 }

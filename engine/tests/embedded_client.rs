@@ -263,21 +263,21 @@ async fn requests_go_to_their_leaders_in_one_hop() {
     let sent = || metric(&db, "flotilla_router_forwarded_total");
     let passed_on =
         || nodes.iter().map(|node| metric(node, "flotilla_router_forwarded_total")).sum::<u64>();
+    let served = || nodes.iter().map(|node| metric(node, "flotilla_router_served_forwards_total"));
     // A round during which leaders change may need more attempts. The few requests that nodes
     // forward on their own concern the meta group.
     eventually_async("a round needs one attempt for each request", async || {
         let (before, passed_before) = (sent(), passed_on());
+        let served_before: Vec<u64> = served().collect();
         for key in ["a", "k", "t"].repeat(20) {
             db.put(key, "value").await.unwrap();
         }
         sent() - before == 60
             && passed_on() - passed_before < 20
+            && served().zip(served_before).all(|(now, before)| now - before >= 20)
             && nodes.iter().all(|node| node.status().shards_led() == 1)
     })
     .await;
-    for node in &nodes {
-        assert!(metric(node, "flotilla_router_served_forwards_total") >= 20);
-    }
     shut_down(nodes.into_iter().chain([db])).await;
 }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes the figures of docs/performance.md from the current commit. It takes about an hour on an otherwise idle machine.
+# Makes the figures of docs/performance.md from the current commit. It takes about 75 minutes on two idle cores.
 #
 #   bench/performance.sh DIR [PART...]
 #
@@ -15,6 +15,9 @@
 #
 # The default is all of them. A part that fails does not keep the next one from running. Servers are built as the README
 # installs them, and embedded engines are part of a release build of flotilla-bench.
+#
+# It needs a checkout without changes, python3, redis-server, redis-benchmark and etcd. The published figures are of etcd 3.6,
+# while Debian 12 has 3.4. The parts that need root use cgroups: see docs/contributing/benchmarking.md.
 set -euo pipefail
 
 all=(size rivals collections embedded nodes shards)
@@ -76,6 +79,7 @@ describe_machine() {
     show flotilla-bench probe-disk "$TMPDIR"
 }
 
+case ${1:-} in -h | --help) exec sed -n '2,/^set /s/^# \?//p' "$0" ;; esac
 [ -d "${1:-}" ] || fail "usage: bench/performance.sh DIR [PART...], with an existing folder, and parts from: ${all[*]}"
 directory=$(realpath "$1")
 shift

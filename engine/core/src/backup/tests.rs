@@ -1,5 +1,5 @@
 //! Randomized tests: after any history of writes, deletes, interrupted backups and damaged files, a
-//! backup has exactly the rows of its backup point.
+//! backup has exactly the rows of its backup point. One more test checks when its bytes reach the disk.
 
 use super::{
     BackupError, BackupOptions, PinnedChunk, RestoreOptions, Source, SourceShard, restore_from,
@@ -320,4 +320,42 @@ fn a_damaged_backup_does_not_prevent_the_next_one() {
     let next = back_up(2).unwrap();
     assert_eq!(next.info.unwrap().base, None);
     assert!(newest(folder.path()) == cluster.rows());
+}
+
+/// The bytes that this thread has removed from the page cache before their writeback began.
+#[cfg(target_os = "linux")]
+fn cancelled_write_bytes() -> Option<u64> {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("cancelled_write_bytes: ")?.parse().ok())
+}
+
+/// File systems without writeback, such as tmpfs, cannot fail this test.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_backup_leaves_little_to_its_final_sync() {
+    const MEBIBYTES: u64 = 24;
+    let Some(cancelled_before) = cancelled_write_bytes() else {
+        return println!("skipped: this kernel does not count IO");
+    };
+    let (mut cluster, mut dice) = (Cluster::new(), Dice(0));
+    // LZ4 finds repetitions only within 64 KiB.
+    let value: Bytes = (0..1 << 20).map(|_| dice.roll(256) as u8).collect();
+    for key in (0..MEBIBYTES).map(key) {
+        let put = RowChange::Put { key, value: value.clone(), flags: 0, expires_at_ms: None };
+        cluster.shards[0].apply(vec![put]);
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let (mut source, mut written) = (cluster.source(1, 1 << 20, u64::MAX), None);
+    create(&mut source, folder.path(), BackupOptions::default(), &mut |progress| {
+        if progress.keys == MEBIBYTES && written.is_none() {
+            // Truncating the file makes the kernel count its dirty pages.
+            let path = folder.path().join("unfinished.partial");
+            let file = std::fs::File::options().write(true).open(path).unwrap();
+            written = Some(file.metadata().unwrap().len());
+            file.set_len(0).unwrap();
+        }
+    })
+    .unwrap();
+    let (written, dirty) = (written.unwrap(), cancelled_write_bytes().unwrap() - cancelled_before);
+    assert!(written > 20 << 20 && dirty < written / 2, "{dirty} of {written} bytes were dirty");
 }

@@ -10,7 +10,7 @@ use super::layers::{Input, Layers};
 use super::source::Source;
 use super::write::{BaseBackup, Progress, write};
 use super::{BackupError, BackupInfo};
-use flotilla_storage::fs::{FileSystem, RealFs, rename_durably};
+use flotilla_storage::fs::{FileSystem, RealFs, WriteBehind, rename_durably};
 use std::ffi::OsString;
 use std::fs::{File, TryLockError};
 use std::io::{BufWriter, ErrorKind, Seek};
@@ -129,7 +129,7 @@ fn write_file(
     file.set_len(0)?;
     let mut file = file;
     file.rewind()?;
-    let mut out = BufWriter::with_capacity(WRITE_BYTES, file);
+    let mut out = BufWriter::with_capacity(WRITE_BYTES, WriteBehind::new(file));
     let info = match options.is_encrypted {
         true => {
             let mut encrypted = Encrypted::new(&mut out)?;

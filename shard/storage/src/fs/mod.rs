@@ -16,6 +16,7 @@
 //! | `sectors` | reading around bad sectors |
 //! | `disk_wait` | how long a thread has waited for reads |
 //! | `watched` | open files that another program has deleted or replaced |
+//! | `write_behind` | large output files that must not reach the disk in one burst |
 //! | `database`, `overlay` | redb's access to a file; changes that stay in memory |
 //!
 //! What is absent: caching, retries, formats.
@@ -28,6 +29,7 @@ mod overlay;
 mod real;
 mod sectors;
 mod watched;
+mod write_behind;
 
 use std::io;
 use std::path::Path;
@@ -48,6 +50,8 @@ pub use real::{RealFs, free_bytes};
 pub(crate) use sectors::open_with_durable_header;
 #[doc(hidden)]
 pub use watched::{WatchedFolder, is_displaced};
+#[doc(hidden)]
+pub use write_behind::WriteBehind;
 
 /// A file system, real or simulated.
 pub trait FileSystem: Send + Sync + 'static {

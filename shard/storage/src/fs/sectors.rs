@@ -112,7 +112,7 @@ pub(super) fn advise(file: &File, start: u64, len: u64, advice: Advice) {
         Advice::Normal => rustix::fs::Advice::Normal,
         Advice::Random => rustix::fs::Advice::Random,
         Advice::WillNeed => rustix::fs::Advice::WillNeed,
-        Advice::DontNeed => rustix::fs::Advice::DontNeed,
+        Advice::DontNeed | Advice::WriteBack => rustix::fs::Advice::DontNeed,
     };
     if let Err(error) = rustix::fs::fadvise(file, start, std::num::NonZero::new(len), advice)
         && is_needed
@@ -131,6 +131,8 @@ pub(super) enum Advice {
     Random,
     WillNeed,
     DontNeed,
+    /// `DontNeed` as a mere optimization, whose failure is not reported.
+    WriteBack,
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use flotilla::backup::Encrypted;
 use flotilla::server::process::{Failure, complain};
 use flotilla::server::resp::{DATABASES, split_stored_key, stored_key};
 use flotilla::splits::{escape_key, parse_key};
-use flotilla_storage::fs::{FileSystem, RealFs, rename_durably};
+use flotilla_storage::fs::{FileSystem, RealFs, WriteBehind, rename_durably};
 use indicatif::ProgressBar;
 use tempfile::NamedTempFile;
 
@@ -103,7 +103,7 @@ fn export_stream(args: &ExportArgs, file: &Path, range: &KeyRange) -> Result<Opt
         Err(ExportError::Write(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(None),
         Err(ExportError::Write(error)) => Err(unwritten(place, &error)),
         Err(ExportError::Node(failure)) => Err(failure),
-        Ok((count, _)) => Ok(Some(count)),
+        Ok(count) => Ok(Some(count)),
     }
 }
 
@@ -138,8 +138,8 @@ fn export_file(args: &ExportArgs, file: &Path, range: &KeyRange) -> Result<u64, 
         .suffix(".partial")
         .tempfile_in(folder)
         .map_err(|error| failed(&error))?;
-    let (count, beside) = match write_rows(args, range, beside, true) {
-        Ok(done) => done,
+    let count = match write_rows(args, range, WriteBehind::new(beside.as_file()), true) {
+        Ok(count) => count,
         Err(ExportError::Write(error)) => return Err(failed(&error)),
         Err(ExportError::Node(failure)) => return Err(failure),
     };
@@ -185,13 +185,13 @@ impl From<io::Error> for ExportError {
     }
 }
 
-/// Exports the keys in `range` of each database. Returns their number and the writer.
-fn write_rows<W: Write>(
+/// Exports the keys in `range` of each database. Returns their number.
+fn write_rows(
     args: &ExportArgs,
     range: &KeyRange,
-    mut out: W,
+    mut out: impl Write,
     is_visible: bool,
-) -> Result<(u64, W), ExportError> {
+) -> Result<u64, ExportError> {
     let bar = progress(is_visible);
     match args.secret.apply()? {
         true => {
@@ -202,7 +202,7 @@ fn write_rows<W: Write>(
         false => write_databases(args, range, &mut out, &bar)?,
     }
     bar.finish_and_clear();
-    Ok((bar.position(), out))
+    Ok(bar.position())
 }
 
 fn write_databases(

@@ -141,8 +141,9 @@ fn walk(folder: &Path, visit: &mut impl FnMut(&Path)) {
     paths.sort();
     for path in paths {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
-        // Recognize Cargo's output by its tag file, because a module may also be called `target`.
-        let built = path.join("CACHEDIR.TAG").exists();
+        // A module may also be called `target`. Cargo tags its output only if it has created the folder itself.
+        let built = path.join("CACHEDIR.TAG").exists()
+            || (path.ends_with("target") && folder.join("Cargo.toml").exists());
         if built || matches!(name.as_deref(), Some(".git") | None) {
             continue;
         }

@@ -3,9 +3,9 @@
 //! all others. The test takes a sample, because each byte needs up to three starts of an engine;
 //! `FLIPS=all` tests every meaningful byte.
 
-use crate::kit::{REQUEST_TIMEOUT, builder_in};
+use crate::kit::{REQUEST_TIMEOUT, builder_in, eventually_async};
 use bytes::Bytes;
-use flotilla::{Builder, Error};
+use flotilla::{Builder, Error, LeaderPreference};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -18,11 +18,15 @@ const BOUNDARIES: [&str; 2] = ["k-the-lower-boundary", "t-the-upper-boundary"];
 /// Approximate number of bytes that are damaged in a normal run.
 const SAMPLE: usize = 24;
 
+/// The node's zone. The preference for it is a row of the meta group.
+const ZONE: &str = "the-preferred-zone";
+
 type Rows = BTreeMap<&'static str, Option<&'static str>>;
 
 fn builder(directory: &Path) -> Builder {
     builder_in(directory)
         .split_at(BOUNDARIES)
+        .zone(ZONE)
         .segment_bytes(12 << 20)
         .disk_reserve_bytes(1 << 20)
         .checkpoint_age(Duration::from_secs(3600))
@@ -88,6 +92,11 @@ async fn written() -> TempDir {
             }
         }
     }
+    // Whether the meta group has begun by now would otherwise depend on the machine's speed.
+    eventually_async("the meta group stores a row", async || {
+        db.prefer_leaders(LeaderPreference::Zone(ZONE.to_owned())).await
+    })
+    .await;
     db.put("z-not-proven", "proves what came before").await.unwrap();
     copy(live.path(), dead.path());
     db.shutdown().await.unwrap();
@@ -102,6 +111,17 @@ fn segment(directory: &Path) -> PathBuf {
         .filter(|path| path.extension().is_some_and(|ending| ending == "segment"))
         .min()
         .unwrap()
+}
+
+/// A copy of a data directory in which the journal's byte `at` is changed.
+fn damaged_copy(directory: &Path, at: usize) -> TempDir {
+    let damaged = tempfile::tempdir().unwrap();
+    copy(directory, damaged.path());
+    let path = segment(damaged.path());
+    let mut content = fs::read(&path).unwrap();
+    content[at] ^= 0x10;
+    fs::write(&path, content).unwrap();
+    damaged
 }
 
 /// Starts an engine without other replicas and reads all keys. Shards in `lost` may return earlier
@@ -132,7 +152,7 @@ async fn look(build: Builder, lost: &[usize], place: &str) {
     db.shutdown().await.unwrap();
 }
 
-/// The numbers of the shards that an error names.
+/// The numbers of the shards with keys that an error names.
 fn named(losses: &[String], place: &str) -> Vec<usize> {
     let number = |loss: &String| match (loss.contains(BOUNDARIES[0]), loss.contains(BOUNDARIES[1]))
     {
@@ -141,7 +161,7 @@ fn named(losses: &[String], place: &str) -> Vec<usize> {
         (false, true) => 2,
         (false, false) => panic!("{place}: which shard is that? {loss}"),
     };
-    losses.iter().map(number).collect()
+    losses.iter().filter(|loss| !loss.contains("the meta group")).map(number).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -155,12 +175,7 @@ async fn a_damaged_byte_harms_only_shards_that_are_named() {
     let (mut whole, mut harmed) = (0, 0);
     for at in places.iter().step_by(step) {
         let place = format!("byte {at}");
-        let damaged = tempfile::tempdir().unwrap();
-        copy(pristine.path(), damaged.path());
-        let path = segment(damaged.path());
-        let mut content = fs::read(&path).unwrap();
-        content[*at] ^= 0x10;
-        fs::write(&path, content).unwrap();
+        let damaged = damaged_copy(pristine.path(), *at);
         let lost = match builder(damaged.path()).start().await {
             Ok(db) => {
                 for (key, value) in last() {
@@ -182,4 +197,17 @@ async fn a_damaged_byte_harms_only_shards_that_are_named() {
     }
     println!("{whole} starts with everything, {harmed} with losses that were named");
     assert!(whole > 0 && harmed > 0, "{whole} whole, {harmed} harmed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_loss_in_the_meta_group_names_no_keys_and_harms_none() {
+    let pristine = written().await;
+    let content = fs::read(segment(pristine.path())).unwrap();
+    let at = content.windows(ZONE.len()).rposition(|bytes| bytes == ZONE.as_bytes()).unwrap();
+    let damaged = damaged_copy(pristine.path(), at);
+    let Err(Error::DataLost { losses }) = builder(damaged.path()).start().await else {
+        panic!("the loss was not reported");
+    };
+    assert!(matches!(&losses[..], [loss] if loss.contains("has no keys")), "{losses:?}");
+    look(builder(damaged.path()).accept_data_loss(true), &[], "the meta group").await;
 }

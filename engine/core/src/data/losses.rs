@@ -8,7 +8,7 @@
 use crate::data::lists;
 use crate::error::Error;
 use crate::splits::escape_range;
-use flotilla_shard::{Descriptor, GroupId};
+use flotilla_shard::{Descriptor, GroupId, META_GROUP};
 use flotilla_storage::fs::{RealFs, replace_file};
 use flotilla_storage::journal::RecoveredGroup;
 use std::collections::{BTreeMap, BTreeSet};
@@ -125,6 +125,8 @@ fn words(shard: &Descriptor, problem: &str, group: Option<&RecoveredGroup>) -> S
         _ => "; of its log nothing is left".to_owned(),
     };
     let keys = match shard.range.is_empty() {
+        // Its range is the whole key space, which would read as a loss of all data.
+        _ if shard.group == META_GROUP => "the meta group, which has no keys".to_owned(),
         true => "keys from a split".to_owned(),
         false => format!("keys from {}", escape_range(&shard.range)),
     };

@@ -14,7 +14,8 @@ fn peak_mib() -> u64 {
         let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
         line.trim().strip_suffix(" kB").unwrap().parse::<u64>().unwrap()
     };
-    (kib("VmHWM:") - kib("RssFile:")) >> 10
+    // Code counts as shared memory if the program lies on tmpfs.
+    (kib("VmHWM:") - kib("RssFile:") - kib("RssShmem:")) >> 10
 }
 
 /// Fills memtables, caches and the history of a watch that is never polled.

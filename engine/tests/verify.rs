@@ -374,13 +374,17 @@ async fn order<T: Send + 'static>(
 async fn a_repeated_order_does_not_discard_the_rebuilt_rows() {
     let cluster = filled(3).await;
     let nodes = cluster.start_all(|it| it.balance_leaders(false)).await;
-    lead(&nodes, 1).await;
     assert_clean(&nodes[0].verify().await.unwrap());
-    let slice = Slice { id: 7, after: None, bytes_max: 1 };
-    let proposal = order(&nodes[0], |tell| ComparisonOrder::Propose(slice, tell)).await;
-    let Proposal::Accepted { index: Some(index), shard, .. } = proposal else {
-        panic!("{proposal:?}")
-    };
+    // An election may come between the transfer and the proposal.
+    let (index, shard) = eventually_async("the leader proposes", async || {
+        lead(&nodes, 1).await;
+        let slice = Slice { id: 7, after: None, bytes_max: 1 };
+        match order(&nodes[0], |tell| ComparisonOrder::Propose(slice, tell)).await {
+            Proposal::Accepted { index: Some(index), shard, .. } => Ok((index, shard)),
+            proposal => Err(proposal),
+        }
+    })
+    .await;
     let sum = SumId { replica: shard.members.on(NodeId(3)).unwrap(), id: 7, index };
     let conf_version = shard.descriptor.epoch.conf_version;
     let pin = |tell| ComparisonOrder::Pin { sum, conf_version, tell };

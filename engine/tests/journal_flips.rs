@@ -113,6 +113,10 @@ fn segment(directory: &Path) -> PathBuf {
         .unwrap()
 }
 
+fn last_place_of(text: &str, content: &[u8]) -> usize {
+    content.windows(text.len()).rposition(|bytes| bytes == text.as_bytes()).unwrap()
+}
+
 /// A copy of a data directory in which the journal's byte `at` is changed.
 fn damaged_copy(directory: &Path, at: usize) -> TempDir {
     let damaged = tempfile::tempdir().unwrap();
@@ -173,9 +177,10 @@ async fn a_damaged_byte_harms_only_shards_that_are_named() {
     let is_complete = std::env::var_os("FLIPS").is_some_and(|flips| flips == "all");
     let step = if is_complete { 1 } else { places.len() / SAMPLE };
     let (mut whole, mut harmed) = (0, 0);
-    for at in places.iter().step_by(step) {
+    // A sample might miss all values.
+    for at in places.into_iter().step_by(step).chain([last_place_of("third of z", &content)]) {
         let place = format!("byte {at}");
-        let damaged = damaged_copy(pristine.path(), *at);
+        let damaged = damaged_copy(pristine.path(), at);
         let lost = match builder(damaged.path()).start().await {
             Ok(db) => {
                 for (key, value) in last() {
@@ -190,7 +195,7 @@ async fn a_damaged_byte_harms_only_shards_that_are_named() {
             Err(Error::DataLost { losses }) => named(&losses, &place),
             Err(error) => panic!("{place}: {error}"),
         };
-        harmed += 1;
+        harmed += usize::from(!lost.is_empty());
         for accept in [true, false] {
             look(builder(damaged.path()).accept_data_loss(accept), &lost, &place).await;
         }
@@ -203,8 +208,7 @@ async fn a_damaged_byte_harms_only_shards_that_are_named() {
 async fn a_loss_in_the_meta_group_names_no_keys_and_harms_none() {
     let pristine = written().await;
     let content = fs::read(segment(pristine.path())).unwrap();
-    let at = content.windows(ZONE.len()).rposition(|bytes| bytes == ZONE.as_bytes()).unwrap();
-    let damaged = damaged_copy(pristine.path(), at);
+    let damaged = damaged_copy(pristine.path(), last_place_of(ZONE, &content));
     let Err(Error::DataLost { losses }) = builder(damaged.path()).start().await else {
         panic!("the loss was not reported");
     };

@@ -6,19 +6,22 @@ use std::io::{self, Read, Write};
 
 use flotilla::{Engine, Replicated, StateMachine};
 
-use super::step::{Client, Problem, VALUE_BYTES};
+use super::step::{Client, Problem};
 use crate::cluster::Cluster;
 
 const NAME: &str = "soak";
 /// One in so many steps opens a new copy.
 const STEPS_PER_COPY: u64 = 200;
+/// The machine watches its log. With shorter commands, the shard's history of changes would still be filling up in the
+/// second round, which looks like a leak.
+const COMMAND_BYTES: usize = 8 << 10;
 
 struct Counter(u64);
 
 impl StateMachine for Counter {
     type Command = String;
     type Output = u64;
-    const SNAPSHOT_AFTER_BYTES: u64 = 256 << 10;
+    const SNAPSHOT_AFTER_BYTES: u64 = 2 << 20;
 
     fn apply(&mut self, _index: u64, _command: String) -> u64 {
         self.0 += 1;
@@ -54,7 +57,7 @@ impl Machine {
     }
 
     async fn execute(&mut self) -> Result<u64, flotilla::Error> {
-        let result = self.copy.execute(&"c".repeat(VALUE_BYTES)).await;
+        let result = self.copy.execute(&"c".repeat(COMMAND_BYTES)).await;
         self.certain += u64::from(matches!(result, Ok(_) | Err(flotilla::Error::Skipped { .. })));
         self.possible +=
             u64::from(result.as_ref().err().is_none_or(flotilla::Error::maybe_committed));

@@ -1,7 +1,10 @@
 //! Watches deliver each change once and in order, across restarts, splits, merges and leader
 //! changes, or end with a clear error.
 
-use crate::kit::{TestCluster, builder_in, shut_down, start_engine, temporary_builder};
+use crate::kit::{
+    TestCluster, builder_in, eventually_async, metric_sum, shut_down, start_engine, such_that,
+    temporary_builder,
+};
 use flotilla::{
     Change, Engine, Error, KeyRange, PutOptions, Role, Watch, WatchPosition, WriteBatch,
 };
@@ -195,6 +198,28 @@ async fn the_next_leader_goes_on_where_the_last_one_has_ended() {
     follow(&mut resumed, &mut seen, ROUNDS * 3 / 2).await;
     assert_eq!(seen, last);
     shut_down(nodes).await;
+}
+
+#[tokio::test]
+async fn one_shard_may_take_the_history_of_all_lanes_but_no_more() {
+    let db = start_engine(temporary_builder().lanes(8).memory_bytes(96 << 20)).await;
+    let mut watch = db.watch(..).await.unwrap();
+    let write = async |count: u8| {
+        for _ in 0..count {
+            db.put("large", vec![7; 1_000_000]).await.unwrap();
+        }
+    };
+    write(5).await;
+    for _ in 0..5 {
+        assert!(matches!(watch.next().await, Some(Ok(Change::Put(_)))));
+    }
+    write(5).await;
+    eventually_async("a sixteenth of the memory holds six changes", async || {
+        let bytes = metric_sum(&db, "flotilla_shard_watch_history_bytes");
+        such_that(bytes, |bytes| (6e6..6.1e6).contains(bytes))
+    })
+    .await;
+    db.shutdown().await.unwrap();
 }
 
 #[tokio::test]

@@ -7,7 +7,9 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::kit::large_shard::{SETTINGS, await_store, load};
-use crate::kit::{Ended, Node, Process, eventually, flotilla, path_text, run, serve};
+use crate::kit::{
+    Client, Ended, Node, Process, eventually, flotilla, path_text, run, serve, such_that,
+};
 
 /// A mount namespace, whose commands run in a temporary directory.
 struct Mounts {
@@ -70,6 +72,27 @@ fn a_volume_that_reports_no_size_is_not_full() {
     let copied =
         mounts.run(&["backup", "create", "b", "--data-dir", "ram/data", "--copy-dir", "ram"]);
     assert_eq!(copied.code, Some(0), "{copied:?}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_client_that_tracks_keys_takes_a_sixteenth_of_a_small_machine() {
+    let mounts =
+        Mounts::new("echo 'MemTotal: 262144 kB' > meminfo; mount --bind meminfo /proc/meminfo");
+    let node = mounts.serve("data", &["--shards", "4"]);
+    node.await_ready();
+    let mut tracker = Client::connect_resp3(&node.resp);
+    tracker.check("CLIENT TRACKING ON BCAST PREFIX unwritten", "+OK\r\n");
+    // Each shard gets 8 MB of keys, which it could keep by itself.
+    for first in [1, 65, 129, 193].repeat(4) {
+        load(&node, &["MSET"], &[first; 2000], 1000);
+    }
+    eventually("the histories take 16 MiB", || {
+        let metrics = node.get("/metrics").text();
+        let name = "flotilla_shard_watch_history_bytes ";
+        let bytes = metrics.lines().find_map(|it| it.strip_prefix(name)?.parse::<u64>().ok());
+        such_that(bytes.unwrap(), |bytes| (15 << 20..17 << 20).contains(bytes))
+    });
 }
 
 #[test]

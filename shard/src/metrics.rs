@@ -80,6 +80,8 @@ pub struct ShardMetrics {
     pub swept_pages: IntCounter,
     /// Bytes of log that all replicas of the node keep in the journal.
     pub log_bytes: IntGauge,
+    /// Bytes of changes that all replicas of the node keep for watches.
+    pub(crate) watch_history_bytes: IntGauge,
     /// Shards whose writes wait for the store now.
     pub writes_stalled: IntGauge,
     /// Time during which writes of any shard have waited for the store.
@@ -204,6 +206,10 @@ impl ShardMetrics {
                 "flotilla_shard_log_bytes",
                 "Bytes of log that the replicas of this node keep in the journal.",
             ),
+            watch_history_bytes: gauge(
+                "flotilla_shard_watch_history_bytes",
+                "Memory in which the replicas of this node keep the latest changes of watched keys.",
+            ),
             writes_stalled: gauge(
                 "flotilla_shard_writes_stalled",
                 "Shards whose writes wait until the store has merged earlier ones.",
@@ -237,6 +243,7 @@ impl ShardMetrics {
         registry.register(Box::new(self.expired_keys.clone()))?;
         registry.register(Box::new(self.swept_pages.clone()))?;
         registry.register(Box::new(self.log_bytes.clone()))?;
+        registry.register(Box::new(self.watch_history_bytes.clone()))?;
         registry.register(Box::new(self.writes_stalled.clone()))?;
         registry.register(Box::new(self.writes_stalled_seconds.clone()))?;
         registry.register(Box::new(self.paused_seconds.clone()))?;

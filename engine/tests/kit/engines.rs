@@ -90,9 +90,16 @@ pub fn files(directory: &Path) -> Vec<std::path::PathBuf> {
     entries.flat_map(below).collect()
 }
 
-/// The sum of a counter over all its labels, or of the observations of a histogram.
+/// The sum of a counter or a gauge over all its labels, or of the observations of a histogram.
 pub fn metric_sum(db: &Engine, name: &str) -> f64 {
     let families = db.registry().gather();
     let series = families.iter().find(|it| it.name() == name).unwrap().get_metric().iter();
-    series.map(|it| it.get_counter().get_value() + it.get_histogram().get_sample_sum()).sum()
+    let values = series.flat_map(|it| {
+        [
+            it.get_counter().get_value(),
+            it.get_gauge().get_value(),
+            it.get_histogram().get_sample_sum(),
+        ]
+    });
+    values.sum()
 }

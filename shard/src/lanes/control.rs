@@ -124,7 +124,7 @@ impl Lanes {
     /// Lowers the memory that all replicas together use for the histories of watches. To be called
     /// before [`Lanes::open`].
     pub fn limit_watch_history(&self, bytes: u64) {
-        self.inner.shared.history_bytes_max.store(bytes, Relaxed);
+        self.inner.shared.history_usage.lower_limit(usize::try_from(bytes).unwrap_or(usize::MAX));
     }
 
     /// Limits the retained log to about this many records of the journal, whose index is in memory.

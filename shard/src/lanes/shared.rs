@@ -17,8 +17,8 @@ use crate::file_losses::FileLosses;
 use crate::lanes::lane::lifecycle::LifecycleEvents;
 use crate::metrics::ShardMetrics;
 use crate::process::clock;
-use crate::replica::OverdueTransaction;
 use crate::replica::effects::Conditions;
+use crate::replica::{HistoryUsage, OverdueTransaction};
 use crate::status::SharedStatus;
 use crate::throttle::{MemtableFill, Throttle, WriteAccount, full_bytes};
 use arc_swap::ArcSwap;
@@ -129,7 +129,7 @@ pub(crate) struct LanesShared {
     log_cache_bytes_max: AtomicU64,
     is_cache_over: AtomicBool,
     /// See [`Lanes::limit_watch_history`](super::Lanes::limit_watch_history).
-    pub(super) history_bytes_max: AtomicU64,
+    pub(super) history_usage: Arc<HistoryUsage>,
     /// See [`Lanes::limit_log_records`](super::Lanes::limit_log_records).
     pub(super) log_records_max: AtomicU64,
     /// True if this node runs on an old copy of its data, so that its replicas must not participate
@@ -189,7 +189,7 @@ impl LanesShared {
             log_share_bytes: AtomicU64::new(options.log_retain_bytes),
             log_keep_bytes: AtomicU64::new(u64::MAX),
             log_cache_bytes_max: AtomicU64::new(LOG_CACHE_BYTES_MAX),
-            history_bytes_max: AtomicU64::new(u64::MAX),
+            history_usage: Arc::new(HistoryUsage::new(options.lanes)),
             log_records_max: AtomicU64::new(u64::MAX),
             is_cache_over: AtomicBool::new(false),
             is_old_copy: AtomicBool::new(false),
@@ -353,12 +353,6 @@ impl LanesShared {
         now.0 < self.requests_until.load(Relaxed)
     }
 
-    /// One lane's part of the node's limit for the histories of watches.
-    pub(crate) fn lane_history_bytes(&self) -> usize {
-        usize::try_from(self.history_bytes_max.load(Relaxed)).unwrap_or(usize::MAX)
-            / self.options.lanes
-    }
-
     pub(crate) fn freeze_round(&self) -> u64 {
         self.freeze_round.load(Acquire)
     }
@@ -439,6 +433,8 @@ impl LanesShared {
         self.log_keep_bytes.store(line, Relaxed);
         let Some(accounts) = self.accounts.get() else { return };
         accounts.metrics.log_bytes.set(i64::try_from(log_bytes).unwrap_or(i64::MAX));
+        let history_bytes = i64::try_from(self.history_usage.bytes()).unwrap_or(i64::MAX);
+        accounts.metrics.watch_history_bytes.set(history_bytes);
         let stalled =
             self.stalls.lock().observe(Instant::now(), sum.stalled, &self.diagnosis.events);
         accounts.metrics.writes_stalled.set(i64::try_from(sum.stalled).unwrap_or(i64::MAX));

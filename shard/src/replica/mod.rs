@@ -15,6 +15,7 @@
 //! | `upgrade` | the upgrade of the shard's format |
 //! | `locks` | waiting for the locks of transactions over several shards |
 //! | `watchers`, `waiters` | long polls for changes; clients blocked on a key |
+//! | `history_usage` | the node's memory for the changes that watchers may ask for |
 //! | `backup` | consistent backup points over all shards |
 //! | `read_points` | rows that are pinned for snapshots and read-only transactions |
 //! | `orphan_pins` | the pinned rows of replicas that were removed |
@@ -59,6 +60,7 @@ pub mod effects;
 mod events;
 mod expiry;
 mod handovers;
+mod history_usage;
 mod jobs;
 mod lag;
 mod locks;
@@ -104,12 +106,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 pub use consensus::Inspector;
+pub(crate) use history_usage::HistoryUsage;
 pub use locks::OverdueTransaction;
 #[doc(hidden)]
 pub use orphan_pins::OrphanPins;
 pub use read_clock::shift_ms;
 pub use start::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
-pub(crate) use watchers::HistoryUsage;
 
 use adoption::Gifts;
 use backup::BackupPoints;

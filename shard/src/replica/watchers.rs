@@ -11,6 +11,7 @@
 //! What is absent: which changes are kept (`machine::history`), and watchers of several shards (the router's `watch`).
 
 use super::Replica;
+use super::history_usage::{HistoryShare, HistoryUsage};
 use crate::command::{Change, Changes, Seen, WatchKind};
 use crate::format::FORMAT_20;
 use crate::machine::WATCHED_FOR_MS;
@@ -18,12 +19,8 @@ use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::reads::ReadRequest;
 use crate::request::{Answer, Operation, Refusal, Reply};
 use flotilla_raft::{Position, Time};
-use std::cell::Cell;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
-
-/// The most bytes of changes that all replicas of a lane keep together.
-const LANE_BYTES_MAX: usize = 64 << 20;
 
 /// The leader renews a watch without values when less than this is left of it.
 const RENEWAL_LEAD_MS: u64 = WATCHED_FOR_MS / 2;
@@ -48,50 +45,6 @@ pub(super) struct Watchers {
     /// The same for the other kinds.
     renewed: Position,
     share: HistoryShare,
-    /// The lane's limit for histories, if the node has one. [`LANE_BYTES_MAX`] applies too.
-    lane_bytes_max: Option<usize>,
-}
-
-/// The number of a lane's replicas that keep changes for watchers, and the memory that the changes
-/// take.
-#[derive(Default)]
-pub(crate) struct HistoryUsage {
-    replicas: Cell<usize>,
-    bytes: Cell<usize>,
-}
-
-/// One replica's contribution to the [`HistoryUsage`], subtracted again on drop.
-#[derive(Default)]
-struct HistoryShare {
-    history_usage: Rc<HistoryUsage>,
-    bytes: Option<usize>,
-}
-
-impl HistoryShare {
-    pub(super) fn of(history_usage: Rc<HistoryUsage>) -> HistoryShare {
-        HistoryShare { history_usage, bytes: None }
-    }
-
-    /// Sets the bytes of changes that the replica keeps; `None` if it is not watched.
-    pub(super) fn set(&mut self, bytes: Option<usize>) {
-        let (HistoryUsage { replicas, bytes: all }, old) = (&*self.history_usage, self.bytes);
-        replicas.set(replicas.get() + usize::from(bytes.is_some()) - usize::from(old.is_some()));
-        all.set(all.get() + bytes.unwrap_or(0) - old.unwrap_or(0));
-        self.bytes = bytes;
-    }
-
-    /// This replica's part of the lane's limit `bytes`: what the other replicas leave, but at least
-    /// an equal share, because they trim only when they are written.
-    fn part_of(&self, bytes: usize) -> usize {
-        let of_others = self.history_usage.bytes.get() - self.bytes.unwrap_or(0);
-        bytes.saturating_sub(of_others).max(bytes / self.history_usage.replicas.get().max(1))
-    }
-}
-
-impl Drop for HistoryShare {
-    fn drop(&mut self) {
-        self.set(None);
-    }
 }
 
 /// A waiting request for changes. It holds no admission permit: it may wait for long, and would
@@ -124,15 +77,9 @@ impl Watchers {
 }
 
 impl Replica {
-    /// Makes the replica share `bytes_max` for changes with all replicas that have the same
-    /// `history_usage`.
-    pub(crate) fn attach_history_usage(
-        &mut self,
-        history_usage: &Rc<HistoryUsage>,
-        bytes_max: usize,
-    ) {
-        self.watchers.lane_bytes_max = Some(bytes_max);
-        self.watchers.share = HistoryShare::of(history_usage.clone());
+    /// Makes the replica share the memory for changes with all replicas that have the same `usage`.
+    pub(crate) fn attach_history_usage(&mut self, usage: Arc<HistoryUsage>) {
+        self.watchers.share = HistoryShare::of(usage);
     }
 
     /// Serves a confirmed request for changes, or lets it wait until there are changes.
@@ -227,26 +174,7 @@ impl Replica {
                 self.serve_watcher(now, watcher, effects);
             }
         }
-        let lane_bytes = self.watchers.lane_bytes_max.unwrap_or(usize::MAX).min(LANE_BYTES_MAX);
-        self.machine.trim_history(self.watchers.share.part_of(lane_bytes));
+        self.machine.trim_history(self.watchers.share.bytes_max());
         self.watchers.share.set(Some(self.machine.history().bytes()));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_replica_gets_what_the_others_leave_but_at_least_an_equal_part() {
-        let history_usage = Rc::<HistoryUsage>::default();
-        let mut shares = [(); 4].map(|()| HistoryShare::of(history_usage.clone()));
-        shares.iter_mut().for_each(|share| share.set(Some(10)));
-        assert_eq!(shares[0].part_of(100), 70);
-        shares[1].set(Some(70));
-        assert_eq!(shares[0].part_of(100), 25);
-        let [first, second, ..] = shares;
-        drop(second);
-        assert_eq!(first.part_of(100), 80);
     }
 }

@@ -117,10 +117,14 @@ impl NodeOptions {
         Ok(())
     }
 
+    /// The memory of one of `nodes` nodes in this process: its share of the bound, or else of the machine.
+    fn usable_bytes(&self, nodes: usize) -> u64 {
+        self.memory_bytes.or_else(|| available_bytes(nodes)).unwrap_or(u64::MAX)
+    }
+
     /// The most threads of the read pool, for one of `nodes` nodes in this process.
     pub(crate) fn read_threads_max(&self, nodes: usize, limits: Limits) -> usize {
-        let bytes = self.memory_bytes.or_else(|| available_bytes(nodes));
-        read_threads_within(bytes.unwrap_or(u64::MAX), limits.value_bytes_max)
+        read_threads_within(self.usable_bytes(nodes), limits.value_bytes_max)
     }
 
     /// The most records of the journal that the node retains for followers.
@@ -128,8 +132,8 @@ impl NodeOptions {
         (self.cache_bytes as u64 / CACHE_BYTES_PER_LOG_RECORD).max(LOG_RECORDS_MIN)
     }
 
-    /// The most bytes of changes that all shards of the node keep for watches.
-    pub(crate) fn watch_history_bytes(&self) -> u64 {
-        self.memory_bytes.map_or(u64::MAX, |share| share / WATCHES_PART)
+    /// The most bytes of changes that one of `nodes` nodes in this process keeps for watches.
+    pub(crate) fn watch_history_bytes(&self, nodes: usize) -> u64 {
+        self.usable_bytes(nodes) / WATCHES_PART
     }
 }

@@ -64,7 +64,11 @@ const CACHED_READS_MIN: usize = 2;
 /// The reason why a node with a slow journal does not lead.
 const DISK_SLOW: &str = "its disk is slow";
 
-pub(super) fn start_lanes(options: &NodeOptions) -> Result<Provisional<Lanes>, Error> {
+/// Starts the lanes of one of `nodes` nodes in this process.
+pub(super) fn start_lanes(
+    options: &NodeOptions,
+    nodes: usize,
+) -> Result<Provisional<Lanes>, Error> {
     let tick_interval =
         (options.heartbeat_interval / 5).clamp(Duration::from_millis(2), Duration::from_millis(20));
     Lanes::start(LaneOptions {
@@ -78,7 +82,7 @@ pub(super) fn start_lanes(options: &NodeOptions) -> Result<Provisional<Lanes>, E
     })
     .inspect(|lanes| {
         lanes.limit_log_records(options.log_records_max());
-        lanes.limit_watch_history(options.watch_history_bytes());
+        lanes.limit_watch_history(options.watch_history_bytes(nodes));
         lanes.diagnosis().slow.set_after(Some(options.slow_after));
         lanes.diagnosis().slow.set_logs_keys(options.log_keys);
     })

@@ -122,7 +122,7 @@ impl Node {
         limits: Limits,
         registry: Registry,
     ) -> Result<Node, Error> {
-        let lanes = start_lanes(&options)?;
+        let lanes = start_lanes(&options, 1)?;
         let (directory, record) = Node::bootstrap(&mut options, &lanes).await?;
         let founds = directory.boot() == 1
             && record.nodes.keys().eq([&options.node_id])
@@ -238,7 +238,7 @@ impl Node {
         let bootstrap = bootstrap::bootstrap_together(&options, &mut borrowed)?;
         let mut started = Vec::new();
         for ((options, registry), directory) in nodes.into_iter().zip(directories) {
-            let lanes = start_lanes(&options)?;
+            let lanes = start_lanes(&options, bootstrap.nodes.len())?;
             started.push(
                 assemble(options, limits, directory, bootstrap.clone(), lanes, registry).await?,
             );

@@ -59,7 +59,7 @@ use crate::process::supervise::supervise;
 use crate::replica::effects::{self, Effects, Event, Now};
 use crate::replica::reads::responses::LargeResponse;
 use crate::replica::reads::{ColdRead, ReadRequest};
-use crate::replica::{HistoryUsage, OrphanPins, Replica, ReplicaStart};
+use crate::replica::{OrphanPins, Replica, ReplicaStart};
 use crate::request::{Refusal, SharedReply};
 use crate::status::SharedStatus;
 use actix::Actor;
@@ -119,8 +119,6 @@ pub(crate) struct Lane {
     notified_of_old_copy: Cell<bool>,
     /// Heartbeats on behalf of all groups.
     liveness: Rc<Liveness>,
-    /// Counts the replicas that keep changes for watchers.
-    history_usage: Rc<HistoryUsage>,
     orphan_pins: OrphanPins,
 }
 
@@ -157,7 +155,6 @@ impl Lane {
             closed: Cell::new(false),
             notified_of_old_copy: Cell::new(false),
             liveness,
-            history_usage: Rc::default(),
             orphan_pins: OrphanPins::default(),
         })
     }
@@ -398,7 +395,7 @@ impl Lane {
     fn start(self: &Rc<Self>, start: ReplicaStart) -> SharedStatus {
         let mut replica = Replica::new(start, self.now());
         replica.attach_liveness(self.liveness.clone());
-        replica.attach_history_usage(&self.history_usage, self.shared.lane_history_bytes());
+        replica.attach_history_usage(self.shared.history_usage.clone());
         replica.attach_orphan_pins(self.orphan_pins.clone());
         replica.attach_account(self.shared.write_account());
         replica.attach_disk(self.shared.file_losses.clone(), self.shared.is_disk_shared.clone());

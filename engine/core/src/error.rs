@@ -426,8 +426,9 @@ impl Error {
             }
             Error::InvalidArgument(text) => f.write_str(text),
             Error::FellBehind => f.write_str(
-                "the watch has fallen behind the changes that a shard keeps (up to 16 MiB, but 1 MiB \
-                 across a restart, move, split or merge): begin a new one, and read the keys again",
+                "the watch has fallen behind the changes that a shard keeps (up to 16 MiB, less on a \
+                 node with little memory, and 1 MiB across a restart, move, split or merge): begin a new \
+                 one, and read the keys again",
             ),
             Error::OutsideSnapshot => f.write_str("the key is not in the range of the snapshot"),
             Error::SnapshotOver => f.write_str("a node has let the snapshot go: take a new one"),

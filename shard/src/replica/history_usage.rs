@@ -51,8 +51,8 @@ impl HistoryShare {
         replace_summand(&self.usage.bytes, old.unwrap_or(0), bytes.unwrap_or(0));
     }
 
-    /// What the other replicas leave of the limit, but at least an equal share, because they trim only when they are
-    /// written.
+    /// What the other replicas leave of the limit, but at least an equal share, because they trim only in their own
+    /// turns.
     pub(super) fn bytes_max(&self) -> usize {
         let limit = self.usage.bytes_max.load(Relaxed);
         let of_others = self.usage.bytes() - self.bytes.unwrap_or(0);

@@ -312,7 +312,8 @@ impl Engine {
     /// A slow reader delays no write. Each shard buffers up to 16 MiB of the latest changes, until
     /// an hour after the last watch of these keys, but only the last 1 MiB across a restart, even a
     /// clean one, or a move, split or merge. A watch that needs older changes ends with
-    /// [`Error::FellBehind`].
+    /// [`Error::FellBehind`]. All shards of a node share a sixteenth of its memory for that, so on a
+    /// small node even one large commit can end a watch.
     ///
     /// # Errors
     ///

@@ -23,6 +23,9 @@ const KEY_BUFFER_BYTES: usize = 1 << 10;
 /// The list of staged changes keeps room for this many between commands.
 const STAGED_KEPT: usize = 16;
 
+/// A trimmed list keeps room for this many changes, and for half of its length.
+const SPARE_CHANGES: usize = 64;
+
 /// Maximum size of the newest changes that are included in a checkpoint, a snapshot, or a piece of
 /// a handover.
 const PASSED_BYTES_MAX: usize = 1 << 20;
@@ -277,6 +280,11 @@ impl Track {
         {
             self.bytes -= change.bytes();
             self.raise_floors(&change);
+        }
+        // Small changes consist mostly of their slots, which would stay when the shard's share shrinks.
+        let len = self.changes.len();
+        if self.changes.capacity() > len + len / 2 + SPARE_CHANGES {
+            self.changes.shrink_to(len + len / 4);
         }
         debug_assert!(self.bytes <= bytes_max, "only changes count towards the size");
     }

@@ -264,3 +264,16 @@ fn a_watch_that_goes_on_keeps_nothing_alive_that_an_earlier_format_has_left() {
     assert!(track.has_all(&KeyRange::only(&"config".into()), 300));
     assert_eq!((track.is_watched(b"counter"), track.spans.len(), track.bytes()), (false, 1, 0));
 }
+
+#[test]
+fn trimming_returns_the_memory_of_small_changes() {
+    let (mut track, all) = (Track::default(), KeyRange::whole());
+    track.watch(FORMAT_21, &all, &all, 0, 0);
+    for version in 1..=10_000 {
+        track.stage(WatchKind::Values, &RowChange::Delete { key: "key".into() });
+        track.commit(version);
+    }
+    track.trim(track.bytes() / 10);
+    assert_eq!(track.changes.len(), 1000);
+    assert!(track.changes.capacity() < 1600, "room for {} changes", track.changes.capacity());
+}

@@ -177,7 +177,7 @@ async fn a_damaged_byte_harms_only_shards_that_are_named() {
     let is_complete = std::env::var_os("FLIPS").is_some_and(|flips| flips == "all");
     let step = if is_complete { 1 } else { places.len() / SAMPLE };
     let (mut whole, mut harmed) = (0, 0);
-    // A sample might miss all values.
+    // The sample might hit only harmless bytes, so a stored value is always damaged too.
     for at in places.into_iter().step_by(step).chain([last_place_of("third of z", &content)]) {
         let place = format!("byte {at}");
         let damaged = damaged_copy(pristine.path(), at);

@@ -47,7 +47,7 @@ impl Builder {
     /// It lowers the sizes of memtables, caches and requests in flight, also those that were set.
     /// Writes then wait for more frequent checkpoints, more reads go to the disk and fewer at once,
     /// and a burst of large requests gets [`Error::Busy`] sooner. The histories of watches get a sixteenth of the bound, so
-    /// slow ones [fall behind](Error::FellBehind) sooner.
+    /// slow watchers [fall behind](Error::FellBehind) sooner.
     ///
     /// Checkpoints and scans handle several whole values at once. So the bound also lowers the
     /// [largest value](crate::Engine::limits) to 1 MiB for each 96 MiB of a replica's share, and longer ones get

@@ -125,7 +125,7 @@ fn words(shard: &Descriptor, problem: &str, group: Option<&RecoveredGroup>) -> S
         _ => "; of its log nothing is left".to_owned(),
     };
     let keys = match shard.range.is_empty() {
-        // Its range is the whole key space, which would read as a loss of all data.
+        // The meta group's range is the whole key space, which would read as a loss of all data.
         _ if shard.group == META_GROUP => "the meta group, which has no keys".to_owned(),
         true => "keys from a split".to_owned(),
         false => format!("keys from {}", escape_range(&shard.range)),

@@ -23,7 +23,7 @@ const KEY_BUFFER_BYTES: usize = 1 << 10;
 /// The list of staged changes keeps room for this many between commands.
 const STAGED_KEPT: usize = 16;
 
-/// A trimmed list keeps room for this many changes, and for half of its length.
+/// A trimmed list is shrunk once its spare capacity exceeds half of its length by this many changes.
 const SPARE_CHANGES: usize = 64;
 
 /// Maximum size of the newest changes that are included in a checkpoint, a snapshot, or a piece of
@@ -281,7 +281,7 @@ impl Track {
             self.bytes -= change.bytes();
             self.raise_floors(&change);
         }
-        // Small changes consist mostly of their slots, which would stay when the shard's share shrinks.
+        // Popping frees no capacity, and for small changes the capacity is most of the memory.
         let len = self.changes.len();
         if self.changes.capacity() > len + len / 2 + SPARE_CHANGES {
             self.changes.shrink_to(len + len / 4);

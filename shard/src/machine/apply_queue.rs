@@ -146,6 +146,9 @@ impl ApplyQueue {
     pub fn frozen(&mut self) {
         self.replay_bytes = 0;
         self.read_before.clear();
+        // A catch-up makes the queue megabytes long. Shrinking it whenever it runs empty would cost
+        // a busy shard an allocation in every turn.
+        self.queue.shrink_to_fit();
     }
 
     /// Rows that were prefetched before the commands that need them were proposed. They are kept
@@ -392,4 +395,37 @@ impl ApplyQueue {
 
 fn decoded<T>(result: Result<T, DecodeError>) -> T {
     result.unwrap_or_else(|error| panic!("a committed command cannot be applied: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::descriptor::{Descriptor, Epoch};
+    use crate::machine::ShardMeta;
+    use flotilla_raft::{Index, Term};
+    use flotilla_storage::store::{Store, StoreMetrics, StoreOptions};
+    use flotilla_storage::{GroupId, KeyRange};
+
+    #[test]
+    fn a_freeze_frees_the_room_of_a_catch_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) =
+            Store::open(dir.path(), StoreOptions::default(), StoreMetrics::new()).unwrap();
+        let (group, range) = (GroupId(1), KeyRange::whole());
+        let shard = store.create_shard(group, range.clone(), Bytes::new());
+        let epoch = Epoch { version: 1, conf_version: 1 };
+        let descriptor = Descriptor { group, range, epoch, replicas: Vec::new() };
+        let mut machine = Machine::new(ShardMeta::new(descriptor), shard);
+
+        let mut queue = ApplyQueue::new(Position::default());
+        let entry = |index| Entry { index: Index(index), term: Term(1), payload: Bytes::new() };
+        queue.extend((1..=10_000).map(entry).collect(), &machine);
+        while queue.queued() > 10 {
+            queue.step(&mut machine);
+        }
+        queue.frozen();
+        assert!(queue.queue.capacity() < 100, "room for {} commands", queue.queue.capacity());
+        while !matches!(queue.step(&mut machine), ApplyStep::Idle) {}
+        assert_eq!(queue.applied(), Position::new(10_000, 1));
+    }
 }

@@ -178,10 +178,16 @@ fn a_stranger_whose_requests_are_refused_is_paused() {
     stranger.write("PING\r\n".repeat(1000));
     // On a slow machine the pauses are longer, and the time for a login ends the connection first.
     let replies: Vec<String> = (0..1000).map_while(|_| stranger.try_line()).collect();
-    assert!(!replies.is_empty() && replies.iter().all(|reply| reply.starts_with("-NOAUTH")));
-    // The node pauses for at least a millisecond after every second request.
-    let least = if replies.len() == 1000 { Duration::from_millis(490) } else { SOON };
-    assert!(begun.elapsed() >= least, "{} replies in {:?}", replies.len(), begun.elapsed());
+    let (count, elapsed) = (replies.len(), begun.elapsed());
+    assert!(replies.iter().all(|reply| reply.starts_with("-NOAUTH")));
+    if count == 1000 {
+        // The node pauses for at least a millisecond after every second request.
+        assert!(elapsed >= Duration::from_millis(490), "{elapsed:?}");
+    } else {
+        assert!(count >= 10 && elapsed >= SOON, "{count} replies in {elapsed:?}");
+        let end = stranger.stream().read(&mut [0]).map_err(|error| error.kind());
+        assert!(matches!(end, Ok(0) | Err(ErrorKind::ConnectionReset)), "{end:?}");
+    }
 }
 
 #[test]

@@ -88,10 +88,8 @@ fn a_client_that_tracks_keys_takes_a_sixteenth_of_a_small_machine() {
         load(&node, &["MSET"], &[first; 2000], 1000);
     }
     eventually("the histories take 16 MiB", || {
-        let metrics = node.get("/metrics").text();
-        let name = "flotilla_shard_watch_history_bytes ";
-        let bytes = metrics.lines().find_map(|it| it.strip_prefix(name)?.parse::<u64>().ok());
-        such_that(bytes.unwrap(), |bytes| (15 << 20..17 << 20).contains(bytes))
+        let bytes = node.metric("flotilla_shard_watch_history_bytes").unwrap() as u64;
+        such_that(bytes, |bytes| (15 << 20..17 << 20).contains(bytes))
     });
 }
 

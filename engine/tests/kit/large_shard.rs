@@ -28,11 +28,6 @@ pub fn load(node: &Node, command: &[&str], prefix: &[u8], count: u32) {
 
 /// Waits until the metric `flotilla_store_{name}` is at least `least`.
 pub fn await_store(node: &Node, name: &str, least: f64) {
-    let name = format!("flotilla_store_{name} ");
-    eventually(&name, || {
-        let metrics = node.get("/metrics");
-        let value =
-            metrics.text().lines().find_map(|it| it.strip_prefix(&name)?.parse::<f64>().ok());
-        such_that(value, |value| value.is_some_and(|value| value >= least))
-    });
+    let name = format!("flotilla_store_{name}");
+    eventually(&name, || such_that(node.metric(&name), |value| *value >= Some(least)));
 }

@@ -236,6 +236,13 @@ impl Node {
         http::get(&self.admin, path).unwrap()
     }
 
+    /// The value of a metric without labels, if the node shows it.
+    #[track_caller]
+    pub fn metric(&self, name: &str) -> Option<f64> {
+        let text = self.get("/metrics").text();
+        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    }
+
     #[track_caller]
     pub fn await_ready(&self) {
         eventually(&format!("{} is ready", self.process.name), || {

@@ -45,9 +45,7 @@ pub fn now_ms() -> u64 {
 }
 
 fn metric(node: &Node, name: &str) -> f64 {
-    let text = String::from_utf8(node.get("/metrics").body).unwrap();
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.unwrap_or_else(|| panic!("no {name}")).parse().unwrap()
+    node.metric(name).unwrap_or_else(|| panic!("no {name}"))
 }
 
 /// Runs a script of requests through `node`.

@@ -16,7 +16,7 @@ use super::control_groups::{PREFIX, SUBTREE_CONTROL, Version, lists, own_group, 
 /// The file that lists the processes of a group, and accepts further ones.
 const PROCESSES: &str = "cgroup.procs";
 
-/// Control groups with equal memory limits and without swap, each for one process.
+/// Control groups with memory limits and without swap, each for one process.
 #[derive(Debug)]
 pub struct MemoryGroups {
     version: Version,
@@ -72,6 +72,11 @@ impl MemoryGroups {
     pub fn wrapper(&self, index: usize) -> Vec<String> {
         let file = self.groups[index].join(PROCESSES).display().to_string();
         ["sh", "-c", r#"echo $$ > "$0" && exec "$@""#, file.as_str()].map(str::to_owned).into()
+    }
+
+    /// Changes the limit of the group `index`. A running process keeps the defaults that it has derived.
+    pub fn set_limit(&self, index: usize, bytes: u64) -> anyhow::Result<()> {
+        set_limit(&self.groups[index], self.version, bytes)
     }
 
     /// True if the kernel has killed a process of a group for lack of memory.

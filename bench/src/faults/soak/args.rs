@@ -22,7 +22,7 @@ pub struct SoakArgs {
     /// The flotilla binary; by default this program itself runs as server.
     #[arg(long, value_name = "FILE")]
     pub(super) binary: Option<PathBuf>,
-    /// The memory limit of each server, including its page cache.
+    /// The memory limit of each server, including its page cache. The servers of --old get twice as much.
     #[arg(long, value_name = "SIZE", default_value = "256MiB")]
     pub(super) memory: Size,
     /// The size of all rows. The disk needs ten times as much. [default: six times --memory, since two servers share a zone's copy]

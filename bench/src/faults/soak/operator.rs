@@ -125,9 +125,7 @@ impl Operator<'_> {
     }
 
     async fn upgrade_node(&mut self, slot: usize) -> anyhow::Result<()> {
-        let Testbed { cluster, nodes, release, .. } = &mut *self.testbed;
-        cluster.stop(nodes[slot]).await?;
-        cluster.set_release(nodes[slot], release)?;
+        self.testbed.stop_for_upgrade(slot).await?;
         self.restart(slot).await
     }
 

@@ -39,6 +39,7 @@ pub struct Testbed {
     processes: watch::Sender<Processes>,
     spare: VecDeque<NodePlace>,
     slow_bytes_per_second: u64,
+    memory_bytes: u64,
     namespaces: Namespaces,
     limits: MemoryGroups,
 }
@@ -69,12 +70,18 @@ impl Testbed {
             wrap(wrapper, limits.wrapper(slot), slot);
         }
         let cluster = Cluster::start_at(&founders, placement).await?;
+        if args.old.is_some() {
+            // The older release is not under test, and 0.2.2 can exceed the limit while it is filled.
+            (0..SLOTS)
+                .try_for_each(|slot| limits.set_limit(slot, args.memory.get().saturating_mul(2)))?;
+        }
         let nodes = std::array::from_fn(|slot| slot as u64 + 1);
         let testbed = Testbed {
             servers: nodes.map(|node| Servers::new(&[cluster.resp_address(node)])),
             processes: watch::Sender::default(),
             spare: namespaces.spare(),
             slow_bytes_per_second: args.slow_link.get(),
+            memory_bytes: args.memory.get(),
             cluster,
             release,
             nodes,
@@ -101,6 +108,13 @@ impl Testbed {
         let directory = self.cluster.data_directory(node).to_owned();
         let process = self.cluster.process(node).map(|process| (process, directory));
         self.processes.send_modify(|processes| processes[slot] = process);
+    }
+
+    /// Stops the server in `slot`. Its next start is with this release, and under the regular memory limit.
+    pub async fn stop_for_upgrade(&mut self, slot: usize) -> anyhow::Result<()> {
+        self.cluster.stop(self.nodes[slot]).await?;
+        self.limits.set_limit(slot, self.memory_bytes)?;
+        self.cluster.set_release(self.nodes[slot], &self.release)
     }
 
     /// Starts an empty node in the zone of `slot`, and returns its id.

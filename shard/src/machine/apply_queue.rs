@@ -146,8 +146,8 @@ impl ApplyQueue {
     pub fn frozen(&mut self) {
         self.replay_bytes = 0;
         self.read_before.clear();
-        // A catch-up makes the queue megabytes long. Shrinking it whenever it runs empty would cost
-        // a busy shard an allocation in every turn.
+        // A replica that catches up grows the queue's capacity to megabytes. It is freed only once
+        // per checkpoint, so that a busy shard does not allocate for every batch of entries.
         self.queue.shrink_to_fit();
     }
 

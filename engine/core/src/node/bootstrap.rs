@@ -166,7 +166,7 @@ fn check_record(
     }
     if record.cluster_name != options.cluster_name {
         return problem(format!(
-            "it belongs to cluster `{}`, not to `{}`",
+            "it belongs to cluster `{}`, not to `{}`: correct cluster_name, or use another directory",
             record.cluster_name, options.cluster_name
         ));
     }

@@ -39,7 +39,7 @@ pub enum BootstrapError {
     /// The nodes list different peers.
     #[error(
         "contradictory peer lists: this node lists the nodes {mine}, but {who} lists {theirs}: \
-         give all nodes the same --peers"
+         give all nodes the same --peers, or none to a node that was restored from a backup"
     )]
     OtherPeers {
         /// The peers that are configured on this node.
@@ -66,9 +66,9 @@ pub enum BootstrapError {
     #[error(
         "{who} knows node {me} with another data directory (incarnation {known:016x}, this one is \
          {mine:016x}): having forgotten its votes it would vote twice. Restore the original \
-         directory of node {me}; if it is lost, start a new node with --join, and give this one up \
-         with `flotilla node replace {me}`. Only if the cluster never came up: start all nodes \
-         again with new data directories"
+         directory of node {me}; if it is lost, start a new node with --join and an empty directory, \
+         without node_id and peers, and give this one up with `flotilla node replace {me}`. Only if \
+         the cluster never came up: start all nodes again with new data directories"
     )]
     OtherIncarnation {
         /// This node.

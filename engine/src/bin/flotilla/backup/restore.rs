@@ -31,8 +31,8 @@ use crate::transfer::into_databases;
 
 /// Restore a backup as a new cluster, or into a running one.
 ///
-/// With --data-dir, make the data directory of the first node of a new cluster. Start it with `flotilla serve
-/// --data-dir DIR`, and let other nodes join with `--join`. Nodes of the old cluster are refused.
+/// With --data-dir, make the data directory of the first node of a new cluster. Start it with the command
+/// that is printed, and let other nodes join with `--join`. Nodes of the old cluster are refused.
 ///
 /// With --admin-addr or a context, restore into a running cluster that is empty, or under an unused
 /// --prefix. Each database keeps its number. Requests for the restored keys are refused until the

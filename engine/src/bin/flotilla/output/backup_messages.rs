@@ -115,7 +115,7 @@ pub fn say_start(cluster_name: &str, directory: &Path, format: Format) {
     };
     format.remark(format_args!(
         "start it with `flotilla serve --data-dir {}{name}` or with that data_dir in its configuration, and other \
-         nodes with --join",
+         nodes with{name} --join",
         directory.display()
     ));
 }

@@ -1,7 +1,9 @@
 //! Backups and exports of the shards that still have a majority.
 
 use super::{await_done, await_replicas, shards_of};
-use crate::kit::{Node, Process, TestCluster, flotilla, open_blocking, path_text, run_with};
+use crate::kit::{
+    Node, Process, TestCluster, eventually, flotilla, open_blocking, path_text, run_with, such_that,
+};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -38,6 +40,11 @@ fn what_still_has_a_majority_is_backed_up() {
         let key = format!("GET \"\\x{:02x}k\"", (group - 1) * 32);
         await_done(&nodes[0], &key);
     }
+    // A surviving leader of another shard serves reads until its lease ends.
+    eventually("only the shards with a majority have a leader", || {
+        let led = Vec::from_iter(nodes.iter().flat_map(shards_led_by));
+        such_that(led, |led| led.len() == 8 - dead && led.iter().all(has_majority))
+    });
     let lost = format!("{one_id},{other_id}");
     let recovering = ["recover", "--lost", &lost, "--admin-addr", &nodes[0].admin];
     let plan = run_with(&recovering);
@@ -75,6 +82,12 @@ fn what_still_has_a_majority_is_backed_up() {
         ["backup", "create", path_text(&saved), "--same-disk", "--data-dir", path_text(&old)];
     let saved = run_with(&[&words[..], &["--partial"]].concat());
     assert!(saved.stdout.contains(" keys in "), "{saved:?}");
+}
+
+fn shards_led_by(node: &Node) -> Vec<u64> {
+    let status = node.get("/status").json();
+    let led = status["shards"].as_array().unwrap().iter().filter(|it| it["role"] == "leader");
+    led.filter_map(|shard| shard["group"].as_u64()).collect()
 }
 
 /// Reads all keys in every way while `dead` of eight shards have no majority, and backs up the

@@ -40,7 +40,7 @@ fn what_still_has_a_majority_is_backed_up() {
         let key = format!("GET \"\\x{:02x}k\"", (group - 1) * 32);
         await_done(&nodes[0], &key);
     }
-    // A surviving leader of another shard serves reads until its lease ends.
+    // The leader of a shard that has lost its majority still serves reads until its lease ends.
     eventually("only the shards with a majority have a leader", || {
         let led = Vec::from_iter(nodes.iter().flat_map(shards_led_by));
         such_that(led, |led| led.len() == 8 - dead && led.iter().all(has_majority))

@@ -13,6 +13,7 @@ pub(crate) struct ReplicaLoad {
     pub(crate) pressure_bytes: u64,
     pub(crate) memtable_bytes: u64,
     pub(crate) log_bytes: u64,
+    pub(crate) log_records: u64,
     pub(crate) log_cache_bytes: u64,
     pub(crate) is_stalled: bool,
 }
@@ -25,8 +26,10 @@ pub(crate) struct LaneLoad {
     pub(crate) pressure_bytes: u64,
     /// Bytes of rows in memtables.
     pub(crate) memtable_bytes: u64,
-    /// Sizes of the logs in the journal.
+    /// Sizes of the logs in the journal, in bytes.
     pub(crate) logs: LogSizes,
+    /// Sizes of the same logs, in records.
+    pub(crate) log_records: LogSizes,
     /// Bytes of log entries cached in memory.
     pub(crate) log_cache_bytes: u64,
     /// Number of groups whose writes wait for the store.
@@ -39,6 +42,7 @@ impl LaneLoad {
         self.pressure_bytes += held.pressure_bytes;
         self.memtable_bytes += held.memtable_bytes;
         self.logs.count(held.log_bytes);
+        self.log_records.count(held.log_records);
         self.log_cache_bytes += held.log_cache_bytes;
         self.stalled += u64::from(held.is_stalled);
     }
@@ -48,6 +52,7 @@ impl LaneLoad {
         self.pressure_bytes -= held.pressure_bytes;
         self.memtable_bytes -= held.memtable_bytes;
         self.logs.discount(held.log_bytes);
+        self.log_records.discount(held.log_records);
         self.log_cache_bytes -= held.log_cache_bytes;
         self.stalled -= u64::from(held.is_stalled);
     }
@@ -61,6 +66,7 @@ impl std::ops::Add for LaneLoad {
             pressure_bytes: self.pressure_bytes + other.pressure_bytes,
             memtable_bytes: self.memtable_bytes + other.memtable_bytes,
             logs: self.logs + other.logs,
+            log_records: self.log_records + other.log_records,
             log_cache_bytes: self.log_cache_bytes + other.log_cache_bytes,
             stalled: self.stalled + other.stalled,
         }
@@ -68,42 +74,38 @@ impl std::ops::Add for LaneLoad {
 }
 
 /// Sizes below this share the first class.
-const FIRST_CLASS_BYTES: u64 = 1 << 10;
-/// Number of size classes for logs. The last begins at 1 TiB.
+const FIRST_CLASS_SIZE: u64 = 1 << 10;
+/// Number of size classes for logs. The last begins at 2^40.
 const CLASSES: usize = 32;
 
-/// Records that each group may have beyond the node's limit. A replica waits for as many entries before it compacts
-/// them, so the logs of many slow shards would otherwise displace those of busy ones.
-const RECORDS_PER_GROUP: u64 = 1_024;
-
-/// Sizes of logs, by class.
+/// Sizes of logs, by class. All have the same unit: bytes or records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogSizes {
     counts: [u64; CLASSES],
-    bytes: [u64; CLASSES],
+    totals: [u64; CLASSES],
 }
 
-fn class_of(bytes: u64) -> usize {
-    let class = (bytes / FIRST_CLASS_BYTES).checked_ilog2().map_or(0, |power| power + 1);
+fn class_of(size: u64) -> usize {
+    let class = (size / FIRST_CLASS_SIZE).checked_ilog2().map_or(0, |power| power + 1);
     (class as usize).min(CLASSES - 1)
 }
 
 impl LogSizes {
     /// Adds one log.
-    pub(crate) fn count(&mut self, bytes: u64) {
-        self.counts[class_of(bytes)] += 1;
-        self.bytes[class_of(bytes)] += bytes;
+    pub(crate) fn count(&mut self, size: u64) {
+        self.counts[class_of(size)] += 1;
+        self.totals[class_of(size)] += size;
     }
 
     /// Removes one log that was added with this size.
-    pub(crate) fn discount(&mut self, bytes: u64) {
-        self.counts[class_of(bytes)] -= 1;
-        self.bytes[class_of(bytes)] -= bytes;
+    pub(crate) fn discount(&mut self, size: u64) {
+        self.counts[class_of(size)] -= 1;
+        self.totals[class_of(size)] -= size;
     }
 
     /// The total size of all logs.
-    pub(crate) fn total_bytes(&self) -> u64 {
-        self.bytes.iter().sum()
+    pub(crate) fn total(&self) -> u64 {
+        self.totals.iter().sum()
     }
 
     /// The number of logs.
@@ -111,21 +113,11 @@ impl LogSizes {
         self.counts.iter().sum()
     }
 
-    /// The size that the logs would have with `records_max` records, given the journal's live records and their bytes.
-    /// It is below their total only if the journal has more records than that.
-    pub(crate) fn bytes_of_records(&self, records_max: u64, records: u64, bytes: u64) -> u64 {
-        let records_max = records_max.saturating_add(self.groups() * RECORDS_PER_GROUP);
-        // The journal learns late of appends and of compactions. Neither must make its records seem smaller.
-        let bytes = bytes.max(self.total_bytes());
-        let size = (u128::from(bytes) * u128::from(records_max)).checked_div(records.into());
-        size.and_then(|size| size.try_into().ok()).unwrap_or(u64::MAX)
-    }
-
-    /// The limit for each log so that all together hold no more than `bytes_max`. Logs of one class
-    /// are treated alike: the limit is never too high, and too low by at most the bytes that the
+    /// The limit for each log so that all together hold no more than `total_max`. Logs of one class
+    /// are treated alike: the limit is never too high, and too low by at most what the
     /// smallest logs of its class leave unused.
-    pub(crate) fn limit_bytes(&self, bytes_max: u64) -> u64 {
-        if self.total_bytes() <= bytes_max {
+    pub(crate) fn limit(&self, total_max: u64) -> u64 {
+        if self.total() <= total_max {
             return u64::MAX;
         }
         let (mut groups, mut below) = (self.groups(), 0);
@@ -134,13 +126,13 @@ impl LogSizes {
                 break;
             }
             // Each log of this class and above is compacted to this size.
-            let line = bytes_max.saturating_sub(below) / groups;
-            let end = FIRST_CLASS_BYTES << class;
+            let line = total_max.saturating_sub(below) / groups;
+            let end = FIRST_CLASS_SIZE << class;
             if line < end {
                 return line;
             }
             groups -= self.counts[class];
-            below += self.bytes[class];
+            below += self.totals[class];
         }
         u64::MAX
     }
@@ -152,7 +144,7 @@ impl std::ops::Add for LogSizes {
     fn add(mut self, other: LogSizes) -> LogSizes {
         for class in 0..CLASSES {
             self.counts[class] += other.counts[class];
-            self.bytes[class] += other.bytes[class];
+            self.totals[class] += other.totals[class];
         }
         self
     }
@@ -175,38 +167,22 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_of_records_binds_only_when_the_journal_has_more() {
-        let budget = |log, records, bytes| {
-            sizes(&[log]).bytes_of_records(10_000 - RECORDS_PER_GROUP, records, bytes)
-        };
-        assert_eq!(budget(200_000, 20_000, 200_000), 100_000);
-        assert_eq!(budget(80_000, 20_000, 200_000), 100_000, "a compaction is not written yet");
-        assert_eq!(
-            budget(9_000_000, 5_000, 50_000),
-            18_000_000,
-            "a large entry is not written yet"
-        );
-        assert_eq!(budget(100, 0, 0), u64::MAX);
-        assert_eq!(sizes(&[100]).bytes_of_records(u64::MAX, 1, 100), u64::MAX);
-    }
-
-    #[test]
     fn the_largest_logs_are_limited_and_small_ones_are_kept() {
         let mut logs = vec![100 << 10; 50];
         logs.push(1 << 30);
-        let line = sizes(&logs).limit_bytes(64 << 20);
+        let line = sizes(&logs).limit(64 << 20);
         assert!(line > 50 << 20, "{line}");
         assert!(cut(&logs, line) <= 64 << 20);
-        assert_eq!(sizes(&logs).limit_bytes(2 << 30), u64::MAX, "all fit");
-        assert_eq!(sizes(&[]).limit_bytes(0), u64::MAX);
-        assert_eq!(sizes(&[1, 1 << 40]).limit_bytes(0), 0);
+        assert_eq!(sizes(&logs).limit(2 << 30), u64::MAX, "all fit");
+        assert_eq!(sizes(&[]).limit(0), u64::MAX);
+        assert_eq!(sizes(&[1, 1 << 40]).limit(0), 0);
     }
 
     #[test]
     fn idle_shards_leave_a_small_budget_to_the_busy_one() {
         let mut logs = vec![100; 1_000];
         logs.push(50 << 20);
-        assert!(sizes(&logs).limit_bytes(40 << 20) > 39 << 20);
+        assert!(sizes(&logs).limit(40 << 20) > 39 << 20);
     }
 
     proptest! {
@@ -215,9 +191,9 @@ mod tests {
             logs in proptest::collection::vec(0u64..1 << 36, 0..100),
             bytes_max in 0u64..1 << 40,
         ) {
-            let line = sizes(&logs).limit_bytes(bytes_max);
+            let line = sizes(&logs).limit(bytes_max);
             prop_assert!(cut(&logs, line) <= bytes_max);
-            prop_assert_eq!(sizes(&logs).total_bytes(), logs.iter().sum::<u64>());
+            prop_assert_eq!(sizes(&logs).total(), logs.iter().sum::<u64>());
         }
     }
 }

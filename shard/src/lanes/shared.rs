@@ -18,7 +18,7 @@ use crate::lanes::lane::lifecycle::LifecycleEvents;
 use crate::metrics::ShardMetrics;
 use crate::process::clock;
 use crate::replica::effects::Conditions;
-use crate::replica::{HistoryUsage, OverdueTransaction};
+use crate::replica::{HistoryUsage, OverdueTransaction, RecordLimits};
 use crate::status::SharedStatus;
 use crate::throttle::{MemtableFill, Throttle, WriteAccount, full_bytes};
 use arc_swap::ArcSwap;
@@ -40,6 +40,10 @@ use std::time::{Duration, Instant};
 /// budget in between.
 const LOG_LIMIT_PERMILLE: u64 = 900;
 const LOG_TARGET_PERMILLE: u64 = 800;
+
+/// Records that each group may have beyond the node's limit. A replica waits for as many entries before it compacts
+/// them, so the logs of many slow shards would otherwise displace those of busy ones.
+const RECORDS_PER_GROUP: u64 = 1_024;
 
 /// While the journal's files are too large and hold too little reclaimable space, logs are
 /// compacted to this many thousandths of the files' limit. A third of the files is then dead, and
@@ -132,6 +136,7 @@ pub(crate) struct LanesShared {
     pub(super) history_usage: Arc<HistoryUsage>,
     /// See [`Lanes::limit_log_records`](super::Lanes::limit_log_records).
     pub(super) log_records_max: AtomicU64,
+    pub(super) record_limits: Arc<RecordLimits>,
     /// True if this node runs on an old copy of its data, so that its replicas must not participate
     /// in their groups.
     is_old_copy: AtomicBool,
@@ -191,6 +196,7 @@ impl LanesShared {
             log_cache_bytes_max: AtomicU64::new(LOG_CACHE_BYTES_MAX),
             history_usage: Arc::new(HistoryUsage::new(options.lanes)),
             log_records_max: AtomicU64::new(u64::MAX),
+            record_limits: Arc::default(),
             is_cache_over: AtomicBool::new(false),
             is_old_copy: AtomicBool::new(false),
             middle_ms: [const { AtomicI64::new(NOT_COMPARED) }; 2],
@@ -341,7 +347,9 @@ impl LanesShared {
 
     /// True while all replicas together keep more log for followers than they should.
     pub(crate) fn must_trim(&self) -> bool {
-        self.log_keep_bytes.load(Relaxed) < u64::MAX || self.is_cache_over.load(Relaxed)
+        self.log_keep_bytes.load(Relaxed) < u64::MAX
+            || self.record_limits.keep() < u64::MAX
+            || self.is_cache_over.load(Relaxed)
     }
 
     /// Records that a lane has had requests, so that no lane skips ticks before `until`.
@@ -403,13 +411,11 @@ impl LanesShared {
         }
     }
 
-    /// The bytes of log that the node may retain: fewer than configured if its records are small.
-    fn log_budget_bytes(&self, logs: &LogSizes) -> u64 {
-        let indexed = self.accounts.get().map_or(u64::MAX, |Accounts { journal, .. }| {
-            let records_max = self.log_records_max.load(Relaxed);
-            logs.bytes_of_records(records_max, journal.live_records(), journal.live_bytes())
-        });
-        indexed.min(self.options.log_retain_bytes)
+    /// Divides the node's budget of journal records among its logs.
+    fn update_record_limits(&self, logs: &LogSizes) {
+        let allowance = logs.groups() * RECORDS_PER_GROUP;
+        let budget = self.log_records_max.load(Relaxed).saturating_add(allowance);
+        self.record_limits.set(budget / logs.groups().max(1), log_limit(logs, budget));
     }
 
     /// Derives the conditions of the node from the load of all lanes.
@@ -419,16 +425,14 @@ impl LanesShared {
         self.is_memory_full
             .store(waiting_bytes > full_bytes(self.options.memtable_bytes_max), Relaxed);
         self.refill_account(&sum);
-        let retain = self.log_budget_bytes(&sum.logs);
+        self.update_record_limits(&sum.log_records);
+        let retain = self.options.log_retain_bytes;
         self.log_share_bytes.store(retain / sum.logs.groups().max(1), Relaxed);
-        let log_bytes = sum.logs.total_bytes();
-        let mut line = u64::MAX;
-        if log_bytes > permille(retain, LOG_LIMIT_PERMILLE) {
-            line = sum.logs.limit_bytes(permille(retain, LOG_TARGET_PERMILLE));
-        }
+        let log_bytes = sum.logs.total();
+        let mut line = log_limit(&sum.logs, retain);
         let files_max = self.accounts.get().and_then(|accounts| accounts.journal.oversized());
         if let Some(files_max) = files_max {
-            line = line.min(sum.logs.limit_bytes(permille(files_max, LOG_OF_FILES_PERMILLE)));
+            line = line.min(sum.logs.limit(permille(files_max, LOG_OF_FILES_PERMILLE)));
         }
         self.log_keep_bytes.store(line, Relaxed);
         let Some(accounts) = self.accounts.get() else { return };
@@ -479,6 +483,15 @@ fn steady_ms(time: Time) -> i64 {
 
 fn permille(bytes: u64, permille: u64) -> u64 {
     u64::try_from(u128::from(bytes) * u128::from(permille) / 1000).unwrap_or(u64::MAX)
+}
+
+/// The size to which logs are compacted because they are close to their `budget`, or else `u64::MAX`.
+fn log_limit(logs: &LogSizes, budget: u64) -> u64 {
+    if logs.total() > permille(budget, LOG_LIMIT_PERMILLE) {
+        logs.limit(permille(budget, LOG_TARGET_PERMILLE))
+    } else {
+        u64::MAX
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //!
 //! What is absent: the compaction itself, and the log during the transfer (`compaction`).
 
+use super::RecordLimits;
 use super::log_size::LogSize;
 use crate::replica::effects::Now;
 use flotilla_raft::{Index, Raft, ReplicaId, Time};
@@ -36,16 +37,25 @@ impl CatchUps {
     }
 
     /// Forgets the followers that have caught up or are given up. Returns the index after which the others need the log.
-    pub(super) fn review(&mut self, now: &Now, raft: &Raft, log: &LogSize) -> Option<Index> {
+    pub(super) fn review(
+        &mut self,
+        now: &Now,
+        raft: &Raft,
+        log: &LogSize,
+        limits: &RecordLimits,
+    ) -> Option<Index> {
         let conditions = &now.conditions;
-        // Well within the node's limit, the usual retention takes over.
+        // Well within the node's limits, the usual retention takes over.
         let covered_bytes = conditions.log_share_bytes.min(conditions.log_keep_bytes) / 2;
+        let covered_records = limits.share().min(limits.keep()) / 2;
         self.0.retain(|follower, it| {
             let Some(matched) = raft.acknowledged_by(*follower) else { return false };
             if matched > it.reached {
                 (it.reached, it.reached_at) = (matched, now.time);
             }
-            (covered_bytes + 1..=it.lacking_bytes_max).contains(&log.bytes_after(it.reached.0))
+            let lacking_bytes = log.bytes_after(it.reached.0);
+            (lacking_bytes > covered_bytes || log.records_after(it.reached.0) > covered_records)
+                && lacking_bytes <= it.lacking_bytes_max
                 && it.reached.0 >= log.base()
                 && now.time.since(it.reached_at) < STANDSTILL_MAX
                 && !conditions.is_disk_full

@@ -14,8 +14,8 @@
 //! * An entry is compacted only when this replica's checkpoint contains it, and never while a snapshot that ends before
 //!   it is being sent, or its receiver is catching up (`catch_up`).
 //! * A leader keeps the entries that its followers lack, and a follower keeps the newest ones in case it leads next.
-//!   The node limits the total: beyond it the largest logs are compacted to one size, and a follower that was
-//!   unreachable for that long gets a snapshot.
+//!   The node limits the total in bytes and in journal records. Beyond a limit, the logs that are largest by its
+//!   measure are compacted to one size, and a follower that was unreachable for that long gets a snapshot.
 //!
 //! Invariants of snapshots:
 //!
@@ -28,8 +28,8 @@
 //! What is absent: when to freeze (`lanes`), the checkpoint itself (`flotilla_storage`), the transfer of rows
 //! (`snapshot`), and which follower needs a snapshot (`flotilla_raft`).
 
-use super::Replica;
 use super::catch_up::CatchUps;
+use super::{RecordLimits, Replica};
 use crate::descriptor::NodeId;
 use crate::format::{FORMAT_19, FORMAT_20, FORMAT_21};
 use crate::machine::{Machine, ShardMeta};
@@ -42,6 +42,7 @@ use flotilla_raft::{self as raft, FollowerState, Index, Position, ReplicaId};
 use flotilla_storage::journal::{Change, ReadError, Write as JournalWrite};
 use flotilla_storage::store::Shard;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// A follower keeps 1/`FOLLOWER_SHARE` of its share of the log budget, in case it becomes leader.
 const FOLLOWER_SHARE: u64 = 4;
@@ -424,6 +425,18 @@ impl Replica {
         self.compact(now, effects);
     }
 
+    /// Makes the replica obey its node's limits on the number of journal records.
+    #[doc(hidden)]
+    pub fn attach_record_limits(&mut self, limits: Arc<RecordLimits>) {
+        self.record_limits = limits;
+    }
+
+    /// True if the log has more bytes or more records than the node allows.
+    pub(super) fn has_too_much_log(&self, now: &Now) -> bool {
+        self.log.bytes() > now.conditions.log_keep_bytes
+            || self.log.records() > self.record_limits.keep()
+    }
+
     /// Compacts entries that neither this replica needs nor, within the node's limits, its
     /// followers.
     pub(super) fn compact(&mut self, now: &Now, effects: &mut Effects) {
@@ -436,9 +449,10 @@ impl Replica {
         }
         let conditions = now.conditions;
         let mut through = self.unneeded(conditions.log_share_bytes);
-        let too_much = self.log.bytes() > conditions.log_keep_bytes;
+        let too_much = self.has_too_much_log(now);
         if too_much {
-            through = through.max(self.log.through_to_keep(conditions.log_keep_bytes));
+            let records = self.record_limits.keep();
+            through = through.max(self.log.through_to_keep(conditions.log_keep_bytes, records));
         }
         through = through.min(self.checkpointed.0);
         for kept in [self.snapshots.pinned(), self.kept_for_catch_ups(now)].into_iter().flatten() {
@@ -453,7 +467,7 @@ impl Replica {
 
     /// The index after which followers that have installed a snapshot need the log.
     pub(super) fn kept_for_catch_ups(&mut self, now: &Now) -> Option<Index> {
-        self.snapshots.catch_ups.review(now, &self.raft, &self.log)
+        self.snapshots.catch_ups.review(now, &self.raft, &self.log, &self.record_limits)
     }
 
     /// The index through which no other replica needs this log, as far as is known here. On a
@@ -461,7 +475,8 @@ impl Replica {
     /// newest entries in case it leads next.
     fn unneeded(&self, log_share_bytes: u64) -> u64 {
         if self.raft.role() != raft::Role::Leader {
-            return self.log.through_to_keep(log_share_bytes / FOLLOWER_SHARE);
+            let records = self.record_limits.share() / FOLLOWER_SHARE;
+            return self.log.through_to_keep(log_share_bytes / FOLLOWER_SHARE, records);
         }
         let status = self.raft.status();
         let helped = |state| !matches!(state, FollowerState::Snapshot);

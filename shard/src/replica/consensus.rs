@@ -122,8 +122,8 @@ impl Replica {
         }
         for entry in &entries {
             self.membership.learn_entry(&entry.payload);
-            self.log.append(entry.index, entry.payload.len());
         }
+        self.log.append(entries.iter().map(|entry| (entry.index, entry.payload.len())));
         effects.journal.push(JournalWrite {
             group: self.group,
             ticket: persist.ticket.0,
@@ -250,7 +250,7 @@ impl Replica {
     fn lacks_room_for(&self, now: &Now, message: &Message) -> bool {
         let brings_entries =
             matches!(message, Message::Append { entries, .. } if !entries.is_empty());
-        self.holds_apply && brings_entries && self.log.bytes() > now.conditions.log_keep_bytes
+        self.holds_apply && brings_entries && self.has_too_much_log(now)
     }
 
     /// The data that travels with `message` to `to`.

@@ -1,43 +1,37 @@
-//! The size of a replica's log, and the index to compact to in order to reach a smaller size.
+//! The size of a replica's log in bytes and in journal records, and the index to compact to in order to reach a smaller size.
 //!
-//! Sizes are counted in steps of a few hundred kilobytes, so that appending costs next to nothing.
+//! Sizes are counted in steps of many entries, so that appending costs next to nothing.
 //! The log that the replica started with is one step: only its total is known.
 //!
 //! What is absent: why the log is compacted (`compaction`), and the journal's own overhead.
 
+use flotilla_raft::Index;
 use std::collections::VecDeque;
 
-/// A step of the log's size index is closed when it holds this many bytes.
+/// A step is closed when it holds this many bytes, or records.
 const STEP_BYTES: u64 = 256 << 10;
+const STEP_RECORDS: u64 = 256;
 
 /// Bytes that an entry takes in the journal besides its payload.
 const ENTRY_OVERHEAD_BYTES: u64 = 32;
-
-#[derive(Debug, Clone, Copy)]
-struct SizeStep {
-    /// The index just before the step's first entry.
-    after: u64,
-    /// The step's last index.
-    through: u64,
-    bytes: u64,
-}
 
 /// The sizes of one log above its base.
 #[derive(Debug, Default)]
 pub(super) struct LogSize {
     base: u64,
-    bytes: u64,
-    steps: VecDeque<SizeStep>,
+    bytes: Steps<STEP_BYTES>,
+    records: Steps<STEP_RECORDS>,
 }
 
 impl LogSize {
-    /// A log of `bytes` from after `base` through `last`.
-    pub(super) fn new(base: flotilla_raft::Index, last: flotilla_raft::Index, bytes: u64) -> Self {
-        let mut steps = VecDeque::new();
+    /// A log of `bytes` from after `base` through `last`. Each entry counts as a record, which is an upper bound.
+    pub(super) fn new(base: Index, last: Index, bytes: u64) -> Self {
+        let mut log = LogSize { base: base.0, ..LogSize::default() };
         if last > base {
-            steps.push_back(SizeStep { after: base.0, through: last.0, bytes });
+            log.bytes.append(base.0, last.0, bytes);
+            log.records.append(base.0, last.0, last.0 - base.0);
         }
-        LogSize { base: base.0, bytes, steps }
+        log
     }
 
     pub(super) fn base(&self) -> u64 {
@@ -45,33 +39,92 @@ impl LogSize {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        self.bytes.total
+    }
+
+    pub(super) fn records(&self) -> u64 {
+        self.records.total
     }
 
     /// About how many bytes the entries through `index` take.
     pub(super) fn bytes_through(&self, index: u64) -> u64 {
-        self.steps.iter().take_while(|step| step.through <= index).map(|step| step.bytes).sum()
+        self.bytes.size_through(index)
     }
 
     /// About how many bytes the entries after `index` take.
     pub(super) fn bytes_after(&self, index: u64) -> u64 {
+        self.bytes.size_after(index)
+    }
+
+    /// About how many records the entries after `index` take.
+    pub(super) fn records_after(&self, index: u64) -> u64 {
+        self.records.size_after(index)
+    }
+
+    /// Adds the entries of one journal write, each as index and bytes of payload. They replace all from the first on.
+    ///
+    /// They count as one record. The journal divides only writes that are so large that the limit in bytes binds first.
+    pub(super) fn append(&mut self, entries: impl IntoIterator<Item = (u64, usize)>) {
+        for (number, (index, payload_bytes)) in entries.into_iter().enumerate() {
+            self.bytes.append(index - 1, index, payload_bytes as u64 + ENTRY_OVERHEAD_BYTES);
+            self.records.append(index - 1, index, u64::from(number == 0));
+        }
+    }
+
+    /// Removes everything through `index`.
+    pub(super) fn compact(&mut self, index: u64) {
+        self.base = self.base.max(index);
+        self.bytes.compact(index);
+        self.records.compact(index);
+    }
+
+    /// Empties the log, which continues after `base`.
+    pub(super) fn reset(&mut self, base: u64) {
+        *self = LogSize { base, ..LogSize::default() };
+    }
+
+    /// The lowest index to compact through so that at most about `bytes` and `records` remain.
+    pub(super) fn through_to_keep(&self, bytes: u64, records: u64) -> u64 {
+        self.base.max(self.bytes.through_to_keep(bytes)).max(self.records.through_to_keep(records))
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct SizeStep {
+    /// The index just before the step's first entry.
+    after: u64,
+    /// The step's last index.
+    through: u64,
+    size: u64,
+}
+
+/// The size of a log in one unit, in steps of about `STEP` of it.
+#[derive(Debug, Default)]
+struct Steps<const STEP: u64> {
+    total: u64,
+    steps: VecDeque<SizeStep>,
+}
+
+impl<const STEP: u64> Steps<STEP> {
+    fn size_through(&self, index: u64) -> u64 {
+        self.steps.iter().take_while(|step| step.through <= index).map(|step| step.size).sum()
+    }
+
+    fn size_after(&self, index: u64) -> u64 {
         let later = self.steps.iter().rev().take_while(|step| step.through > index);
         later.map(|step| share(step, step.through - step.after.max(index))).sum()
     }
 
-    /// Adds an entry that was written at `index`; it replaces all entries from there on.
-    pub(super) fn append(&mut self, index: u64, payload_bytes: usize) {
-        if self.steps.back().is_some_and(|step| step.through >= index) {
-            self.truncate(index - 1);
-        }
-        let bytes = payload_bytes as u64 + ENTRY_OVERHEAD_BYTES;
-        self.bytes += bytes;
+    /// Replaces everything beyond `after` with entries that end at `through`.
+    fn append(&mut self, after: u64, through: u64, size: u64) {
+        self.truncate(after);
+        self.total += size;
         match self.steps.back_mut() {
-            Some(step) if step.bytes < STEP_BYTES => {
-                step.through = index;
-                step.bytes += bytes;
+            Some(step) if step.size < STEP => {
+                step.through = through;
+                step.size += size;
             }
-            _ => self.steps.push_back(SizeStep { after: index - 1, through: index, bytes }),
+            _ => self.steps.push_back(SizeStep { after, through, size }),
         }
     }
 
@@ -81,78 +134,70 @@ impl LogSize {
                 break;
             }
             if step.after >= last {
-                self.bytes -= step.bytes;
+                self.total -= step.size;
                 self.steps.pop_back();
                 continue;
             }
             let kept = share(step, last - step.after);
-            self.bytes -= step.bytes - kept;
-            (step.bytes, step.through) = (kept, last);
+            self.total -= step.size - kept;
+            (step.size, step.through) = (kept, last);
         }
     }
 
-    /// Removes everything through `index`.
-    pub(super) fn compact(&mut self, index: u64) {
-        self.base = self.base.max(index);
+    fn compact(&mut self, index: u64) {
         while let Some(step) = self.steps.front_mut() {
             if step.after >= index {
                 break;
             }
             if step.through <= index {
-                self.bytes -= step.bytes;
+                self.total -= step.size;
                 self.steps.pop_front();
                 continue;
             }
             let gone = share(step, index - step.after);
-            self.bytes -= gone;
-            (step.bytes, step.after) = (step.bytes - gone, index);
+            self.total -= gone;
+            (step.size, step.after) = (step.size - gone, index);
         }
     }
 
-    /// Empties the log, which continues after `base`.
-    pub(super) fn reset(&mut self, base: u64) {
-        *self = LogSize { base, ..LogSize::default() };
-    }
-
-    /// The lowest index to compact through so that at most about `bytes` remain.
-    pub(super) fn through_to_keep(&self, bytes: u64) -> u64 {
-        let mut excess = self.bytes.saturating_sub(bytes);
-        let mut through = self.base;
+    /// The lowest index to compact through so that at most about `size` remains; 0 if everything fits.
+    fn through_to_keep(&self, size: u64) -> u64 {
+        let mut excess = self.total.saturating_sub(size);
+        let mut through = 0;
         for step in &self.steps {
             if excess == 0 {
                 break;
             }
-            if excess < step.bytes {
+            if excess < step.size {
                 // The step from before the start may be large: it is divided as if its entries had
                 // the same size.
                 let entries = step.through - step.after;
-                let cut = u128::from(entries) * u128::from(excess) / u128::from(step.bytes);
+                let cut = u128::from(entries) * u128::from(excess) / u128::from(step.size);
                 through = step.after + u64::try_from(cut).unwrap_or(entries);
                 break;
             }
-            excess -= step.bytes;
+            excess -= step.size;
             through = step.through;
         }
         through
     }
 }
 
-/// The bytes of the first `entries` of a step, as if all had the same size.
+/// The size of the first `entries` of a step, as if all had the same size.
 fn share(step: &SizeStep, entries: u64) -> u64 {
     let all = u128::from(step.through - step.after);
-    u64::try_from(u128::from(step.bytes) * u128::from(entries) / all).unwrap_or(step.bytes)
+    u64::try_from(u128::from(step.size) * u128::from(entries) / all).unwrap_or(step.size)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_raft::Index;
 
     /// A log with entries 1 to 100 of 10,000 bytes each.
     fn log() -> LogSize {
         let mut log = LogSize::default();
         for index in 1..=100 {
-            log.append(index, 10_000 - ENTRY_OVERHEAD_BYTES as usize);
+            log.append([(index, 10_000 - ENTRY_OVERHEAD_BYTES as usize)]);
         }
         assert_eq!(log.bytes(), 1_000_000);
         log
@@ -173,11 +218,11 @@ mod tests {
         let mut log = log();
         log.compact(30);
         assert_eq!((log.base(), log.bytes()), (30, 700_000));
-        log.append(61, 10_000 - ENTRY_OVERHEAD_BYTES as usize);
+        log.append([(61, 10_000 - ENTRY_OVERHEAD_BYTES as usize)]);
         assert_eq!(log.bytes(), 310_000, "31 to 61");
         log.compact(61);
         assert_eq!(log.bytes(), 0);
-        log.append(62, 68);
+        log.append([(62, 68)]);
         assert_eq!(log.bytes(), 100);
         log.reset(500);
         assert_eq!((log.base(), log.bytes()), (500, 0));
@@ -186,9 +231,9 @@ mod tests {
     #[test]
     fn compaction_leaves_about_the_requested_size() {
         let mut log = log();
-        assert_eq!(log.through_to_keep(1_000_000), 0);
-        assert_eq!(log.through_to_keep(0), 100);
-        let through = log.through_to_keep(400_000);
+        assert_eq!(log.through_to_keep(1_000_000, u64::MAX), 0);
+        assert_eq!(log.through_to_keep(0, u64::MAX), 100);
+        let through = log.through_to_keep(400_000, u64::MAX);
         assert!((58..=62).contains(&through), "{through}");
         log.compact(through);
         assert!(log.bytes().abs_diff(400_000) <= 20_000, "{}", log.bytes());
@@ -197,7 +242,25 @@ mod tests {
     #[test]
     fn the_first_step_is_divided_in_proportion() {
         let log = LogSize::new(Index(10), Index(110), 1_000);
-        assert_eq!(log.through_to_keep(250), 85);
-        assert_eq!(LogSize::new(Index(10), Index(110), 0).through_to_keep(0), 10);
+        assert_eq!(log.through_to_keep(250, u64::MAX), 85);
+        assert_eq!(LogSize::new(Index(10), Index(110), 0).through_to_keep(0, u64::MAX), 10);
+    }
+
+    #[test]
+    fn entries_of_one_write_are_one_record_and_the_tighter_limit_binds() {
+        let mut log = LogSize::new(Index(0), Index(1_000), 100_000);
+        for first in (1_001..=11_000).step_by(10) {
+            log.append((first..first + 10).map(|index| (index, 68)));
+        }
+        log.append([]);
+        assert_eq!((log.records(), log.records_after(1_000)), (2_000, 1_000));
+        assert_eq!(log.through_to_keep(100_000, 500), 10_000);
+        let through = log.through_to_keep(1_000_000, 500);
+        assert!(through.abs_diff(6_000) <= 10, "{through}");
+        log.compact(through);
+        log.append([(9_001, 68)]);
+        assert!(log.records().abs_diff(301) <= 2, "{}", log.records());
+        log.compact(9_001);
+        assert_eq!(log.records(), 0);
     }
 }

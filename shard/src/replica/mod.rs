@@ -23,7 +23,7 @@
 //! | `handovers` | keys that move to or from a neighbour in a split or merge |
 //! | `adoption`, `preflush` | a split that passes tables instead of rows; the checkpoints before it |
 //! | `expiry`, `sweep`, `chores` | the shard's clock and expired rows; garbage collection of pages, and within collections |
-//! | `compaction`, `catch_up`, `log_size` | checkpoints, log compaction, snapshots |
+//! | `compaction`, `catch_up`, `log_size`, `record_limits` | checkpoints, log compaction, snapshots |
 //! | `membership` | membership changes, including forced recovery |
 //! | `read_clock` | the times by which a read judges expiry |
 //! | `quiescence` | idle groups that leave their heartbeats to the lane |
@@ -74,6 +74,7 @@ mod quiescence;
 mod read_clock;
 mod read_points;
 pub mod reads;
+mod record_limits;
 mod row_checks;
 mod start;
 mod sweep;
@@ -111,6 +112,8 @@ pub use locks::OverdueTransaction;
 #[doc(hidden)]
 pub use orphan_pins::OrphanPins;
 pub use read_clock::shift_ms;
+#[doc(hidden)]
+pub use record_limits::RecordLimits;
 pub use start::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
 
 use adoption::Gifts;
@@ -168,6 +171,7 @@ pub struct Replica {
     /// The highest index that was frozen for a checkpoint.
     frozen_through: Index,
     log: LogSize,
+    record_limits: Arc<RecordLimits>,
     /// The limit on the log in memory that was last passed to Raft.
     log_cache_bytes_max: u64,
     /// A leader proposes nothing for clients before it has applied this position: the end of its
@@ -249,6 +253,7 @@ impl Replica {
             checkpointed: applied.index,
             frozen_through: applied.index,
             log,
+            record_limits: Arc::default(),
             log_cache_bytes_max: u64::MAX,
             settled_at: None,
             events: ReportedEvents::new(group, id),
@@ -343,6 +348,11 @@ impl Replica {
     /// Bytes of log that the replica keeps in its journal.
     pub fn log_bytes(&self) -> u64 {
         self.log.bytes()
+    }
+
+    /// About how many records the replica keeps in its journal.
+    pub(crate) fn log_records(&self) -> u64 {
+        self.log.records()
     }
 
     /// The end of this leader's lease, if it may use one.

@@ -32,7 +32,8 @@ const CACHE_PART: u64 = 16;
 const BUDGET_PART: u64 = 16;
 const WATCHES_PART: u64 = 16;
 
-/// Keeps the journal's index within half the size of the cache, which follows the machine's memory.
+/// A record takes up to 128 bytes in the journal's index. This keeps the index within half the size of the cache, which
+/// follows the machine's memory.
 const CACHE_BYTES_PER_LOG_RECORD: u64 = 256;
 
 /// With fewer records, a follower's short pause would cost a snapshot.

@@ -8,8 +8,8 @@ use crate::lanes::lane::actor::{EventBatch, ReplicaActor};
 use crate::lanes::lane::elections::Urgency;
 use crate::lanes::lane::tick::{FREEZE_ROUNDS_MAX, FreezePlan};
 use crate::lanes::load::ReplicaLoad;
-use crate::replica::Replica;
 use crate::replica::effects::{Conditions, Now};
+use crate::replica::{RecordLimits, Replica};
 use crate::status::{PublishedStatus, Role};
 use actix::Addr;
 use flotilla_raft::Time;
@@ -144,6 +144,7 @@ impl GroupSlot {
             pressure_bytes: replica.checkpoint_pressure_bytes(),
             memtable_bytes: self.status.memory_bytes(),
             log_bytes: replica.log_bytes(),
+            log_records: replica.log_records(),
             log_cache_bytes: replica.log_cache_bytes(),
             is_stalled: self.status.is_stalled(),
         });
@@ -214,8 +215,12 @@ impl GroupSlot {
 
     /// True if the replica has a memtable to freeze or a log over the limits. Other replicas are
     /// skipped by rounds of freezes and by log trimming.
-    pub(super) fn needs_freeze_or_trim(&self, conditions: &Conditions) -> bool {
-        self.wants_to_freeze.get() || self.must_trim(conditions)
+    pub(super) fn needs_freeze_or_trim(
+        &self,
+        conditions: &Conditions,
+        limits: &RecordLimits,
+    ) -> bool {
+        self.wants_to_freeze.get() || self.must_trim(conditions, limits)
     }
 
     /// Decides whether the replica freezes its memtable now, and if so records the time of the
@@ -234,8 +239,9 @@ impl GroupSlot {
     }
 
     /// True if the replica holds more log than it may, in the journal or in memory.
-    pub(super) fn must_trim(&self, conditions: &Conditions) -> bool {
+    pub(super) fn must_trim(&self, conditions: &Conditions, limits: &RecordLimits) -> bool {
         self.held().log_bytes > conditions.log_keep_bytes
+            || self.held().log_records > limits.keep()
             || self.held().log_cache_bytes > conditions.log_cache_bytes_max
     }
 

@@ -121,8 +121,9 @@ impl Lane {
         groups.extend(visit.woken.iter().chain(&visit.reap));
         let (slots, now) = (self.slots.borrow(), visit.now.time);
         if visit.concerns_all() {
-            let holding =
-                slots.iter().filter(|(_, slot)| slot.needs_freeze_or_trim(&visit.now.conditions));
+            let holding = slots.iter().filter(|(_, slot)| {
+                slot.needs_freeze_or_trim(&visit.now.conditions, &self.shared.record_limits)
+            });
             groups.extend(holding.map(|(group, _)| *group));
         }
         let mut elections = self.elections.borrow_mut();
@@ -169,7 +170,10 @@ impl Lane {
         push(slot.should_campaign(now.time), Event::Raft(raft::Event::Campaign));
         push(slot.is_due(&now) || visit.woken.binary_search(&group).is_ok(), Event::Tick);
         push(freezes, Event::Freeze);
-        push(visit.trim && slot.must_trim(&now.conditions), Event::Trim);
+        push(
+            visit.trim && slot.must_trim(&now.conditions, &self.shared.record_limits),
+            Event::Trim,
+        );
         push(visit.reap == Some(group), Event::Reap);
         if events.is_empty() && !slot.is_late(now.time, heartbeat) {
             self.schedule(slot, &now);

@@ -117,11 +117,6 @@ impl Journal {
         JournalReader::new(Arc::clone(&self.shared))
     }
 
-    /// The number of records in the index.
-    pub(super) fn live_records(&self) -> u64 {
-        self.shared.read().space.live_records()
-    }
-
     /// Statistics for metrics and for decisions about checkpoints.
     pub fn stats(&self) -> JournalStats {
         let live_bytes = self.shared.read().space.live_bytes();

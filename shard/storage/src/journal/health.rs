@@ -38,7 +38,6 @@ pub struct JournalHealth {
     /// plus one; 0 = none.
     pending_since: AtomicU64,
     live_bytes: AtomicU64,
-    live_records: AtomicU64,
     total_bytes: AtomicU64,
     /// Target size of the journal's files, while they exceed the target and little can be freed;
     /// else 0.
@@ -61,7 +60,6 @@ impl JournalHealth {
             is_full: AtomicBool::new(false),
             pending_since: AtomicU64::new(0),
             live_bytes: AtomicU64::new(0),
-            live_records: AtomicU64::new(0),
             total_bytes: AtomicU64::new(0),
             oversized: AtomicU64::new(0),
             is_reserve_wanted: AtomicBool::new(true),
@@ -103,12 +101,6 @@ impl JournalHealth {
     /// Bytes of live records.
     pub fn live_bytes(&self) -> u64 {
         self.live_bytes.load(Ordering::Relaxed)
-    }
-
-    /// The number of live records. Each takes 64 to 128 bytes of memory in the journal's index.
-    #[doc(hidden)]
-    pub fn live_records(&self) -> u64 {
-        self.live_records.load(Ordering::Relaxed)
     }
 
     /// Bytes of all journal files, spares and reserve included.
@@ -175,8 +167,7 @@ impl JournalHealth {
     }
 
     /// Copies the journal's statistics.
-    pub(super) fn update(&self, stats: &JournalStats, live_records: u64) {
-        self.live_records.store(live_records, Ordering::Relaxed);
+    pub(super) fn update(&self, stats: &JournalStats) {
         self.is_full.store(stats.full, Ordering::Relaxed);
         self.live_bytes.store(stats.live_bytes, Ordering::Relaxed);
         self.total_bytes.store(stats.disk_bytes, Ordering::Relaxed);

@@ -433,7 +433,7 @@ impl Worker {
     fn update_metrics(&mut self) {
         let now = self.journal.stats();
         self.metrics.update(&self.stats, &now);
-        self.health.update(&now, self.journal.live_records());
+        self.health.update(&now);
         self.stats = now;
     }
 }

@@ -82,7 +82,6 @@ pub(in crate::journal) struct SegmentUsage {
 #[derive(Debug, Default)]
 pub(in crate::journal) struct LiveBytes {
     segments: BTreeMap<u64, SegmentUsage>,
-    live_records: u64,
     live_bytes: u64,
 }
 
@@ -97,16 +96,10 @@ impl LiveBytes {
         self.live_bytes
     }
 
-    /// Live records in all segments.
-    pub(in crate::journal) fn live_records(&self) -> u64 {
-        self.live_records
-    }
-
     fn add(&mut self, segment: u64, bytes: u64) {
         let usage = self.segments.entry(segment).or_default();
         usage.live_records += 1;
         usage.live_bytes += bytes;
-        self.live_records += 1;
         self.live_bytes += bytes;
     }
 
@@ -114,7 +107,6 @@ impl LiveBytes {
         let usage = self.segments.get_mut(&segment).expect("what is removed was added");
         usage.live_records -= 1;
         usage.live_bytes -= bytes;
-        self.live_records -= 1;
         self.live_bytes -= bytes;
         if usage.live_records == 0 {
             assert_eq!(usage.live_bytes, 0, "live bytes without a live record");
@@ -376,7 +368,7 @@ mod tests {
             if index % 1_000 == 0 {
                 let kept = if index < 40_000 { 10_000 } else { 100 };
                 log.compact(index.saturating_sub(kept), &mut space);
-                assert_eq!(space.live_records(), kept.min(index));
+                assert_eq!(log.runs().len() as u64, kept.min(index));
             }
             let bytes = log.runs.capacity() * size_of::<Run>();
             assert!(bytes <= (log.runs().len() + SPARE_RUNS) * 128, "{bytes} bytes at {index}");

@@ -1,6 +1,6 @@
 //! The log that followers retain, whose index is in memory.
 
-use crate::kit::{builder_in, eventually_async, such_that};
+use crate::kit::{TestCluster, builder_in, eventually_async, shut_down, such_that};
 use prometheus::Registry;
 use std::time::Duration;
 
@@ -26,4 +26,31 @@ async fn a_small_node_retains_few_single_writes_although_their_bytes_would_fit()
     })
     .await;
     db.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "slow: 20,000 commits, one after another"]
+async fn small_writes_cost_their_own_shard_its_log_and_no_other() {
+    let cluster = TestCluster::new(3);
+    let mut nodes = cluster
+        .start_all(|builder| {
+            let builder = builder.split_at(["m"]).log_retain_bytes(1 << 30);
+            builder.cache_bytes(4 << 20).checkpoint_age(Duration::from_secs(1))
+        })
+        .await;
+    // With a node away, the leader keeps its log too.
+    shut_down(nodes.pop()).await;
+    for _ in 0..200 {
+        nodes[0].put("large", vec![b'v'; 150_000]).await.unwrap();
+        for _ in 0..100 {
+            nodes[0].put("small", vec![b'v'; 1_000]).await.unwrap();
+        }
+    }
+    // Nodes compact at about 17,500 records.
+    eventually_async("both nodes retain all large writes, but not all small ones", async || {
+        let sizes: Vec<f64> = nodes.iter().map(|node| live_bytes(node.registry())).collect();
+        such_that(sizes, |sizes| sizes.iter().all(|bytes| (30e6..50e6).contains(bytes)))
+    })
+    .await;
+    shut_down(nodes).await;
 }

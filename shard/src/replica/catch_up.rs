@@ -23,6 +23,7 @@ struct CatchUp {
     reached: Index,
     reached_at: Time,
     lacking_bytes_max: u64,
+    lacking_records_max: u64,
 }
 
 /// The followers of a leader that are catching up after a snapshot.
@@ -33,7 +34,11 @@ impl CatchUps {
     /// Records that `follower` has installed a snapshot that ends at `index`.
     pub(super) fn begin(&mut self, now: Time, follower: ReplicaId, index: Index, log: &LogSize) {
         let lacking_bytes_max = log.bytes_after(index.0).saturating_mul(GROWTH_MAX);
-        self.0.insert(follower, CatchUp { reached: index, reached_at: now, lacking_bytes_max });
+        let lacking_records_max = log.records_after(index.0).saturating_mul(GROWTH_MAX);
+        self.0.insert(
+            follower,
+            CatchUp { reached: index, reached_at: now, lacking_bytes_max, lacking_records_max },
+        );
     }
 
     /// Forgets the followers that have caught up or are given up. Returns the index after which the others need the log.
@@ -53,9 +58,12 @@ impl CatchUps {
             if matched > it.reached {
                 (it.reached, it.reached_at) = (matched, now.time);
             }
+            let lacking_records = log.records_after(it.reached.0);
             let lacking_bytes = log.bytes_after(it.reached.0);
-            (lacking_bytes > covered_bytes || log.records_after(it.reached.0) > covered_records)
+            (lacking_bytes > covered_bytes || lacking_records > covered_records)
                 && lacking_bytes <= it.lacking_bytes_max
+                // Writes may merely have become smaller, which matters only beyond the node's limit.
+ && lacking_records <= it.lacking_records_max.max(limits.keep())
                 && it.reached.0 >= log.base()
                 && now.time.since(it.reached_at) < STANDSTILL_MAX
                 && !conditions.is_disk_full

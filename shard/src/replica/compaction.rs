@@ -431,6 +431,11 @@ impl Replica {
         self.record_limits = limits;
     }
 
+    /// Tells a new replica in how many records the journal holds its log.
+    pub(crate) fn set_recovered_records(&mut self, records: u64) {
+        self.log.set_records(records);
+    }
+
     /// True if the log has more bytes or more records than the node allows.
     pub(super) fn has_too_much_log(&self, now: &Now) -> bool {
         self.log.bytes() > now.conditions.log_keep_bytes

@@ -24,7 +24,7 @@ pub(super) struct LogSize {
 }
 
 impl LogSize {
-    /// A log of `bytes` from after `base` through `last`. Each entry counts as a record, which is an upper bound.
+    /// A log of `bytes` from after `base` through `last`. Each entry counts as a record until [`LogSize::set_records`].
     pub(super) fn new(base: Index, last: Index, bytes: u64) -> Self {
         let mut log = LogSize { base: base.0, ..LogSize::default() };
         if last > base {
@@ -32,6 +32,13 @@ impl LogSize {
             log.records.append(base.0, last.0, last.0 - base.0);
         }
         log
+    }
+
+    /// Replaces the count of records, as if they were spread evenly over the entries.
+    pub(super) fn set_records(&mut self, records: u64) {
+        if let Some(last) = self.records.steps.back().map(|step| step.through) {
+            self.records.append(self.base, last, records);
+        }
     }
 
     pub(super) fn base(&self) -> u64 {
@@ -63,7 +70,7 @@ impl LogSize {
 
     /// Adds the entries of one journal write, each as index and bytes of payload. They replace all from the first on.
     ///
-    /// They count as one record. The journal divides only writes that are so large that the limit in bytes binds first.
+    /// They count as one record. The journal divides only large writes, whose index is negligible beside their bytes.
     pub(super) fn append(&mut self, entries: impl IntoIterator<Item = (u64, usize)>) {
         for (number, (index, payload_bytes)) in entries.into_iter().enumerate() {
             self.bytes.append(index - 1, index, payload_bytes as u64 + ENTRY_OVERHEAD_BYTES);
@@ -85,7 +92,10 @@ impl LogSize {
 
     /// The lowest index to compact through so that at most about `bytes` and `records` remain.
     pub(super) fn through_to_keep(&self, bytes: u64, records: u64) -> u64 {
-        self.base.max(self.bytes.through_to_keep(bytes)).max(self.records.through_to_keep(records))
+        // An entry that partly fits stays, since it may be large. Part of a record goes, or the count would not fall.
+        let for_bytes = self.bytes.through_to_keep(bytes, u128::div_euclid);
+        let for_records = self.records.through_to_keep(records, u128::div_ceil);
+        self.base.max(for_bytes).max(for_records)
     }
 }
 
@@ -161,7 +171,8 @@ impl<const STEP: u64> Steps<STEP> {
     }
 
     /// The lowest index to compact through so that at most about `size` remains; 0 if everything fits.
-    fn through_to_keep(&self, size: u64) -> u64 {
+    /// `divide` rounds the number of entries to cut.
+    fn through_to_keep(&self, size: u64, divide: fn(u128, u128) -> u128) -> u64 {
         let mut excess = self.total.saturating_sub(size);
         let mut through = 0;
         for step in &self.steps {
@@ -172,7 +183,7 @@ impl<const STEP: u64> Steps<STEP> {
                 // The step from before the start may be large: it is divided as if its entries had
                 // the same size.
                 let entries = step.through - step.after;
-                let cut = u128::from(entries) * u128::from(excess) / u128::from(step.size);
+                let cut = divide(u128::from(entries) * u128::from(excess), step.size.into());
                 through = step.after + u64::try_from(cut).unwrap_or(entries);
                 break;
             }
@@ -244,6 +255,17 @@ mod tests {
         let log = LogSize::new(Index(10), Index(110), 1_000);
         assert_eq!(log.through_to_keep(250, u64::MAX), 85);
         assert_eq!(LogSize::new(Index(10), Index(110), 0).through_to_keep(0, u64::MAX), 10);
+    }
+
+    #[test]
+    fn a_recovered_log_is_cut_by_its_true_records_and_fits_after_one_compaction() {
+        for kept in 0..=256 {
+            let mut log = LogSize::new(Index(10), Index(2_575), 1 << 20);
+            log.set_records(256);
+            log.compact(log.through_to_keep(u64::MAX, kept));
+            assert_eq!(log.records(), kept);
+            assert!((2_575 - log.base()).abs_diff(kept * 10) <= 5, "{kept}: {log:?}");
+        }
     }
 
     #[test]

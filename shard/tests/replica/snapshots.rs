@@ -403,7 +403,7 @@ fn a_delayed_heartbeat_makes_no_rows_current() {
 }
 
 /// Writes `count` values of 1,000 bytes, and lets the leader compact what it may. Returns the base of its log.
-fn write_and_trim(group: &mut Group, leader: u64, count: u64) -> u64 {
+pub fn write_and_trim(group: &mut Group, leader: u64, count: u64) -> u64 {
     for _ in 0..count {
         assert!(group.answer(leader, Operation::Write(put("load", &"v".repeat(1000)))).is_ok());
     }
@@ -413,9 +413,13 @@ fn write_and_trim(group: &mut Group, leader: u64, count: u64) -> u64 {
     group.member(leader).journal.base()
 }
 
-/// A group whose node retains no log. A follower has just installed a snapshot, during which 20 values were written, and
-/// is cut off. Returns the nodes of leader and follower, and the snapshot's index.
-fn after_a_long_snapshot() -> (Group, u64, u64, u64) {
+pub fn retain_nothing(group: &mut Group, _leader: u64) {
+    group.conditions.log_keep_bytes = 0;
+}
+
+/// A group whose leader's log is limited by `limit`. A follower has just installed a snapshot, during which 20 values were
+/// written, and is cut off. Returns the nodes of leader and follower, and the snapshot's index.
+pub fn after_a_long_snapshot(limit: fn(&mut Group, u64)) -> (Group, u64, u64, u64) {
     let mut group = Group::new(3);
     let (leader, absent) = beyond_the_log(&mut group);
     (group.cut, group.orders_held) = (Vec::new(), true);
@@ -424,7 +428,8 @@ fn after_a_long_snapshot() -> (Group, u64, u64, u64) {
         panic!("no snapshot was ordered");
     };
     let position = Position { index: Index(applied(&mut group, leader)), term };
-    (group.cut, group.conditions.log_keep_bytes) = (vec![NodeId(absent)], 0);
+    group.cut = vec![NodeId(absent)];
+    limit(&mut group, leader);
     let tell = |group: &mut Group, event| group.event(leader, Event::Snapshot(Box::new(event)));
     tell(&mut group, SnapshotEvent::Pinned { group: GROUP, position });
     write_and_trim(&mut group, leader, 20);
@@ -435,21 +440,21 @@ fn after_a_long_snapshot() -> (Group, u64, u64, u64) {
 
 #[test]
 fn the_log_behind_a_snapshot_stays_until_the_follower_lacks_twice_as_much() {
-    let (mut group, leader, _, index) = after_a_long_snapshot();
+    let (mut group, leader, _, index) = after_a_long_snapshot(retain_nothing);
     assert_eq!(write_and_trim(&mut group, leader, 15), index);
     assert!(write_and_trim(&mut group, leader, 15) >= index + 45);
 }
 
 #[test]
 fn the_log_behind_a_snapshot_yields_to_a_full_disk() {
-    let (mut group, leader, _, index) = after_a_long_snapshot();
+    let (mut group, leader, _, index) = after_a_long_snapshot(retain_nothing);
     group.conditions.is_disk_full = true;
     assert!(write_and_trim(&mut group, leader, 0) > index);
 }
 
 #[test]
 fn a_leader_waits_two_minutes_for_a_follower_that_needs_the_log_behind_its_snapshot() {
-    let (mut group, leader, absent, index) = after_a_long_snapshot();
+    let (mut group, leader, absent, index) = after_a_long_snapshot(retain_nothing);
     let other = 6 - leader - absent;
     for (seconds, is_awaited) in [(100, true), (30, false)] {
         group.pass(Duration::from_secs(seconds));

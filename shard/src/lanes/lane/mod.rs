@@ -403,6 +403,10 @@ impl Lane {
         replica
             .limit_read_pins(crate::throttle::full_bytes(self.shared.options.memtable_bytes_max));
         let group = replica.group();
+        if let Some(records) = self.wiring.borrow().as_ref().and_then(|it| it.reader.records(group))
+        {
+            replica.set_recovered_records(records);
+        }
         debug_assert!(
             !self.slots.borrow().contains_key(&group),
             "a node has one replica of a group"

@@ -51,6 +51,12 @@ impl JournalReader {
         JournalReader { shared }
     }
 
+    /// The number of records that hold live entries of `group`; `None` if the group is unknown.
+    #[doc(hidden)]
+    pub fn records(&self, group: GroupId) -> Option<u64> {
+        self.shared.read().groups.get(&group).map(|log| log.runs().len() as u64)
+    }
+
     /// Reads entries of `group` from index `from` up to and including `to_inclusive`, or the end of
     /// the log if that comes first.
     ///

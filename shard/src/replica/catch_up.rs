@@ -63,7 +63,7 @@ impl CatchUps {
             (lacking_bytes > covered_bytes || lacking_records > covered_records)
                 && lacking_bytes <= it.lacking_bytes_max
                 // Writes may merely have become smaller, which matters only beyond the node's limit.
- && lacking_records <= it.lacking_records_max.max(limits.keep())
+                && lacking_records <= it.lacking_records_max.max(limits.keep())
                 && it.reached.0 >= log.base()
                 && now.time.since(it.reached_at) < STANDSTILL_MAX
                 && !conditions.is_disk_full

@@ -29,7 +29,7 @@ async fn a_small_node_retains_few_single_writes_although_their_bytes_would_fit()
 }
 
 #[tokio::test]
-#[ignore = "slow: 20,000 commits, one after another"]
+#[ignore = "slow"]
 async fn small_writes_cost_their_own_shard_its_log_and_no_other() {
     let cluster = TestCluster::new(3);
     let mut nodes = cluster

@@ -129,6 +129,11 @@ fn followers_apply_nothing_while_memory_is_full_and_lose_nothing() {
 /// entries at its log limit.
 #[test]
 fn followers_without_room_in_memory_and_log_get_entries_again_later() {
+    refuse_entries_until_memory_is_free(|group| group.conditions.log_keep_bytes = 0);
+    refuse_entries_until_memory_is_free(|group| group.record_limits.set(0, 0));
+}
+
+fn refuse_entries_until_memory_is_free(limit_log: fn(&mut Group)) {
     let mut group = Group::new(3);
     let leader = group.elect();
     assert!(group.answer(leader, Operation::Write(put("a", "1"))).is_ok());
@@ -142,7 +147,7 @@ fn followers_without_room_in_memory_and_log_get_entries_again_later() {
     group.conditions.is_memory_full = false;
     let mut waiter = group.put(leader, "b", "2");
     group.conditions.is_memory_full = true;
-    group.conditions.log_keep_bytes = 0;
+    limit_log(&mut group);
     group.pass(Duration::from_millis(500));
     assert!(waiter.try_recv().is_err(), "no other replica has it");
     let grown: Vec<bool> =

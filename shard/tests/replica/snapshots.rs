@@ -413,13 +413,13 @@ pub fn write_and_trim(group: &mut Group, leader: u64, count: u64) -> u64 {
     group.member(leader).journal.base()
 }
 
-pub fn retain_nothing(group: &mut Group, _leader: u64) {
+pub fn retain_nothing(group: &mut Group) {
     group.conditions.log_keep_bytes = 0;
 }
 
-/// A group whose leader's log is limited by `limit`. A follower has just installed a snapshot, during which 20 values were
+/// A group whose logs are limited by `limit`. A follower has just installed a snapshot, during which 20 values were
 /// written, and is cut off. Returns the nodes of leader and follower, and the snapshot's index.
-pub fn after_a_long_snapshot(limit: fn(&mut Group, u64)) -> (Group, u64, u64, u64) {
+pub fn after_a_long_snapshot(limit: fn(&mut Group)) -> (Group, u64, u64, u64) {
     let mut group = Group::new(3);
     let (leader, absent) = beyond_the_log(&mut group);
     (group.cut, group.orders_held) = (Vec::new(), true);
@@ -429,7 +429,7 @@ pub fn after_a_long_snapshot(limit: fn(&mut Group, u64)) -> (Group, u64, u64, u6
     };
     let position = Position { index: Index(applied(&mut group, leader)), term };
     group.cut = vec![NodeId(absent)];
-    limit(&mut group, leader);
+    limit(&mut group);
     let tell = |group: &mut Group, event| group.event(leader, Event::Snapshot(Box::new(event)));
     tell(&mut group, SnapshotEvent::Pinned { group: GROUP, position });
     write_and_trim(&mut group, leader, 20);

@@ -111,6 +111,9 @@ impl Schedule {
         if random.one_in(2) {
             group.conditions.log_keep_bytes = 200 + random.below(3000);
         }
+        if seed.is_multiple_of(3) {
+            group.record_limits.set(seed % 101, seed % 31);
+        }
         Schedule {
             group,
             size,

@@ -321,7 +321,7 @@ impl Builder {
     ///
     /// The log's index is in memory, so a node also keeps only about 4,000 batches of writes for each MiB
     /// of [`cache_bytes`](Builder::cache_bytes), which [`memory_bytes`](Builder::memory_bytes) lowers, and
-    /// 1,000 for each shard.
+    /// 1,000 for each shard. A cache below 4 MiB counts as 4 MiB.
     pub fn log_retain_bytes(mut self, bytes: u64) -> Builder {
         self.options.log_retain_bytes = bytes;
         self

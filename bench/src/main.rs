@@ -70,7 +70,7 @@ enum Command {
     Increments(increments::IncrementsArgs),
     /// Inject all kinds of faults from a seeded schedule, and check the recorded history.
     Chaos(Box<chaos::ChaosArgs>),
-    /// Run five servers for hours, with an upgrade, faults and backups: no write may be lost, and nothing may grow. Needs root.
+    /// Run five servers for hours, with an upgrade, faults and backups: fails on a lost write, a long stall, or a trend in speed or resources. Needs root.
     Soak(soak::SoakArgs),
     /// Check state machines, procedures and locks of embedding programs under kills, partitions and full disks.
     Machines(machines::MachinesArgs),

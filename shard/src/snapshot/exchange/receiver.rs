@@ -205,7 +205,12 @@ impl Receiver {
             Phase::Asked => Vec::new(),
             // First the message that frees the sender's window, then the one that requests chunks
             // again.
-            _ => self.written_message().into_iter().chain([self.accept_message()]).collect(),
+            Phase::Receiving => {
+                self.written_message().into_iter().chain([self.accept_message()]).collect()
+            }
+            // An accept would request the summary again, whose record can be large. It is sent only
+            // if no other message can keep the sender from timing out.
+            _ => vec![self.written_message().unwrap_or_else(|| self.accept_message())],
         }
     }
 

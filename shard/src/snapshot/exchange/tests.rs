@@ -488,6 +488,38 @@ fn verified_rows_are_installed_without_their_sender() {
     assert_same(&network, 5);
 }
 
+/// The receiver has the summary, and takes longer than the contact timeout for one of the steps that follow.
+#[test]
+fn a_slow_installation_costs_no_second_record() {
+    let (out, back) = ((NodeId(1), NodeId(2)), (NodeId(2), NodeId(1)));
+    let records = |network: &TestNetwork| {
+        network.sent.iter().filter(|(_, _, it)| matches!(it, SnapshotMessage::End { .. })).count()
+    };
+    for (chunks, steps) in [0, 1, 6].into_iter().flat_map(|it| (0..12).map(move |at| (it, at))) {
+        let mut network = pair(24, chunks);
+        network.want(1, 2, 5);
+        while records(&network) == 0 && network.step() {}
+        for _ in 0..steps {
+            network.step();
+        }
+        for _ in 0..60 {
+            network.pass(SECOND);
+            for ends in [out, back] {
+                while network.pipes.get(&ends).is_some_and(|pipe| !pipe.is_empty()) {
+                    network.deliver(ends);
+                }
+            }
+        }
+        network.settle();
+        assert_same(&network, 5);
+        assert_eq!(count(&network, 1, "failed"), 0, "{chunks} chunks, {steps} steps");
+        // Until a chunk is written, the receiver can answer only with an accept.
+        if chunks > 1 {
+            assert_eq!(records(&network), 1, "{steps} steps");
+        }
+    }
+}
+
 #[test]
 fn a_node_that_stops_leaves_nothing_behind() {
     let mut network = pair(21, 20);

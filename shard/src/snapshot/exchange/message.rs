@@ -165,7 +165,8 @@ pub enum SnapshotMessage {
         /// CRC32C of `rows`.
         crc: u32,
     },
-    /// From the receiver: this chunk and all before it are written.
+    /// From the receiver: this chunk and all before it are written. After the `End`, the first
+    /// chunk may be acknowledged earlier.
     ChunkDone {
         /// The transfer.
         transfer: TransferId,

@@ -271,7 +271,7 @@ impl OutgoingTransfers {
             }
             Ok(ExportChunk::End { rows, digest }) => {
                 let end = sender.end_of_rows(rows, digest, running.version, running.meta.clone());
-                out.push(Action::Send(node, end));
+                out.extend(end.into_iter().map(|message| Action::Send(node, message)));
             }
             Err(problem) => {
                 out.push(Action::Send(node, sender.end(AbortReason::Unreadable)));

@@ -169,8 +169,9 @@ impl Receiver {
         ReceiverAction::Send(SnapshotMessage::Accept { transfer, from_chunk })
     }
 
-    fn written_message(&self) -> Option<ReceiverAction> {
-        let (transfer, number) = (self.transfer(), self.written.checked_sub(1)?);
+    /// The acknowledgement of the first `chunks` chunks, if there are any.
+    fn done_message(&self, chunks: u64) -> Option<ReceiverAction> {
+        let (transfer, number) = (self.transfer(), chunks.checked_sub(1)?);
         Some(ReceiverAction::Send(SnapshotMessage::ChunkDone { transfer, number }))
     }
 
@@ -206,11 +207,13 @@ impl Receiver {
             // First the message that frees the sender's window, then the one that requests chunks
             // again.
             Phase::Receiving => {
-                self.written_message().into_iter().chain([self.accept_message()]).collect()
+                self.done_message(self.written).into_iter().chain([self.accept_message()]).collect()
             }
-            // An accept would request the summary again, whose record can be large. It is sent only
-            // if no other message can keep the sender from timing out.
-            _ => vec![self.written_message().unwrap_or_else(|| self.accept_message())],
+            // Only a sender before 0.2.3 sends no chunk, and nothing else keeps it from timing out.
+            _ if self.next == 0 => vec![self.accept_message()],
+            // An accept would request the summary again, whose record can be large. No chunk
+            // follows, so the first may leave the window before it is written.
+            _ => self.done_message(self.written.max(1)).into_iter().collect(),
         }
     }
 
@@ -277,7 +280,8 @@ impl Receiver {
         assert_eq!(number, self.written, "chunks are written in order");
         self.written += 1;
         self.moved_at = now;
-        let mut actions: Vec<ReceiverAction> = self.written_message().into_iter().collect();
+        let mut actions: Vec<ReceiverAction> =
+            self.done_message(self.written).into_iter().collect();
         actions.extend(self.verify_if_written());
         actions
     }

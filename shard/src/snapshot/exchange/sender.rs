@@ -172,6 +172,10 @@ impl Sender {
     pub(crate) fn rows(&mut self, rows: Bytes) -> SnapshotMessage {
         assert!(self.is_reading, "rows arrived that were not requested");
         self.is_reading = false;
+        self.add_chunk(rows)
+    }
+
+    fn add_chunk(&mut self, rows: Bytes) -> SnapshotMessage {
         let kept = UnwrittenChunk {
             number: self.next,
             crc: crc32c::crc32c(&rows),
@@ -186,20 +190,26 @@ impl Sender {
         message
     }
 
-    /// All rows have been read.
+    /// All rows have been read. Returns the last messages.
     pub(crate) fn end_of_rows(
         &mut self,
         rows: u64,
         digest: u64,
         version: u64,
         meta: Bytes,
-    ) -> SnapshotMessage {
+    ) -> Vec<SnapshotMessage> {
         assert!(self.is_reading, "the end of rows was reported without a request");
         self.is_reading = false;
+        let mut messages = Vec::new();
+        if self.next == 0 {
+            // A receiver that has the summary shows that it is alive by acknowledging a chunk.
+            messages.push(self.add_chunk(Bytes::new()));
+        }
         let summary = Summary { chunks: self.next, rows, digest, version, meta };
         self.summary = Some(summary.clone());
         self.offers_before_summary = self.offers;
-        SnapshotMessage::End { transfer: self.transfer(), summary }
+        messages.push(SnapshotMessage::End { transfer: self.transfer(), summary });
+        messages
     }
 
     fn chunk(&self, kept: &UnwrittenChunk) -> SnapshotMessage {

@@ -203,7 +203,9 @@ impl TestNetwork {
                 Action::Write { key, number, rows } => {
                     let import = node.imports.get_mut(&key).expect("began");
                     assert_eq!(import.chunks.len() as u64, number, "chunks come in order");
-                    import.chunks.push(rows);
+                    if !rows.is_empty() {
+                        import.chunks.push(rows);
+                    }
                     node.jobs.push_back(Job::Written(key, number));
                 }
                 Action::Verify { key, summary, .. } => node.verify(key, &summary),

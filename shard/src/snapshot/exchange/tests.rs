@@ -125,8 +125,8 @@ fn a_broken_connection_anywhere_costs_no_new_export() {
 fn lost_messages_are_noticed_by_the_timeout() {
     let whole = 40;
     for at in 0..whole {
-        for (from, to) in [(1, 2), (2, 1)] {
-            let mut network = pair(4, 12);
+        for (from, to, chunks) in [(1, 2, 12), (2, 1, 12), (1, 2, 0), (2, 1, 0)] {
+            let mut network = pair(4, chunks);
             network.want(1, 2, 5);
             while network.delivered < at && network.step() {}
             network.pipes.remove(&(NodeId(from), NodeId(to)));
@@ -513,11 +513,26 @@ fn a_slow_installation_costs_no_second_record() {
         network.settle();
         assert_same(&network, 5);
         assert_eq!(count(&network, 1, "failed"), 0, "{chunks} chunks, {steps} steps");
-        // Until a chunk is written, the receiver can answer only with an accept.
-        if chunks > 1 {
-            assert_eq!(records(&network), 1, "{steps} steps");
-        }
+        assert_eq!(records(&network), 1, "{chunks} chunks, {steps} steps");
     }
+}
+
+/// Before 0.2.3, the snapshot of an empty shard had no chunk.
+#[test]
+fn a_sender_without_chunks_is_answered_during_the_installation() {
+    let (mut network, link) = (pair(25, 0), (NodeId(1), NodeId(2)));
+    network.want(1, 2, 5);
+    let offer = network.pipes[&link][0].clone();
+    while network.pipes[&link].len() < 2 && network.step() {}
+    let end = network.pipes.remove(&link).unwrap().pop_back();
+    let Some(SnapshotMessage::End { transfer, mut summary }) = end else { panic!("{end:?}") };
+    summary.chunks = 0;
+    let messages = vec![SnapshotMessage::End { transfer, summary }, offer];
+    network.command(link.1, Command::Receive { from: link.0, messages });
+    let answers = network.pipes.remove(&(link.1, link.0)).unwrap();
+    assert_eq!(answers, [SnapshotMessage::Accept { transfer, from_chunk: 0 }]);
+    while network.step() {}
+    assert_same(&network, 5);
 }
 
 #[test]

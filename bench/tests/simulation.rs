@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flotilla_bench::sim::{Options, Report, Trace, disputes, live, regressions, restored_backups};
+use flotilla_bench::sim::{
+    Options, Report, Trace, disputes, live, regressions, restored_backups, slow_snapshots,
+};
 
 fn lived(seed: u64, seconds: u64) -> Report {
     live(Options::of(seed, Some(Duration::from_secs(seconds))), Trace::new(None))
@@ -126,6 +128,26 @@ fn no_snapshot_replaces_a_disputed_copy() {
 #[test]
 fn a_copy_of_disputed_rows_decides_nothing() {
     assert_eq!(disputes::the_absent_voter_needs_a_snapshot(), Ok(()));
+}
+
+#[test]
+fn a_slow_record_is_sent_once() {
+    assert_eq!(slow_snapshots::the_findings_are_being_read(), Ok(()));
+}
+
+#[test]
+fn a_slow_record_is_sent_once_without_a_meta_leader() {
+    assert_eq!(slow_snapshots::the_meta_group_has_no_leader(), Ok(()));
+}
+
+#[test]
+fn a_slow_record_of_an_empty_shard_is_sent_once() {
+    assert_eq!(slow_snapshots::the_shard_is_empty(), Ok(()));
+}
+
+#[test]
+fn a_slow_record_of_a_disputed_shard_is_sent_once() {
+    assert_eq!(disputes::the_absent_voter_has_a_slow_link(), Ok(()));
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use crate::cluster::forced_recovery::RecoveryState;
 use crate::cluster::handover::HandoverTasks;
 use crate::cluster::rpc::Rpc;
-use crate::cluster::verify::VerifyStatus;
+use crate::cluster::verify::{SnapshotGate, VerifyStatus};
 use crate::environment::Environment;
 use crate::error::RouteError;
 use crate::local_shards::LocalShards;
@@ -91,6 +91,7 @@ pub(crate) struct RouterCore {
     pub(crate) removal: OnceLock<Removal>,
     pub(crate) recovery: RecoveryState,
     pub(crate) verify_status: VerifyStatus,
+    pub(crate) snapshot_gate: SnapshotGate,
 }
 
 impl RouterCore {
@@ -140,6 +141,7 @@ impl RouterCore {
             was_connected: AtomicBool::new(false),
             removal: OnceLock::new(),
             verify_status: VerifyStatus::default(),
+            snapshot_gate: SnapshotGate::default(),
         })
     }
 

@@ -49,9 +49,7 @@ impl Inbound for RouterInbound {
         for message in messages {
             match message {
                 PeerMessage::Raft(message) => raft.push(message),
-                PeerMessage::Snapshot(message) => {
-                    snapshots.extend(screen_snapshot(&core, from, message))
-                }
+                PeerMessage::Snapshot(message) => snapshots.push(message),
                 PeerMessage::LaneHeartbeat(heartbeat) => heartbeats.push(heartbeat),
                 PeerMessage::Formats(report) => drop(core.reports.lock().insert(from, report)),
                 PeerMessage::Note(note) => events.push((note.group, Event::Note(from, note))),
@@ -116,8 +114,8 @@ impl Inbound for RouterInbound {
         if !events.is_empty() {
             core.lanes.tell(events);
         }
-        if !snapshots.is_empty() {
-            core.lanes.receive_snapshots(from, snapshots);
+        for message in snapshots {
+            screen_snapshot(&core, from, message);
         }
         if !requests.is_empty() {
             core.lanes.submit_all(requests);

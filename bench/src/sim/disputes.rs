@@ -4,6 +4,7 @@ use flotilla_router::transport::PeerMessage;
 use flotilla_shard::META_GROUP;
 
 use super::judges::Violation;
+use super::slow_snapshots::{delay_record, expect_one_record};
 use super::world::forgery::FORGED;
 use super::world::stage::{SHARDS, Stage};
 
@@ -97,6 +98,21 @@ pub fn the_absent_voter_needs_a_snapshot() -> Result<(), Violation> {
     stage.bring_back(ABSENT)?;
     stage.request_snapshot(ABSENT)?;
     stage.until("the snapshot", |stage| !stage.wrong_copies(&[ABSENT]).is_empty())?;
+    compare(&mut stage)
+}
+
+/// As [`the_absent_voter_needs_a_snapshot`], over a slow link. The offers of a disputed shard are checked too.
+///
+/// # Errors
+///
+/// If the shard's record is repeated, or the last right copy is rebuilt.
+pub fn the_absent_voter_has_a_slow_link() -> Result<(), Violation> {
+    let mut stage = stage(&[SOUND])?;
+    dispute(&mut stage)?;
+    stage.bring_back(ABSENT)?;
+    stage.run(ABSENT, |it| async move { it.router.read_disputes().await.remove(&FORGED) })?;
+    delay_record(&mut stage, ABSENT)?;
+    expect_one_record(&mut stage)?;
     compare(&mut stage)
 }
 

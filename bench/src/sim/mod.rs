@@ -19,7 +19,7 @@
 //! All of these share `state` (the event queue and counters), `clock`, `random` (the only source of randomness) and
 //! `trace` (a hash that makes two runs comparable). `command` is the command line, and [`regressions`] has scripted
 //! runs for single bugs. `restored_backups` compares each way to restore a backup with its source.
-//! In the runs of `disputes`, one replica has a wrong value.
+//! In the runs of `disputes`, one replica has a wrong value. In those of `slow_snapshots`, a snapshot's last message is late.
 
 mod clients;
 mod clock;
@@ -35,6 +35,8 @@ mod random;
 pub mod regressions;
 #[doc(hidden)]
 pub mod restored_backups;
+#[doc(hidden)]
+pub mod slow_snapshots;
 mod state;
 mod trace;
 mod world;

@@ -50,6 +50,8 @@ mutations! {
     ResendWhenSlow "take slow appends for lost",
     /// A sender repeats snapshot chunks that left after the offer which the receiver answers.
     RepeatChunksInFlight "take slow snapshot chunks for lost",
+    /// Repeated offers overtake a snapshot's last message while that is checked against the findings.
+    OvertakeCheckedEnd "let offers overtake the end of a snapshot",
     /// A leader compacts the log that was written during a snapshot as soon as that is installed.
     CompactAfterSnapshot "drop the log behind an installed snapshot",
     /// A follower whose files were deleted takes entries from a leader that counts on them.

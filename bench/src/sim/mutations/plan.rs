@@ -20,7 +20,7 @@ use crate::sim::disputes;
 use crate::sim::judges::Violation;
 use crate::sim::options::combined::{Ballast, CombinedOptions};
 use crate::sim::options::{Changes, FaultRates, Options};
-use crate::sim::restored_backups;
+use crate::sim::{restored_backups, slow_snapshots};
 
 /// Adjusts the options of a simulated run to make certain events frequent.
 pub type Shape = fn(&mut Options);
@@ -71,6 +71,7 @@ pub fn of(mutation: Mutation) -> Plan {
         Mutation::ResendWhenSlow
         | Mutation::RepeatChunksInFlight
         | Mutation::CompactAfterSnapshot => lives(narrow_links),
+        Mutation::OvertakeCheckedEnd => scene(slow_snapshots::the_findings_are_being_read),
         Mutation::LeaseBeforeCommit => lives_or(read_by_lease, reads::before_the_first_entry),
         Mutation::ForgetPromiseOnRestart => lives_or(long_promises, reads::after_a_restart),
         Mutation::KeepGenerationOnLeave => scene(quiescence::who_has_left_is_not_answered_for),

@@ -39,7 +39,7 @@ mod wire;
 pub use dispute::{Dispute, Disputes, TrustError};
 pub(crate) use handler::VerifyHandler;
 pub use record::{Difference, Repair, VerifyStatus};
-pub(crate) use snapshot_gate::screen_snapshot;
+pub(crate) use snapshot_gate::{SnapshotGate, screen_snapshot};
 
 use super::handover::requests::pause;
 use crate::error::RouteError;

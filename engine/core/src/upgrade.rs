@@ -24,7 +24,8 @@ pub struct UpgradeStatus {
     /// False while `risen` may be out of date: this node has joined, or was restarted, and has not heard from
     /// another member since.
     pub is_informed: bool,
-    /// The lowest format of the shards on this node; 0 while they are not open.
+    /// The lowest format of the shards on this node; 0 while they are not open, and `risen` if it
+    /// has none.
     pub shards: u8,
     /// True if an operator holds the node, and with it the cluster, at the present format.
     pub is_held: bool,

@@ -55,6 +55,26 @@ fn write_until_the_end(mut client: Client) -> Vec<String> {
 }
 
 #[test]
+fn a_node_without_replicas_completes_its_upgrade() {
+    let cluster = TestCluster::new(3).flags(&["--shards", "1"]);
+    let founders = cluster.serve_all();
+    let (drained, _successor) = (&founders[2], cluster.serve(4));
+    succeeds(&founders[0], &["drain", "3"]);
+    eventually("the drained node has deleted its replicas", || {
+        such_that(drained.get("/status").json(), |status| {
+            status["shards"] == serde_json::json!([]) && status["health"]["meta_group"].is_null()
+        })
+    });
+    // Unlike `status`, an order is never answered from the time when the node had replicas.
+    eventually("the drained node is up to date", || {
+        such_that(run_with(&["upgrade", "finish", "--admin-addr", &drained.admin]), |ended| {
+            ended.stdout.contains("nothing: it is up to date")
+        })
+    });
+    assert_eq!(drained.metric("flotilla_shards_format"), Some(f64::from(flotilla::FORMATS[1])));
+}
+
+#[test]
 fn a_cluster_grows_replaces_a_lost_node_and_shrinks() {
     let cluster = TestCluster::new(1).flags(&["--shards", "4"]);
     let first = cluster.serve(1);

@@ -103,8 +103,9 @@ struct Driver {
     started: Instant,
     /// True after a failed write: the directory may contain the old or the new marks.
     is_unknown: bool,
-    /// The lowest format of this node's shards, as of a value of [`Lanes::changes`].
-    lowest: (u64, Format),
+    /// The lowest format of this node's shards, as of a value of [`Lanes::changes`]; `None` if it has
+    /// no replicas.
+    lowest: (u64, Option<Format>),
     /// Cached from the directory: the time until which users may have shared sessions.
     shared_sessions_until_ms: u64,
 }
@@ -133,7 +134,7 @@ impl UpgradeThread {
             gauges,
             started,
             is_unknown: false,
-            lowest: (0, 0),
+            lowest: (0, None),
             shared_sessions_until_ms,
         };
         let (orders, received) = channel();
@@ -234,10 +235,12 @@ impl Driver {
         let changes = self.parts.lanes.changes();
         if self.lowest.0 != changes {
             let (lowest, highest) = self.parts.lanes.formats().unwrap_or_default();
-            self.lowest = (changes, lowest);
+            let has_replicas = !self.parts.lanes.present().is_empty();
+            self.lowest = (changes, has_replicas.then_some(lowest));
             self.upgrade.hosts(highest);
         }
-        let (_, lowest) = self.lowest;
+        // A drained or spare node has nothing to upgrade, so nobody must wait for it.
+        let lowest = self.lowest.1.unwrap_or(self.upgrade.marks().risen);
         if self.restore().is_err() {
             return lowest;
         }

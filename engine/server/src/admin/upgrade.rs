@@ -25,7 +25,8 @@ pub struct UpgradeView {
     pub marked: u8,
     /// The format that the cluster has reached.
     pub risen: u8,
-    /// The lowest format of this node's shards; 0 while they are not open.
+    /// The lowest format of this node's shards; 0 while they are not open, and `risen` if it
+    /// has none.
     pub shards: u8,
     /// An operator holds the upgrade.
     pub held: bool,

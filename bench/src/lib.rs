@@ -35,7 +35,7 @@ pub mod faults;
 pub mod judge;
 pub mod load;
 pub mod measure;
-pub mod placement;
 pub mod report;
-pub mod sim;
 pub mod spec_trace;
+
+pub use flotilla_sim::{placement, sim};

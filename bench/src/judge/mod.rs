@@ -1,17 +1,7 @@
 //! Checks recorded results against the guarantees of the store.
 //!
-//! * [`history`]: the operations of all clients with their results and times, and the file that holds them.
-//! * [`linearizable`]: the checker: is a history linearizable, key by key?
-//! * [`ledger`]: transfers between accounts, and reads of them: are they strictly serializable?
-//! * [`serializable`]: the same question for transactions that scan, insert and delete rows.
-//! * [`register`]: a simpler model for a key with one writer, checked without a search.
-//! * [`check`]: the command that checks a stored history.
-//!
-//! What is absent: connections and processes. The checkers share no code with the product.
+//! The checkers are in `bench/sim`, because the simulator uses them too. [`history`] connects them to the load driver.
 
-pub mod check;
 pub mod history;
-pub mod ledger;
-pub mod linearizable;
-pub mod register;
-pub mod serializable;
+
+pub use flotilla_sim::judge::{check, ledger, linearizable, register, serializable};

@@ -7,7 +7,7 @@ use crate::tidy::source::{Source, has_word};
 use crate::tidy::tree::{Package, Tree};
 
 /// For each package: the packages of the workspace that it may depend on.
-const ARROWS: [(&str, &[&str]); 13] = [
+const ARROWS: [(&str, &[&str]); 14] = [
     ("flotilla-mutation", &[]),
     ("flotilla-testkit", &[]),
     ("flotilla-consensus", &["flotilla-mutation"]),
@@ -37,9 +37,10 @@ const ARROWS: [(&str, &[&str]); 13] = [
     ),
     ("flotilla-db", &["flotilla-engine", "flotilla-redis", "flotilla-router", "flotilla-server"]),
     (
-        "flotilla-bench",
+        "flotilla-sim",
         &["flotilla", "flotilla-mutation", "flotilla-router", "flotilla-shard", "flotilla-storage"],
     ),
+    ("flotilla-bench", &["flotilla", "flotilla-shard", "flotilla-sim"]),
 ];
 
 /// The test helper crate. The tests of all packages may use it, but no product code.
@@ -48,7 +49,11 @@ pub const TESTKIT: &str = "flotilla-testkit";
 /// External crates, each with the only packages that may depend on it, and the reason.
 const CONFINED: [(&str, &[&str], &str); 8] = [
     ("actix", &["flotilla-shard", "flotilla"], "actors are a detail of the lanes"),
-    ("redb", &["flotilla-storage", "flotilla-bench"], "the store's file is storage's own"),
+    (
+        "redb",
+        &["flotilla-storage", "flotilla-sim", "flotilla-bench"],
+        "the store's file is storage's own",
+    ),
     (
         "tokio",
         &[
@@ -58,6 +63,7 @@ const CONFINED: [(&str, &[&str], &str); 8] = [
             "flotilla-engine",
             "flotilla-server",
             "flotilla",
+            "flotilla-sim",
             "flotilla-bench",
             "flotilla-testkit",
         ],
@@ -67,10 +73,10 @@ const CONFINED: [(&str, &[&str], &str); 8] = [
     ("axum", &["flotilla-server"], "only the process has an admin port"),
     (
         "clap",
-        &["flotilla-server", "flotilla", "flotilla-bench"],
+        &["flotilla-server", "flotilla", "flotilla-sim", "flotilla-bench"],
         "only binaries have a command line",
     ),
-    ("anyhow", &["flotilla", "flotilla-bench"], "libraries have typed errors"),
+    ("anyhow", &["flotilla", "flotilla-sim", "flotilla-bench"], "libraries have typed errors"),
     ("tracing-subscriber", &["flotilla-server"], "a library never decides where logs go"),
 ];
 
@@ -289,9 +295,15 @@ fn check_unsafe(package: &Package, report: &mut Report) {
 /// Checks that source code does not mention names forbidden in its layer, whatever the manifests
 /// allow.
 fn check_names(tree: &Tree, report: &mut Report) {
-    let engine_and_above: BTreeSet<&str> =
-        ["flotilla-redis", "flotilla-engine", "flotilla-server", "flotilla", "flotilla-bench"]
-            .into();
+    let engine_and_above: BTreeSet<&str> = [
+        "flotilla-redis",
+        "flotilla-engine",
+        "flotilla-server",
+        "flotilla",
+        "flotilla-sim",
+        "flotilla-bench",
+    ]
+    .into();
     for package in &tree.packages {
         for source in &package.sources {
             if package.name != "flotilla-bench" {

@@ -1,34 +1,11 @@
 //! Values that identify their writer.
 
 use bytes::{BufMut, Bytes, BytesMut};
-
-/// Length of the header that identifies the writer.
-pub const VALUE_HEAD_BYTES: usize = 12;
+pub use flotilla_sim::judge::history::value_name::{VALUE_HEAD_BYTES, ValueName};
 
 /// Size of the pool of filler bytes. The bytes after a value's header are a window into the pool,
 /// at a varying position.
 const POOL_BYTES: usize = 64 << 10;
-
-/// Identifies the write of a value. Unique within a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ValueName {
-    /// The client's number.
-    pub client: u32,
-    /// The client's sequence number for the write.
-    pub sequence: u64,
-}
-
-impl ValueName {
-    /// The writer of `value`; `None` if the value is too short to identify it.
-    pub fn of(value: &[u8]) -> Option<ValueName> {
-        let head = value.first_chunk::<VALUE_HEAD_BYTES>()?;
-        let (client, sequence) = head.split_at(4);
-        Some(ValueName {
-            client: u32::from_be_bytes(client.try_into().expect("four bytes")),
-            sequence: u64::from_be_bytes(sequence.try_into().expect("eight bytes")),
-        })
-    }
-}
 
 /// Generates the values of one client.
 pub struct Values {

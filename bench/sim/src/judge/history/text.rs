@@ -9,9 +9,8 @@
 
 use std::fmt::Write;
 
-use crate::load::workload::ValueName;
-
 use super::sample::hash;
+use super::value_name::ValueName;
 
 /// Values longer than this many bytes are represented by their prefix and a hash.
 const WHOLE_BYTES_MAX: usize = 48;

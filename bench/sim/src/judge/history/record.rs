@@ -76,11 +76,13 @@ pub enum Response<'a> {
 pub struct Token(u64);
 
 impl Token {
-    pub(super) fn number(self) -> u64 {
+    #[doc(hidden)]
+    pub fn number(self) -> u64 {
         self.0
     }
 
-    pub(super) fn from_number(number: u64) -> Token {
+    #[doc(hidden)]
+    pub fn from_number(number: u64) -> Token {
         Token(number)
     }
 }

@@ -1,6 +1,7 @@
 //! Sets the commit that `flotilla --version` prints.
 //!
-//! Without a repository, as in a source package, `FLOTILLA_COMMIT` provides it.
+//! Without a repository, as in a source package, `FLOTILLA_COMMIT` provides it. Debug builds say `unknown` without
+//! that variable, because otherwise every commit would compile them again.
 
 use std::process::Command;
 
@@ -10,14 +11,18 @@ fn git(arguments: &[&str]) -> Option<String> {
     output.status.success().then(|| text.trim().to_owned()).filter(|text| !text.is_empty())
 }
 
+/// The commit of the checkout. Cargo runs this script again when it changes.
+fn checked_out_commit() -> Option<String> {
+    // A source package may have been unpacked inside another repository.
+    git(&["ls-files", "--error-unmatch", "build.rs"])?;
+    println!("cargo::rerun-if-changed={}", git(&["rev-parse", "--git-path", "logs/HEAD"])?);
+    git(&["rev-parse", "--short=12", "HEAD"])
+}
+
 fn main() {
     println!("cargo::rerun-if-env-changed=FLOTILLA_COMMIT");
     let given = std::env::var("FLOTILLA_COMMIT").ok().filter(|commit| !commit.is_empty());
-    // A source package may have been unpacked inside another repository.
-    let is_ours = || git(&["ls-files", "--error-unmatch", "build.rs"]).is_some();
-    let commit = given.or_else(|| is_ours().then(|| git(&["rev-parse", "--short=12", "HEAD"]))?);
-    if let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"]) {
-        println!("cargo::rerun-if-changed={log}");
-    }
+    let is_release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
+    let commit = given.or_else(|| is_release.then(checked_out_commit)?);
     println!("cargo::rustc-env=FLOTILLA_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
 }

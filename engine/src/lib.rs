@@ -87,7 +87,7 @@ pub mod server {
     }
 }
 
-/// The commit from which this release was built, or `unknown`.
+/// The commit from which this release was built, or `unknown`, as in debug builds.
 pub const COMMIT: &str = env!("FLOTILLA_COMMIT");
 
 /// The example of the README, compiled and run as a test.

@@ -22,7 +22,7 @@ jobs:
             selection: --workspace
           # The benchmarks and fault tests observe processes through Linux's /proc.
           - system: macos-latest
-            selection: --workspace --exclude flotilla-bench
+            selection: ""
           - system: windows-latest
             selection: -p flotilla --no-default-features --test engine
     defaults:

@@ -30,6 +30,10 @@ elif [ -n "$built" ]; then
         echo "$built is not flotilla $version: build it from this checkout" >&2
         exit 1
     fi
+    if [ -n "$(.ci/test-code "$built")" ]; then
+        echo "$built was built for tests, with code that breaks guarantees: build it with cargo build --release" >&2
+        exit 1
+    fi
     cmp -s "$built" "$flotilla" || install -D "$built" "$flotilla"
 else
     cargo build --locked --profile "$profile"

@@ -35,7 +35,7 @@ struct Found {
 /// length), the second the number of piece lengths that follow.
 pub fn run(input: &[u8]) {
     let mut choices = Choices::new(input);
-    let is_raw = choices.byte() % 4 == 0;
+    let is_raw = choices.byte().is_multiple_of(4);
     let count = usize::from(choices.byte() % 16);
     let lengths = choices.bytes(count);
     let stream = if is_raw { choices.rest().to_vec() } else { framed(choices) };

@@ -400,7 +400,7 @@ fn settings(seeds: &mut Vec<Seed>) {
             "lanes = 2\n\0RAFT__READS=lease\nNODE_ID=1\nSERVICE_HOST=x\n\
             PEERS=1=127.0.0.1:1\nSPLIT_AT=b,c\n",
         ),
-        ("flags", "\0\00=name\n1=3\n4=1s\n6=64MiB\n"),
+        ("flags", "\0\x000=name\n1=3\n4=1s\n6=64MiB\n"),
         ("unknown", "lans = 2\n"),
         (
             "contradiction",

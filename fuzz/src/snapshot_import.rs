@@ -111,7 +111,7 @@ fn one_chunk(
                 let value_len = usize::from(choices.short() % 2048);
                 let value = Bytes::copy_from_slice(choices.bytes(value_len));
                 let flags = choices.byte();
-                let expires_at_ms = (flags % 3 == 0).then(|| choices.long());
+                let expires_at_ms = flags.is_multiple_of(3).then(|| choices.long());
                 let row = row::Row { version: choices.long(), flags, expires_at_ms, value };
                 let mut stored = Vec::new();
                 row::encode(&key, &row, &mut stored);

@@ -6,7 +6,7 @@
 //! * [`docs`]: links between pages, and references between pages and code.
 //! * [`dependencies`]: sources and licences of external crates.
 //! * [`programs`]: every test file belongs to a test binary.
-//! * [`features`]: default builds cannot plant bugs.
+//! * [`features`]: only test builds can plant bugs, and they all share their libraries.
 
 mod dependencies;
 mod docs;

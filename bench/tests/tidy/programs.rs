@@ -3,6 +3,10 @@
 //! Linking a test binary with all its dependencies takes longer than compiling its tests. Cargo
 //! builds a binary for every file under `tests` unless `autotests = false`; but with that setting,
 //! a file that no `mod` declares is silently not run.
+//!
+//! Another package may compile a crate's tests, to leave them unoptimized. Exactly one must do so.
+
+use std::path::PathBuf;
 
 use crate::tidy::Report;
 use crate::tidy::source::{Source, has_word};
@@ -10,22 +14,45 @@ use crate::tidy::tree::{Package, Tree};
 
 /// Runs the checks of this file.
 pub fn check(tree: &Tree, report: &mut Report) {
+    let roots: Vec<PathBuf> = tree.packages.iter().flat_map(|it| test_roots(tree, it)).collect();
     for package in &tree.packages {
         let tests = format!("{}/tests/", package.folder);
         let files: Vec<&Source> =
             package.others.iter().filter(|source| source.path.starts_with(&tests)).collect();
         if !files.is_empty() {
             check_manifest(package, report);
+            check_root(tree, &format!("{tests}main.rs"), &roots, report);
+        }
+        if package.sources.iter().any(|source| source.tests().next().is_some()) {
+            check_root(tree, &format!("{}/src/lib.rs", package.folder), &roots, report);
         }
         check_modules(&tests, &files, report);
     }
 }
 
+/// The root files of the test programs that `package` compiles.
+fn test_roots(tree: &Tree, package: &Package) -> Vec<PathBuf> {
+    let programs = package.manifest.get("test").and_then(toml::Value::as_array);
+    let named = programs.into_iter().flatten().filter_map(|program| program.get("path")?.as_str());
+    let tests_library = package.manifest.get("lib").and_then(|lib| lib.get("test")?.as_bool());
+    let paths = named.chain((tests_library != Some(false)).then_some("src/lib.rs"));
+    let home = tree.root.join(&package.folder);
+    paths.filter_map(|path| home.join(path).canonicalize().ok()).collect()
+}
+
+fn check_root(tree: &Tree, path: &str, roots: &[PathBuf], report: &mut Report) {
+    let file = tree.root.join(path).canonicalize().unwrap_or_default();
+    let programs = roots.iter().filter(|root| **root == file).count();
+    if programs != 1 {
+        let text = format!("{programs} programs run its tests: name it in exactly one [[test]]");
+        report.problem(path, 0, "programs", text);
+    }
+}
+
 fn check_manifest(package: &Package, report: &mut Report) {
     let autotests = package.manifest["package"].get("autotests").and_then(toml::Value::as_bool);
-    let programs = package.manifest.get("test").and_then(toml::Value::as_array).map_or(0, Vec::len);
-    if autotests != Some(false) || programs != 1 {
-        let text = "say `autotests = false` and name one [[test]], tests/main.rs";
+    if autotests != Some(false) {
+        let text = "say `autotests = false`, and declare the files of tests in tests/main.rs";
         report.problem(&format!("{}/Cargo.toml", package.folder), 0, "programs", text.to_owned());
     }
 }

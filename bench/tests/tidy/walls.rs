@@ -7,14 +7,15 @@ use crate::tidy::source::{Source, has_word};
 use crate::tidy::tree::{Package, Tree};
 
 /// For each package: the packages of the workspace that it may depend on.
-const ARROWS: [(&str, &[&str]); 14] = [
+const ARROWS: [(&str, &[&str]); 15] = [
     ("flotilla-mutation", &[]),
-    ("flotilla-testkit", &[]),
+    ("flotilla-testkit", &["flotilla-mutation"]),
     ("flotilla-consensus", &["flotilla-mutation"]),
     ("flotilla-raft", &["flotilla-consensus"]),
     ("flotilla-storage", &["flotilla-mutation"]),
     ("flotilla-shard", &["flotilla-mutation", "flotilla-raft", "flotilla-storage"]),
     ("flotilla-router", &["flotilla-mutation", "flotilla-shard"]),
+    ("flotilla-layer-tests", &["flotilla-router", "flotilla-shard"]),
     ("flotilla-redis", &["flotilla-router", "flotilla-shard"]),
     (
         "flotilla-engine",
@@ -44,7 +45,7 @@ const ARROWS: [(&str, &[&str]); 14] = [
 ];
 
 /// The test helper crate. The tests of all packages may use it, but no product code.
-pub const TESTKIT: &str = "flotilla-testkit";
+const TESTKIT: &str = "flotilla-testkit";
 
 /// External crates, each with the only packages that may depend on it, and the reason.
 const CONFINED: [(&str, &[&str], &str); 8] = [
@@ -250,8 +251,13 @@ fn check_unused(package: &Package, dependencies: &BTreeSet<String>, report: &mut
     // literal.
     let lines = package.sources.iter().flat_map(|source| &source.raw);
     let code: Vec<&String> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
+    // The test kit has its optional dependencies only for their features.
+    let is_for_features = |name: &str| {
+        package.name == TESTKIT && package.manifest["dependencies"][name].get("optional").is_some()
+    };
     let unused: Vec<&String> = dependencies
         .iter()
+        .filter(|name| !is_for_features(name))
         .filter(|name| !code.iter().any(|line| has_word(line, &name.replace('-', "_"))))
         .collect();
     if !unused.is_empty() {

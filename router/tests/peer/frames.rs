@@ -549,7 +549,7 @@ fn a_keepalive_is_a_frame_without_messages() {
 /// earlier builds, and the kinds that they lack are spelled out here.
 #[test]
 fn frames_keep_their_bytes() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/seeds/peer_frames");
+    let folder = Path::new(flotilla_testkit::REPOSITORY).join("fuzz/seeds/peer_frames");
     let seeds = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap());
     let seeds = seeds.filter(|seed| seed.file_name().to_string_lossy().starts_with("me"));
     // Skip the fuzzer's four bytes and the length of the frame.

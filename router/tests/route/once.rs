@@ -451,7 +451,6 @@ async fn no_write_takes_effect_twice_in_a_storm() {
 }
 
 /// The storm's faults do cause duplicate writes if writes have no request ids.
-#[cfg(feature = "test-switches")]
 #[tokio::test]
 async fn without_sessions_the_storm_doubles_writes() {
     let world = World::with_options(&[], |node| {

@@ -1,8 +1,8 @@
 //! Planted bugs: each breaks one guarantee of the product, to prove that a test detects it.
 //!
 //! Product code calls [`planted`] where a bug can be planted. Without the feature `mutations` that
-//! is a constant `false`, which the compiler removes. No default build of any workspace member
-//! enables the feature.
+//! is a constant `false`, which the compiler removes. Only test builds enable the feature by themselves,
+//! through `flotilla-testkit`.
 //!
 //! With the feature, `plant` selects one mutation for the whole process, so that the product's own
 //! threads see it, too. Only one can be planted at a time; it ends when the returned guard is

@@ -185,7 +185,7 @@ fn records_of_all_formats_keep_their_bytes() {
     }
     let births = Samples::of([("at_bootstrap", None), ("by_order", Some(ReplicaId(33)))])
         .map(|replica| CreationRecord { replica, meta: ShardMeta::new(descriptor()) });
-    golden::check(env!("CARGO_MANIFEST_DIR"), "src/machine/golden.txt", |file| {
+    golden::check(flotilla_testkit::REPOSITORY, "shard/src/machine/golden.txt", |file| {
         file.codec("record", records, ShardMeta::encode, ShardMeta::decode).tag_at(0);
         file.codec("birth", births, CreationRecord::encode, CreationRecord::decode);
         pin_sessions_of_pieces(file);

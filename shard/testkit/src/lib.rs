@@ -14,6 +14,10 @@ pub use directory::directory_in_memory;
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
+/// The root of the repository. Tests that another package compiles cannot find their files by `CARGO_MANIFEST_DIR`.
+#[doc(hidden)]
+pub const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+
 /// The longest wait of a test for anything: a condition, a reply, or the end of a process.
 pub const DEADLINE: Duration = Duration::from_secs(120);
 

@@ -15,7 +15,7 @@ use flotilla_shard::{DecodeError, Reader, Writer};
 use flotilla_testkit::golden::{self, Golden};
 
 fn check(name: &str, pin: impl FnOnce(&mut Golden)) {
-    golden::check(env!("CARGO_MANIFEST_DIR"), &format!("tests/golden/{name}.txt"), pin);
+    golden::check(flotilla_testkit::REPOSITORY, &format!("shard/tests/golden/{name}.txt"), pin);
 }
 
 /// Turns a function that writes fields into one that returns their bytes.

@@ -105,11 +105,15 @@ fn questions_and_answers_keep_their_bytes() {
     assert!(
         questions().values().all(|request| Topic::unframe(request.encode()).0 == Topic::Recovery)
     );
-    golden::check(env!("CARGO_MANIFEST_DIR"), "src/cluster/forced_recovery/golden.txt", |file| {
-        file.codec("question", questions(), RecoveryRequest::encode, RecoveryRequest::decode)
-            .tag_at(0);
-        file.codec("look", inventories(), NodeInventory::encode, NodeInventory::decode);
-        file.codec("aside", aside_outcomes(), SetAsideOutcome::encode, SetAsideOutcome::decode)
-            .tag_at(0);
-    });
+    golden::check(
+        flotilla_testkit::REPOSITORY,
+        "router/src/cluster/forced_recovery/golden.txt",
+        |file| {
+            file.codec("question", questions(), RecoveryRequest::encode, RecoveryRequest::decode)
+                .tag_at(0);
+            file.codec("look", inventories(), NodeInventory::encode, NodeInventory::decode);
+            file.codec("aside", aside_outcomes(), SetAsideOutcome::encode, SetAsideOutcome::decode)
+                .tag_at(0);
+        },
+    );
 }

@@ -55,7 +55,7 @@ fn a_comparison_keeps_its_bytes() {
         ("verify", VerifyRow { record: row.clone(), ..VerifyRow::default() }),
         ("evidence", VerifyRow { record: row, evidence }),
     ]);
-    golden::check(env!("CARGO_MANIFEST_DIR"), "src/cluster/verify/golden.txt", |file| {
+    golden::check(flotilla_testkit::REPOSITORY, "router/src/cluster/verify/golden.txt", |file| {
         pin(file, "request", requests);
         pin(file, "proposal", proposals);
         pin(file, "sum", states);

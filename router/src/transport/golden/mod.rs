@@ -17,7 +17,11 @@ use flotilla_testkit::unit_variants;
 pub(crate) const NUMBER: u64 = 0x0102_0304_0506_0708;
 
 fn check(name: &str, pin: impl FnOnce(&mut Golden)) {
-    golden::check(env!("CARGO_MANIFEST_DIR"), &format!("src/transport/golden/{name}.txt"), pin);
+    golden::check(
+        flotilla_testkit::REPOSITORY,
+        &format!("router/src/transport/golden/{name}.txt"),
+        pin,
+    );
 }
 
 pub(crate) fn node_list() -> NodeList {

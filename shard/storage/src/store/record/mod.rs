@@ -360,8 +360,8 @@ mod tests {
 
     #[test]
     fn a_record_with_files_keeps_its_bytes() {
-        let path = "src/store/record/golden.txt";
-        flotilla_testkit::golden::check(env!("CARGO_MANIFEST_DIR"), path, |file| {
+        let path = "shard/storage/src/store/record/golden.txt";
+        flotilla_testkit::golden::check(flotilla_testkit::REPOSITORY, path, |file| {
             let stored = file.bytes("record.layout_5", with_file().encode());
             assert_eq!(ShardState::decode(GroupId(3), &stored), Ok(with_file()));
         });

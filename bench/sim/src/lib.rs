@@ -6,7 +6,9 @@
 //! * [`judge`]: checks histories, of simulated clusters and of real ones.
 //!
 //! Programs use these modules through `flotilla-bench`, which re-exports them. The paths of this crate are not offered.
-#![doc(hidden)]
+
+// Lints skip hidden items, so the crate is visible to the compiler and to the check of links.
+#![cfg_attr(all(doc, not(check_links)), doc(hidden))]
 #![forbid(unsafe_code)]
 
 pub mod judge;

@@ -30,7 +30,8 @@ elif [ -n "$built" ]; then
         echo "$built is not flotilla $version: build it from this checkout" >&2
         exit 1
     fi
-    if [ -n "$(.ci/test-code "$built")" ]; then
+    test_code=$(.ci/test-code "$built")
+    if [ -n "$test_code" ]; then
         echo "$built was built for tests, with code that breaks guarantees: build it with cargo build --release" >&2
         exit 1
     fi

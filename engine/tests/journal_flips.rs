@@ -67,7 +67,7 @@ fn copy(from: &Path, to: &Path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             content => content.unwrap(),
         };
-        let used = content.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
+        let used = crate::kit::without_trailing_zeros(&content).len();
         fs::write(&target, &content[..used]).unwrap();
         File::options().write(true).open(&target).unwrap().set_len(content.len() as u64).unwrap();
     }
@@ -114,6 +114,7 @@ fn segment(directory: &Path) -> PathBuf {
 }
 
 fn last_place_of(text: &str, content: &[u8]) -> usize {
+    let content = crate::kit::without_trailing_zeros(content);
     content.windows(text.len()).rposition(|bytes| bytes == text.as_bytes()).unwrap()
 }
 

@@ -26,7 +26,9 @@ impl Rules {
         };
         Ok(Rules {
             text: read("alerts.yml")?,
-            tests: read("alerts-test.yml")? + &read("alerts-days-test.yml")?,
+            tests: read("alerts-test.yml")?
+                + &read("alerts-hours-test.yml")?
+                + &read("alerts-days-test.yml")?,
         })
     }
 

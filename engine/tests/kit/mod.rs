@@ -44,6 +44,15 @@ fn prepare_process() {
     });
 }
 
+/// `content` without the zeros at its end. Journal segments consist mostly of them, and an unoptimized loop over their
+/// bytes takes seconds.
+pub fn without_trailing_zeros(mut content: &[u8]) -> &[u8] {
+    while let Some(rest) = content.strip_suffix(&[0; 4096]) {
+        content = rest;
+    }
+    &content[..content.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)]
+}
+
 /// As [`eventually`], but without backoff: for a test that must act within a short time window.
 #[cfg(feature = "server")]
 #[track_caller]

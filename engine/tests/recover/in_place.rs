@@ -398,7 +398,8 @@ fn a_node_is_not_replaced_while_it_may_have_the_only_good_copy() {
 /// Damages the entry with `value60`.
 fn damage_journal(directory: &Path) {
     for (path, mut content) in files_in(&directory.join("journal")) {
-        if let Some(place) = content.windows(7).position(|bytes| bytes == b"value60") {
+        let used = crate::kit::without_trailing_zeros(&content);
+        if let Some(place) = used.windows(7).position(|bytes| bytes == b"value60") {
             content[place] ^= 1;
             std::fs::write(path, content).unwrap();
         }

@@ -81,7 +81,8 @@ fn the_last_of_three_nodes_becomes_a_new_cluster() {
     // loss.
     for (path, content) in &before {
         let is_journal = path.parent().is_some_and(|folder| folder.ends_with("journal"));
-        let place = content.windows(7).position(|bytes| bytes == b"value60");
+        let used = crate::kit::without_trailing_zeros(content);
+        let place = used.windows(7).position(|bytes| bytes == b"value60");
         if let Some(place) = place.filter(|_| is_journal) {
             let mut damaged = content.clone();
             damaged[place] ^= 1;

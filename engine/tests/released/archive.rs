@@ -38,7 +38,7 @@ fn make_sparse(directory: &Path) {
             continue;
         }
         let content = fs::read(&path).unwrap();
-        let used = content.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
+        let used = crate::kit::without_trailing_zeros(&content).len();
         let file = File::options().write(true).open(&path).unwrap();
         file.set_len(used as u64).unwrap();
         file.set_len(content.len() as u64).unwrap();

@@ -74,6 +74,7 @@ const RELEASES: &[(&str, &[&[&str]])] = &[
     ("f55d1e1", &[FROM_0_1, MARKED_KEYS]),
     ("631e5e29", &[FROM_0_1, FROM_0_2_1]),
     ("c29d9328", &[FROM_0_1, FROM_0_2_1, FROM_0_2_2]),
+    ("e5bc5324", &[FROM_0_1, FROM_0_2_1, FROM_0_2_2]),
 ];
 
 /// The paths of all files in `folder` and below it, each preceded by `prefix`.

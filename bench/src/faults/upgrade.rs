@@ -215,9 +215,11 @@ fn copy_directory(from: &Path, to: &Path) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
         let target = to.join(entry.file_name());
-        match entry.file_type()?.is_dir() {
-            true => copy_directory(&entry.path(), &target)?,
-            false => drop(std::fs::copy(entry.path(), target)?),
+        match entry.file_type()? {
+            kind if kind.is_dir() => copy_directory(&entry.path(), &target)?,
+            kind if kind.is_file() => drop(std::fs::copy(entry.path(), target)?),
+            // A killed node leaves its admin socket.
+            _ => {}
         }
     }
     Ok(())

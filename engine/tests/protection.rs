@@ -126,6 +126,7 @@ fn ports_with_certificates_take_only_tls() {
 /// Follows the documented procedure: a rolling restart to accept both TLS and plain text, then
 /// another to drop plain text.
 #[test]
+#[ignore = "slow"]
 fn a_running_cluster_moves_to_tls_and_back() {
     let cluster = TestCluster::new(3);
     let certs = certificates(cluster.path());

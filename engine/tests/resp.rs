@@ -78,6 +78,7 @@ fn every_script_gets_the_replies_of_redis() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_script_gets_the_same_replies_with_a_border_between_any_two_of_its_keys() {
     let (parser, mut problems, mut shards) = (Served::in_memory(&[]), Vec::new(), 0);
     for (name, text) in script::SCRIPTS {

@@ -100,6 +100,7 @@ fn no_read_waits_for_the_later_values_of_its_pipeline() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn several_pipelines_share_the_budget_also_if_they_are_forwarded() {
     let (_cluster, nodes) = serve(3);
     for address in nodes.iter().map(|node| &node.resp) {

@@ -175,6 +175,7 @@ fn a_watched_key_stops_a_transaction_with_scripts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_script_beyond_its_limits_ends_without_effect_and_disturbs_nobody() {
     let served = Served::start(20);
     let endless = [

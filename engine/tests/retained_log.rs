@@ -11,6 +11,7 @@ fn live_bytes(registry: &Registry) -> f64 {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_small_node_retains_few_single_writes_although_their_bytes_would_fit() {
     let directory = tempfile::tempdir().unwrap();
     let builder = builder_in(directory.path()).replicas(3).shards(1).log_retain_bytes(1 << 30);

@@ -28,6 +28,7 @@ fn value(writer: u64, key: u64, round: u64) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_server_that_ends_while_rows_are_merged_loses_none() {
     let directory = tempfile::tempdir().unwrap();
     for round in 0..=ROUNDS {

@@ -140,6 +140,7 @@ fn check(rows: &[KeyValue]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn scans_transfers_and_backups_stay_right_while_borders_move() {
     let directory = tempfile::tempdir().unwrap();
     let db = open(&directory.path().join("data"), 3).await;

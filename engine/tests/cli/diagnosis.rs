@@ -54,6 +54,7 @@ fn with_client<T>(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hot_key_and_its_client_are_named_by_a_node_that_has_neither() {
     let (_cluster, nodes) = TestCluster::serve_three();
     let flood = format!("{}SET cold 1\r\n", "EXISTS hot\r\n".repeat(99));

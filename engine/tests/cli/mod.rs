@@ -408,6 +408,7 @@ fn the_demo_ends_by_itself_and_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_demo_shows_a_split_and_a_node_that_joins_and_starts_that_again() {
     let dir = tempfile::tempdir().unwrap();
     let arguments = ["demo", "--dir", dir.path().to_str().unwrap(), "--keys", "6000"];

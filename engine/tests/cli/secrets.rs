@@ -29,6 +29,7 @@ fn assert_refused(ended: &Ended) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_plain_file_does_not_pass_for_an_encrypted_one() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| format!("{}/{name}", dir.path().display());

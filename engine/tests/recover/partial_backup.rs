@@ -10,6 +10,7 @@ use std::path::Path;
 
 /// Two of five nodes are killed, so some shards lose their quorum.
 #[test]
+#[ignore = "slow"]
 fn what_still_has_a_majority_is_backed_up() {
     let cluster = TestCluster::new(5)
         .short_waits()

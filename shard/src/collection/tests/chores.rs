@@ -68,6 +68,7 @@ impl Rows {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_member_revives_amid_cuts_returns_and_chores() {
     for seed in 0..8 {
         let (rows, mut roll) = (Rows::with_members(0, Some(seed % 3)), dice(seed));

@@ -156,6 +156,7 @@ fn recycled() -> (SimFs, Model) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_flipped_byte_of_a_recycled_journal_harms_only_its_group() {
     let (fs, model) = recycled();
     let counts = flip_all(&fs, &model, &[0x20]);

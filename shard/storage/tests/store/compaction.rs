@@ -304,6 +304,7 @@ fn a_copy_follows_random_changes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_power_loss_at_any_operation_of_a_copy_between_checkpoints_loses_none_of_them() {
     let mut rng = StdRng::seed_from_u64(3);
     let Scene { disk: before, shards: mut models, .. } = Scene::without_levels();

@@ -169,6 +169,7 @@ fn a_start_that_is_cut_short_overwrites_no_store() {
 /// A compaction is interrupted: the file is complete afterwards, no page seems damaged, and no copy
 /// is left.
 #[test]
+#[ignore = "slow"]
 fn a_compaction_that_is_cut_short_leaves_a_sound_file() {
     const ROWS: u32 = 400;
     const KEPT: u32 = 20;

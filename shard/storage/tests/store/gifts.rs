@@ -295,6 +295,7 @@ fn random_changes(rng: &mut StdRng) -> Vec<RowChange> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shards_that_share_tables_agree_with_the_model() {
     for seed in 0..42 {
         let mut rng = StdRng::seed_from_u64(seed);

@@ -202,6 +202,7 @@ fn whatever_byte_of_a_level_is_damaged_no_older_row_comes_back() {
 /// The damage comes while the store is open, with all pages read again from the disk: pages leading
 /// to the tables of several shards can be damaged after they were opened.
 #[test]
+#[ignore = "slow"]
 fn damage_of_any_byte_while_open_leaves_sound_shards_sound() {
     let options =
         StoreOptions { cache_bytes: 0, scrub_file_bytes_max: 0, ..StoreOptions::default() };

@@ -106,6 +106,8 @@ enum Command {
     /// Run simulated clusters: the product's code in virtual time with every kind of fault,
     /// reproducible from a seed.
     Sim(sim::SimArgs),
+    /// Run simulated clusters whose table files are damaged or unreadable.
+    SimDamage(sim::damage::DamageArgs),
     /// Run the planner on a large cluster without IO: its steps must end, and must not oscillate.
     Placement(placement::PlacementArgs),
     /// Write traces of Raft replicas as events of etcd's TLA+ specification.
@@ -207,6 +209,7 @@ fn start(command: Command) -> anyhow::Result<ExitCode> {
             return machines::run_program(args).map(|()| ExitCode::SUCCESS);
         }
         Command::Sim(args) => return sim::run(args),
+        Command::SimDamage(args) => return Ok(sim::damage::run(args)),
         Command::Placement(args) => return placement::run(args).map(|()| ExitCode::SUCCESS),
         _ => {}
     }
@@ -306,6 +309,7 @@ async fn run(command: Command, interrupt: &Interrupt) -> anyhow::Result<ExitCode
         | Command::Placement(_)
         | Command::ServeNode(_)
         | Command::Sim(_)
+        | Command::SimDamage(_)
         | Command::SizeWorker
         | Command::SpecTrace(_) => {
             unreachable!("these commands need no runtime")

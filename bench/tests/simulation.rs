@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_bench::sim::{
-    Options, Report, Trace, disputes, live, regressions, restored_backups, slow_snapshots,
+    Options, Report, Trace, damage, disputes, live, regressions, restored_backups, slow_snapshots,
 };
 
 fn lived(seed: u64, seconds: u64) -> Report {
@@ -191,5 +191,14 @@ fn nobody_stands_still_after_the_faults() {
         let report = live(options, Trace::new(None));
         assert_eq!(report.violation, None, "seed {seed}");
         assert!(report.well_after < most, "seed {seed}: well after {:?}", report.well_after);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn damage_costs_only_what_it_touched() {
+    let counts = damage::lives(1..17).unwrap();
+    for what in ["blocks harmed", "crashes", "failed reads", "guesses", "discards", "splits"] {
+        assert!(counts.contains_key(what), "no {what} among {counts:?}");
     }
 }

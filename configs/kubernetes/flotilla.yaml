@@ -98,7 +98,7 @@ spec:
       containers:
         - name: flotilla
           # Replace localhost with your registry. A name without a host would be pulled from a public one.
-          image: localhost/flotilla:0.2.3
+          image: localhost/flotilla:0.2.4
           args: [serve]
           env:
             - name: POD

@@ -568,3 +568,17 @@ tests:
             value: 1
           - labels: 'ALERTS{alertname="FlotillaLocksLost", alertstate="firing", instance="a", severity="ticket"}'
             value: 1
+
+  # The read errors of `passes` end within seconds.
+  - interval: 15s
+    input_series:
+      - series: 'flotilla_shards_unrepairable{job="flotilla", cluster="c", instance="lasts"}'
+        values: '0 1x10'
+      - series: 'flotilla_shards_unrepairable{job="flotilla", cluster="d", instance="passes"}'
+        values: '0 1 1 0x8'
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 2m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaDamageUnrepaired", alertstate="firing", instance="lasts", severity="page"}'
+            value: 1

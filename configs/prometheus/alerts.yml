@@ -194,6 +194,15 @@ groups:
           summary: "{{ $labels.instance }} read rows or pages whose checksum is wrong"
           description: "The store's file is damaged. Damaged rows are not served. Check the disk."
 
+      - alert: FlotillaDamageUnrepaired
+        expr: max by (instance) (flotilla_shards_unrepairable) > 0
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "{{ $labels.instance }} has damage that no other replica can repair"
+          description: "Some keys cannot be read, and backups fail. `flotilla status` names the shard and the remedy."
+
       - alert: FlotillaJournalCorruption
         expr: |
           sum by (instance) (increase(flotilla_journal_corrupt_records_total[1h])) > 0

@@ -37,14 +37,14 @@ pub use flotilla_engine::{
     BlockingReplicated, BlockingScan, BlockingSession, BlockingSnapshot, BlockingSnapshotScan,
     BlockingTransaction, BlockingTyped, BlockingTypedScan, BlockingTypedView, BlockingView,
     BlockingWatch, Builder, Bytes, Cas, Change, ClockDrift, ClusterNode, ClusterNodes,
-    ClusterShard, Consistency, Engine, EngineCollector, Entry, Epoch, Error, Expect, FORMATS,
-    FollowersBehind, GroupId, Health, KEY_BYTES_MAX, KeyRange, KeyValue, Keys, Keyspace, Lag,
-    LeaderPreference, Limits, Link, LoadError, Loaded, Lock, MemberState, NodeId, NodeOrder,
-    NodeState, OpenTransaction, PlacementPlan, PlacementStep, Procedure, PutCondition, PutExpiry,
-    PutOptions, REQUEST_TIMEOUT, ReadMode, ReadOptions, Registry, Replicated, Role, Rows, Scan,
-    Session, SessionName, ShardStatus, Snapshot, SnapshotScan, StateMachine, Status, StepResult,
-    Transaction, UpgradeOrder, UpgradeStatus, VALUE_BYTES_MAX, Version, View, Watch, WatchPosition,
-    WriteBatch, WriteName, backup, splits, typed,
+    ClusterShard, Consistency, Damage, DataLoss, Engine, EngineCollector, Entry, Epoch, Error,
+    Expect, FORMATS, FollowersBehind, GroupId, Health, KEY_BYTES_MAX, KeyRange, KeyValue, Keys,
+    Keyspace, Lag, LeaderPreference, Limits, Link, LoadError, Loaded, Lock, MemberState, NodeId,
+    NodeOrder, NodeState, OpenTransaction, PlacementPlan, PlacementStep, Procedure, PutCondition,
+    PutExpiry, PutOptions, REQUEST_TIMEOUT, ReadMode, ReadOptions, Registry, ReplayLoss,
+    Replicated, Role, Rows, Scan, Session, SessionName, ShardStatus, Snapshot, SnapshotScan,
+    StateMachine, Status, StepResult, Transaction, UpgradeOrder, UpgradeStatus, VALUE_BYTES_MAX,
+    Version, View, Watch, WatchPosition, WriteBatch, WriteName, backup, splits, typed,
 };
 #[doc(inline)]
 pub use flotilla_engine::{

@@ -23,6 +23,7 @@ mod embedded_buffers;
 mod embedded_client;
 mod embedded_cluster;
 mod embedded_collections;
+mod embedded_damage;
 mod embedded_ends;
 mod embedded_expiry;
 mod embedded_lifecycle;

@@ -48,6 +48,8 @@ pub mod format;
 pub mod heartbeats;
 pub mod lanes;
 pub mod lifecycle;
+#[doc(hidden)]
+pub mod loss;
 pub mod machine;
 pub mod members;
 pub mod metrics;
@@ -82,8 +84,8 @@ pub use flotilla_storage::platform;
 pub use flotilla_storage::store::{PinnedChunk, Row, row_of, rows_of};
 pub use flotilla_storage::{GroupId, KeyRange, pages};
 pub use format::{
-    ALIAS_TOO_EARLY, FORMAT_10, FORMAT_19, FORMAT_20, FORMAT_21, FORMAT_FOUNDED, FORMAT_NEWEST,
-    FORMAT_OLDEST, FORMAT_WITH_USERS, FRAMES_NEWEST, Format, is_readable,
+    ALIAS_TOO_EARLY, FORMAT_10, FORMAT_19, FORMAT_20, FORMAT_21, FORMAT_22, FORMAT_FOUNDED,
+    FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_USERS, FRAMES_NEWEST, Format, is_readable,
 };
 pub use heartbeats::{
     Contact, Cover, Departures, LaneGeneration, LaneGenerations, LaneHeartbeat, Liveness,

@@ -152,7 +152,8 @@ pub enum Error {
     NameTaken,
     /// Storage cannot be read or written. A node that cannot write stops.
     Storage(String),
-    /// Stored bytes fail their checksum.
+    /// Stored bytes fail their checksum, or the disk cannot read them. That may pass. If not, see
+    /// [`Health::damage`](crate::Health::damage) and [`Engine::assess_damage`](crate::Engine::assess_damage).
     Corrupt(String),
     /// The disk of the shard's leader is full. Without effect. Reads and deletions still work, and other writes do
     /// again once there is free space. See also [`Health::is_disk_shared`](crate::Health::is_disk_shared).

@@ -61,9 +61,11 @@ pub struct Health {
     /// A file of the data directory that was deleted or replaced while the node ran. The node stores no more writes, and
     /// may lose its data when it stops: call [`Engine::backup_to`](crate::Engine::backup_to) first.
     pub lost_file: Option<PathBuf>,
-    /// Shards without another voter in which a read has met a bad block since the node started. Some keys cannot be read,
-    /// and backups fail: see `docs/operate/repair.md#a-bad-block`.
+    /// Shards without another voter in which a read has met a block that is still bad. Some keys cannot be read, and
+    /// backups fail: see [`Engine::assess_damage`](crate::Engine::assess_damage).
     pub bad_blocks: Vec<GroupId>,
+    /// Other damage that no replica can repair.
+    pub damage: Vec<Damage>,
     /// Why large shards are not converted to table files, with the remedy. They work, but are larger and slower.
     pub conversion_obstacle: Option<String>,
     /// Reasons why the node leads no shard.
@@ -76,6 +78,21 @@ pub struct Health {
     pub claimed: Option<String>,
     /// What the latest comparison of each shard of the cluster has found: see [`Engine::verify`](crate::Engine::verify).
     pub differences: Vec<Difference>,
+}
+
+/// Damage of a shard that needs an operator, unless the disk recovers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Damage {
+    /// The shard.
+    pub group: GroupId,
+    /// True if the shard serves nothing, because its log needs a row that cannot be read: see
+    /// [`Builder::accept_data_loss`](crate::Builder::accept_data_loss).
+    pub is_waiting: bool,
+    /// True if the shard refuses writes, because all its reachable replicas are damaged.
+    pub is_read_only: bool,
+    /// What is damaged, and what to do.
+    pub description: String,
 }
 
 /// A replica on this node that lags behind.
@@ -133,6 +150,7 @@ impl Health {
             && self.is_disk_slow == other.is_disk_slow
             && self.lost_file == other.lost_file
             && self.bad_blocks == other.bad_blocks
+            && self.damage == other.damage
             && self.conversion_obstacle.is_some() == other.conversion_obstacle.is_some()
             && self.leads_nothing == other.leads_nothing
             && self.rather_follows == other.rather_follows
@@ -147,6 +165,11 @@ impl Health {
         let leaderless = |lag: &ShardLag| Some((lag.group, lag.leaderless_for?));
         let broken =
             peers.iter().filter(|peer| !(peer.is_connected() && peer.is_inbound_connected()));
+        let damage = lanes.damage().into_iter().filter_map(|(group, report)| {
+            let description = format!("shard {} {}", group.0, report.problem?);
+            let (is_waiting, is_read_only) = (report.has_waiting_entry, report.is_read_only);
+            Some(Damage { group, is_waiting, is_read_only, description })
+        });
         Health {
             behind: behind.map(|lag| Lag { group: lag.group, entries: lag.entries }).collect(),
             followers_behind: followers
@@ -163,6 +186,7 @@ impl Health {
             is_disk_slow: speed.is_slow(),
             lost_file: None,
             bad_blocks: Vec::new(),
+            damage: damage.collect(),
             conversion_obstacle: None,
             leads_nothing: lanes.forbidden(),
             rather_follows: lanes.reluctant(),
@@ -218,7 +242,7 @@ impl HealthSource {
         let claim = transport.and_then(|transport| transport.claim());
         let (differences, lost_file) = (self.verified.findings(), self.lost.get().cloned());
         let store = self.store.upgrade();
-        let bad_blocks = store.iter().flat_map(|store| store.bad_blocks().into_keys());
+        let bad_blocks = store.iter().flat_map(|store| store.bad_blocks());
         let is_alone = |group: &GroupId| {
             self.lanes.report(*group).is_some_and(|it| it.members.voters.len() == 1)
         };
@@ -245,6 +269,7 @@ struct Gauges {
     restoring: IntGauge,
     links: IntGauge,
     files_lost: IntGauge,
+    damaged: IntGauge,
     oldest_lock: IntGauge,
     unrepaired: IntGauge,
     rebuilt: IntGauge,
@@ -276,6 +301,10 @@ impl Gauges {
                 "flotilla_disk_files_lost",
                 "1 once a file that the node needs was deleted or replaced while it ran.",
             )?,
+            damaged: IntGauge::new(
+                "flotilla_shards_unrepairable",
+                "Shards on this node with damage that no other replica can repair.",
+            )?,
             unrepaired: IntGauge::new(
                 "flotilla_verify_differences",
                 "Differences between replicas in the cluster that are not repaired.",
@@ -297,9 +326,16 @@ impl Gauges {
 
     fn all(&self) -> impl Iterator<Item = &IntGauge> {
         let verify = [&self.unrepaired, &self.rebuilt, &self.uncompared, &self.verified_at];
-        [&self.behind, &self.restoring, &self.links, &self.oldest_lock, &self.files_lost]
-            .into_iter()
-            .chain(verify)
+        [
+            &self.behind,
+            &self.restoring,
+            &self.links,
+            &self.oldest_lock,
+            &self.files_lost,
+            &self.damaged,
+        ]
+        .into_iter()
+        .chain(verify)
     }
 }
 
@@ -316,6 +352,8 @@ impl Collector for Gauges {
         self.oldest_lock.set(health.oldest_lock.map_or(0, |(_, age)| age.as_secs().cast_signed()));
         self.links.set(gauge(health.links.len()));
         self.files_lost.set(i64::from(health.lost_file.is_some()));
+        let others = health.damage.iter().filter(|it| !health.bad_blocks.contains(&it.group));
+        self.damaged.set(gauge(health.bad_blocks.len() + others.count()));
         let rebuilt = health.differences.iter().filter(|it| it.is_repaired()).count();
         self.rebuilt.set(gauge(rebuilt));
         self.unrepaired.set(gauge(health.differences.len() - rebuilt));

@@ -68,8 +68,8 @@ pub use config::builder::Builder;
 pub use config::read_mode::{ClockDrift, ReadMode};
 pub use connect::ClientBuilder;
 pub use engine::{
-    ClusterShard, Engine, EngineCollector, LoadError, Loaded, OpenTransaction, PlacementPlan,
-    PlacementStep, Transaction,
+    ClusterShard, DataLoss, Engine, EngineCollector, LoadError, Loaded, OpenTransaction,
+    PlacementPlan, PlacementStep, ReplayLoss, Transaction,
 };
 pub use entry::{Cas, Entry, Expect, KeyValue, Version};
 pub use error::Error;
@@ -80,7 +80,7 @@ pub use flotilla_router::cluster::verify::{
     Difference, Repair, Uncompared, VerifyProgress, VerifyReport,
 };
 pub use flotilla_shard::{Consistency, Epoch, GroupId, KeyRange, NodeId, Role, ShardStatus};
-pub use health::{FollowersBehind, Health, Lag, Link};
+pub use health::{Damage, FollowersBehind, Health, Lag, Link};
 pub use keys::Keys;
 pub use keyspace::Keyspace;
 pub use lock::Lock;

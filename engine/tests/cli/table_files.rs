@@ -59,13 +59,14 @@ fn an_operator_gives_up_exactly_the_keys_of_a_bad_block() {
     let node = start(&dir);
     load(&node, &["MSET"], b"-'\"\\\n\xfe $,", 2000);
     let node = damage(node, &dir);
-    assert!(node.redis("DBSIZE").contains("corrupt"));
+    says(ask(&node, &["verify"]), 1, "cannot read its rows");
+    assert_eq!(node.metric("flotilla_shards_unrepairable"), Some(1.0));
     let status = says(ask(&node, &["status"]), 0, "node 1 has a bad block in shard 1");
-    assert!(status.contains("Degraded") && status.contains("flotilla inspect store"), "{status}");
+    assert!(status.contains("Degraded") && status.contains("flotilla shard discard"), "{status}");
 
     let report = says(inspect(node, &dir), 1, "flotilla shard discard 1 --from='");
     let command = report.lines().find(|line| line.contains("shard discard")).unwrap();
-    let [_, from, _, to, ""] = command.split('\'').collect::<Vec<_>>()[..] else {
+    let [_, from, _, to, _] = command.split('\'').collect::<Vec<_>>()[..] else {
         panic!("{command}")
     };
     let node = start(&dir);
@@ -77,7 +78,9 @@ fn an_operator_gives_up_exactly_the_keys_of_a_bad_block() {
     for (from, to) in [(from, inside.as_str()), (inside.as_str(), to), (from, "z"), (from, "")] {
         says(discard("1", from, to, &apply), 1, "name exactly these; nothing was deleted");
     }
-    says(discard("1", "", to, &apply), 1, "no bad block");
+    says(discard("1", from, to, &["--rows=1", "--apply"]), 1, "nothing was deleted");
+    says(ask(&node, &["shard", "discard", "1", "--apply"]), 2, "--from");
+    says(ask(&node, &["shard", "discard", "1"]), 0, command.trim());
     says(discard("9", from, to, &apply), 1, "does not lead");
     says(discard("1", "\\xz", to, &apply), 2, "escape");
     says(discard("1", from, to, &[]), 0, "Nothing was changed");
@@ -98,23 +101,31 @@ fn an_operator_gives_up_exactly_the_keys_of_a_bad_block() {
 }
 
 #[test]
-fn a_bad_block_with_pages_is_not_given_up_and_other_keys_are_exported() {
+fn a_collection_that_has_lost_a_page_is_deleted_and_named() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(&dir);
     assert_eq!(node.redis("SET other value"), "+OK\r\n");
+    load(&node, &["HSET", "sound"], b"field", 100);
     load(&node, &["HSET", "hash"], b"field", 2000);
-    let report = says(inspect(damage(node, &dir), &dir), 1, "pages of large collections");
-    assert!(!report.contains("shard discard"), "{report}");
-    let words: Vec<&str> =
-        report.split("the keys from `").nth(1).unwrap().split("` to below `").collect();
-    let node = start(&dir);
-    let discard =
-        ["shard", "discard", "1", "--from", words[0], "--to", "\\xff\\xff\\xff", "--apply"];
-    says(ask(&node, &discard), 1, "pages of large collections");
-    let reply = node.redis("HGETALL hash");
-    assert!(reply.contains("ERR corrupt data"), "{reply}");
-    await_status(&node, "bad block");
+    let node = damage(node, &dir);
+    for (request, cause) in [("HGETALL hash", "corrupt data"), ("COPY hash copy", "is damaged")] {
+        let reply = node.redis(request);
+        assert!(reply.contains(cause), "{request}: {reply}");
+    }
     says(run_with(&["export", "--prefix", "o", "--addr", &node.resp]), 0, "value");
+    let report = says(ask(&node, &["shard", "discard", "1"]), 0, "(1): \"hash\"");
+    let words: Vec<&str> = report.lines().last().unwrap().split('\'').collect();
+    says(
+        ask(&node, &["shard", "discard", "1", "--from", words[1], "--to", words[3], "--apply"]),
+        0,
+        "are deleted",
+    );
+    assert_eq!(node.redis("DBSIZE"), ":2\r\n");
+    assert_eq!(node.redis("COPY sound copy"), ":1\r\n");
+    eventually("the other pages are freed", || {
+        such_that(node.metric("flotilla_store_table_file_bytes"), |bytes| *bytes < Some(1e6))
+    });
+    says(inspect(node, &dir), 0, "sound");
 }
 
 #[test]

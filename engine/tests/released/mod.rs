@@ -309,7 +309,9 @@ async fn shards_split_and_merge_once_they_have_risen() {
 
 #[tokio::test]
 async fn a_node_can_go_back_to_each_release_until_it_has_risen() {
-    for (release, format) in [("6954a67", 1), ("f55d1e1", 10), ("631e5e29", 19), ("c29d9328", 20), ("e5bc5324", 21)] {
+    for (release, format) in
+        [("6954a67", 1), ("f55d1e1", 10), ("631e5e29", 19), ("c29d9328", 20), ("e5bc5324", 21)]
+    {
         let copy = Kind::OneNode.unpack(&folder(release));
         let node = Kind::OneNode.open(&copy).await.remove(0);
         let status = node.upgrade(UpgradeOrder::Back).unwrap().remove(0);

@@ -423,6 +423,12 @@ fn shards(db: &Engine) {
     };
 }
 
+fn damage(db: &Engine, loss: &flotilla::DataLoss) {
+    future::<Result<Option<flotilla::DataLoss>, Error>>(db.assess_damage(loss.shard));
+    future::<Result<flotilla::DataLoss, Error>>(db.discard_damage(loss));
+    let _: Vec<flotilla::ReplayLoss> = db.replay_losses();
+}
+
 fn placement(db: &Engine) {
     future::<Result<flotilla::PlacementPlan, Error>>(db.placement_plan());
     future::<Result<(), Error>>(db.pause_placement());
@@ -554,6 +560,7 @@ fn every_future_is_polled_by_any_thread() {
     let mut offered = std::collections::BTreeMap::new();
     for file in entries.map(|entry| entry.unwrap().path()).filter(|it| it.is_file()).chain(files) {
         let text = std::fs::read_to_string(file).unwrap();
+        let text = text.replace("#[doc(hidden)]\n    pub async", "");
         for function in text.split("pub async fn ").skip(1) {
             let name = function.split(['(', '<']).next().unwrap().to_owned();
             *offered.entry(name).or_insert(0) += 1;

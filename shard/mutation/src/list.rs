@@ -112,6 +112,20 @@ mutations! {
     ReaderHoldsAllFiles "hold the table files of all shards",
     /// A lookup goes on to older levels after a block that cannot be read.
     ReadBelowBadBlock "read below a bad block",
+    /// A block stays bad although it can be read again.
+    KeepBadBlocks "keep a block bad after its errors have ended",
+    /// The part of an extent that ends in a bad block is taken to be empty.
+    EstimateNoRows "estimate no rows beside a bad block",
+    /// A bad block is given up without deleting the older rows that it had hidden.
+    DiscardRevivesOlderRows "revive the rows below a bad block",
+    /// A sole voter applies an entry without its unreadable row, although no operator has allowed that.
+    GuessUnasked "guess unasked over a bad block",
+    /// A key is known again right after its row was guessed.
+    ForgetGuessedKeys "forget the keys of a bad block during a replay",
+    /// A replica waits for a snapshot although its bad block can be read again.
+    KeepRowsLost "give rows up for good at a bad block",
+    /// No replica serves while all have a bad block.
+    NoReadsOfLastResort "serve nothing while all have a bad block",
     /// A table file stays although few of its rows are in use.
     KeepSparseFiles "keep sparse table files",
     /// A store switches to table files while the previous release may still open it.

@@ -162,6 +162,14 @@ impl Raft {
         }
     }
 
+    /// Takes back [`Event::RowsLost`]: the same rows can be read again. Not for rows that were lost at the start.
+    #[doc(hidden)]
+    pub fn regain_rows(&mut self, now: Time) {
+        let core = self.core_mut();
+        (core.rows.lost, core.has_ready) = (false, true);
+        self.eligibility_changed(now);
+    }
+
     fn if_leader(&mut self, act: impl FnOnce(&mut Node<Leader>)) {
         if let State::Leader(node) = &mut self.state {
             act(node);

@@ -175,6 +175,17 @@ impl Raft {
         follower.is_some_and(|follower| has_rows(&node.core, follower, now))
     }
 
+    /// True if this replica leads, no follower is known to have rows, and a quorum is known to have none but its own.
+    #[doc(hidden)]
+    pub fn followers_lack_rows(&self, now: Time) -> bool {
+        let State::Leader(node) = &self.state else { return false };
+        let followers = || node.role.followers.iter();
+        let lacks =
+            |id| id == node.core.id() || followers().any(|it| it.id == id && it.awaits_snapshot());
+        !followers().any(|it| has_rows(&node.core, it, now))
+            && node.core.configuration().has_quorum(lacks)
+    }
+
     /// True if this leader should end joint consensus by returning to the previous voters: most of the
     /// new ones no longer answer, while most of the previous ones do.
     pub fn is_change_stuck(&self, now: Time) -> bool {

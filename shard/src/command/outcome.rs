@@ -36,7 +36,7 @@ pub enum CommandFailure {
     /// A row that the command needs fails its checksum, and no other replica has the row. A write
     /// that does not read the old value repairs the key.
     #[error(
-        "a row that this command needs is damaged, and no other replica has it; store a new value there"
+        "a row that this command needs is damaged, and no other replica has it; store a new value there, or see `flotilla status`"
     )]
     RowDamaged,
     /// The reply for this sequence number is not stored (any more): the session has acknowledged

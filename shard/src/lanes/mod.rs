@@ -374,6 +374,25 @@ impl Lanes {
         shards.map(|entry| entry.status.lag(now, &entry.descriptor)).collect()
     }
 
+    /// The damage of each replica on this node, ordered by group.
+    #[doc(hidden)]
+    pub fn damage(&self) -> Vec<(GroupId, crate::status::DamageReport)> {
+        let statuses = self.inner.shared.statuses.load();
+        statuses.values().map(|entry| (entry.descriptor.group, entry.status.damage())).collect()
+    }
+
+    /// Lets the replicas that start from now on [accept a loss](crate::Replica::accept_data_loss).
+    #[doc(hidden)]
+    pub fn accept_data_loss(&self, accepts: bool) {
+        self.inner.shared.accepts_data_loss.store(accepts, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Calls `visit` on the lane of `group` with its replica, or drops it if there is none.
+    #[doc(hidden)]
+    pub fn visit(&self, group: GroupId, visit: impl FnOnce(&mut crate::Replica) + Send + 'static) {
+        self.inner.inboxes[self.lane_of(group)].put(LaneEvent::Visit(group, Box::new(visit)));
+    }
+
     /// The shards with keys that are closed because a backup is being restored.
     pub fn restoring(&self) -> Vec<GroupId> {
         let statuses = self.inner.shared.statuses.load();

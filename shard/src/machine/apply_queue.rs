@@ -157,12 +157,9 @@ impl ApplyQueue {
         &mut self.read_before
     }
 
-    /// Drops the placeholders for damaged rows, because other voters have these rows now: no
-    /// command may be applied without them.
+    /// Drops the placeholders for damaged rows: no later command may be applied without them.
     pub(crate) fn forget_lost(&mut self) {
-        for rows in [&mut self.fetched, &mut self.read_before] {
-            rows.retain(|_, row| !row.as_ref().is_some_and(is_lost));
-        }
+        self.fetched.retain(|_, row| !row.as_ref().is_some_and(is_lost));
     }
 
     /// The last entry that was applied.
@@ -287,9 +284,13 @@ impl ApplyQueue {
         }
     }
 
-    /// Reports that a row of the read `serial` is damaged, and no other replica has it. Waiting
-    /// would block the shard forever, so the next command is applied without the row: see
-    /// `damaged_rows`.
+    /// True if the read `serial` was for a single row, without which the next command cannot be applied.
+    pub(crate) fn depends_on(&self, serial: u64) -> bool {
+        self.parked == Some(serial) && self.asked.is_some()
+    }
+
+    /// Reports that a row of the read `serial` is damaged. If it had several, they are read one by one. A single one is
+    /// given up, and the next command is applied without it: see `damaged_rows`.
     pub fn met_damage(&mut self, serial: u64) {
         if self.parked != Some(serial) {
             return;

@@ -14,6 +14,7 @@
 //! What is absent: sessions, and keys outside the shard (the machine has checked both).
 
 use super::Fetched;
+use super::damaged_rows::lost_row;
 use super::overlay::Overlay;
 use crate::collection::Kind;
 use crate::command::{
@@ -23,8 +24,8 @@ use crate::command::{
 use bytes::Bytes;
 use flotilla_storage::pages;
 use flotilla_storage::store::{Lookup, RowChange, Shard};
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The most bytes that the steps of one atomic write may store and return together. Part of the
 /// format: the limit must be the same on all replicas.
@@ -90,8 +91,10 @@ pub(super) struct Execution<'a> {
     changes: Vec<RowChange>,
     /// The write consumes a version even if it changes nothing.
     pub(super) takes_version: bool,
-    /// A row was needed that is damaged: see `damaged_rows`.
-    has_read_damaged_row: Cell<bool>,
+    /// The keys that an earlier guess has left without a value: see `damaged_rows`.
+    pub(super) unknown: Option<&'a BTreeSet<Bytes>>,
+    /// The keys whose values were needed and lost, or are derived from such.
+    pub(super) lost_keys: RefCell<BTreeSet<Bytes>>,
     /// For each key, the position of its last change in `changes`; kept only while a write with
     /// several steps runs.
     latest: Option<BTreeMap<Bytes, usize>>,
@@ -132,7 +135,8 @@ impl<'a> Execution<'a> {
             version,
             changes: Vec::new(),
             takes_version: false,
-            has_read_damaged_row: Cell::new(false),
+            unknown: None,
+            lost_keys: RefCell::default(),
             latest: None,
             expiring_until_ms: 0,
             put_bytes: 0,
@@ -149,7 +153,7 @@ impl<'a> Execution<'a> {
 
     /// True if a damaged row was needed: the outcome is unknown.
     pub(super) fn has_read_damaged_row(&self) -> bool {
-        self.has_read_damaged_row.get()
+        !self.lost_keys.borrow().is_empty()
     }
 
     /// The version before this write.
@@ -265,7 +269,7 @@ impl<'a> Execution<'a> {
     ) -> Result<WriteOutcome, MissingRows> {
         if if_all_absent {
             for change in changes {
-                if self.present(change.key())?.is_some() {
+                if self.present(change.key())?.is_some_and(|it| !it.is_lost()) {
                     let version = self.version_before();
                     return Ok(WriteOutcome::Batch { version, written: false });
                 }
@@ -455,6 +459,12 @@ impl<'a> Execution<'a> {
 
     /// The value of `key` at the command's timestamp, including the changes gathered so far.
     pub(super) fn present(&self, key: &Bytes) -> Result<Option<Entry>, MissingRows> {
+        if self.unknown.is_some_and(|keys| keys.contains(key))
+            || self.lost_keys.borrow().contains(key)
+        {
+            self.lost_keys.borrow_mut().insert(key.clone());
+            return Ok(Some(lost_row().into()));
+        }
         if let Some(at) = self.latest.as_ref().and_then(|latest| latest.get(self.rows.stored(key)))
         {
             return Ok(match &self.changes[*at] {
@@ -483,7 +493,7 @@ impl<'a> Execution<'a> {
         };
         let found = row.filter(|row| !row.is_expired(self.stamp_ms)).map(Entry::from);
         if found.as_ref().is_some_and(Entry::is_lost) {
-            self.has_read_damaged_row.set(true);
+            self.lost_keys.borrow_mut().insert(key.clone());
         }
         Ok(found)
     }
@@ -578,9 +588,9 @@ impl<'a> Execution<'a> {
 
 fn is_as_expected(current: Option<&Entry>, expect: &Expect) -> bool {
     match (current, expect) {
+        (Some(current), _) if current.is_lost() => true,
         (current, Expect::Absent) => current.is_none(),
         (None, _) => false,
-        (Some(current), _) if current.is_lost() => true,
         (Some(current), Expect::Value(value)) => {
             current.kind == Kind::String && current.value == *value
         }

@@ -94,6 +94,9 @@ impl Execution<'_> {
             PageTransfer::Broken => {
                 // Consume a version, as the write did on replicas where the page was intact.
                 self.takes_version = true;
+                if self.has_read_damaged_row() {
+                    self.lost_keys.borrow_mut().insert(to.clone());
+                }
                 return Ok(Some(CommandFailure::RowDamaged));
             }
         }

@@ -15,7 +15,7 @@
 //! | `earliest_expiry` | when the leader must search for expired rows |
 //! | `float`, `big_uint` | decimal numbers as Redis computes them |
 //! | `sessions` | recognizing retries |
-//! | `damaged_rows` | damaged rows that no other replica has |
+//! | `damaged_rows` | guessing, when an operator has accepted the loss of rows |
 //! | `restore` | a backup that is being restored |
 //! | `transactions`, `transaction_table`, `locks` | the steps of writes over several shards, and what is kept between them |
 //! | `handovers` | keys that leave for a neighbour, or come from one |
@@ -64,6 +64,8 @@ mod transactions;
 
 pub use base_rows::{LockedRows, UnlockedReads};
 pub use borrowed_pages::BorrowedPages;
+#[doc(hidden)]
+pub use damaged_rows::Guess;
 pub(crate) use damaged_rows::{is_lost, lost_row};
 pub use execution::ATOMIC_BYTES_MAX;
 pub use float::Float;
@@ -88,7 +90,7 @@ use crate::command::{
     Restores, WatchKind, Write, WriteOutcome,
 };
 use crate::descriptor::Descriptor;
-use crate::format::{FORMAT_10, FORMAT_19, FORMAT_20, FORMAT_NEWEST, Format};
+use crate::format::{FORMAT_10, FORMAT_19, FORMAT_20, FORMAT_22, FORMAT_NEWEST, Format};
 use crate::members::Members;
 use bytes::{Bytes, BytesMut};
 use earliest_expiry::EarliestExpiry;
@@ -98,7 +100,7 @@ use flotilla_raft::Index;
 use flotilla_storage::store::{Row, RowChange, Shard};
 use flotilla_storage::{KeyRange, pages};
 use sessions::{SessionLookup, SessionTable};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use transaction_table::RecentWrites;
 
 /// Rows that were read from below the memtables for waiting commands.
@@ -152,6 +154,8 @@ pub struct Machine {
     pages_written_at: u64,
     /// Only a leader whose shard has pages keeps it.
     pub(crate) head_index: Option<Box<HeadIndex>>,
+    /// Set from the first guess until the end of the replay.
+    pub(crate) guess: Option<Box<Guess>>,
 }
 
 impl Machine {
@@ -164,6 +168,7 @@ impl Machine {
             newest: FORMAT_NEWEST,
             pages_written_at: 0,
             head_index: None,
+            guess: None,
             may_have_legacy_keys: false,
             may_have_pages: shard.version() > 0 && meta.format >= FORMAT_19,
             shard,
@@ -499,19 +504,32 @@ impl Machine {
                     // A call is a duplicate, so reject the batch. The leader detects which one when
                     // it runs the calls again.
                     let version = self.shard.version();
-                    return Ok(WriteOutcome::Batch { version, written: false });
+                    let outcome = WriteOutcome::Batch { version, written: false };
+                    if self.format >= FORMAT_22 {
+                        self.change_rows(Vec::new());
+                    }
+                    self.follow_guess(write, &outcome, &BTreeSet::new());
+                    return Ok(outcome);
                 }
             }
             _ => {}
         }
         let mut execution = Execution::new(&self.shard, fetched, stamp_ms, value_bytes_max);
         execution.has_whole_steps = self.format >= FORMAT_20;
+        execution.unknown = self.guess.as_ref().map(|guess| &guess.unknown);
         let mut outcome =
             execution.write(write).map_err(|missing| execution.with_pages_read(missing))?;
-        let has_read_damaged_row = execution.has_read_damaged_row();
+        // So versions depend on the log alone, and a replay that lacks a row gives all others their old ones.
+        execution.takes_version |= self.format >= FORMAT_22;
+        let lost = execution.lost_keys.take();
+        if !damaged_rows::is_rejection(&outcome) {
+            lost.iter().filter(|key| !pages::is_name(key)).for_each(|key| execution.delete(key));
+        }
         let (changes, expiring_until_ms) = execution.finish();
         debug_assert!(
-            !matches!(outcome, WriteOutcome::Failed(_)) || changes.iter().all(Vec::is_empty),
+            !matches!(outcome, WriteOutcome::Failed(_))
+                || changes.iter().all(Vec::is_empty)
+                || !lost.is_empty(),
             "a write that fails changes no row"
         );
         self.expiring_until_ms = self.expiring_until_ms.max(expiring_until_ms);
@@ -529,18 +547,19 @@ impl Machine {
                 self.shard.apply(Vec::new());
             }
         }
+        self.follow_guess(write, &outcome, &lost);
         if let Write::Called(called) = write
             && matches!(outcome, WriteOutcome::Batch { written: true, .. })
         {
             self.record_calls(called, stamp_ms);
-        } else if has_read_damaged_row {
+        } else if !lost.is_empty() {
             outcome = WriteOutcome::Failed(CommandFailure::RowDamaged);
         }
         Ok(outcome)
     }
 
     /// Applies the changes that clients have made, and returns their version.
-    fn change_rows(&mut self, changes: Vec<RowChange>) -> u64 {
+    fn change_rows(&mut self, mut changes: Vec<RowChange>) -> u64 {
         self.note_pages(changes.iter().filter_map(|change| match change {
             RowChange::Put { key, .. } | RowChange::Restore { key, .. } => Some(key),
             RowChange::Delete { .. } | RowChange::DeleteRange(_) => None,
@@ -551,6 +570,7 @@ impl Machine {
             RowChange::Delete { .. } | RowChange::DeleteRange(_) => None,
         });
         self.earliest_expiry.note(expiries.min());
+        self.guess.iter_mut().for_each(|guess| guess.note_changes(&mut changes));
         self.changed_keys.note(&changes);
         self.note_heads(&changes);
         self.history.stage(&changes);
@@ -603,6 +623,7 @@ impl Machine {
                 self.earliest_expiry = EarliestExpiry::new(false);
                 self.handovers.reservations.clear();
                 self.changed_keys.note_range(&part);
+                self.guess.iter_mut().for_each(|guess| guess.unknown.clear());
                 let version = self.shard.clear();
                 self.history.stage(&[RowChange::DeleteRange(part)]);
                 self.history.commit(version);

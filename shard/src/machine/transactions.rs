@@ -204,6 +204,12 @@ impl Machine {
         let is_aborted = self.lacks_anchor(id) && !planted(Mutation::CommitWithoutAnchor);
         let transaction = self.transactions.unlock(id).filter(|_| !is_aborted);
         if let Some(outcome) = self.repetition(origin, stamp_ms) {
+            // A wrong guess may have applied an earlier attempt in its place.
+            if let Some(guess) = &mut self.guess {
+                guess
+                    .doubtful
+                    .extend(rows.iter().map(|it| Bytes::copy_from_slice(pages::key_of(&it.key))));
+            }
             return outcome;
         }
         let has_room = owed.rows.is_empty() || !self.transactions.owes_too_much();

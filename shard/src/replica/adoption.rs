@@ -350,6 +350,7 @@ impl Replica {
         self.end_gift(None, effects);
         self.submit_frozen(effects);
         if self.frozen.is_none() && self.machine.shard().frozen_count() <= FROZEN_BEFORE_GIFT_MAX {
+            self.report_guess();
             self.freeze_now();
             self.frozen.iter_mut().for_each(|(_, frozen)| frozen.give_to(taker));
             self.gifts.made_for = Some(taker);

@@ -96,8 +96,12 @@ impl Replica {
     }
 
     /// Starts sending a snapshot to a follower that the log cannot bring up to date.
-    pub(super) fn send_snapshot(&mut self, follower: ReplicaId, effects: &mut Effects) {
+    pub(super) fn send_snapshot(&mut self, now: &Now, follower: ReplicaId, effects: &mut Effects) {
         let Some(node) = self.node_of(follower) else { return };
+        if self.machine.shard().bad_block().is_some() {
+            // The transfer would fail at the block. Raft asks again after a pause.
+            return self.raft.step(now.time, raft::Event::SnapshotFailed { to: follower });
+        }
         // The last checkpoint is exported. A follower that lost its rows accepts no snapshot that
         // ends before its own log begins: the next attempt should find a newer checkpoint.
         self.freeze_unless_merging();
@@ -255,7 +259,8 @@ impl Replica {
             self.log.compact(position.index.0);
         }
         self.snapshots.incoming = None;
-        (self.rows_lost, self.has_damage) = (false, false);
+        self.rows_lost = false;
+        self.damage.forget();
         self.frozen = None;
         (self.checkpointed, self.frozen_through) = (position.index, position.index);
         self.apply_queue.restart(position);
@@ -279,22 +284,6 @@ impl Replica {
         }
     }
 
-    /// Rows of `generation` were found damaged. Reports about rows that a snapshot has replaced
-    /// since are ignored.
-    pub(super) fn rows_damaged(
-        &mut self,
-        now: &Now,
-        generation: u64,
-        reason: &str,
-        effects: &mut Effects,
-    ) {
-        if generation < self.machine.shard().generation() {
-            tracing::info!(group = self.group.0, reason, "damaged rows were replaced meanwhile");
-            return;
-        }
-        self.mark_rows_lost(now, reason, effects);
-    }
-
     /// Handles a failed read of log entries from `from` on. A retry cannot repair damaged entries,
     /// so the replicas that need them get a snapshot instead. If the entries are not applied here,
     /// this replica needs one. Otherwise its followers get one, once its checkpoint covers the
@@ -307,45 +296,14 @@ impl Replica {
         effects: &mut Effects,
     ) {
         let ReadError::Corrupt { index, .. } = error else { return };
-        if !self.has_other_voters() || self.is_replacing_rows() {
-            self.has_damage |= !self.has_other_voters();
+        if self.is_replacing_rows() {
             return;
         }
-        if from > self.apply_queue.applied().index {
+        if from > self.apply_queue.applied().index || !self.has_other_voters() {
             self.mark_rows_lost(now, "the log entries that the rows need are damaged", effects);
         } else {
             self.forget_through(now, Index(*index), effects);
         }
-    }
-
-    /// The rows are damaged: refuses all waiting requests, so that they go to another replica, and
-    /// waits for a snapshot from the leader. A sole replica goes on serving whatever it can read.
-    fn mark_rows_lost(&mut self, now: &Now, reason: &str, effects: &mut Effects) {
-        if !self.has_other_voters() {
-            self.has_damage = true;
-            tracing::error!(
-                group = self.group.0,
-                reason,
-                "rows are damaged, and there is no other replica"
-            );
-            return;
-        }
-        self.lose_rows(now, reason, effects);
-    }
-
-    /// Stops using the rows, and waits for a snapshot, whether another replica has them or not.
-    pub(super) fn lose_rows(&mut self, now: &Now, reason: &str, effects: &mut Effects) {
-        if self.rows_lost || self.suspect {
-            return;
-        }
-        tracing::error!(group = self.group.0, reason, "rows are damaged: they will be replaced");
-        self.rows_lost = true;
-        self.end_quiescence();
-        self.frozen = None;
-        effects.observed.push(Observed::RowsLost);
-        self.events.rows_lost(reason, effects);
-        self.answer_all(&Refusal::Damaged, effects);
-        self.raft.step(now.time, raft::Event::RowsLost);
     }
 
     /// Freezes the memtable if it has changes that the last checkpoint lacks. A memtable that
@@ -392,6 +350,7 @@ impl Replica {
         self.frozen.is_none()
             && self.machine.shard().frozen_count() < 2
             && !self.gifts.holds_apply()
+            && self.giving_up.is_none()
             && !self.is_replacing_rows()
     }
 

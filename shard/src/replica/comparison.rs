@@ -15,7 +15,7 @@ use super::Replica;
 use crate::command::{Change, Command, Origin, Slice};
 use crate::comparison::{ComparisonOrder, Proposal, RowsSum, SliceScan, SumId, SumState};
 use crate::forced_recovery::PinnedCopy;
-use crate::format::FORMAT_20;
+use crate::format::{FORMAT_20, FORMAT_22};
 use crate::replica::effects::{Effects, Now, RowsUnread};
 use flotilla_mutation::all::{Mutation, planted};
 use flotilla_raft::{Index, Position, Recovered};
@@ -86,7 +86,7 @@ impl Replica {
                 if is_current {
                     self.comparisons.distrusted_through = self.apply_queue.applied().index;
                     let reason = "a majority of the replicas has other rows";
-                    self.rows_damaged(now, generation, reason, effects);
+                    self.mark_rows_lost(now, reason, effects);
                 }
                 tell(is_current && self.rows_lost);
             }
@@ -103,7 +103,9 @@ impl Replica {
             return refused;
         }
         let (shard, rows_estimate) = (self.report(), self.machine.shard().rows_estimate());
-        if shard.members.voters.len() < 2 || shard.descriptor.range.is_empty() {
+        // A single copy is read for its checksums. Earlier releases would take it for equal to others.
+        let is_skipped = shard.members.voters.len() < 2 && self.format() < FORMAT_22;
+        if is_skipped || shard.descriptor.range.is_empty() {
             return Proposal::Accepted { index: None, shard, rows_estimate };
         }
         self.note_request(now.time);

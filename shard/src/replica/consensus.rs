@@ -101,7 +101,7 @@ impl Replica {
             }
         }
         for follower in ready.snapshots {
-            self.send_snapshot(follower, effects);
+            self.send_snapshot(now, follower, effects);
         }
         if let Some(position) = ready.install {
             self.install_snapshot(now, position, effects);
@@ -139,9 +139,6 @@ impl Replica {
         let mut proposed = false;
         if self.is_replacing_rows() {
             return proposed;
-        }
-        if self.has_damage && self.has_other_voters() {
-            self.apply_queue.forget_lost();
         }
         let (applied, commit) = (self.apply_queue.applied().index, self.raft.commit());
         if self.read_points.apply_hold.holds(now.time, applied, commit) {
@@ -200,7 +197,7 @@ impl Replica {
         }
         self.poll_watchers(now, effects);
         self.waiters.poll(now, &mut self.machine, effects);
-        self.events.set_unrepairable(self.has_damage && !self.has_other_voters(), effects);
+        self.events.set_unrepairable(self.damage.is_any() && !self.has_other_voters(), effects);
         proposed
     }
 

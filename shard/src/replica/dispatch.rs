@@ -78,6 +78,12 @@ impl Replica {
         if self.is_replacing_rows() {
             return Some(Refusal::Damaged);
         }
+        if let Some(refusal) = self.refusal_for_waiting_entry() {
+            return Some(refusal);
+        }
+        if self.is_guessing() {
+            return Some(Refusal::Busy { retry_after: self.options.retry_after });
+        }
         if request.deadline <= now.instant {
             return Some(Refusal::Timeout { maybe_committed: false });
         }

@@ -119,6 +119,13 @@ impl ReportedEvents {
         );
     }
 
+    /// Reports that an operator's acceptance of a loss takes effect.
+    pub(super) fn data_given_up(&self, effects: &mut Effects) {
+        let text =
+            format!("has given up unreadable rows of {}: its log names the keys", self.title());
+        self.report(EventKind::Disk, text, effects);
+    }
+
     /// Sets whether the replica has damage that no other replica can repair, and reports an event
     /// when such damage first appears.
     pub(super) fn set_unrepairable(&mut self, has_damage: bool, effects: &mut Effects) {

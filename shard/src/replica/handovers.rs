@@ -247,7 +247,7 @@ impl Replica {
             rows_version: self.version(),
             has_room: !(conditions.is_disk_full
                 || conditions.is_disk_scarce
-                || self.refusal_for_lost_files().is_some()
+                || self.refusal_of_changes().is_some()
                 || conditions.is_memory_full),
             is_pinned: self.orphan_pins.is_none()
                 && (self.backup_points.has_pins() || self.read_pins() > 0),

@@ -77,7 +77,7 @@ impl ExpiredScan {
         let ExpiredScan { group, view, range, now_ms } = self;
         let bytes_max = SCANNED_BYTES_MAX;
         let options = PageOptions { rows_max, bytes_max, reverse: false, keys_only: true };
-        match view.page(&range, options) {
+        match view.page_around_damage(&range, options) {
             Ok(page) => {
                 let expired = page.rows.into_iter().filter(|(_, row)| row.is_expired(now_ms));
                 let keys = expired.map(|(key, _)| key).collect();

@@ -12,6 +12,7 @@
 //! | `dispatch`, `queues` | the arrival of a request; all places where it may wait |
 //! | `writes`, `reads`, `calls` | the three kinds of requests, from arrival to reply |
 //! | `row_checks` | the rows that a sole voter reads before it proposes writes |
+//! | `damage`, `giving_up` | rows that cannot be read; accepting their loss |
 //! | `upgrade` | the upgrade of the shard's format |
 //! | `locks` | waiting for the locks of transactions over several shards |
 //! | `watchers`, `waiters` | long polls for changes; clients blocked on a key |
@@ -55,10 +56,12 @@ mod chores;
 mod compaction;
 mod comparison;
 mod consensus;
+mod damage;
 mod dispatch;
 pub mod effects;
 mod events;
 mod expiry;
+mod giving_up;
 mod handovers;
 mod history_usage;
 mod jobs;
@@ -210,9 +213,8 @@ pub struct Replica {
     suspect: bool,
     /// The rows are damaged or lost.
     rows_lost: bool,
-    /// Damage was found while no other replica voted. A removed replica may have the only intact
-    /// copy.
-    has_damage: bool,
+    damage: damage::Damage,
+    giving_up: Option<Box<giving_up::GivingUp>>,
     /// An event needs a turn.
     needs_turn: bool,
     /// The rows in memory have changed since their size was last published.
@@ -283,7 +285,8 @@ impl Replica {
             may_lead: true,
             suspect,
             rows_lost,
-            has_damage: false,
+            damage: damage::Damage::default(),
+            giving_up: None,
             needs_turn: true,
             recount: true,
             status: Arc::new(PublishedStatus::of(id)),
@@ -321,7 +324,11 @@ impl Replica {
     pub fn next_tick(&self) -> Time {
         let membership = if self.suspect { Time::NEVER } else { self.membership.next_tick() };
         let own = self.raft_tick().min(self.clock_tick()).min(membership).min(self.locks_tick());
-        let own = if self.suspect { Time::NEVER } else { own.min(self.lag.next_tick()) };
+        let own = if self.suspect {
+            Time::NEVER
+        } else {
+            own.min(self.lag.next_tick()).min(self.damage.next_tick())
+        };
         let own = own
             .min(self.handover_tick())
             .min(self.watchers.next_tick())
@@ -433,7 +440,7 @@ impl Replica {
         self.needs_turn |= self.raft.has_ready()
             || had_waiting
             || self.clock_needs_turn(now)
-            || self.handover_tick() <= now.time
+            || self.handover_tick().min(self.damage.next_tick()) <= now.time
             || self.membership.next_tick().min(self.lag.next_tick()) <= now.time;
     }
 
@@ -552,15 +559,11 @@ impl Replica {
             }
             // Stale: the read was for a removed replica, or from before a snapshot was installed.
             _ if generation < self.machine.shard().generation() => {}
-            Err(RowsUnread::Damaged(error)) if self.has_other_voters() => {
-                self.rows_damaged(now, generation, &error, effects);
+            Err(RowsUnread::Damaged(error)) => self.entry_met_damage(now, serial, error, effects),
+            rows => {
+                self.damage.end_wait();
+                self.apply_queue.fetched(serial, rows.map_err(|error| error.to_string()));
             }
-            Err(RowsUnread::Damaged(error)) => {
-                tracing::error!(group = self.group.0, %error, "a command needs a damaged row");
-                self.has_damage = true;
-                self.apply_queue.met_damage(serial);
-            }
-            rows => self.apply_queue.fetched(serial, rows.map_err(|error| error.to_string())),
         }
     }
 
@@ -595,6 +598,8 @@ impl Replica {
         if self.has_queued_writes() {
             self.share.renew();
         }
+        self.check_blocks(now, effects);
+        self.poll_giving_up(now, effects);
         self.limit_preflush_writes(now);
         self.propose_queued(now, effects);
         self.start_calls(now, effects);
@@ -632,10 +637,6 @@ impl Replica {
         debug_assert!(
             self.frozen_through <= self.apply_queue.applied().index,
             "only applied entries are frozen"
-        );
-        debug_assert!(
-            !self.rows_lost || self.frozen.is_none(),
-            "damaged rows do not reach a checkpoint"
         );
         debug_assert!(
             !self.waiters.has_queues() || self.leads() || self.raft.has_ready(),
@@ -731,6 +732,7 @@ impl Replica {
         let (is_installing, is_restoring) =
             (self.raft.installing().is_some(), self.machine.restoring().is_some());
         self.status.publish_rows(self.rows_lost, is_installing, is_restoring);
+        self.publish_damage();
         self.status.publish_handover(self.is_handing_over());
         self.status.publish_pages(self.machine.may_have_pages());
         self.status.publish_lock(self.oldest_lock());

@@ -31,7 +31,8 @@ impl Replica {
     }
 
     fn needs_every_tick(&self) -> bool {
-        let applies_later = self.apply_queue.is_pausing() || self.holds_apply;
+        let applies_later =
+            self.apply_queue.is_pausing() || self.holds_apply || self.giving_up.is_some();
         self.has_queued_requests() || applies_later && !self.suspect
     }
 
@@ -85,16 +86,21 @@ impl Replica {
             let refusal = Refusal::Timeout { maybe_committed: true };
             refuse(waiting.reply, waiting.permit, refusal, effects);
         }
+        self.refuse_unproposed(refusal, effects);
+        self.calls.refuse_all(refusal, effects);
+        self.locks.reset(refusal, effects);
+        debug_assert!(!self.holds_requests(), "all queues are emptied");
+    }
+
+    /// Refuses the reads, writes and calls that wait and are not in the log.
+    pub(super) fn refuse_unproposed(&mut self, refusal: &Refusal, effects: &mut Effects) {
         let unconfirmed = self.unconfirmed.drain(..).map(|unconfirmed| unconfirmed.read);
         for read in self.reads.drain().into_iter().chain(unconfirmed) {
             refuse(read.reply, read.permit, refusal.clone(), effects);
         }
-        for request in self.queued_writes.drain(..) {
+        for request in self.queued_writes.drain(..).chain(self.calls.take_all()) {
             refuse(request.reply, request.permit, refusal.clone(), effects);
         }
-        self.calls.refuse_all(refusal, effects);
-        self.locks.reset(refusal, effects);
-        debug_assert!(!self.holds_requests(), "all queues are emptied");
     }
 
     /// Ends the holds of read points, and refuses the clients that wait for keys to change.

@@ -7,16 +7,17 @@
 //!
 //! Invariants:
 //!
+//! * A write fails if it *may* read a damaged row, since the writes before it can change which rows it does read.
 //! * A write fails for a damaged row only when all entries before it are applied. So no earlier
 //!   attempt of it can still take effect, and no earlier write repairs the row.
 //!
-//! What is absent: rows that are found damaged after the proposal (`machine::damaged_rows`).
+//! What is absent: rows that are found damaged after the proposal (`damage`).
 
 use super::Replica;
 use super::effects::{Effects, Now, RowRead, RowsUnread, answer, refuse};
-use crate::command::{CommandFailure, WriteOutcome};
+use crate::command::{CommandFailure, Step, Write, WriteOutcome};
+use crate::machine::Fetched;
 use crate::machine::sessions::SessionLookup;
-use crate::machine::{Fetched, is_lost, lost_row};
 use crate::request::{Answer, DISSOLVED, Operation, Request};
 use bytes::Bytes;
 use flotilla_raft::{Index, Time};
@@ -68,6 +69,8 @@ pub(super) struct RowChecks {
     retry_at: Time,
     /// One of the rows is damaged, so rows are read one by one to find it.
     one_by_one: bool,
+    /// The keys whose rows could not be read. They are tried again after a write has failed for them.
+    damaged: BTreeSet<Bytes>,
     /// The number of queued writes that wait for rows, as far as they were checked.
     waiting: usize,
     /// The end of the log when the first queued write began to wait for rows. Earlier writes have freed theirs once it is
@@ -107,19 +110,20 @@ impl Replica {
     /// The number of writes at the front of the queue that may be proposed now. Starts reading the
     /// rows that the remaining writes need.
     pub(super) fn checked_writes(&mut self, now: &Now, effects: &mut Effects) -> usize {
-        if self.has_other_voters() || !self.leads() {
+        if self.has_better_replica() || !self.leads() {
             return self.queued_writes.len();
         }
         if self.row_checks.reading.len() >= ROW_READS_MAX {
             return 0;
         }
         loop {
-            let needed = self.needed_rows();
+            let needed = self.needed_rows(now);
             self.row_checks.waiting = needed.waiting;
             if needed.is_damaged && needed.ready == 0 && self.has_applied_all() {
                 if let Some(request) = self.queued_writes.pop_front() {
                     self.fail_for_damage(request, effects);
                 }
+                self.row_checks.damaged.clear();
                 continue;
             }
             let end = &mut self.row_checks.earlier_writes_end;
@@ -162,33 +166,60 @@ impl Replica {
         self.apply_queue.applied().index == self.raft.last().index
     }
 
-    fn needed_rows(&mut self) -> NeededRows {
-        let known = self.apply_queue.read_before();
-        let (shard, value_bytes_max) = (self.machine.shard(), self.options.value_bytes_max);
+    /// The rows that the first queued write lacks if it copies a collection. Only a trial finds the pages, and only on the
+    /// rows that the earlier writes leave: `None` until then.
+    fn copied_rows(&mut self, now: &Now) -> Option<Vec<Bytes>> {
+        let Operation::Write(write) = &self.queued_writes.front()?.operation else { return None };
+        let is_due = self.machine.may_have_pages()
+            && copies(write)
+            && self.has_applied_all()
+            && self.row_checks.reading.is_empty();
+        let mut write = is_due.then(|| write.clone())?;
+        if let Write::Atomic { guards, .. } = &mut write {
+            self.decide_absences(guards);
+        }
+        let (stamp_ms, known) = (self.stamp_ms(now), self.apply_queue.read_before());
+        Some(self.machine.missing_rows(&write, known, stamp_ms, self.options.value_bytes_max))
+    }
+
+    fn needed_rows(&mut self, now: &Now) -> NeededRows {
+        let mut copied = self.copied_rows(now);
+        let known = &*self.apply_queue.read_before();
+        let shard = self.machine.shard();
         let (mut needed, mut seen) = (NeededRows::default(), BTreeSet::new());
         let room = CHECKED_KEYS_MAX.saturating_sub(self.row_checks.under_way());
         for (at, request) in self.queued_writes.iter().enumerate() {
             let Operation::Write(write) = &request.operation else { continue };
             let (mut waits, mut may_fail) = (false, false);
-            write.for_each_read(&mut |key| {
+            let mut check = |key: &Bytes| {
                 // A write with many cold rows is checked again for each row read, so stop looking
                 // up keys once a read is full.
                 let has_enough = waits && needed.keys.len() >= room;
-                if !has_enough && matches!(shard.lookup(key), Lookup::Below) {
-                    match known.get(key) {
-                        Some(row) => may_fail |= row.as_ref().is_some_and(is_lost),
-                        None => {
-                            waits = true;
-                            if !self.row_checks.is_reading(key) && seen.insert(key.clone()) {
-                                needed.keys.push(key.clone());
-                            }
-                        }
-                    }
+                if has_enough
+                    || !matches!(shard.lookup(key), Lookup::Below)
+                    || known.contains_key(key)
+                {
+                    return;
                 }
-            });
-            needed.waiting += usize::from(waits);
+                if self.row_checks.damaged.contains(key) {
+                    may_fail = true;
+                    return;
+                }
+                waits = true;
+                if !self.row_checks.is_reading(key) && seen.insert(key.clone()) {
+                    needed.keys.push(key.clone());
+                }
+            };
+            write.for_each_read(&mut check);
+            if self.machine.may_have_pages() && copies(write) {
+                match copied.take() {
+                    Some(keys) => keys.iter().for_each(check),
+                    None => waits = true,
+                }
+            }
+            needed.waiting += usize::from(waits && !may_fail);
             if needed.waiting == 0 {
-                if may_fail && self.machine.needs_lost(write, known, value_bytes_max) {
+                if may_fail {
                     needed.is_damaged = true;
                     break;
                 }
@@ -233,14 +264,14 @@ impl Replica {
         match rows {
             _ if is_outdated => {}
             Ok(rows) => self.apply_queue.read_before().extend(rows),
-            Err(RowsUnread::Damaged(error)) if self.has_other_voters() => {
+            Err(RowsUnread::Damaged(error)) if self.has_better_replica() => {
                 self.rows_damaged(now, generation, &error, effects);
             }
             Err(RowsUnread::Damaged(error)) => match <[Bytes; 1]>::try_from(keys) {
                 Ok([key]) => {
                     tracing::error!(group = self.group.0, %error, "a write needs a damaged row");
-                    self.has_damage = true;
-                    self.apply_queue.read_before().insert(key, Some(lost_row()));
+                    self.rows_damaged(now, generation, &error, effects);
+                    self.row_checks.damaged.insert(key);
                 }
                 Err(_) => self.row_checks.one_by_one = true,
             },
@@ -251,10 +282,28 @@ impl Replica {
         }
     }
 
+    /// Drops the rows that were read or are being read, because rows were removed outside of the log.
+    pub(super) fn forget_row_checks(&mut self) {
+        self.row_checks = RowChecks { reads: self.row_checks.reads, ..RowChecks::default() };
+        self.apply_queue.read_before().clear();
+    }
+
     /// Drops the rows that no write needed after all.
     pub(super) fn forget_read_rows(&mut self) {
+        self.row_checks.damaged.clear();
         if !self.apply_queue.read_before().is_empty() && self.has_applied_all() {
             self.apply_queue.read_before().clear();
         }
+    }
+}
+
+/// True if `write` may copy a collection, and so read its pages.
+fn copies(write: &Write) -> bool {
+    match write {
+        Write::Atomic { steps, .. } => {
+            steps.iter().any(|it| matches!(it, Step::Write(it) if copies(it)))
+        }
+        Write::Steps { steps, .. } => steps.iter().any(copies),
+        write => matches!(write, Write::Copy { .. }),
     }
 }

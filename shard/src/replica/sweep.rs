@@ -390,8 +390,11 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
             found.has_met_pages = true;
             can_rename(key, range, *format, view)
         };
-        let next =
-            view.next_collection(collection, (&mut found.keys, LEGACY_KEYS_MAX), is_wanted)?;
+        let next = view.next_collection(collection, (&mut found.keys, LEGACY_KEYS_MAX), is_wanted);
+        let Some(next) = unless_bad_block(next)? else {
+            (found.has_met_pages, found.next) = (true, behind_bad_block(view, collection));
+            continue;
+        };
         let Some((id, owner)) = next else { break };
         (found.has_met_pages, found.next) = (true, id.collection.checked_add(1));
         // Without its owner page, a collection cannot be proved dead.
@@ -403,8 +406,12 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
             found.unsettled.push(id.collection);
             continue;
         }
-        if let Some(head) = view.get(&key)?.filter(|it| pages::number_in(it) == Some(id.collection))
-        {
+        let Some(head) = unless_bad_block(view.get(&key))? else {
+            // An unreadable head may be alive.
+            found.unsettled.push(id.collection);
+            continue;
+        };
+        if let Some(head) = head.filter(|it| pages::number_in(it) == Some(id.collection)) {
             found.living.push(LivingHead::new(&key, id.collection, &head));
             if has_chores(&head) {
                 found.chores.push((key, head));
@@ -418,7 +425,8 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
         }
         let room = PAGES_MAX - found.pages.len();
         let dead =
-            view.collection_pages((PageId { page: OWNER + 1, ..id }, false), options(room, true))?;
+            view.collection_pages((PageId { page: OWNER + 1, ..id }, false), options(room, true));
+        let Some(dead) = unless_bad_block(dead)? else { continue };
         found.pages.extend(dead.iter().map(|(id, _)| id.stored()));
         if dead.len() == room {
             found.next = Some(id.collection);
@@ -430,4 +438,17 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
         }
     }
     Ok(found)
+}
+
+fn unless_bad_block<T>(read: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+    read.map(Some).or_else(|error| if error.is_bad_block() { Ok(None) } else { Err(error) })
+}
+
+/// The first collection behind the bad block at which the search from `collection` on has failed.
+fn behind_bad_block(view: &View, collection: u128) -> Option<u128> {
+    let rest = KeyRange { start: pages::name(&[], collection, OWNER), ..pages::range() };
+    let mut end = view.bad_keys().iter().find_map(|keys| keys.clip(&rest))?.end?.to_vec();
+    // The bound of a block may be the prefix of a key.
+    end.resize(pages::SUFFIX_BYTES, 0);
+    PageId::of(&end)?.collection.checked_add(1)
 }

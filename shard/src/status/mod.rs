@@ -119,6 +119,7 @@ pub struct PublishedStatus {
     memory_bytes: AtomicU64,
     pub(crate) requests: RequestCounters,
     pub(crate) grant: GrantSlot,
+    pub(crate) damage: Mutex<DamageReport>,
     suspect: AtomicBool,
     needs_snapshot: AtomicBool,
     installing: AtomicBool,
@@ -139,7 +140,27 @@ pub struct PublishedStatus {
     locked_since: AtomicU64,
 }
 
+/// What an operator has to know about a replica's damage.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct DamageReport {
+    /// Damage that no snapshot will repair, and its remedy. The text completes "shard 7 ".
+    pub problem: Option<String>,
+    /// A committed entry needs a row that cannot be read.
+    pub has_waiting_entry: bool,
+    /// The replica leads as a last resort, and refuses writes.
+    pub is_read_only: bool,
+    /// The keys that the replay at this start has given up.
+    pub guess: Option<std::sync::Arc<crate::machine::Guess>>,
+}
+
 impl PublishedStatus {
+    /// The replica's damage.
+    #[doc(hidden)]
+    pub fn damage(&self) -> DamageReport {
+        self.damage.lock().clone()
+    }
+
     /// The status of a replica that has not had a turn yet.
     pub(crate) fn of(replica: ReplicaId) -> PublishedStatus {
         PublishedStatus { replica: replica.0, ..PublishedStatus::default() }

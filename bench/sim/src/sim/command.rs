@@ -93,7 +93,7 @@ impl SimArgs {
     }
 }
 
-fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
+pub(super) fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     let wrong = || format!("`{text}` is no range: write 1..100");
     let (first, end) = text.split_once("..").ok_or_else(wrong)?;
     let number = |text: &str| text.parse().map_err(|_| wrong());
@@ -148,7 +148,7 @@ pub fn run(args: &SimArgs) -> anyhow::Result<ExitCode> {
     Ok(code(report.violation.is_none()))
 }
 
-fn code(is_well: bool) -> ExitCode {
+pub(super) fn code(is_well: bool) -> ExitCode {
     if is_well { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

@@ -10,6 +10,7 @@
 //! | `options` | the parameters of a run, all derived from the seed |
 //! | `world` | the event loop, the network, faults, the phases of a run and its report |
 //! | `world/operator` | backups, restores, splits, merges, and recovery from quorum loss |
+//! | `world/damage` | lives in which table files are damaged or unreadable, with judges of their own |
 //! | `node` | one node: the product's parts, with queues and scheduled steps in place of threads |
 //! | `clients` | the operations that clients send, and how they interpret responses |
 //! | `observers` | turn what the product does into observations for the judges |
@@ -44,6 +45,8 @@ mod world;
 pub use command::{SimArgs, run};
 pub use options::Options;
 pub use trace::Trace;
+#[doc(hidden)]
+pub use world::damage;
 pub use world::forgotten_merges;
 #[doc(hidden)]
 pub use world::lent_space;

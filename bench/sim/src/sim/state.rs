@@ -53,6 +53,8 @@ pub enum FaultEnd {
     Speed(usize, usize),
     /// The disk of this node has free space again.
     Space(usize),
+    /// The table files of this node can be read again.
+    Reads(usize),
 }
 
 /// A scheduled event. Nodes are indexes from 0; events for an earlier incarnation of a node are

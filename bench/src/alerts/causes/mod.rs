@@ -33,7 +33,11 @@ const IN_A_PROGRAM: &str =
     "its cause lies in a program that embeds the engine, and the scenes run servers";
 
 /// Alerts that no scene triggers, each with the reason.
-pub(super) const NOT_MADE: [(&str, &str); 12] = [
+pub(super) const NOT_MADE: [(&str, &str); 13] = [
+    (
+        "FlotillaDamageUnrepaired",
+        "its cause needs a shard without a sound replica, and the scenes have three",
+    ),
     ("FlotillaMachineStopped", IN_A_PROGRAM),
     ("FlotillaMachineLagging", IN_A_PROGRAM),
     ("FlotillaMachineTrimsFail", IN_A_PROGRAM),

@@ -23,7 +23,7 @@ use crate::{BlockingEngine, Engine, Error};
 use bytes::Bytes;
 use flotilla_router::cluster::bootstrap::{BootstrapRecord, BootstrapState};
 use flotilla_router::cluster::users::UserList;
-use flotilla_shard::KeyRange;
+use flotilla_shard::{GroupId, KeyRange};
 use flotilla_storage::store::PinnedChunk;
 use parking_lot::Mutex;
 use std::io::{BufReader, BufWriter};
@@ -58,6 +58,7 @@ pub struct Survivor {
     engine: BlockingEngine,
     remaining: Arc<Mutex<Remaining>>,
     has_others: bool,
+    has_lost_blocks: bool,
     /// Dropped after the engine has ended.
     _copy: WorkingCopy,
 }
@@ -124,13 +125,22 @@ impl Survivor {
             error => refused(error).at(directory),
         })?;
         let has_others = has_others(copy.path())?;
-        let survivor = Survivor { engine, remaining, has_others, _copy: copy };
+        let mut survivor =
+            Survivor { engine, remaining, has_others, has_lost_blocks: false, _copy: copy };
         Host::router(survivor.engine.engine()).learn(record.descriptors());
         if lacks_users {
             let text = "the list of users: `default` is off, and others may be missing. Use `flotilla acl`";
             survivor.remaining.lock().damage.push(text.to_owned());
         }
+        let failed = |error| refused(error).at(directory);
+        survivor.give_up_bad_blocks(|_| accepts_loss).map_err(failed)?;
         let (missing, has_any) = survivor.settle()?;
+        // A shard that has adopted tables meanwhile has their bad blocks.
+        let store = survivor.engine.engine().first_node().and_then(|node| node.store());
+        let has_adopted = move |shard| store.as_ref().is_some_and(|it| it.generation(shard) > 0);
+        survivor
+            .give_up_bad_blocks(move |shard| accepts_loss && has_adopted(shard))
+            .map_err(failed)?;
         if !has_any {
             let text = "it has no usable copy of any shard";
             return Err(BackupError::Refused(text.to_owned()).at(directory));
@@ -141,6 +151,22 @@ impl Survivor {
             return Err(incomplete(&missing).at(directory));
         }
         Ok(survivor)
+    }
+
+    /// True if rows of bad blocks are lost. A backup cannot say so, since its shards are all present.
+    #[doc(hidden)]
+    pub fn has_lost_blocks(&self) -> bool {
+        self.has_lost_blocks
+    }
+
+    fn give_up_bad_blocks(&mut self, is_wanted: impl Fn(GroupId) -> bool) -> Result<(), Error> {
+        let shards = self.remaining.lock().shards.clone();
+        for shard in shards.into_iter().filter(|shard| is_wanted(*shard)) {
+            let loss = self.engine.engine().give_up_bad_blocks(shard)?;
+            self.has_lost_blocks |= loss.is_some();
+            self.remaining.lock().damage.extend(loss.map(|loss| loss.to_string()));
+        }
+        Ok(())
     }
 
     /// Resolves the handovers and restores that were in progress when the node stopped. Returns the
@@ -172,10 +198,11 @@ impl Survivor {
         (self.has_others && newest_ms > 0).then(|| crate::entry::time_of(newest_ms))
     }
 
-    /// Describes the damage accepted with `accepts_loss`. Damaged shards have the rows of their
-    /// last checkpoint, or none.
+    /// Describes the damage accepted with `accepts_loss`. Damaged shards lack the rows of their bad
+    /// blocks, or have those of their last checkpoint, or none.
     pub fn damage(&self) -> Vec<String> {
-        self.remaining.lock().damage.clone()
+        let replayed = self.engine.replay_losses().into_iter().map(|loss| loss.to_string());
+        self.remaining.lock().damage.iter().cloned().chain(replayed).collect()
     }
 
     /// Takes a backup point of the node's rows, as a source for [`write_to`] and
@@ -278,8 +305,8 @@ pub fn recover(
 ) -> Result<Recovered, BackupError> {
     check_new(new)?;
     let survivor = Survivor::open(directory, new, accepts_loss)?;
-    let (newest_write, damage) = (survivor.newest_write(), survivor.damage());
     let mut source = survivor.take_cut()?;
+    let (newest_write, damage) = (survivor.newest_write(), survivor.damage());
     let (reader, writer) = std::io::pipe()?;
     let writing = std::thread::Builder::new().name("recover".to_owned()).spawn(move || {
         let mut out = BufWriter::with_capacity(PIPE_BYTES, writer);

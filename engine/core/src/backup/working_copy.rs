@@ -5,7 +5,8 @@ use crate::backup_file::discarded_rows;
 use crate::data::directory::{BACKUP_COPY, COPY_MARK as MARK, JOURNAL, STORE, is_copy};
 use crate::data::losses;
 use flotilla_storage::fs::{
-    DirectoryLock, FileSystem, LOCK_FILE, LockError, RealFs, free_bytes, lock_to_read,
+    DirectoryLock, File, FileSystem, LOCK_FILE, LockError, RealFs, free_bytes, lock_to_read,
+    read_exact_at,
 };
 use std::ffi::OsString;
 use std::fs;
@@ -14,6 +15,9 @@ use std::path::{Path, PathBuf};
 
 /// Name prefix of the damaged store files that a node has moved aside.
 const MOVED_ASIDE: &str = "store.redb.damaged";
+
+/// The unit in which the page cache fails reads.
+const SECTOR_BYTES: usize = 4096;
 
 /// A temporary copy of a data directory, deleted on drop.
 #[derive(Debug)]
@@ -199,7 +203,14 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
             copy_files(&from, &to)?;
             continue;
         }
-        fs::copy(&from, &to)?;
+        match fs::copy(&from, &to) {
+            // Checksums find the zeros. In the journal they would look like its end.
+            Err(_) if from.extension().is_some_and(|it| it == "table") => {
+                let _ = fs::remove_file(&to);
+                copy_readable(&*RealFs.open_to_read(&from)?, &*RealFs.create(&to)?)?;
+            }
+            copied => _ = copied?,
+        }
         // The original may be write-protected.
         let mut permissions = fs::metadata(&to)?.permissions();
         #[cfg(unix)]
@@ -214,10 +225,37 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Copies a file, with zeros for the sectors that cannot be read.
+fn copy_readable(from: &dyn File, to: &dyn File) -> io::Result<()> {
+    let len = from.len()?;
+    for offset in (0..len).step_by(SECTOR_BYTES) {
+        let mut sector = vec![0; (len - offset).min(SECTOR_BYTES as u64) as usize];
+        if (0..2).any(|_| read_exact_at(from, &mut sector, offset).is_ok()) {
+            to.write_all_at(&sector, offset)?;
+        }
+    }
+    to.set_len(len)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use flotilla_storage::fs::{FileSystem, RealFs};
+
+    #[test]
+    fn unreadable_sectors_become_zeros() {
+        let (fs, from, to) =
+            (flotilla_storage::sim::SimFs::new(1), Path::new("/a"), Path::new("/b"));
+        let mut content = vec![7; 3 * SECTOR_BYTES + 5];
+        fs.put(from, &content);
+        fs.put(to, &[]);
+        for lost in [SECTOR_BYTES..2 * SECTOR_BYTES, 3 * SECTOR_BYTES..content.len()] {
+            fs.fail_reads(from, lost.start as u64).unwrap();
+            content[lost].fill(0);
+        }
+        copy_readable(&*fs.open(from).unwrap(), &*fs.open(to).unwrap()).unwrap();
+        assert!(fs.content(to).unwrap() == content);
+    }
 
     #[test]
     fn only_its_own_copies_are_replaced_and_deleted() {

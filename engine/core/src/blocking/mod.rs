@@ -349,6 +349,21 @@ impl BlockingEngine {
         wait(self.engine.verify())
     }
 
+    /// As [`Engine::assess_damage`].
+    pub fn assess_damage(&self, shard: GroupId) -> Result<Option<crate::DataLoss>, Error> {
+        wait(self.engine.assess_damage(shard))
+    }
+
+    /// As [`Engine::discard_damage`].
+    pub fn discard_damage(&self, loss: &crate::DataLoss) -> Result<crate::DataLoss, Error> {
+        wait(self.engine.discard_damage(loss))
+    }
+
+    /// As [`Engine::replay_losses`].
+    pub fn replay_losses(&self) -> Vec<crate::ReplayLoss> {
+        self.engine.replay_losses()
+    }
+
     /// As [`Engine::trust_replica`].
     pub fn trust_replica(&self, shard: GroupId, node: crate::NodeId) -> Result<(), Error> {
         wait(self.engine.trust_replica(shard, node))

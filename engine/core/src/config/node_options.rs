@@ -415,7 +415,9 @@ impl Builder {
     }
 
     /// Starts without data that cannot be read and that no other replica has, instead of failing with
-    /// [`Error::DataLost`](crate::Error::DataLost). Check first what that error lists. Default: false.
+    /// [`Error::DataLost`](crate::Error::DataLost). Check first what that error lists. A shard whose log needs an
+    /// unreadable row goes on without it: see [`Engine::replay_losses`](crate::Engine::replay_losses). Set this for one
+    /// start only, since a passing read error costs keys too. Default: false.
     pub fn accept_data_loss(mut self, accept: bool) -> Builder {
         self.options.accept_data_loss = accept;
         self

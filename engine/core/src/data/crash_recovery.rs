@@ -55,12 +55,24 @@ pub(crate) fn open_store(
     // The store is created before the groups' first records, so an existing node must have a store.
     let store_options = StoreOptions { must_exist: directory.is_bootstrapped(), ..store_options };
     let dir = directory.path().join(STORE);
-    let error = match Store::open(&dir, store_options, metrics.clone()) {
+    let open = || Store::open(&dir, store_options, metrics.clone());
+    let mut opened = open();
+    // In a working copy, a lost table file costs only its own rows. A log that is whole costs none.
+    let needs_files = |group| !recovery.groups.get(&group).is_some_and(is_log_whole);
+    if options.alone.is_some()
+        && options.accept_data_loss
+        && let Ok((store, _)) = &opened
+        && store.pad_missing_files(needs_files).map_err(failed)?
+    {
+        drop(opened);
+        opened = open();
+    }
+    let error = match opened {
         Err(error @ StoreError::Unreadable { .. }) => error,
         result => return result.map_err(failed),
     };
     tracing::error!(directory = %dir.display(), %error, "the store cannot be read");
-    let mut losses = LossReport::load(directory.path(), options.accept_data_loss)?;
+    let mut losses = load_losses(options, directory, bootstrap)?;
     let mut inventory = lists::replicas(directory.path())?.unwrap_or_default();
     let found =
         inventory.compare(options.node_id, founded_shards(options, bootstrap), recovery, |_| None);
@@ -74,6 +86,15 @@ pub(crate) fn open_store(
     }
     losses.settle()?;
     Ok((Store::open_fresh(&dir, store_options, metrics.clone()).map_err(failed)?, Vec::new()))
+}
+
+fn load_losses(
+    options: &NodeOptions,
+    directory: &Directory,
+    bootstrap: &BootstrapRecord,
+) -> Result<LossReport, Error> {
+    let copies = bootstrap.descriptors().into_iter().map(|shard| shard.replicas.len()).max();
+    LossReport::load(directory.path(), options.accept_data_loss, copies.unwrap_or(1))
 }
 
 /// Creates the shards of a new node, or restores the shards of an existing node.
@@ -96,7 +117,7 @@ pub(crate) fn recover(
         states.into_iter().map(|state| (state.group, state)).collect();
     let damaged: BTreeMap<GroupId, String> =
         store.damaged().iter().map(|shard| (shard.group, shard.error.to_string())).collect();
-    let mut losses = LossReport::load(directory.path(), options.accept_data_loss)?;
+    let mut losses = load_losses(options, directory, bootstrap)?;
     let listed = lists::replicas(directory.path())?;
     let mut inventory = listed.clone().unwrap_or_default();
     let stored = |group| {

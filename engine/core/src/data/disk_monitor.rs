@@ -27,12 +27,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::directory::STORE;
+use super::directory::{JOURNAL, STORE};
 use super::disk_speed::{DiskSpeed, SpeedJudge, SyncTotals};
 use super::shared_blocks::SharedBlocks;
 use crate::poller::Poller;
 use flotilla_shard::Lanes;
 use flotilla_storage::journal::{JournalHealth, JournalMetrics};
+use flotilla_storage::platform::{Volume, volume};
 use flotilla_storage::store::{CheckpointCompletion, Checkpointed, Store, StoreError};
 use prometheus::{IntGauge, IntGaugeVec, Opts, Registry};
 
@@ -396,7 +397,7 @@ pub(crate) fn probe(
     let mut has_warned = false;
     let mut blocks = SharedBlocks::of(directory.join(STORE), reserve_bytes / 4);
     Box::new(move || {
-        let volume = flotilla_storage::platform::volume(&directory);
+        let volume = scarcest_volume(&directory);
         let free = volume.as_ref().map(|it| it.free_bytes);
         if let Err(error) = &free
             && !std::mem::replace(&mut has_warned, true)
@@ -427,6 +428,12 @@ pub(crate) fn probe(
             },
         }
     })
+}
+
+/// The volume with the least free space among those of store and journal, which may be links or mounts.
+fn scarcest_volume(directory: &Path) -> io::Result<Volume> {
+    let volumes = [STORE, JOURNAL].into_iter().filter_map(|it| volume(&directory.join(it)).ok());
+    volumes.min_by_key(|it| it.free_bytes).map_or_else(|| volume(directory), Ok)
 }
 
 /// Returns the callback that passes disk events to a node's lanes, journal and store. `slow` is
@@ -469,6 +476,21 @@ mod tests {
 
     fn judge() -> DiskJudge {
         DiskJudge::new(DiskOptions { reserve_bytes: 100, ..DiskOptions::default() })
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn linked_folders_are_measured_on_their_own_volumes() {
+        let places = [tempfile::tempdir().unwrap(), flotilla_testkit::directory_in_memory()];
+        let mut volumes = places.each_ref().map(|it| (volume(it.path()).unwrap(), it.path()));
+        volumes.sort_by_key(|(volume, _)| volume.free_bytes);
+        let [(scarce, elsewhere), (_, home)] = volumes;
+        for (linked, other) in [(STORE, JOURNAL), (JOURNAL, STORE)] {
+            let directory = home.join(linked);
+            std::fs::create_dir_all(directory.join(other)).unwrap();
+            std::os::unix::fs::symlink(elsewhere, directory.join(linked)).unwrap();
+            assert_eq!(scarcest_volume(&directory).unwrap().size_bytes, scarce.size_bytes);
+        }
     }
 
     #[test]

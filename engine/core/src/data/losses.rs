@@ -32,8 +32,13 @@ pub(crate) struct LossReport {
 }
 
 impl LossReport {
-    /// Reads the accepted losses. With `is_accepting`, new losses are accepted too.
-    pub(crate) fn load(directory: &Path, is_accepting: bool) -> Result<LossReport, Error> {
+    /// Reads the accepted losses. With `is_accepting`, new losses are accepted too. `copies`: the replicas of each shard
+    /// when the cluster was founded.
+    pub(crate) fn load(
+        directory: &Path,
+        is_accepting: bool,
+        copies: usize,
+    ) -> Result<LossReport, Error> {
         let path = directory.join(FILE);
         let mut accepted = BTreeSet::new();
         match fs::read_to_string(&path) {
@@ -52,7 +57,8 @@ impl LossReport {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed(&path, &error)),
         }
-        let has_grown = lists::nodes(directory)?.is_some_and(|list| list.nodes.len() > 1);
+        // The list is stored only once it differs from that of the founders.
+        let has_grown = lists::nodes(directory)?.map_or(copies, |list| list.nodes.len()) > 1;
         Ok(LossReport { path, is_accepting, has_grown, accepted, new: BTreeMap::new() })
     }
 
@@ -150,10 +156,21 @@ mod tests {
         }
     }
 
+    /// Such a shard is born with one replica, and gets the others later.
+    #[test]
+    fn a_shard_from_a_split_has_as_many_copies_as_the_first_ones() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        for copies in [1, 3] {
+            let mut losses = LossReport::load(dir.path(), false, copies).expect("no file");
+            losses.add(&shard(9, 1), None, "gone", None);
+            assert_eq!(losses.settle().is_ok(), copies == 3);
+        }
+    }
+
     #[test]
     fn a_loss_is_named_then_accepted_and_only_that_one() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let load = |accept| LossReport::load(dir.path(), accept).expect("a readable file");
+        let load = |accept| LossReport::load(dir.path(), accept, 1).expect("a readable file");
         let log = RecoveredGroup { base: (7, 1), last_index: 9, ..RecoveredGroup::default() };
         let mut losses = load(false);
         losses.add(&shard(3, 1), None, "gone", Some(&log));

@@ -12,6 +12,7 @@
 //! | `transaction` | transactions |
 //! | `cluster` | nodes, shards and their placement |
 //! | `backups` | backup and restore while the cluster runs |
+//! | `damage` | giving up data that cannot be read |
 //! | `lifecycle`, `subscribers`, `collector` | status, metrics and shutdown |
 //! | `status_report` | the status for the admin servers of other nodes |
 //! | `local_nodes`, `client_thread` | what an engine runs: nodes in this process, or connections to a cluster |
@@ -28,6 +29,7 @@ mod backups;
 pub(crate) mod client_thread;
 mod cluster;
 mod collector;
+mod damage;
 mod lifecycle;
 mod load;
 mod local_nodes;
@@ -55,6 +57,7 @@ use crate::session::{Session, SessionName};
 use bytes::Bytes;
 pub use cluster::{ClusterShard, PlacementPlan, PlacementStep};
 pub use collector::EngineCollector;
+pub use damage::{DataLoss, ReplayLoss};
 use flotilla_router::Router;
 use flotilla_shard::{
     Expect, KeyRange, NodeId, Operation, Requirement, Write, WriteOutcome, pages,

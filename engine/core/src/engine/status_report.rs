@@ -137,6 +137,9 @@ fn health(status: &Status, node: &Node) -> String {
         disk_slow: health.is_disk_slow,
         lost_file: optional(health.lost_file.as_ref().map(|it| text(it.display().to_string()))),
         bad_blocks: list(health.bad_blocks.iter().map(|group| group.0)),
+        damage: list(health.damage.iter().map(|it| {
+            object! { group: it.group.0, waiting: it.is_waiting, description: text(&it.description) }
+        })),
         conversion_obstacle: optional(health.conversion_obstacle.as_ref().map(text)),
         leads_nothing: list(health.leads_nothing.iter().map(text)),
         rather_follows: list(health.rather_follows.iter().map(text)),

@@ -2,13 +2,10 @@
 //!
 //! Embedding programs do not see this module: it changes together with the servers.
 
-mod bad_block;
 mod forced_recovery;
 #[cfg(feature = "redis")]
 mod redis_backend;
 
-#[doc(hidden)]
-pub use self::bad_block::{discard_bad_block, discard_obstacle};
 pub use self::forced_recovery::ForcedRecovery;
 pub use crate::backup_file::source::BackupPointSource;
 #[doc(hidden)]

@@ -11,7 +11,6 @@ use super::calls::{Interpreter, PassedBack};
 use super::clock_skew::ClockWatch;
 use super::control_plane::node_list::NodeChanges;
 use super::control_plane::{ControlPlane, ControlPlaneContext, NodeTraits, PeerPort};
-use super::file_watch;
 use super::leader_balance::LeaderBalance;
 use super::other_nodes::OtherNodes;
 use super::peer_port::PortOpener;
@@ -20,11 +19,11 @@ use super::shared_settings;
 use super::stop::{NodeServices, Provisional};
 use super::upgrade::{UpgradeContext, UpgradeThread};
 use super::{Node, NodeHandles};
+use super::{block_watch, file_watch};
 use crate::backup_file::discarded_rows::DiscardedRowsFolder;
 use crate::config::node_options::{Network, NodeOptions};
 use crate::data::crash_recovery::{self, OpenStorage};
-use crate::data::directory::Directory;
-use crate::data::directory::JOURNAL;
+use crate::data::directory::{Directory, JOURNAL, STORE};
 use crate::data::disk_forecast::with_forecast;
 use crate::data::disk_monitor::{self, DiskMetrics, DiskMonitor, DiskOptions, StoreRoom};
 use crate::data::lists;
@@ -81,6 +80,7 @@ pub(super) fn start_lanes(
         log_retain_bytes: options.log_retain_bytes,
     })
     .inspect(|lanes| {
+        lanes.accept_data_loss(options.accept_data_loss);
         lanes.limit_log_records(options.log_records_max());
         lanes.limit_watch_history(options.watch_history_bytes(nodes));
         lanes.diagnosis().slow.set_after(Some(options.slow_after));
@@ -123,7 +123,10 @@ pub(super) async fn assemble(
     let lifecycle = start_lifecycle(&options, &directory, inventory, &store, &outbox, &lanes)?;
     let to_watch = DiskUsers { journal: handle.health(), syncs, store: store.clone(), room };
     let disk = watch_disk(&options, &directory, &lanes, to_watch, &registry)?;
-    let files = file_watch::start(options.node_id, files, &router, &lanes).map_err(failed)?;
+    let files = [
+        file_watch::start(options.node_id, files, &router, &lanes).map_err(failed)?,
+        block_watch::start(&directory.path().join(STORE), &store, &lanes).map_err(failed)?,
+    ];
     let calls = start_interpreter(&options, &router, &lanes, &registry)?;
     let wiring = Wiring {
         journal: handle,

@@ -21,6 +21,7 @@
 //! What is absent: the public API, configuration files, and the servers.
 
 mod assemble;
+mod block_watch;
 pub(crate) mod bootstrap;
 pub(crate) mod calls;
 mod client_admission;

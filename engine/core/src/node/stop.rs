@@ -60,7 +60,7 @@ pub(super) struct NodeServices {
     pub(super) clock: ClockWatch,
     pub(super) balance: LeaderBalance,
     pub(super) disk: DiskMonitor,
-    pub(super) files: Poller,
+    pub(super) files: [Poller; 2],
     pub(super) port: PeerPort,
     pub(super) local: Option<(LocalNetwork, NodeId)>,
     pub(super) slot: TransportSlot,

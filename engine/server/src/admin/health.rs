@@ -120,6 +120,9 @@ pub struct HealthView {
     /// Shards without another voter in which a read has met a bad block.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub bad_blocks: Vec<u64>,
+    /// Other damage that no replica can repair.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub damage: Vec<DamageView>,
     /// Why large shards are not converted to table files, with the remedy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conversion_obstacle: Option<String>,
@@ -146,6 +149,20 @@ pub struct HealthView {
     /// The differences between replicas that the cluster has recorded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub differences: Vec<DifferenceView>,
+}
+
+/// Damage of a shard that needs an operator, unless the disk recovers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DamageView {
+    /// The shard.
+    pub group: u64,
+    /// The shard serves nothing, because its log needs a row that cannot be read.
+    pub waiting: bool,
+    /// The shard refuses writes, because all its reachable replicas are damaged.
+    pub read_only: bool,
+    /// What is damaged, and what to do.
+    pub description: String,
 }
 
 /// The zone of a node.
@@ -275,6 +292,12 @@ impl From<&Health> for HealthView {
             disk_shared: health.is_disk_shared,
             disk_slow: health.is_disk_slow,
             lost_file: health.lost_file.as_ref().map(|path| path.display().to_string()),
+            damage: Vec::from_iter(health.damage.iter().map(|it| DamageView {
+                group: it.group.0,
+                waiting: it.is_waiting,
+                read_only: it.is_read_only,
+                description: it.description.clone(),
+            })),
             bad_blocks: health.bad_blocks.iter().map(|group| group.0).collect(),
             conversion_obstacle: health.conversion_obstacle.clone(),
             leads_nothing: health.leads_nothing.clone(),

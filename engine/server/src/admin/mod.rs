@@ -15,7 +15,7 @@
 //! | `/recover` | POST plans or runs a forced recovery from quorum loss ([`recover`]) |
 //! | `/backup` | POST reads the rows of all shards as of one moment ([`backup`]) |
 //! | `/shards` | the shards of the cluster, as JSON ([`shards`]); POST splits and merges them |
-//! | `/shards/discard` | POST deletes the keys of a bad block |
+//! | `/shards/discard` | POST gives up the bad blocks of a shard |
 //! | `/upgrade` | progress towards the next format, as JSON ([`upgrade`]); POST changes it |
 //! | `/verify` | progress and result of a comparison of all replicas, as JSON ([`verify`]); POST starts one |
 //! | `/console` | a page for browsers, to which `/` redirects ([`console`]) |
@@ -44,6 +44,7 @@ pub mod cluster;
 mod console;
 pub mod diagnosis;
 mod digest;
+mod discard;
 mod file_system;
 pub mod health;
 pub mod nodes;
@@ -226,7 +227,10 @@ fn routes(node: Arc<dyn AdminNode>) -> Router {
         .route("/restore", route_post(restore::order))
         .route("/restore/rows", route_post(restore::rows))
         .route("/shards", route_get(shards::show).post(shards::order))
-        .route("/shards/discard", route_post(shards::discard))
+        .route(
+            "/shards/discard",
+            route_post(discard::discard).layer(Extension(discard::Discards::default())),
+        )
         .route("/upgrade", route_get(upgrade::show).post(upgrade::order))
         .route(
             "/verify",

@@ -42,11 +42,18 @@ impl Readiness {
         let Some(health) = &report.health else { return Readiness::of(&report.view, failure) };
         let counts = |check| !excluded.contains(&check);
         let mut waiting: Vec<WaitingShard> = Vec::new();
+        let is_stuck = |group| health.damage.iter().any(|it| it.waiting && it.group == group);
         for shard in &report.view.shards {
             let lag = health.behind.iter().find(|lag| lag.group == shard.group);
             let lag_entries = lag.map_or(0, |lag| lag.entries);
             let reason = if report.view.suspect.contains(&shard.group) {
                 super::view::LOST_CONTENT.to_owned()
+            } else if is_stuck(shard.group) {
+                // The node's sound shards must stay in service.
+                if !report.view.shards.iter().all(|shard| is_stuck(shard.group)) {
+                    continue;
+                }
+                "its log needs a row that cannot be read: see `flotilla status`".to_owned()
             } else if shard.leader.is_none() && health.is_awaited(shard, &report.view) {
                 "no leader is known".to_owned()
             } else if shard.leader.is_some()

@@ -1,4 +1,4 @@
-//! `/shards`: the shards of the cluster, and orders of an operator that split and merge them, or discard a bad block.
+//! `/shards`: the shards of the cluster, and orders of an operator that split and merge them.
 //!
 //! Like `/nodes`, the route accepts orders only as JSON, by POST.
 
@@ -13,15 +13,14 @@ use serde::{Deserialize, Serialize};
 
 use super::admin_node::AdminNode;
 use super::refuse;
-use flotilla_engine::host::discard_bad_block;
 use flotilla_engine::splits::{escape_key, parse_key};
-use flotilla_engine::{ClusterShard, Engine, Error, GroupId, KeyRange};
+use flotilla_engine::{ClusterShard, Engine, GroupId};
 
 /// An order that takes longer than this is answered as unfinished, and continues in the background,
 /// because the port closes idle connections.
-const ANSWER_AFTER: Duration = Duration::from_secs(5);
+pub(super) const ANSWER_AFTER: Duration = Duration::from_secs(5);
 
-const NOT_OPEN: &str = "the node has not opened its data yet, or is stopping";
+pub(super) const NOT_OPEN: &str = "the node has not opened its data yet, or is stopping";
 
 /// The body of `/shards`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,17 +84,6 @@ pub struct ShardOrderResult {
     pub shard: Option<u64>,
 }
 
-/// The body of a POST to `/shards/discard`, and of its response. Keys are text, as in [`ClusterShardView`].
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct DiscardOrder {
-    shard: u64,
-    from: String,
-    to: String,
-    #[serde(default)]
-    apply: bool,
-}
-
 impl ClusterShardView {
     fn of(shard: &ClusterShard) -> ClusterShardView {
         ClusterShardView {
@@ -136,26 +124,6 @@ pub(super) async fn order(
         Ok(Ok(Err((code, reason)))) => refuse(code, &reason),
         Ok(Err(error)) => refuse(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
         Err(_) => Json(ShardOrderResult { shard: None }).into_response(),
-    }
-}
-
-pub(super) async fn discard(
-    State(node): State<Arc<dyn AdminNode>>,
-    Json(order): Json<DiscardOrder>,
-) -> Response {
-    let Some(engine) = node.engine() else {
-        return refuse(StatusCode::SERVICE_UNAVAILABLE, NOT_OPEN);
-    };
-    let keys = match (parse_key(&order.from), parse_key(&order.to)) {
-        (Ok(start), Ok(end)) => KeyRange { start, end: Some(end) },
-        (Err(error), _) | (_, Err(error)) => {
-            return refuse(StatusCode::BAD_REQUEST, &error.to_string());
-        }
-    };
-    match discard_bad_block(&engine, GroupId(order.shard), keys, order.apply).await {
-        Ok(()) => Json(order).into_response(),
-        Err(Error::InvalidArgument(reason)) => refuse(StatusCode::CONFLICT, &reason),
-        Err(error) => refuse(StatusCode::CONFLICT, &error.to_string()),
     }
 }
 

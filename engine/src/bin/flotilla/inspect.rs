@@ -6,14 +6,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use flotilla::splits::{escape_key, escape_range};
-use flotilla_engine::host::discard_obstacle;
-use flotilla_shard::Descriptor;
+use flotilla::splits::escape_key;
+use flotilla::{DataLoss, GroupId};
+use flotilla_shard::loss::Loss;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_storage::fs::{DirectoryLock, LOCK_FILE, LockError, lock_to_read};
 use flotilla_storage::journal::{Inspection, PlaceKind, inspect};
 use flotilla_storage::pages::PageId;
-use flotilla_storage::store::{PageOptions, ShardState, Store, StoreMetrics, StoreOptions};
+use flotilla_storage::store::{
+    OlderRows, PageOptions, ShardState, Store, StoreMetrics, StoreOptions, View,
+};
 use serde_json::{Value, json};
 
 use crate::output::tables;
@@ -339,24 +341,14 @@ impl StoreReport {
     }
 }
 
-/// Names the keys of a bad block that reading `shard` has met, and says what to do.
-fn bad_block_remedy(store: &Store, shard: &Descriptor) -> Option<String> {
-    let key = store.bad_blocks().remove(&shard.group)?;
-    let lost = store.lost_keys(shard.group, key).ok()??;
-    // In single quotes a shell changes nothing but a quote.
-    let word = |key: &[u8]| format!("'{}'", escape_key(key).replace('\'', "\\x27"));
-    let remedy = match discard_obstacle(shard.group, &shard.range, &lost) {
-        Some(why) => format!(": {why} (docs/operate/repair.md#a-bad-block)."),
-        None => format!(
-            ", or start the node and give them up:\n    flotilla shard discard {} --from={} --to={}",
-            shard.group.0,
-            word(&lost.start),
-            word(lost.end.as_ref()?)
-        ),
-    };
-    let keys = escape_range(&lost);
+/// Says what the bad blocks of `shard` cost, and what to do.
+fn bad_block_remedy(shard: GroupId, view: &View) -> Option<String> {
+    let loss = DataLoss::of(shard, &Loss::of(view, OlderRows::Deleted).ok()??);
     Some(format!(
-        "A bad block has the keys from {keys}. Without another replica, restore a backup{remedy}"
+        "Without another replica or a backup, {loss}\nIf all of several replicas are damaged, see \
+         docs/operate/repair.md#all-replicas-damaged. If this is the only one, start the node and add --apply to this \
+         (docs/operate/repair.md#a-bad-block):\n    {}",
+        loss.command()
     ))
 }
 
@@ -410,7 +402,7 @@ impl ShardReport {
         }
         // This also reads the filters.
         let damage = store.check_table_files(state.group).err().map(|it| it.to_string()).or(damage);
-        let remedy = bad_block_remedy(store, &meta.descriptor);
+        let remedy = bad_block_remedy(state.group, &view);
         ShardReport { state, range: format!("[{from}, {to})"), rows_read, damage, remedy }
     }
 }

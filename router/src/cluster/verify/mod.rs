@@ -198,7 +198,11 @@ impl<'a> Run<'a> {
         let mut found: Vec<Difference> = Vec::new();
         let (mut uncompared, mut is_equal) = (Some(Vec::new()), false);
         for _ in 0..PASSES_MAX {
-            let pass = match self.pass(group).await {
+            let is_sound_single = |pass: &Pass| pass.voters.len() == 1 && pass.absent.is_empty();
+            let pass = self.pass(group).await;
+            let pass = match pass
+                .and_then(|it| if is_sound_single(&it) { Err(PassError::Single) } else { Ok(it) })
+            {
                 Ok(pass) => pass,
                 Err(PassError::Stopping(error)) => return Err(error),
                 Err(PassError::MembersChanged) => continue,

@@ -136,7 +136,7 @@ impl Run<'_> {
             (self.on_progress)(self.progress);
             let due = begun + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
             pause(core, due.saturating_duration_since(core.environment.now())).await?;
-            if next.is_none() || round.sums.len() < 2 {
+            if next.is_none() || round.sums.len() < pass.voters.len().min(2) {
                 return Ok(pass);
             }
             (after, begun) = (next, core.environment.now());

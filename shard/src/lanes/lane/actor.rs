@@ -102,6 +102,23 @@ impl Handler<EventBatch> for ReplicaActor {
     }
 }
 
+/// A call of the replica's methods.
+pub(crate) struct Visit(pub(crate) Box<dyn FnOnce(&mut Replica) + Send>);
+
+impl Message for Visit {
+    type Result = ();
+}
+
+impl Handler<Visit> for ReplicaActor {
+    type Result = ();
+
+    fn handle(&mut self, Visit(visit): Visit, context: &mut Self::Context) {
+        // Postponed events come before the turn that may follow.
+        self.handle(EventBatch { events: Vec::new(), now: self.lane.now() }, context);
+        visit(&mut self.replica);
+    }
+}
+
 impl Handler<Close> for ReplicaActor {
     type Result = ();
 

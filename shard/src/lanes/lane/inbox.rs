@@ -45,6 +45,8 @@ pub(crate) enum LaneEvent {
     RemoveReplica(GroupId),
     /// The store has deleted the rows of this group.
     RowsRemoved(GroupId),
+    /// An order for which the released [`Event`] has no variant.
+    Visit(GroupId, Box<dyn FnOnce(&mut crate::Replica) + Send>),
     /// Heartbeats and replies of a node's lanes.
     LaneHeartbeats(NodeId, Vec<LaneHeartbeat>),
     /// A read that was deferred because its reply is large and too many large replies are in

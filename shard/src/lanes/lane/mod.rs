@@ -271,6 +271,13 @@ impl Lane {
             LaneEvent::StartReplica(record, start) => self.start_replica(record, *start),
             LaneEvent::RemoveReplica(group) => self.remove_replica(group),
             LaneEvent::RowsRemoved(group) => self.store_has_removed(group),
+            LaneEvent::Visit(group, visit) => {
+                if let Some(address) =
+                    self.slots.borrow().get(&group).and_then(|it| it.address.borrow().clone())
+                {
+                    address.do_send(actor::Visit(visit));
+                }
+            }
             LaneEvent::LaneHeartbeats(from, all) => self.receive_heartbeats(from, all),
             LaneEvent::ReadDeferred(read) => self.deferred_reads.borrow_mut().push(*read),
             LaneEvent::DeferredReadsTried => self.is_retrying_reads.set(false),
@@ -402,6 +409,9 @@ impl Lane {
         replica.attach_disk(self.shared.file_losses.clone(), self.shared.is_disk_shared.clone());
         replica
             .limit_read_pins(crate::throttle::full_bytes(self.shared.options.memtable_bytes_max));
+        if self.shared.accepts_data_loss.load(std::sync::atomic::Ordering::Relaxed) {
+            replica.accept_data_loss();
+        }
         let group = replica.group();
         if let Some(records) = self.wiring.borrow().as_ref().and_then(|it| it.reader.records(group))
         {

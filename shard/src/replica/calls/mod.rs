@@ -154,7 +154,7 @@ impl Calls {
         self.running.is_some() || self.proposed.keys().any(|(_, of)| *of == term)
     }
 
-    fn take_all(&mut self) -> Vec<Request> {
+    pub(super) fn take_all(&mut self) -> Vec<Request> {
         self.held_until = None;
         let running = self.running.take().into_iter().flat_map(|(_, requests)| requests);
         let long = self.long.drain(..).filter_map(|mut long| long.request.take());
@@ -232,7 +232,7 @@ impl Replica {
         }
         // With a full disk, run calls singly: those that store data are refused, and must not take
         // along calls that only read or delete.
-        let may_refuse = now.conditions.is_disk_full || self.refusal_for_lost_files().is_some();
+        let may_refuse = now.conditions.is_disk_full || self.refusal_of_changes().is_some();
         let count_max = if may_refuse { 1 } else { BATCH_CALLS_MAX };
         let (mut names, mut requests, mut repeated) = (BTreeSet::new(), Vec::new(), Vec::new());
         while requests.len() < count_max

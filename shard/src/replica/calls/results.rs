@@ -70,14 +70,16 @@ impl Replica {
             requests.into_iter().rev().for_each(|it| self.calls.waiting.push_front(it));
             return;
         }
-        if let Some(error) = ran.damage.as_ref().filter(|_| self.has_other_voters()) {
+        if let Some(error) = ran.damage.as_ref().filter(|_| self.has_better_replica()) {
             // Other replicas can run the calls. If the rows were replaced meanwhile, this replica
             // runs them again.
             requests.into_iter().rev().for_each(|it| self.calls.waiting.push_front(it));
             self.rows_damaged(now, batch.generation, error, effects);
             return;
         }
-        self.has_damage |= ran.damage.is_some();
+        if let Some(error) = ran.damage.as_ref().filter(|_| !self.has_other_voters()) {
+            self.rows_damaged(now, batch.generation, error, effects);
+        }
         let ends = std::mem::take(&mut ran.ends);
         let answers =
             self.ended_calls(now, requests, held.is_some(), ends, ran.damage.is_some(), effects);

@@ -270,6 +270,7 @@ impl Replica {
         if self.machine.format() == FORMAT_OLDEST
             || self.is_replacing_rows()
             || self.is_adoption_proposed()
+            || self.giving_up.is_some()
         {
             return false;
         }
@@ -385,7 +386,7 @@ impl Replica {
             && self.has_applied_members()
             && members.voters.iter().any(|voter| voter.replica == self.id)
             && !self.suspect
-            && !self.has_damage
+            && !self.damage.is_any()
             && !self.is_replacing_rows()
     }
 

@@ -278,13 +278,10 @@ impl Replica {
         error: String,
         effects: &mut Effects,
     ) {
-        if self.has_other_voters() {
-            self.rows_damaged(now, generation, &error, effects);
-            answer(reply, Err(Refusal::Damaged), effects);
-        } else {
-            self.has_damage |= generation >= self.machine.shard().generation();
-            answer(reply, Err(Refusal::Corrupt(error)), effects);
-        }
+        self.rows_damaged(now, generation, &error, effects);
+        let refusal =
+            if self.has_better_replica() { Refusal::Damaged } else { Refusal::Corrupt(error) };
+        answer(reply, Err(refusal), effects);
     }
 
     pub(super) fn read_refusal(&self, error: &raft::ReadError) -> Refusal {

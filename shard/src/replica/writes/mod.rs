@@ -122,6 +122,8 @@ impl Replica {
     /// applies all: it holds writes back before they are proposed.
     pub(super) fn must_hold_apply(&self, now: &Now) -> bool {
         now.conditions.is_memory_full
+            // No checkpoint could free this shard's memory.
+            && self.giving_up.is_none()
             && !(self.leads() && self.has_applied_earlier_terms())
             && self.raft.known_commit() > self.apply_queue.applied().index
     }
@@ -136,13 +138,22 @@ impl Replica {
         !write.is_delete_only() && !is_list
     }
 
+    /// The refusal of a leader that takes neither changes of keys nor locks, because of lost files or damage.
+    pub(super) fn refusal_of_changes(&self) -> Option<Refusal> {
+        let busy = self
+            .giving_up
+            .as_ref()
+            .map(|_| Refusal::Busy { retry_after: self.options.retry_after });
+        self.refusal_for_lost_files().or_else(|| self.refusal_of_last_resort()).or(busy)
+    }
+
     /// The refusal of a leader that takes no change of keys at all, not even a delete.
     pub(super) fn read_only_refusal(&self, now: &Now) -> Option<Refusal> {
         let deletes_take_reserve = now.conditions.is_disk_full
             && self.is_disk_shared.as_ref().is_some_and(|it| it.load(Relaxed))
             && self.group != META_GROUP
             && self.leads();
-        self.refusal_for_lost_files().or(deletes_take_reserve.then_some(Refusal::DiskFull))
+        self.refusal_of_changes().or(deletes_take_reserve.then_some(Refusal::DiskFull))
     }
 
     pub(super) fn propose(&mut self, now: &Now, request: Request, effects: &mut Effects) -> bool {
@@ -156,9 +167,15 @@ impl Replica {
             return false;
         }
         // A lock does not tell whether a delete follows, and after the commit in another shard it is too late to refuse.
-        let lock_refusal = || write.as_lock().and_then(|_| self.refusal_for_lost_files());
-        if let Some(refusal) =
-            self.read_only_refusal(now).filter(|_| write.changes_keys()).or_else(lock_refusal)
+        let lock_refusal = || write.as_lock().and_then(|_| self.refusal_of_changes());
+        // A discard waits until the transactions have ended.
+        let is_awaited = self.giving_up.is_some()
+            && write.ends_transaction()
+            && self.refusal_for_lost_files().is_none();
+        if let Some(refusal) = self
+            .read_only_refusal(now)
+            .filter(|_| write.changes_keys() && !is_awaited)
+            .or_else(lock_refusal)
         {
             refuse(reply, permit, refusal, effects);
             return false;
@@ -336,7 +353,7 @@ impl Replica {
     fn bundled(&self, now: &Now) -> usize {
         if self.machine.format() < FORMAT_10
             || now.conditions.is_disk_full
-            || self.refusal_for_lost_files().is_some()
+            || self.refusal_of_changes().is_some()
         {
             return 1;
         }

@@ -74,6 +74,8 @@ pub(super) struct Disk {
     pub(super) copies_on_write: bool,
     pub(super) sync_count: u64,
     pub(super) stalled: bool,
+    /// Files or folders, each with the bytes that cannot be read for now.
+    pub(super) read_errors: Vec<(PathBuf, std::ops::Range<u64>)>,
 }
 
 impl Disk {
@@ -95,6 +97,7 @@ impl Disk {
             copies_on_write: false,
             sync_count: 0,
             stalled: false,
+            read_errors: Vec::new(),
         }
     }
 
@@ -229,6 +232,14 @@ impl Disk {
     }
 
     pub(super) fn read(&mut self, inode: u64, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        for (place, bytes) in &self.read_errors {
+            if bytes.start < offset + buffer.len() as u64
+                && offset < bytes.end
+                && self.names.iter().any(|(path, it)| *it == inode && path.starts_with(place))
+            {
+                return Err(io::Error::other("simulated read error"));
+            }
+        }
         let inode = self.inode(inode)?;
         let count = inode.len.saturating_sub(offset).min(buffer.len() as u64) as usize;
         let mut done = 0;

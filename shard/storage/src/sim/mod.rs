@@ -151,6 +151,18 @@ impl SimFs {
         self.state.disk.lock().put(path, content);
     }
 
+    /// Fails reads of `bytes` in the file at `place`, or in all files below it, until [`SimFs::end_read_errors`].
+    #[doc(hidden)]
+    pub fn begin_read_errors(&self, place: &Path, bytes: std::ops::Range<u64>) {
+        self.state.disk.lock().read_errors.push((place.to_owned(), bytes));
+    }
+
+    /// Ends the errors of [`SimFs::begin_read_errors`].
+    #[doc(hidden)]
+    pub fn end_read_errors(&self) {
+        self.state.disk.lock().read_errors.clear();
+    }
+
     fn handle(&self, inode: u64, generation: u64) -> Arc<dyn File> {
         Arc::new(SimFile { state: Arc::clone(&self.state), inode, generation })
     }

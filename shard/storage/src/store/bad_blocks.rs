@@ -1,66 +1,92 @@
-//! Bad blocks of table files: which shards have some, and which keys must be deleted to cut one out.
+//! Bad blocks of table files: which shards have some, and the probes that notice when one can be read again.
 //!
-//! A block counts from the first read that fails in it, until no clip of its shard covers that key.
+//! A block is bad from a read that fails until one that succeeds. It concerns each shard whose clips overlap its keys.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::time::Duration;
 
-use bytes::Bytes;
-
-use super::Store;
-use super::error::StoreError;
-use super::snapshot::ReadSnapshot;
+use super::record::is_gift;
 use super::table::TableId;
+use super::table::file::failed_reads::BlockId;
+use super::{Shard, Store};
 use crate::GroupId;
-use crate::range::KeyRange;
+
+/// The pause between probes doubles up to this number of ticks.
+const PAUSE_TICKS_MAX: u32 = 10;
+/// A round of probes ends after this many failures, since each may take seconds.
+const FAILURES_MAX: usize = 4;
 
 impl Store {
-    /// The shards in which reads have met a bad block, each with a key in such a block. Does not read the disk.
+    /// The shards in which reads have met a bad block, in order. Does not read the disk.
     #[doc(hidden)]
-    pub fn bad_blocks(&self) -> BTreeMap<GroupId, Bytes> {
-        self.redb()
-            .files
-            .folder
-            .failed_reads
-            .in_use(|group, file, key| covers(&self.redb().snapshot(), group, file, key))
-    }
-
-    /// The keys of the bad block at `key`, and of all that overlap it or follow it at once; `None` if there is none.
-    /// A range delete with a bound inside a bad block could not be flushed.
-    ///
-    /// # Errors
-    ///
-    /// If the disk fails.
-    #[doc(hidden)]
-    pub fn lost_keys(&self, group: GroupId, key: Bytes) -> Result<Option<KeyRange>, StoreError> {
-        let snapshot = self.redb().snapshot();
-        let Some(rows) = snapshot.shard(group, self.metrics())? else { return Ok(None) };
-        let mut lost = KeyRange::new(key.clone(), Some(key));
-        loop {
-            let known = lost.clone();
-            for bound in [&known.start].into_iter().chain(&known.end) {
-                for block in rows.bad_blocks_at(bound)? {
-                    lost.start = lost.start.min(block.start);
-                    lost.end = lost.end.zip(block.end).map(|(one, other)| one.max(other));
-                }
-            }
-            if lost == known {
-                return Ok(Some(lost).filter(|lost| !lost.is_empty()));
-            }
+    pub fn bad_blocks(&self) -> BTreeSet<GroupId> {
+        if !self.redb().files.folder.failed_reads.is_any() {
+            return BTreeSet::new();
         }
-    }
-
-    /// Forgets the bad blocks that were cut out or replaced, and returns their shards.
-    pub(crate) fn forget_removed_blocks(&self) -> Vec<GroupId> {
-        let (snapshot, folder) = (self.redb().snapshot(), &self.redb().files.folder);
-        let mended = folder
-            .failed_reads
-            .forget_unused(|group, file, key| covers(&snapshot, group, file, key));
-        mended.iter().for_each(|(_, file)| folder.forget_damage(*file));
-        mended.into_iter().map(|(group, _)| group).collect()
+        let snapshot = self.redb().snapshot();
+        let groups = snapshot.states().map(|state| state.group);
+        groups.filter(|group| !is_gift(*group) && snapshot.bad_block(*group).is_some()).collect()
     }
 }
 
-fn covers(snapshot: &ReadSnapshot, group: GroupId, file: TableId, key: &[u8]) -> bool {
-    let mut extents = snapshot.state(group).into_iter().flat_map(|state| &state.extents);
-    extents.any(|extent| extent.table == file && extent.clip.encloses(key))
+impl Shard {
+    /// The description of a known bad block of this shard. Does not read the disk.
+    #[doc(hidden)]
+    pub fn bad_block(&self) -> Option<String> {
+        let is_any = self.shared().store.redb().files.folder.failed_reads.is_any();
+        is_any.then(|| self.shared().snapshot().bad_block(self.group()))?
+    }
+
+    /// True if a bad block explains a report of damage that arrives now. The block may have healed meanwhile.
+    #[doc(hidden)]
+    pub fn may_blame_block(&self) -> bool {
+        let failed_reads = &self.shared().store.redb().files.folder.failed_reads;
+        !self.is_damaged() && (self.bad_block().is_some() || failed_reads.has_just_forgotten())
+    }
+}
+
+/// Reads the bad blocks of a store again from time to time. A store without a prober lets every read try.
+pub struct BlockProber {
+    store: Store,
+    last: BlockId,
+    pause_ticks: u32,
+    waited_ticks: u32,
+}
+
+impl BlockProber {
+    /// The interval at which [`BlockProber::tick`] must be called.
+    pub const TICK: Duration = Duration::from_secs(1);
+
+    /// A prober for `store`.
+    pub fn new(store: Store) -> BlockProber {
+        BlockProber { store, last: (TableId(0), 0), pause_ticks: 1, waited_ticks: 0 }
+    }
+
+    /// Probes blocks if that is due. May wait for the disk for seconds, so it needs a thread of its own.
+    pub fn tick(&mut self) {
+        let files = &self.store.redb().files;
+        let failed_reads = &files.folder.failed_reads;
+        failed_reads.tick();
+        self.waited_ticks += 1;
+        if failed_reads.is_any() && self.waited_ticks < self.pause_ticks {
+            return;
+        }
+        let (mut failed, mut has_healed) = (BTreeSet::new(), false);
+        while failed.len() < FAILURES_MAX
+            && !self.store.redb().is_stopping()
+            && let Some((id, block)) = failed_reads.next_after(self.last)
+            && !failed.contains(&id)
+        {
+            self.last = id;
+            let is_used = block.keys.as_ref().is_none_or(|keys| files.uses().overlaps(id.0, keys));
+            match files.folder.held(id.0).filter(|_| is_used).map(|file| file.probe(block)) {
+                None => failed_reads.forget(id),
+                Some(true) => has_healed = true,
+                Some(false) => _ = failed.insert(id),
+            }
+        }
+        let backs_off = !failed.is_empty() && !has_healed;
+        self.pause_ticks = if backs_off { PAUSE_TICKS_MAX.min(2 * self.pause_ticks) } else { 1 };
+        self.waited_ticks = 0;
+    }
 }

@@ -42,7 +42,9 @@ pub enum StoreError {
     },
     /// Data of one shard on disk differs from the data that was written. Other shards are not
     /// affected.
-    #[error("store is corrupt: shard {group}, table {table}: {what}; restore this replica")]
+    #[error(
+        "store is corrupt: shard {group}, table {table}: {what}; check the disk, and see docs/operate/repair.md#damaged-store"
+    )]
     Corrupt {
         /// The shard whose data is damaged.
         group: GroupId,
@@ -102,10 +104,8 @@ pub enum StoreError {
     },
 }
 
-/// The error of reading an open table file. File systems have many codes for a sector or an extent that is bad.
-#[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub(crate) struct FailedRead(pub(crate) io::Error);
+/// How the description of a bad block begins. The released variants of [`StoreError`] have no other place to say so.
+pub(crate) const BAD_BLOCK: &str = "the block at byte";
 
 impl StoreError {
     /// True if the same request may succeed on a new view, without any change by the caller.
@@ -142,15 +142,18 @@ impl StoreError {
         }
     }
 
+    /// True if a block of a table file cannot be read. That concerns only its keys, and may pass.
+    #[doc(hidden)]
+    pub fn is_bad_block(&self) -> bool {
+        matches!(self, Self::Corrupt { what, .. } if what.starts_with(BAD_BLOCK))
+    }
+
     /// True if the operating system failed a read or a write.
     pub(crate) fn is_io(&self) -> bool {
         match self {
             Self::Database { source, .. } => matches!(**source, redb::Error::Io(_)),
             // A lack of descriptors or permissions must never count as a bad sector.
-            Self::File { source, .. } => {
-                source.raw_os_error() == Some(crate::platform::BAD_SECTOR)
-                    || source.get_ref().is_some_and(|inner| inner.is::<FailedRead>())
-            }
+            Self::File { source, .. } => source.raw_os_error() == Some(crate::platform::BAD_SECTOR),
             _ => false,
         }
     }

@@ -46,7 +46,8 @@
 //! | `trees` | upkeep that only tables in redb need |
 //!
 //! Beside them, `shard` and `stack` are one shard for its writer, `row` is the stored form of a row, `gift` passes tables
-//! to another shard, `bad_blocks` names lost keys, and `key_counts` tells keys from pages of collections.
+//! to another shard, `bad_blocks` probes unreadable blocks, `loss` gives them up, `clips` cuts ranges out of extents, and
+//! `key_counts` tells keys from pages of collections.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -71,11 +72,13 @@ mod awaited;
 mod bad_blocks;
 mod catalog;
 mod checkpoint;
+mod clips;
 mod core;
 mod database;
 mod error;
 mod gift;
 mod key_counts;
+mod loss;
 mod memtable;
 mod merge;
 mod metrics;
@@ -92,6 +95,8 @@ mod table_place;
 mod transfer;
 mod trees;
 
+#[doc(hidden)]
+pub use bad_blocks::BlockProber;
 pub use catalog::contents::DamagedShard;
 pub use checkpoint::CheckpointReport;
 pub use checkpoint::completion::{CheckpointCompletion, Checkpointed};
@@ -104,6 +109,8 @@ pub use database::location::{Space, StoreFile};
 pub use database::page_checksums::Pages;
 pub use error::StoreError;
 pub use gift::Adoption;
+#[doc(hidden)]
+pub use loss::{BlockLoss, LostBlock, OlderRows};
 pub use metrics::StoreMetrics;
 pub use options::StoreOptions;
 #[doc(hidden)]
@@ -245,6 +252,20 @@ impl Store {
             .snapshot()
             .shard(group, self.metrics())?
             .map_or(Ok(()), |rows| rows.check_files())
+    }
+
+    /// Fills the missing and cut table files of the shards that are `wanted` with zeros. When the store is opened again,
+    /// these shards have bad blocks instead of damaged records. Only for a copy of a store. Returns true if there were any.
+    ///
+    /// # Errors
+    ///
+    /// If a file cannot be written.
+    #[doc(hidden)]
+    pub fn pad_missing_files(&self, wanted: impl Fn(GroupId) -> bool) -> Result<bool, StoreError> {
+        let files = &self.redb().files;
+        let missing = || files.missing.iter().filter(|((group, _), _)| wanted(*group));
+        missing().try_for_each(|((_, file), seal)| files.folder.pad(*file, *seal))?;
+        Ok(missing().next().is_some())
     }
 
     /// Opens a store in any kind of file, such as one on a simulated disk.

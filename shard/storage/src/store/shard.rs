@@ -216,7 +216,16 @@ impl Shard {
         });
         self.shared.note_freeze();
         self.meta = meta.clone();
-        Frozen { shared: self.shared.clone(), memtable, applied, version, now_ms, meta, gift: None }
+        Frozen {
+            shared: self.shared.clone(),
+            memtable,
+            applied,
+            version,
+            now_ms,
+            meta,
+            gift: None,
+            lost: Vec::new(),
+        }
     }
 
     /// Lets the store write the changes of large shards as LSM levels. Earlier releases cannot read
@@ -350,6 +359,8 @@ pub struct Frozen {
     pub(crate) meta: Bytes,
     /// The number of the gift that the checkpoint of this memtable writes.
     pub(crate) gift: Option<GroupId>,
+    /// The blocks that its checkpoint gives up.
+    pub(crate) lost: Vec<super::LostBlock>,
 }
 
 impl Frozen {

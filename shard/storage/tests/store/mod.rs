@@ -1,6 +1,7 @@
 //! The store through its public interface: against a model, with concurrent readers, on a failing
 //! disk.
 
+mod bad_blocks;
 mod compaction;
 mod concurrent;
 mod crash;

@@ -293,8 +293,7 @@ fn deleting_the_range_of_a_bad_block_saves_all_other_rows() {
 
     let mut node = Node::open(dir);
     node.store.check_table_files(GROUP).unwrap_err();
-    let lost =
-        node.store.lost_keys(GROUP, node.store.bad_blocks()[&GROUP].clone()).unwrap().unwrap();
+    let lost = node.shard.view().bad_keys().remove(0);
     node.flush(vec![RowChange::DeleteRange(lost.clone())]);
 
     let node = node.restart();

@@ -426,6 +426,9 @@ impl Client {
                 }
                 if call.in_doubt { Outcome::Unknown } else { Outcome::NoEffect }
             }
+            Ok(Answer::Written(WriteOutcome::Failed(CommandFailure::RowDamaged))) => {
+                if call.in_doubt { Outcome::Unknown } else { Outcome::NoEffect }
+            }
             // A key that the call has not declared is in another shard by now.
             Ok(Answer::Written(WriteOutcome::Elsewhere { .. })) if call.in_doubt => {
                 Outcome::Unknown

@@ -141,6 +141,13 @@ fn of_table_files(mutation: Mutation) -> Plan {
         Mutation::LoneFileLosesLevels => scene(space::a_taker_shrinks_to_one_file),
         Mutation::ReaderHoldsAllFiles => scene(interleaving::readers_keep_their_own_files),
         Mutation::ReadBelowBadBlock => scene(damage::a_bad_block_hides_older_rows),
+        Mutation::KeepBadBlocks
+        | Mutation::EstimateNoRows
+        | Mutation::DiscardRevivesOlderRows
+        | Mutation::GuessUnasked
+        | Mutation::ForgetGuessedKeys
+        | Mutation::KeepRowsLost
+        | Mutation::NoReadsOfLastResort => scene(|| crate::sim::damage::lives(1..25).map(drop)),
         Mutation::KeepSparseFiles => scene(space::deleted_rows_free_the_disk),
         Mutation::TableFilesBeforeUpgrade => scene(switch::files_wait_for_the_upgrade),
         other => of_requests(other),

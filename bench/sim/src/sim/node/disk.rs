@@ -59,6 +59,13 @@ pub fn table_files(fs: &SimFs) -> impl Iterator<Item = (PathBuf, u64)> {
     files(fs, Path::new(STORE)).into_iter().filter(|(path, _)| is_table_file(path))
 }
 
+/// Makes all table files unreadable, also later ones.
+pub fn fail_table_reads(fs: &SimFs) {
+    if let Some(folder) = table_files(fs).last().as_ref().and_then(|(path, _)| path.parent()) {
+        fs.begin_read_errors(folder, 0..u64::MAX);
+    }
+}
+
 /// Reads the list of the replicas that the disk has held; an empty list if there is no file.
 pub fn load_inventory(fs: &SimFs) -> io::Result<Inventory> {
     let file = match fs.open(Path::new(INVENTORY)) {

@@ -32,16 +32,16 @@ use flotilla_shard::replica::OrphanPins;
 use flotilla_shard::snapshot::SnapshotWork;
 use flotilla_shard::status::PublishedStatus;
 use flotilla_shard::{
-    Budget, Descriptor, FORMAT_19, FORMAT_20, FORMAT_NEWEST, FORMAT_OLDEST, Format, GroupId,
-    Inventory, Lifecycle, Liveness, LivenessOptions, NodeId, Outbox, Replica, ReplicaId,
+    Budget, Descriptor, FORMAT_19, FORMAT_20, FORMAT_21, FORMAT_NEWEST, FORMAT_OLDEST, Format,
+    GroupId, Inventory, Lifecycle, Liveness, LivenessOptions, NodeId, Outbox, Replica, ReplicaId,
     ReplicaOptions, ReplicaStart, SnapshotHandle, SnapshotMetrics, SnapshotOptions, SnapshotSink,
     Snapshots,
 };
 use flotilla_storage::journal::{Journal, JournalOptions, JournalReader, Recovery};
 use flotilla_storage::sim::SimFs;
 use flotilla_storage::store::{
-    CheckpointCompletion, CheckpointHandle, CheckpointWork, Checkpointer, ShardState, Store,
-    StoreError, StoreMetrics, StoreOptions,
+    BlockProber, CheckpointCompletion, CheckpointHandle, CheckpointWork, Checkpointer, ShardState,
+    Store, StoreError, StoreMetrics, StoreOptions,
 };
 use prometheus::Registry;
 use tokio::runtime::Handle;
@@ -157,6 +157,8 @@ pub struct Incarnation {
     pub replicas: BTreeMap<GroupId, HostedReplica>,
     /// Starts and removes replicas, in place of the product's thread for that.
     pub lifecycle: ReplicaLifecycle,
+    /// Probes bad blocks, in place of the product's thread for that.
+    pub prober: BlockProber,
     /// True if synced data on the disk was damaged before this incarnation started.
     pub is_rotten: bool,
     /// The process dies after this many effects.
@@ -348,7 +350,7 @@ impl Node {
     fn choose_release(&self, sim: &mut SimState) -> Format {
         let mut earlier = EARLIER_RELEASES.to_vec();
         if let Some(combined) = sim.options.combined {
-            earlier.extend([FORMAT_19, FORMAT_20]);
+            earlier.extend([FORMAT_19, FORMAT_20, FORMAT_21]);
             earlier.retain(|_| sim.now < nanos(combined.upgrade_at));
         }
         earlier.retain(|reads| *reads >= self.marks.marked);
@@ -552,6 +554,7 @@ fn assemble(
     let interpreter = Arc::new(Interpreter::new(mailbox.clone(), options));
     let router = router_of(at, options, &mailbox, interpreter.clone())?;
     Ok(Incarnation {
+        prober: BlockProber::new(lifecycle.store.clone()),
         tasks: Tasks::new(mailbox.clone()),
         sink: router.sink(),
         at,

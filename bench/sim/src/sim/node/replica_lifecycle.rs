@@ -35,7 +35,8 @@ pub struct ReplicaLifecycle {
     at: usize,
     lifecycle: Lifecycle,
     fs: SimFs,
-    store: Store,
+    /// The node's store.
+    pub store: Store,
     start: StartOptions,
     /// A step that waits until the list of replicas is saved.
     waiting: Option<LifecycleStep>,

@@ -9,7 +9,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use flotilla_shard::{FORMAT_19, FORMAT_20, FORMAT_NEWEST, FORMAT_OLDEST, Format};
+use flotilla_shard::{FORMAT_19, FORMAT_20, FORMAT_21, FORMAT_NEWEST, FORMAT_OLDEST, Format};
 
 use super::Options;
 use crate::sim::random::Random;
@@ -102,7 +102,7 @@ impl Options {
         // The data of the regular clients must fit on the small disks.
         self.value_bytes_max = self.value_bytes_max.min(400);
         self.chunk_bytes = 16 << 10;
-        let before = random.pick(&[FORMAT_19, FORMAT_20]);
+        let before = random.pick(&[FORMAT_19, FORMAT_20, FORMAT_21]);
         let first_format =
             random.pick(&[FORMAT_OLDEST, before, before, before, FORMAT_NEWEST, FORMAT_NEWEST]);
         self.changes.starts_newest = first_format == FORMAT_NEWEST;

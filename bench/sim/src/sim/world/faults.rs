@@ -9,11 +9,14 @@
 use std::time::Duration;
 
 use super::{Death, World};
-use crate::sim::node::disk::{JOURNAL, STORE, is_table_file};
+use crate::sim::node::disk::{JOURNAL, STORE, fail_table_reads, is_table_file};
 use crate::sim::state::{FaultEnd, SimEvent, name};
 
 /// The longest duration of a fault.
 const FAULT_MAX: Duration = Duration::from_secs(15);
+
+/// The probability of read errors at each draw, in permille, in lives that have them.
+const READ_ERRORS: u64 = 150;
 
 impl World {
     /// Draws every kind of fault with its probability, and schedules the next draw.
@@ -22,6 +25,9 @@ impl World {
             if self.sim.random.permille(rate) {
                 self.strike(kind);
             }
+        }
+        if self.has_read_errors && self.sim.random.permille(READ_ERRORS) {
+            self.strike("read_errors");
         }
         let low = Duration::from_millis(10);
         let next = self.sim.random.duration(low, self.sim.options.fault_interval_max);
@@ -90,6 +96,7 @@ impl World {
                 true
             }
             "bit_rot" => self.rot(random),
+            "read_errors" => self.fail_reads(random, lasts / 3),
             "drift" => {
                 node.clock.set_drift(now, self.sim.options.drift_ppm(random));
                 true
@@ -151,6 +158,15 @@ impl World {
         happened
     }
 
+    /// Makes the table files of some nodes unreadable for a while, and half of the time those of all.
+    fn fail_reads(&mut self, random: u64, lasts: Duration) -> bool {
+        for at in (0..self.nodes.len()).filter(|at| random & (1 | 2 << at) != 0) {
+            fail_table_reads(&self.nodes[at].fs);
+            self.sim.after(lasts, SimEvent::FaultEnd(FaultEnd::Reads(at)));
+        }
+        true
+    }
+
     /// Flips a bit on the disk of the one node that may be damaged.
     fn rot(&mut self, random: u64) -> bool {
         let node = &mut self.nodes[self.rotten];
@@ -196,6 +212,7 @@ impl World {
                 self.network.slow(from, to, Duration::ZERO);
                 self.network.narrow(from, to, None);
             }
+            FaultEnd::Reads(at) => self.nodes[at].fs.end_read_errors(),
             FaultEnd::Space(at) => {
                 self.nodes[at].fs.set_capacity_bytes(None);
                 self.nodes[at].is_full = false;
@@ -211,6 +228,7 @@ impl World {
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
             node.fs.set_capacity_bytes(None);
+            node.fs.end_read_errors();
             node.is_full = false;
             node.paused_until = self.sim.now;
             node.stalled_until = self.sim.now;

@@ -8,6 +8,7 @@
 //! that embed a node (`programs`), and scripted runs (`stage`).
 
 mod catch_up;
+pub mod damage;
 mod faults;
 pub mod forgery;
 mod garbage;
@@ -35,6 +36,7 @@ use flotilla_shard::{
     Descriptor, Epoch, FORMAT_19, GroupId, KeyRange, META_GROUP, NodeId, ReplicaDescriptor,
     ReplicaId,
 };
+use flotilla_storage::store::BlockProber;
 use flotilla_storage::store::NextTurn;
 use tokio::runtime::Handle;
 
@@ -104,6 +106,8 @@ pub struct World {
     pub(super) planner: Planner,
     /// The node whose disk may be damaged.
     pub(super) rotten: usize,
+    /// The faults include times in which no table file can be read.
+    has_read_errors: bool,
     /// An invariant that the product itself found broken.
     pub(super) broken: Option<String>,
     /// When the faults ended.
@@ -157,6 +161,7 @@ impl World {
             phase: Phase::Faults,
             planner,
             rotten,
+            has_read_errors: false,
             broken: None,
             healed_at: 0,
             well_after: Duration::ZERO,
@@ -303,8 +308,11 @@ impl World {
                 });
             }
             SimEvent::Sweep(at, life) => {
-                let is_there = self.with_incarnation(at, Some(life), |life, _, _| {
+                let is_there = self.with_incarnation(at, Some(life), |life, sim, _| {
                     life.router.sweep();
+                    if sim.now % nanos(BlockProber::TICK) < nanos(SWEEP_INTERVAL) {
+                        life.prober.tick();
+                    }
                     true
                 });
                 if is_there {

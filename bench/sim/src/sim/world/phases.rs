@@ -35,14 +35,25 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Simulates one run with these options, and judges it.
 pub fn live(options: Options, trace: Trace) -> Report {
+    live_with(options, trace, |_| {})
+}
+
+/// As [`live`], in a world that `prepare` has adjusted.
+pub(super) fn live_with(options: Options, trace: Trace, prepare: fn(&mut World)) -> Report {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let handle = runtime.as_ref().expect("a runtime that runs nothing").handle().clone();
     let mut world = None;
     let lived = std::panic::catch_unwind(AssertUnwindSafe(|| {
         let world = world.insert(World::new(options.clone(), trace, handle));
+        prepare(world);
         world.run().inspect_err(|_| world.describe_replicas())
     }));
-    let found = match lived {
+    Report::of(options, world.as_ref(), finding(lived))
+}
+
+/// The violation or the panic with which a life has ended, if any.
+pub(super) fn finding(lived: std::thread::Result<Result<(), Violation>>) -> Option<String> {
+    match lived {
         Ok(Ok(())) => None,
         Ok(Err(violation)) => Some(violation.to_string()),
         Err(panic) => {
@@ -50,8 +61,7 @@ pub fn live(options: Options, trace: Trace) -> Report {
             let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
             Some(format!("panic: {}", text.unwrap_or("no message")))
         }
-    };
-    Report::of(options, world.as_ref(), found)
+    }
 }
 
 impl World {

@@ -84,12 +84,17 @@ impl Stage {
         Stage { world, filter: None, held: Vec::new(), watched: Vec::new(), _runtime: runtime }
     }
 
-    /// Waits until all shards have `format` and their first leaders.
-    pub(super) fn prepare(&mut self, format: Format) -> Result<(), Violation> {
+    /// Waits until all shards have `format`.
+    pub(super) fn await_format(&mut self, format: Format) -> Result<(), Violation> {
         self.until("the upgrade of all shards", |stage| {
             let mut all = stage.world.groups().into_iter().flat_map(|it| stage.world.hosted(it));
             all.all(|(_, hosted)| hosted.replica.format() == format)
-        })?;
+        })
+    }
+
+    /// Waits until all shards have `format` and their first leaders.
+    pub(super) fn prepare(&mut self, format: Format) -> Result<(), Violation> {
+        self.await_format(format)?;
         self.lead(SHARDS[0], 0)?;
         self.lead(SHARDS[1], 1)
     }

@@ -66,6 +66,8 @@ pub(super) enum Problem {
     Damaged { node: u64, shards: Vec<u64> },
     /// The only voters of these shards have a bad block in a table file.
     BadBlock { node: u64, shards: Vec<u64> },
+    /// Other damage that no replica can repair.
+    Unrepairable { node: u64, damage: super::health::DamageView },
     /// The node's large shards are not converted to table files.
     Unconverted { node: u64, obstacle: String },
     /// Replicas are installing snapshots.

@@ -35,7 +35,9 @@ pub(super) fn detect(report: &NodeReport) -> Vec<Problem> {
         some(&health.stalled).map(|shards| Problem::Stalled { node, shards }),
         health.oldest_lock.map(Problem::OldLock),
     ];
-    let mut problems: Vec<Problem> = single.into_iter().flatten().collect();
+    // A shard that waits has to be dealt with before its bad block.
+    let damage = health.damage.iter().cloned().map(|damage| Problem::Unrepairable { node, damage });
+    let mut problems: Vec<Problem> = damage.chain(single.into_iter().flatten()).collect();
     for reason in health.leads_nothing.iter().cloned() {
         problems.push(Problem::LeadsNothing { node, reason });
     }

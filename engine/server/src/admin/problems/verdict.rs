@@ -55,6 +55,8 @@ pub struct Verdict {
     pub lost_file_nodes: Vec<u64>,
     /// Nodes with a bad block that no other replica can replace.
     pub bad_block_nodes: Vec<u64>,
+    /// Nodes with other damage that no replica can repair.
+    pub damaged_nodes: Vec<u64>,
     /// Nodes whose disks are so slow that writes which need them wait.
     pub slow_nodes: Vec<u64>,
     /// Nodes that were started and are still opening their data.
@@ -124,6 +126,7 @@ impl Verdict {
             &self.full_nodes,
             &self.lost_file_nodes,
             &self.bad_block_nodes,
+            &self.damaged_nodes,
             &self.slow_nodes,
             &self.claimed_nodes,
         ];
@@ -165,6 +168,7 @@ impl Verdict {
             full_nodes: Vec::new(),
             lost_file_nodes: Vec::new(),
             bad_block_nodes: Vec::new(),
+            damaged_nodes: Vec::new(),
             slow_nodes: Vec::new(),
             opening_nodes: Vec::new(),
             joining_nodes: Vec::new(),
@@ -206,6 +210,16 @@ impl Verdict {
             Problem::DiskFull { node, .. } => insert(&mut self.full_nodes, *node),
             Problem::FileLost { node, .. } => insert(&mut self.lost_file_nodes, *node),
             Problem::BadBlock { node, .. } => insert(&mut self.bad_block_nodes, *node),
+            Problem::Unrepairable { node, damage } => {
+                insert(&mut self.damaged_nodes, *node);
+                // The meta group has no keys.
+                if damage.waiting && damage.group != 0 {
+                    insert(&mut self.unavailable, damage.group);
+                    self.survives_losses = None;
+                } else if damage.read_only {
+                    insert(&mut self.read_only, damage.group);
+                }
+            }
             Problem::DiskSlow { node } => insert(&mut self.slow_nodes, *node),
             Problem::Opening { node } => insert(&mut self.opening_nodes, *node),
             Problem::Joining { node } => insert(&mut self.joining_nodes, *node),
@@ -305,6 +319,7 @@ impl Verdict {
         for (nodes, words) in [
             (&self.lost_file_nodes, "files deleted or replaced"),
             (&self.bad_block_nodes, "bad block"),
+            (&self.damaged_nodes, "damage that needs an operator"),
             (&self.missing_nodes, "not reached"),
             (&self.stopping_nodes, "stopping"),
             (&self.unlinked_nodes, "connected in one direction only"),

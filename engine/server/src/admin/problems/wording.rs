@@ -22,7 +22,9 @@ use crate::admin::health::full_disk_remedy;
 fn order(problem: &Problem) -> (u8, Option<u64>) {
     match problem {
         Problem::NoMajority { .. } => (0, None),
-        Problem::FileLost { node, .. } | Problem::BadBlock { node, .. } => (0, Some(*node)),
+        Problem::FileLost { node, .. }
+        | Problem::BadBlock { node, .. }
+        | Problem::Unrepairable { node, .. } => (0, Some(*node)),
         Problem::Leaderless { .. } => (1, None),
         Problem::Outage(_) | Problem::Unreplaced { .. } | Problem::Vacated { .. } => (2, None),
         Problem::ZoneNeeded(_) | Problem::Difference(_) => (3, None),
@@ -156,6 +158,9 @@ fn node_finding(problem: &Problem) -> Option<String> {
         }
         Problem::FileLost { node, file } => format!("Node {node} {}.", without_file(file)),
         Problem::BadBlock { node, shards } => format!("Node {node} {}.", with_bad_block(shards)),
+        Problem::Unrepairable { node, damage } => {
+            format!("On node {node}, {}.", damage.description)
+        }
         Problem::DiskFillsUp { node, free_bytes, left } => {
             let minutes = left.as_secs().div_ceil(60).max(1);
             let left = humantime::format_duration(Duration::from_secs(minutes * 60));
@@ -261,6 +266,7 @@ pub(super) fn note(problem: &Problem) -> Option<String> {
         Problem::Difference(difference) => difference.to_string(),
         Problem::FileLost { node, file } => format!("node {node} {}", without_file(file)),
         Problem::BadBlock { node, shards } => format!("node {node} {}", with_bad_block(shards)),
+        Problem::Unrepairable { node, damage } => format!("on node {node}, {}", damage.description),
         Problem::Unconverted { node, obstacle } => format!(
             "node {node} keeps large shards in store.redb, which is larger and slower than table files; {obstacle}"
         ),
@@ -292,7 +298,9 @@ pub(in crate::admin) fn node_labels(problems: &[Problem]) -> BTreeMap<u64, Vec<S
             Problem::Stalled { node, .. } => (node, "writes wait for the store".to_owned()),
             Problem::Lag { node, entries: Some(_), .. } => (node, "behind".to_owned()),
             Problem::Suspect { node, .. } => (node, "has lost journal content".to_owned()),
-            Problem::Damaged { node, .. } => (node, "has damaged rows".to_owned()),
+            Problem::Damaged { node, .. } | Problem::Unrepairable { node, .. } => {
+                (node, "has damaged rows".to_owned())
+            }
             Problem::LeadsNothing { node, reason } => (node, format!("leads nothing: {reason}")),
             _ => continue,
         };
@@ -339,9 +347,10 @@ fn without_file(file: &str) -> String {
 
 fn with_bad_block(shards: &[u64]) -> String {
     format!(
-        "has a bad block in shard {}: its keys cannot be read, and backups fail. Restore a backup, or stop the node and \
-         run `flotilla inspect store`, which says how to give them up (docs/operate/repair.md#a-bad-block)",
-        listed(shards)
+        "has a bad block in shard {}: its keys cannot be read, and backups fail. If that lasts, restore a backup, or \
+         run `flotilla shard discard {}`, which shows what giving them up costs (docs/operate/repair.md#a-bad-block)",
+        listed(shards),
+        shards.first().unwrap_or(&0)
     )
 }
 

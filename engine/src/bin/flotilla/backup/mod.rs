@@ -87,8 +87,8 @@ struct CreateArgs {
     #[arg(long, value_name = "DIR", requires = "data_dir")]
     copy_dir: Option<PathBuf>,
 
-    /// Skip shards that have no majority, or no usable copy in the data directory. The command
-    /// lists the missing keys, and exits with code 3.
+    /// Skip shards that have no majority, or no usable copy in the data directory, and with --data-dir
+    /// also bad blocks. The command lists the missing keys, and exits with code 3.
     #[arg(long)]
     partial: bool,
 
@@ -151,7 +151,7 @@ struct ExportArgs {
     #[arg(long, value_name = "N", value_parser = db_number)]
     db: Option<u8>,
 
-    /// Only keys from KEY on, written as in `missing` lines.
+    /// Only keys from KEY on, written as in `missing` and `damaged` lines.
     #[arg(long, value_name = "KEY", default_value = "")]
     from: String,
 
@@ -353,6 +353,14 @@ impl CreateArgs {
             )),
             _ => failed(&error),
         })?;
+        if survivor.has_lost_blocks()
+            && (self.target.is_dir() || self.target.to_string_lossy().ends_with('/'))
+        {
+            say_damage(&survivor.damage());
+            return Err(Failure::runtime(
+                "in a folder, this backup would pass for the newest whole one: name a file elsewhere",
+            ));
+        }
         let written = match survivor.take_cut() {
             Ok(mut source) => self.write(&mut source, is_encrypted),
             Err(error) => Err(Stop::Backup(error)),

@@ -46,7 +46,7 @@ enum Action {
     Split(SplitArgs),
     /// Merge two adjacent shards. Waits until the keys have moved; Ctrl-C ends only this command.
     Merge(MergeArgs),
-    /// Give up the keys of a bad block, as `flotilla inspect store` names them. Only checks without --apply.
+    /// Show what the bad blocks of a shard cost, and the command that gives them up. Changes nothing without --apply.
     Discard(DiscardArgs),
 }
 
@@ -91,16 +91,20 @@ struct DiscardArgs {
     #[arg(value_name = "SHARD", value_parser = shard_number)]
     shard: u64,
 
-    /// The first lost key: text, with \xNN for any byte.
-    #[arg(long, value_name = "KEY", value_parser = key_text)]
-    from: String,
+    /// The start of the first bad block: text, with \xNN for any byte.
+    #[arg(long, value_name = "KEY", value_parser = key_text, requires = "to")]
+    from: Option<String>,
 
-    /// The first key after the lost ones, which stays.
-    #[arg(long, value_name = "KEY", value_parser = key_text)]
-    to: String,
+    /// The end of the last bad block, or empty if it has none.
+    #[arg(long, value_name = "KEY", value_parser = key_text, requires = "from")]
+    to: Option<String>,
 
-    /// Delete all keys of the range, also those that were written after the block.
-    #[arg(long)]
+    /// Refuse if the blocks cost more rows than this by now.
+    #[arg(long, value_name = "N", requires = "from")]
+    rows: Option<u64>,
+
+    /// Give the blocks up for good. Keys with a sound value stay.
+    #[arg(long, requires = "from")]
     apply: bool,
 
     #[command(flatten)]
@@ -213,13 +217,28 @@ fn merge(args: &MergeArgs, format: Format) -> Result<(), Failure> {
 }
 
 fn discard(args: &DiscardArgs, format: Format) -> Result<(), Failure> {
-    let DiscardArgs { shard, from, to, apply, asked } = args;
-    let order = json!({ "shard": shard, "from": from, "to": to, "apply": apply });
-    let done: Value = asked.call("/shards/discard", Some(order), "cannot discard a bad block")?;
-    let keys = format!("keys from `{from}` to below `{to}`");
-    format.print(&done, || match apply {
-        true => say!("The {keys} are deleted."),
-        false => say!("A bad block has the {keys}. Nothing was changed: --apply deletes them, with any newer values."),
+    let DiscardArgs { shard, from, to, rows, apply, asked } = args;
+    let mut order = json!({ "shard": shard, "from": from, "to": to, "apply": apply });
+    // Earlier releases refuse unknown fields.
+    rows.iter().for_each(|rows| order["rows"] = json!(rows));
+    let ask =
+        || asked.call::<Value>("/shards/discard?poll", Some(&order), "cannot discard a bad block");
+    let mut done = ask()?;
+    while done["running"] == true {
+        format.remark(format_args!(
+            "The node is reading the shard. That goes on if you end this command."
+        ));
+        done = ask()?;
+    }
+    format.print(&done, || {
+        done["description"].as_str().iter().for_each(|text| say!("{text}"));
+        match (apply, done["command"].as_str()) {
+            (true, _) => say!("These rows are deleted. Take a new backup, with --full."),
+            (false, Some(command)) => {
+                say!("Nothing was changed. To accept this loss:\n    {command} --apply")
+            }
+            (false, None) => say!("Nothing was changed: --apply deletes all keys of the range."),
+        }
     })
 }
 

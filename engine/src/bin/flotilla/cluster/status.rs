@@ -78,6 +78,9 @@ pub fn run(args: &StatusArgs) -> Result<(), Failure> {
     }
     if !verdict.read_only.is_empty() {
         return Err(Failure::runtime(match verdict.lost_file_nodes.is_empty() {
+            true if verdict.full_nodes.is_empty() && !verdict.damaged_nodes.is_empty() => {
+                "some shards accept no writes: see docs/operate/repair.md#all-replicas-damaged"
+            }
             true => "some shards accept no new data: free disk space",
             false => "some shards accept no writes: make a backup before stopping any node",
         }));

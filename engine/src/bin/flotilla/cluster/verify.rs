@@ -98,6 +98,11 @@ fn show(view: &VerifyView) {
         };
         say!("Shard {} was not compared completely: {reason}.", shard.shard);
     }
+    if view.uncompared.iter().any(|shard| !shard.nodes.is_empty()) {
+        say!(
+            "A node gives no result if it is away or cannot read its rows: see `flotilla status`."
+        );
+    }
     for keys in &view.unowned {
         say!("The keys from {keys} were not compared: no shard is known for them.");
     }

@@ -58,8 +58,8 @@ pub struct RecoverArgs {
     #[command(flatten)]
     admin: AdminAddr,
 
-    /// With --data-dir: skip the shards that have no usable copy in the directory. The command
-    /// lists their keys, and exits with code 3.
+    /// With --data-dir: skip bad blocks, missing table files, and shards without a usable copy in the directory.
+    /// The command lists their keys, and exits with code 3.
     #[arg(long)]
     partial: bool,
 

@@ -6,7 +6,7 @@
 //! * The content and the name of a file are durable before the commit that refers to it.
 //! * A file is removed only if nothing holds it, no commit is in doubt, and no damaged record may refer to it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -25,6 +25,7 @@ use crate::store::record::file_uses::FileUses;
 use crate::store::record::{Extent, ShardState, is_gift};
 use crate::store::snapshot::{Committed, ReadSnapshot};
 use crate::store::table::file::folder::TableFolder;
+use crate::store::table::file::layout::Seal;
 use crate::store::table::file::reader::TableFile;
 use crate::store::table::file::writer::FileWriter;
 use crate::store::table::filters::Filter;
@@ -49,7 +50,7 @@ pub(crate) struct TableFiles {
     /// False for a short-lived copy, whose disk has better uses than a conversion.
     pub(crate) converts: AtomicBool,
     /// Files that records referred to when the store was opened, but that were not there, or cut.
-    missing: BTreeSet<TableId>,
+    pub(crate) missing: BTreeMap<(crate::GroupId, TableId), Seal>,
     /// The files that stay while any record is damaged.
     preserved: Mutex<BTreeSet<TableId>>,
     uses: Mutex<FileUses>,
@@ -84,11 +85,11 @@ impl TableFiles {
             return Err(StoreError::Format { found, supported: FORMAT_WITH_LEVELS });
         }
         let folder = TableFolder::new(place, loaded.store_id, options.cache_bytes, metrics)?;
-        let extents = loaded.states.iter().flat_map(|state| &state.extents);
-        let missing =
-            extents.filter(|it| it.seal.is_some_and(|seal| !folder.claim(it.table, seal)));
+        let sealed = loaded.states.iter().flat_map(|state| {
+            state.extents.iter().filter_map(|it| Some(((state.group, it.table), it.seal?)))
+        });
         let files = TableFiles {
-            missing: missing.map(|extent| extent.table).collect(),
+            missing: sealed.filter(|((_, file), seal)| !folder.claim(*file, *seal)).collect(),
             folder,
             is_allowed: AtomicBool::new(false),
             is_switched: AtomicBool::new(loaded.store_id.is_some()),
@@ -110,13 +111,13 @@ impl TableFiles {
         let may_share_all = loaded.damaged.iter().any(is_new);
         let mut preserved = self.preserved.lock();
         loaded.states.retain(|state| {
-            let Some(extent) = state.extents.iter().find(|it| self.missing.contains(&it.table))
+            let Some(extent) = state.extents.iter().find(|it| self.missing.contains_key(&(state.group, it.table)))
             else {
                 return true;
             };
             preserved.extend(state.extents.iter().map(|extent| extent.table));
             let what = format!(
-                "{} is missing, or has a wrong length (put it back if you can)",
+                "{} is missing, or has a wrong length (put it back if you can; `flotilla recover --partial` saves the other rows)",
                 self.folder.path_of(extent.table).display()
             );
             let error =

@@ -35,6 +35,8 @@ pub(super) struct ShardChanges<'a> {
     pub(super) changes: Vec<Change<'a>>,
     /// Ranges deleted from the old rows.
     pub(super) deleted: Vec<KeyRange>,
+    /// The bad blocks that are given up.
+    pub(super) lost: &'a [crate::store::LostBlock],
     /// The keys that the shard owns.
     pub(super) range: &'a KeyRange,
     /// Rows that are expired at this time are left out.
@@ -53,7 +55,7 @@ impl<'a> ShardChanges<'a> {
         let (changes, deleted) = newest_changes(memtables);
         let (range, now_ms) = (&newest.shared.range, newest.now_ms);
         let progress = &newest.shared.store.metrics().progress;
-        ShardChanges { old, changes, deleted, range, now_ms, progress }
+        ShardChanges { old, changes, deleted, lost: &newest.lost, range, now_ms, progress }
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -3,19 +3,18 @@
 //!
 //! Invariants:
 //!
-//! * Every part that remains of an extent has exact totals.
-//! * An extent in which a damaged row is met stays whole.
+//! * Every part that remains of an extent has exact totals, unless a bound lies in a bad block.
+//! * An extent in redb in which a damaged row is met stays whole.
 //! * Of a file, only the blocks at the bounds are read.
 //!
 //! What is absent: tombstones for the deleted rows that remain (`level`), and freeing the space of
 //! rows that no clip covers (`trees::unused_rows`, `merge::choice`).
 
 use crate::range::KeyRange;
+use crate::store::clips::cut;
 use crate::store::error::{StoreError, guarded};
 use crate::store::record::Extent;
 use crate::store::snapshot::shard_rows::ShardRows;
-use crate::store::table::totals::Totals;
-use crate::store::trees::cut::read_parts;
 
 /// A range is cut out if it has 1/`CUT_SHARE` of the bytes of a table. For a smaller one, tombstones
 /// are cheaper than reading whole tables, and do not make the record longer.
@@ -98,50 +97,6 @@ fn has_bad_block(rows: &ShardRows, range: &KeyRange) -> Result<bool, StoreError>
     };
     let mut files = (0..rows.state.extents.len()).filter(|position| rows.is_file(*position));
     Ok(unless_damaged(files.try_for_each(read))?.is_none())
-}
-
-/// The parts of `extent` that have rows and lie outside of `ranges`; `None` if it stays whole.
-fn cut(
-    rows: &ShardRows,
-    position: usize,
-    extent: &Extent,
-    ranges: &[KeyRange],
-    piece_bytes: u64,
-) -> Result<Option<Vec<Extent>>, StoreError> {
-    let inside = |range: &KeyRange| range.clip(&extent.clip);
-    let deleted: Vec<KeyRange> = ranges.iter().filter_map(inside).collect();
-    let Some(whole) = extent.totals.filter(|_| !deleted.is_empty()) else { return Ok(None) };
-    let kept: Vec<KeyRange> =
-        KeyRange::gaps_between(deleted.iter()).iter().filter_map(inside).collect();
-    let totals = match extent.table.is_file() {
-        true => {
-            unless_damaged(kept.iter().map(|part| totals_of_part(rows, position, part)).collect())?
-        }
-        false => read_parts(rows, (position, whole), &kept, &deleted, piece_bytes)?,
-    };
-    let Some(totals) = totals else { return Ok(None) };
-    let kept = kept.into_iter().zip(totals).filter(|(_, totals)| totals.rows > 0);
-    let part = |(clip, totals)| extent.part(clip, Some(totals));
-    Ok(Some(kept.map(part).collect()))
-}
-
-/// The totals of a part of a file's extent. Those of its last part do not depend on its last block, so that several bad
-/// blocks can be cut out in key order.
-fn totals_of_part(
-    rows: &ShardRows,
-    position: usize,
-    part: &KeyRange,
-) -> Result<Totals, StoreError> {
-    let clip = &rows.state.extents[position].clip;
-    match rows.totals_in(position, part) {
-        Err(StoreError::Corrupt { .. }) if part.end == clip.end => {
-            let before = KeyRange::new(clip.start.clone(), Some(part.start.clone()));
-            let mut totals = rows.totals_in(position, clip)?;
-            totals.remove_all(&rows.totals_in(position, &before)?);
-            Ok(totals)
-        }
-        totals => totals,
-    }
 }
 
 /// A bad block at a bound of a clip may lie far from the deleted rows, which then get tombstones.

@@ -181,6 +181,7 @@ mod tests {
         let conditions = MergeConditions {
             generation: &|_| 0,
             is_damaged: &|_| false,
+            bad_keys: &|_| Vec::new(),
             is_shared: &|_, _| false,
             scarce: None,
             hidden: &|_| None,

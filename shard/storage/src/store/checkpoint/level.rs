@@ -24,6 +24,7 @@ use crate::range::KeyRange;
 use crate::store::catalog::RedbFile;
 use crate::store::catalog::table_files::Destination;
 use crate::store::error::{StoreError, guarded};
+use crate::store::loss;
 use crate::store::memtable::Cell;
 use crate::store::record::{Extent, ShardState};
 use crate::store::row;
@@ -85,7 +86,12 @@ impl<'a> LevelBuilder<'a> {
         let mut is_counted = false;
         let ranges = KeyRange::joined(&changes.deleted);
         if let Some(old) = changes.old {
-            let rows = current.shard(old.group, redb.metrics())?.expect("the shard has a record");
+            let mut rows =
+                current.shard(old.group, redb.metrics())?.expect("the shard has a record");
+            if !changes.lost.is_empty() {
+                let rest = loss::without(&rows, changes.lost, redb.options().piece_bytes)?;
+                rows = Arc::new(current.rows_of(&rest, redb.metrics()));
+            }
             let remaining = cut::remaining(&rows, &ranges, redb.options().piece_bytes)?;
             // Without the tombstones of a removed extent, older rows would count as deleted again.
             let is_small = remaining.leaves_rows && !remaining.has_large;
@@ -93,7 +99,8 @@ impl<'a> LevelBuilder<'a> {
             let counted = is_small.then(count).flatten();
             is_counted = counted.is_some();
             below = Some(rows);
-            if remaining.leaves_rows {
+            built.leaves_rows = remaining.leaves_rows || !changes.lost.is_empty();
+            if built.leaves_rows {
                 let rest = Arc::new(ShardState::clone(old).with_extents(&remaining.levels));
                 below = Some(Arc::new(current.rows_of(&rest, redb.metrics())));
                 // The visible rows are assumed to shrink like the entries of all levels.
@@ -101,7 +108,7 @@ impl<'a> LevelBuilder<'a> {
                 let deleted = u128::from(old.rows) * before.saturating_sub(after) / before.max(1);
                 built.range_deleted = counted.unwrap_or(deleted as u64);
             }
-            (built.older, built.leaves_rows) = (remaining.levels, remaining.leaves_rows);
+            built.older = remaining.levels;
         }
         Ok(LevelBuilder {
             changes: &changes.changes,

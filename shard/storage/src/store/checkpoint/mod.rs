@@ -143,6 +143,10 @@ impl Store {
             if !planted(Mutation::DropFrozenBeforePublish) {
                 frozen.shared.retire(&frozen.memtable);
             }
+            if !frozen.lost.is_empty() {
+                // A cached memtable would serve the lost rows until the next restart.
+                self.release_merged_memtables();
+            }
         }
         metrics.progress.end_commit(true);
         self.merged().trim();
@@ -236,6 +240,8 @@ impl Store {
                     tracing::warn!("the failed checkpoint has taken effect");
                     return Ok(merged);
                 }
+                // The next attempt knows of the block, and cuts around it.
+                Ok(()) if error.is_bad_block() => self.redb().clear_failures(),
                 Ok(()) => {
                     // The disk has just accepted a commit, so repeated read errors come from bad
                     // sectors.

@@ -95,7 +95,7 @@ pub(super) struct Worker {
     merge_plan: MergePlan,
     step_room: StepRoom,
     long_checks: LongChecks,
-    /// Shards with a file that could not be opened or read. They are merged again after the next checkpoint.
+    /// Shards with a file that could not be opened or read. They are merged again after the next checkpoint, or a pause.
     resting: Vec<GroupId>,
     /// There may be levels to merge.
     merges_levels: bool,
@@ -270,6 +270,10 @@ impl Worker {
                 Err(RecvTimeoutError::Timeout) if next_space_check.is_some() => {
                     self.merges_levels = self.step_room.should_check_merges(&self.store)
                         || self.has_unconverted() && !self.step_room.is_starved();
+                    let failed_reads = &self.store.redb().files.folder.failed_reads;
+                    let has_damage = failed_reads.is_any() || failed_reads.has_just_forgotten();
+                    self.merges_levels |= !std::mem::take(&mut self.resting).is_empty()
+                        || has_damage && !self.step_room.is_starved();
                     None
                 }
                 Err(RecvTimeoutError::Timeout) => {
@@ -595,9 +599,18 @@ impl Worker {
         tracing::warn!(group = merge.group.0, %error, "merging the levels of a shard failed");
         let is_of_input =
             self.store.state(merge.group).is_some_and(|state| state.file_of(&error).is_some());
-        if is_of_input && !error.is_structural() && !error.is_io() {
+        if error.is_bad_block() {
+            self.merge_plan.end_join(merge.group);
+            self.report_damaged([merge.group]);
+        }
+        if error.is_bad_block() || is_of_input && !error.is_structural() {
+            // Without a pause, a disk that fails all reads would be asked for one block after the other.
             self.resting.push(merge.group);
-            return true;
+            if !self.store.redb().has_failed() {
+                return true;
+            }
+            self.store.redb().clear_failures();
+            return self.store.reopen().inspect_err(|error| self.begin_outage(error)).is_ok();
         }
         if matches!(error, StoreError::Corrupt { .. }) {
             // The damage affects only one shard, and is no reason to rewrite the file.

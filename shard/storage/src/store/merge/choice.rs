@@ -1,6 +1,6 @@
 //! Chooses the next merge steps of a store: what the plan says about levels, and else an extent to rewrite.
 //!
-//! A *rewrite* copies one extent into a new file of the same level. It converts a table of redb, or frees a file that lies
+//! A *rewrite* copies one extent into a new file of the same level. It converts a table of redb, leaves a damaged file, or frees a file that lies
 //! mostly outside of all clips.
 
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use flotilla_mutation::all::{Mutation, planted};
 
 use super::plan::{LevelMerge, MergeConditions, MergePlan};
 use crate::GroupId;
+use crate::range::KeyRange;
 use crate::store::Store;
-use crate::store::record::{ShardState, is_gift};
+use crate::store::record::{Extent, ShardState, is_gift};
 use crate::store::snapshot::ReadSnapshot;
-use crate::store::table::TableId;
 
 /// A file is rewritten once less than this percentage of it is in use. Merges read the files of upper levels piece by
 /// piece, so a higher limit would copy much that is about to be merged.
@@ -47,7 +47,6 @@ impl Store {
         plan: &mut MergePlan,
         mut busy: Vec<GroupId>,
     ) -> Option<(Vec<LevelMerge>, bool)> {
-        self.forget_removed_blocks().into_iter().for_each(|group| plan.end_refusal(group));
         let (first, is_urgent) = self.next_merge(plan, &busy)?;
         // Each step takes space before it frees any, and redb has one writer.
         let is_alone = self.scarce_bytes().is_some() || !self.redb().writes_files();
@@ -71,7 +70,8 @@ impl Store {
         let file = |table| redb.files.folder.held(table);
         let conditions = MergeConditions {
             generation: &|group| snapshot.generation(group),
-            is_damaged: &|table| self.is_table_damaged(table),
+            is_damaged: &|table| redb.known().is_damaged(table),
+            bad_keys: &|it| redb.files.folder.failed_reads.keys_in(it.table, &it.clip),
             is_shared: &|group, extent| {
                 snapshot.may_be_shared(group, extent)
                     || redb.files.uses().is_shared(group, extent)
@@ -97,15 +97,12 @@ impl Store {
                 sparse.filter(|_| self.may_merge(false)).map(|merge| (merge, is_urgent)).or(planned)
             }
             None => planned.or_else(|| {
-                Some((self.sparse_file(&snapshot, SPARSE_PERCENT, &may_rewrite)?, false))
+                let sparse = self.sparse_file(&snapshot, SPARSE_PERCENT, &may_rewrite);
+                Some((sparse.or_else(|| self.flawed_file(&snapshot, &may_rewrite))?, false))
             }),
         };
         let next = next.or_else(|| Some((self.conversion(&snapshot, &may_rewrite)?, false)));
         next.filter(|(_, is_urgent)| self.may_merge(*is_urgent))
-    }
-
-    fn is_table_damaged(&self, table: TableId) -> bool {
-        self.redb().known().is_damaged(table) || self.redb().files.folder.is_damaged(table)
     }
 
     /// The rewrite of an extent in the emptiest file that all its users can leave.
@@ -118,9 +115,34 @@ impl Store {
         let uses = self.redb().files.uses();
         let mut sparse = uses.sparse(percent).filter(|_| !planted(Mutation::KeepSparseFiles));
         let (table, users) = sparse.find(|(file, users)| {
-            users.groups().all(may_rewrite) && !self.redb().is_file_preserved(*file)
+            let bad_keys = self.redb().files.folder.failed_reads.keys_in(*file, &KeyRange::whole());
+            users.groups().all(may_rewrite)
+                && !bad_keys.iter().any(|keys| uses.overlaps(*file, keys))
+                && !self.redb().is_file_preserved(*file)
         })?;
         LevelMerge::rewrite(snapshot.state(users.groups().next()?)?, table)
+    }
+
+    /// The rewrite of an extent whose rows are all readable, but whose totals are estimated, or whose file has a bad block.
+    fn flawed_file(
+        &self,
+        snapshot: &ReadSnapshot,
+        may_rewrite: &dyn Fn(GroupId) -> bool,
+    ) -> Option<LevelMerge> {
+        let failed_reads = &self.redb().files.folder.failed_reads;
+        snapshot.states().find_map(|state| {
+            let is_flawed = |it: &&Extent| {
+                it.table.is_file()
+                    && (it.totals.is_some_and(|it| it.checksum.is_none())
+                        || failed_reads.is_in(it.table))
+            };
+            let is_readable = |flawed: &&Extent| {
+                let mut parts = state.extents.iter().filter(|it| it.table == flawed.table);
+                parts.all(|it| failed_reads.keys_in(it.table, &it.clip).is_empty())
+            };
+            let extent = state.extents.iter().filter(is_flawed).find(is_readable)?;
+            LevelMerge::rewrite(state, extent.table).filter(|_| may_rewrite(state.group))
+        })
     }
 
     /// The rewrite of a large shard's table in redb.

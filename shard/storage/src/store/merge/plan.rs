@@ -16,7 +16,7 @@
 //! of it is left to copy.
 //!
 //! Levels with damaged rows are not merged. Only the newer levels are joined then, so that their
-//! number stays bounded.
+//! number stays bounded. A bad block has that effect only within its keys, where nothing makes a merge into the base due.
 //!
 //! What is absent: how levels are merged (`step`), and when there is time for it (`worker`).
 
@@ -130,6 +130,8 @@ pub(crate) struct MergeConditions<'a> {
     pub(crate) generation: &'a dyn Fn(GroupId) -> u64,
     /// True for a table above the base with a damaged row: it cannot be merged.
     pub(crate) is_damaged: &'a dyn Fn(TableId) -> bool,
+    /// The keys of an extent that bad blocks hide.
+    pub(crate) bad_keys: &'a dyn Fn(&Extent) -> Vec<KeyRange>,
     /// True if another record keeps rows of this extent of a shard, so that a merge cannot free them.
     pub(crate) is_shared: &'a dyn Fn(GroupId, &Extent) -> bool,
     /// Free bytes, if the disk is nearly full.
@@ -141,6 +143,11 @@ pub(crate) struct MergeConditions<'a> {
 }
 
 impl MergeConditions<'_> {
+    /// The keys of a shard that cannot be merged into its base.
+    fn blocked(&self, state: &ShardState) -> Vec<KeyRange> {
+        KeyRange::joined(&Vec::from_iter(state.extents.iter().flat_map(self.bad_keys)))
+    }
+
     /// True if the disk is nearly full, and merging `extent` would take space without freeing any.
     fn is_costly(&self, group: GroupId, extent: &Extent) -> bool {
         self.scarce.is_some() && (self.is_shared)(group, extent)
@@ -166,12 +173,17 @@ impl Pressure {
     fn of(state: &ShardState, above_max: usize, conditions: &MergeConditions<'_>) -> Pressure {
         let levels = state.levels();
         let (base, above) = levels.split_last().expect("there is a base");
+        let is_damaged = |extent: &Extent| (conditions.is_damaged)(extent.table);
         let is_sound = |level: &&Range<usize>| {
             let extents = &state.extents[Range::clone(level)];
-            !extents.iter().any(|extent| (conditions.is_damaged)(extent.table))
+            extents.iter().all(|it| !is_damaged(it) && (conditions.bad_keys)(it).is_empty())
         };
         let joined_max = above.iter().take_while(is_sound).count();
-        let sum = |of: fn(&Extent) -> u64, extents: &[Extent]| extents.iter().map(of).sum::<u64>();
+        let blocked = conditions.blocked(state);
+        let is_open = |extent: &&Extent| !blocked.iter().any(|keys| keys.covers(&extent.clip));
+        let sum = |of: fn(&Extent) -> u64, extents: &[Extent]| {
+            extents.iter().filter(is_open).map(of).sum::<u64>()
+        };
         let (above_base, base) = state.extents.split_at(base.start);
         let share = |of| 100 * BASE_SHARE * sum(of, above_base) / sum(of, base).max(1);
         let count = (100 * joined_max / (above_max + 1)) as u64;
@@ -185,7 +197,13 @@ impl Pressure {
             reaches_base: true,
             joined_max,
         };
-        if joined_max == above.len() { pressure } else { pressure.without_base() }
+        // A step into the base learns of one bad block at a time, and a long run of them would leave no time for joins.
+        let must_join = !blocked.is_empty() && pressure.has_far_too_many();
+        if must_join || above_base.iter().any(is_damaged) {
+            pressure.without_base()
+        } else {
+            pressure
+        }
     }
 
     /// This pressure, adjusted for a shard whose levels cannot be merged into the base.
@@ -346,9 +364,9 @@ impl MergePlan {
         }
     }
 
-    /// Lets `group` merge again, since damage was removed.
-    pub(super) fn end_refusal(&mut self, group: GroupId) {
-        self.refused.remove(&group);
+    /// Ends a merge above the base that has met a bad block. The next one leaves that level out.
+    pub(crate) fn end_join(&mut self, group: GroupId) {
+        self.joins.remove(&group);
     }
 
     /// True if a step has met damage in this generation of `group`.
@@ -372,9 +390,13 @@ fn most_hidden(state: &ShardState, conditions: &MergeConditions<'_>) -> Option<(
     // For each extent of the base (`None`: keys outside of all extents): the first key that hides
     // older rows, and the sum of hidden bytes.
     let mut parts: BTreeMap<Option<usize>, (Bytes, u64)> = BTreeMap::new();
+    let blocked = conditions.blocked(state);
     for extent in &state.extents[..base.start] {
         let Some(hidden) = (conditions.hidden)(extent.table) else { continue };
         for (key, bytes) in hidden.within(&extent.clip) {
+            if blocked.iter().any(|keys| keys.encloses(key)) {
+                continue;
+            }
             let part = parts.entry(position_of(&state.extents, base, key));
             let (first, sum) = part.or_insert_with(|| (key.clone(), 0));
             if *key < *first {
@@ -464,6 +486,7 @@ mod tests {
         MergeConditions {
             generation: &|_| 0,
             is_damaged,
+            bad_keys: &|_| Vec::new(),
             is_shared: &|_, _| false,
             scarce,
             hidden: &|_| None,

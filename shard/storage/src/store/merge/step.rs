@@ -5,6 +5,8 @@
 //! level, and where possible ends at the end of one, so that tables neither keep splitting nor
 //! shrink. In the other levels the region is cut out of the extents' clips.
 //!
+//! A region ends before the keys of a bad block, and a later one begins behind them.
+//!
 //! What is absent: the choice of the levels (`plan`).
 
 use std::sync::Arc;
@@ -144,20 +146,21 @@ fn overlaps(level: &[Extent], clip: &KeyRange) -> bool {
     level.get(ended).is_some_and(|extent| extent.clip.clip(clip).is_some())
 }
 
-/// The key at which a step begins: the start of the first extent of the oldest level that has newer
-/// rows above it. The search begins at `from` and wraps around.
-fn first_key(levels: &[Vec<Extent>], from: &Bytes) -> Option<Bytes> {
+/// The keys that a step may cover: from the start of the first extent of the oldest level that has newer rows above it,
+/// and between two of the `blocked` ranges. The search begins at `from` and wraps around.
+fn first_region(levels: &[Vec<Extent>], from: &Bytes, blocked: &[KeyRange]) -> Option<KeyRange> {
     let (oldest, newer) = levels.split_last()?;
+    let open = KeyRange::gaps_between(blocked.iter());
     let first_from = |from: &Bytes| {
-        let starts = newer.iter().flatten().filter_map(|extent| {
-            let is_behind = extent.clip.end.as_ref().is_none_or(|end| end > from);
-            is_behind.then(|| (&extent.clip.start).max(from).clone())
-        });
-        starts.min()
+        open.iter().find_map(|gap| {
+            let rest = gap.clip(&KeyRange::new(from.clone(), None))?;
+            let parts = newer.iter().flatten().filter_map(|extent| extent.clip.clip(&rest));
+            Some((parts.map(|part| part.start).min()?, gap))
+        })
     };
-    let first = first_from(from).or_else(|| first_from(&Bytes::new()))?;
+    let (first, gap) = first_from(from).or_else(|| first_from(&Bytes::new()))?;
     let around = oldest.iter().find(|extent| extent.clip.encloses(&first));
-    Some(around.map_or(first, |extent| extent.clip.start.clone()))
+    gap.clip(&KeyRange::new(around.map_or(first, |extent| extent.clip.start.clone()), None))
 }
 
 impl<'a> Step<'a> {
@@ -177,7 +180,8 @@ impl<'a> Step<'a> {
             true => {
                 levels[0].iter().map(|it| &it.clip).find(|clip| clip.start == merge.from).cloned()
             }
-            false => first_key(levels, &merge.from).map(|start| KeyRange { start, end: None }),
+            false if merge.into_base => first_region(levels, &merge.from, &rows.bad_keys()),
+            false => first_region(levels, &merge.from, &[]),
         };
         let Some(region) = region else { return Ok(None) };
         let mut step = Step {
@@ -200,11 +204,6 @@ impl<'a> Step<'a> {
             // Verify rows before the transaction begins, so that their damage does not count as a failure of the file.
             false => step.scan().peek().map(drop),
         });
-        if let Err(error @ StoreError::Corrupt { .. }) = &prepared
-            && let Some(file) = step.record.file_of(error)
-        {
-            redb.files.folder.mark_damaged(file);
-        }
         match prepared {
             // A failure to write says nothing about the shard's rows.
             Err(error @ StoreError::File { .. }) if step.record.file_of(&error).is_none() => {
@@ -385,9 +384,14 @@ impl<'a> Step<'a> {
             (None, None) => {}
             (Some(clip), None) | (None, Some(clip)) => rest.push(of(clip, left(None))),
             (Some(before), Some(behind)) => {
-                let first = self.rows.totals_in(position, &before)?;
+                let first = self.rows.totals_at_most(position, &before)?;
+                let last = match first.checksum {
+                    Some(_) => left(Some(&first)),
+                    // Subtracting an estimate could leave too few rows.
+                    None => Some(self.rows.totals_at_most(position, &behind)?),
+                };
                 rest.push(of(before, extent.totals.and(Some(first))));
-                rest.push(of(behind, left(Some(&first))));
+                rest.push(of(behind, last));
             }
         }
         Ok(())

@@ -163,7 +163,7 @@ impl PinnedRows {
         since: u64,
         bytes_max: usize,
     ) -> Result<PinnedChunk, StoreError> {
-        let mut cursor = self.cursor_behind(after)?;
+        let mut cursor = self.cursor_behind(after, true)?;
         let (mut out, mut stored, mut last) = (Vec::new(), Vec::new(), None);
         let mut older = RowsCheck::default();
         while let Some((key, found)) = cursor.next()? {
@@ -189,13 +189,23 @@ impl PinnedRows {
         Ok(PinnedChunk { rows: out.into(), older, digest, last: None })
     }
 
-    fn cursor_behind(&self, after: Option<&[u8]>) -> Result<TransferCursor, StoreError> {
+    fn cursor_behind(
+        &self,
+        after: Option<&[u8]>,
+        uses_cache: bool,
+    ) -> Result<TransferCursor, StoreError> {
         let key = after.map(pages::key_of);
         let start = after.map(pages::position).map_or_else(Bytes::new, KeyRange::successor);
         let range = KeyRange::new(start.max(self.range.start.clone()), self.range.end.clone());
         let range = (range, self.allows_pages);
+        let metrics = self.shard.store.metrics();
         let redb = match &self.snapshot {
-            Some(snapshot) => snapshot.shard(self.shard.group, self.shard.store.metrics())?,
+            Some(snapshot) => {
+                snapshot.shard(self.shard.group, metrics)?.map(|rows| match uses_cache {
+                    true => rows,
+                    false => Arc::new(snapshot.rows_of(&rows.state, metrics).past_cache()),
+                })
+            }
             None => None,
         };
         let mut cursor = TransferCursor::new(self.memtables.clone(), redb, range, self.now_ms);
@@ -245,7 +255,7 @@ impl PinnedRows {
             return Ok(None);
         }
         let key = after.map(pages::key_of);
-        let mut cursor = self.cursor_behind(key)?;
+        let mut cursor = self.cursor_behind(key, false)?;
         let is_living =
             |head: &Row| !head.is_expired(self.now_ms) || planted(Mutation::SumPagesOfExpiredHead);
         if let Some(key) = key.filter(|key| self.range.contains(key))

@@ -68,9 +68,9 @@ pub struct Page {
 /// A shard at one moment. Clones share the same memtables and snapshot.
 #[derive(Clone)]
 pub struct View {
-    shard: Arc<ShardShared>,
+    pub(in crate::store) shard: Arc<ShardShared>,
     stack: Arc<Stack>,
-    snapshot: Arc<ReadSnapshot>,
+    pub(in crate::store) snapshot: Arc<ReadSnapshot>,
     /// Rows that are expired at this time are hidden.
     now_ms: u64,
     /// For a fixed view, the pin of the active memtable. `None`: reads of many rows pin it when
@@ -373,6 +373,23 @@ impl View {
         page
     }
 
+    /// As [`View::page`] in key order, but skips the keys of known bad blocks. For work that may leave rows out.
+    #[doc(hidden)]
+    pub fn page_around_damage(
+        &self,
+        range: &KeyRange,
+        options: PageOptions,
+    ) -> Result<Page, StoreError> {
+        let Some(bad) = self.bad_keys().iter().find_map(|keys| keys.clip(range)) else {
+            return self.page(range, options);
+        };
+        // The skipped rows may have expired.
+        self.met.iter().for_each(|met| met.note(0, [0]));
+        let page = self.page(&KeyRange::new(range.start.clone(), Some(bad.start)), options)?;
+        let next = page.more.map(|more| more.start).or(bad.end);
+        Ok(Page { more: next.and_then(|start| range.clip(&KeyRange::new(start, None))), ..page })
+    }
+
     fn walk_page(&self, range: KeyRange, options: PageOptions) -> Result<Page, StoreError> {
         let PageOptions { rows_max, bytes_max, reverse, keys_only } = options;
         let mut page = Page::default();
@@ -489,7 +506,9 @@ impl View {
 
     /// The pinned memtables and the rows in redb that a scan reads. The active memtable comes
     /// first: its version is that of the scan.
-    fn sources(&self) -> Result<(Vec<PinnedMemtable>, Option<Arc<ShardRows>>), StoreError> {
+    pub(in crate::store) fn sources(
+        &self,
+    ) -> Result<(Vec<PinnedMemtable>, Option<Arc<ShardRows>>), StoreError> {
         let (pinned, redb_visible) = self.pinned();
         let redb = match redb_visible {
             true => self.snapshot.shard(self.shard.group, self.shard.store.metrics())?,

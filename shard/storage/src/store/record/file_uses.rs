@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::sharing::TableUsers;
 use super::{Extent, ShardState};
 use crate::GroupId;
+use crate::range::KeyRange;
 use crate::store::table::TableId;
 use crate::store::table::file::layout::Seal;
 
@@ -80,6 +81,12 @@ impl FileUses {
     /// True if a clip of another record overlaps `extent` of `group`.
     pub(crate) fn is_shared(&self, group: GroupId, extent: &Extent) -> bool {
         self.files.get(&extent.table).is_some_and(|users| users.overlap(group, &extent.clip))
+    }
+
+    /// True if a clip of any record overlaps `keys` in `file`.
+    pub(crate) fn overlaps(&self, file: TableId, keys: &KeyRange) -> bool {
+        // No record has this number, so none is left out.
+        self.files.get(&file).is_some_and(|users| users.overlap(GroupId(u64::MAX), keys))
     }
 
     /// The files of which less than `percent` lies within clips, the emptiest first.

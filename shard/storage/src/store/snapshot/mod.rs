@@ -146,6 +146,17 @@ impl ReadSnapshot {
         Arc::new(self.with(self.shards.get(&group).cloned()))
     }
 
+    /// This snapshot with `state` as its only record.
+    pub(crate) fn with_record(&self, state: Arc<ShardState>) -> Arc<ReadSnapshot> {
+        Arc::new(self.with([ShardEntry::new(&self.folder, state)]))
+    }
+
+    /// The description of a known bad block that hides keys of `group`. Does not read the disk.
+    pub(crate) fn bad_block(&self, group: GroupId) -> Option<String> {
+        let mut extents = self.state(group)?.extents.iter();
+        extents.find_map(|it| self.folder.failed_reads.first_in(it.table, &it.clip))
+    }
+
     /// As [`ReadSnapshot::rows_of`], but without what is known about damage, so that only the rows decide whether they are intact.
     pub(crate) fn unbiased_rows(
         &self,

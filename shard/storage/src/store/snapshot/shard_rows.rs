@@ -50,6 +50,7 @@ pub(crate) struct ShardRows {
     /// file's opening.
     health: (Arc<Health>, u64, u64),
     metrics: StoreMetrics,
+    uses_cache: bool,
 }
 
 impl ShardRows {
@@ -74,6 +75,7 @@ impl ShardRows {
             known: known.clone(),
             health,
             metrics,
+            uses_cache: true,
         }
     }
 
@@ -145,26 +147,50 @@ impl ShardRows {
         self.read_file(position, |file| file.summary()).transpose()
     }
 
-    /// Reads all blocks of files that lie within clips.
+    /// Reads all blocks of files that lie within clips, also behind a bad one. Other errors go before those of bad blocks.
     pub(crate) fn check_files(&self) -> Result<(), StoreError> {
-        (0..self.files.len())
-            .filter_map(|position| {
-                self.read_file(position, |file| file.check(&self.state.extents[position].clip))
-            })
-            .collect()
+        let errors = self.state.extents.iter().enumerate().filter_map(|(position, extent)| {
+            self.read_file(position, |file| file.check(&extent.clip))?.err()
+        });
+        errors.min_by_key(StoreError::is_bad_block).map_or(Ok(()), Err)
     }
 
-    /// The keys of the bad blocks at `key` in all levels, each within its clip.
-    pub(crate) fn bad_blocks_at(&self, key: &[u8]) -> Result<Vec<KeyRange>, StoreError> {
-        let mut blocks = Vec::new();
-        for position in
-            self.levels.iter().filter_map(|level| position_of(&self.state.extents, level, key))
-        {
-            let block =
-                self.read_file(position, |file| file.bad_block_at(key)).transpose()?.flatten();
-            blocks.extend(block.and_then(|keys| keys.clip(&self.state.extents[position].clip)));
+    pub(crate) fn file(&self, position: usize) -> Option<&TableFile> {
+        self.files[position].as_deref()
+    }
+
+    /// The keys that known bad blocks hide in any level, as disjoint ranges in key order.
+    pub(crate) fn bad_keys(&self) -> Vec<KeyRange> {
+        let files = self.files.iter().zip(&self.state.extents);
+        let keys = files.filter_map(|(file, extent)| Some(file.as_ref()?.bad_keys(&extent.clip)));
+        KeyRange::joined(&Vec::from_iter(keys.flatten()))
+    }
+
+    /// Makes scans read files from the disk, even where they are cached.
+    pub(crate) fn past_cache(self) -> ShardRows {
+        ShardRows { uses_cache: false, ..self }
+    }
+
+    /// As [`ShardRows::totals_in`] for a file. If a bound lies in a bad block, the totals have no sum, and count all of
+    /// that block: an extent is dropped when no rows seem to be left, so an estimate must never be too low.
+    pub(crate) fn totals_at_most(
+        &self,
+        position: usize,
+        part: &KeyRange,
+    ) -> Result<Totals, StoreError> {
+        let (file, extent) = (self.file(position), &self.state.extents[position]);
+        match (self.totals_in(position, part), file.zip(extent.totals)) {
+            (Err(StoreError::Corrupt { .. }), Some((file, whole))) => {
+                let mut wider = file.bad_keys(&KeyRange::whole());
+                wider.retain(|keys| keys.clip(part).is_some());
+                wider.push(part.clone());
+                let most = file.totals_in(&KeyRange::joined(&wider)[0]).unwrap_or(whole);
+                let rows =
+                    if planted(Mutation::EstimateNoRows) { 0 } else { most.rows.min(whole.rows) };
+                Ok(Totals { rows, bytes: most.bytes.min(whole.bytes), checksum: None })
+            }
+            (totals, _) => totals,
         }
-        Ok(blocks)
     }
 
     /// Totals of the entries of an extent in `range`. A table in redb is scanned for them, without verifying it.
@@ -192,9 +218,7 @@ impl ShardRows {
         let hash = if self.state.has_levels() { bloom::hash(key) } else { 0 };
         for level in levels {
             let Some(position) = position_of(&self.state.extents, level, key) else { continue };
-            let read = match self
-                .read_file(position, |file| file.get(key, hash).map_err(|it| it.at(key)))
-            {
+            let read = match self.read_file(position, |file| file.get(key, hash)) {
                 Some(Ok(None)) => continue,
                 Some(Ok(Some(entry))) => self.decode(position, key, entry.stored()),
                 Some(Err(_)) if planted(Mutation::ReadBelowBadBlock) => continue,
@@ -352,7 +376,8 @@ impl ShardRows {
         reverse: bool,
     ) -> Result<Walk, StoreError> {
         if let Some(rows) = self.read_file(position, |file| {
-            file.walk(clip.clone(), reverse).map_err(|it| it.at(&clip.start))
+            let rows = file.walk(clip.clone(), reverse)?;
+            Ok(if self.uses_cache { rows } else { rows.past_cache() })
         }) {
             return Ok(Walk::File { rows: rows?, group: self.state.group });
         }

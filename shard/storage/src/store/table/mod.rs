@@ -114,10 +114,9 @@ impl Iterator for Walk {
                 let entry = entry.map_err(|error| StoreError::database("walk over rows", error));
                 Some(entry.map(|entry| Entry::Redb(Box::new(entry))))
             }
-            Walk::File { rows, group } => rows
-                .next()
-                .map_err(|error| rows.file.failed(*group, error.at(rows.failed_key())))
-                .transpose(),
+            Walk::File { rows, group } => {
+                rows.next().map_err(|error| rows.file.failed(*group, error)).transpose()
+            }
         }
     }
 }

@@ -1,52 +1,98 @@
-//! The keys at which reads have met damage in table files. Nothing of this is stored.
+//! The blocks of table files whose last read has failed. Nothing of this is stored.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::GroupId;
+use super::layout::Address;
+use crate::range::KeyRange;
 use crate::store::table::TableId;
 
-/// The keys that are kept for one file of a shard. A further bad block is noted when it is met after these are gone.
-const KEYS_MAX: usize = 64;
+/// For so many ticks of the prober after a block is forgotten, a report of damage may still be about that block.
+const REMEMBERED_TICKS: u32 = 10;
 
-/// For each shard and file, keys that lie in bad blocks.
+/// A file, and the offset of a block in it.
+pub(crate) type BlockId = (TableId, u64);
+
+/// A block that cannot be read, or fails its checksum.
+#[derive(Clone, Debug)]
+pub(crate) struct BadBlock {
+    pub(super) address: Address,
+    /// The keys that are reached through the block; `None` if no read needs it, so that a rewrite of the file mends it.
+    pub(crate) keys: Option<KeyRange>,
+    pub(crate) what: String,
+    /// A probe has failed too. Reads then leave the disk to the probes, because a bad sector can take seconds.
+    pub(super) is_confirmed: bool,
+}
+
+/// The bad blocks of a store. Without any, each question costs one atomic load.
 #[derive(Default)]
-pub(crate) struct FailedReads(Mutex<BTreeMap<(GroupId, TableId), Vec<Bytes>>>);
+pub(crate) struct FailedReads {
+    blocks: Mutex<BTreeMap<BlockId, BadBlock>>,
+    is_any: AtomicBool,
+    remembered_ticks: AtomicU32,
+}
 
 impl FailedReads {
-    pub(super) fn note(&self, group: GroupId, file: TableId, key: &[u8]) {
-        let mut all = self.0.lock();
-        let keys = all.entry((group, file)).or_default();
-        if keys.len() < KEYS_MAX && !keys.iter().any(|known| known[..] == *key) {
-            keys.push(Bytes::copy_from_slice(key));
+    pub(crate) fn is_any(&self) -> bool {
+        self.is_any.load(SeqCst)
+    }
+
+    pub(super) fn get(&self, id: BlockId) -> Option<BadBlock> {
+        self.is_any().then(|| self.blocks.lock().get(&id).cloned())?
+    }
+
+    pub(super) fn note(&self, file: TableId, block: BadBlock) {
+        let mut blocks = self.blocks.lock();
+        blocks.insert((file, block.address.offset), block);
+        self.is_any.store(true, SeqCst);
+    }
+
+    pub(crate) fn forget(&self, id: BlockId) {
+        let mut blocks = self.blocks.lock();
+        self.remembered_ticks.store(REMEMBERED_TICKS, SeqCst);
+        blocks.remove(&id);
+        self.is_any.store(!blocks.is_empty(), SeqCst);
+    }
+
+    /// True if a block was forgotten within the last seconds.
+    pub(crate) fn has_just_forgotten(&self) -> bool {
+        self.remembered_ticks.load(SeqCst) > 0
+    }
+
+    pub(crate) fn tick(&self) {
+        let _ = self.remembered_ticks.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1));
+    }
+
+    /// True if `file` has any bad block.
+    pub(crate) fn is_in(&self, file: TableId) -> bool {
+        self.is_any() && self.blocks.lock().range((file, 0)..=(file, u64::MAX)).next().is_some()
+    }
+
+    /// The description of some block that hides keys of `clip` in `file`.
+    pub(crate) fn first_in(&self, file: TableId, clip: &KeyRange) -> Option<String> {
+        let blocks = self.blocks.lock();
+        let mut own = blocks.range((file, 0)..=(file, u64::MAX)).map(|(_, block)| block);
+        let hides = |block: &&BadBlock| block.keys.iter().any(|keys| keys.clip(clip).is_some());
+        own.find(hides).map(|block| block.what.clone())
+    }
+
+    /// The disjoint parts of `clip` that bad blocks hide in `file`, in key order.
+    pub(crate) fn keys_in(&self, file: TableId, clip: &KeyRange) -> Vec<KeyRange> {
+        if !self.is_any() {
+            return Vec::new();
         }
+        let blocks = self.blocks.lock();
+        let own = blocks.range((file, 0)..=(file, u64::MAX));
+        KeyRange::joined(&Vec::from_iter(own.filter_map(|(_, it)| it.keys.as_ref()?.clip(clip))))
     }
 
-    /// For each shard, one of its keys that `is_in_use`.
-    pub(crate) fn in_use(
-        &self,
-        is_in_use: impl Fn(GroupId, TableId, &[u8]) -> bool,
-    ) -> BTreeMap<GroupId, Bytes> {
-        let all = self.0.lock();
-        let found = all.iter().filter_map(|(&(group, file), keys)| {
-            Some((group, keys.iter().find(|key| is_in_use(group, file, key))?.clone()))
-        });
-        found.collect()
-    }
-
-    /// Forgets the keys that are no longer in use, and returns the shards and files that have none left.
-    pub(crate) fn forget_unused(
-        &self,
-        is_in_use: impl Fn(GroupId, TableId, &[u8]) -> bool,
-    ) -> Vec<(GroupId, TableId)> {
-        let mut mended = Vec::new();
-        self.0.lock().retain(|&(group, file), keys| {
-            keys.retain(|key| is_in_use(group, file, key));
-            mended.extend(keys.is_empty().then_some((group, file)));
-            !keys.is_empty()
-        });
-        mended
+    /// The block that follows `last`, or else the first.
+    pub(crate) fn next_after(&self, last: BlockId) -> Option<(BlockId, BadBlock)> {
+        let blocks = self.blocks.lock();
+        let mut round = blocks.range((Excluded(last), Unbounded)).chain(blocks.iter());
+        round.next().map(|(id, block)| (*id, block.clone()))
     }
 }

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 
 use super::cache::BlockCache;
+use super::damage::unopened;
 use super::descriptor::Descriptor;
 use super::failed_reads::FailedReads;
 use super::layout::Seal;
@@ -56,7 +57,6 @@ pub(crate) struct TableFolder {
 struct Files {
     held: BTreeMap<TableId, Weak<TableFile>>,
     unused: BTreeSet<TableId>,
-    damaged: BTreeSet<TableId>,
     /// The id at which the next check for lost files begins.
     watched: u64,
 }
@@ -122,6 +122,15 @@ impl TableFolder {
         }
     }
 
+    /// Gives a missing or cut file its length, so that the lost part fails its checksums.
+    pub(crate) fn pad(&self, id: TableId, seal: Seal) -> Result<(), StoreError> {
+        let file = match self.is_gone(id) {
+            true => self.create(id),
+            false => self.writable_fs().and_then(|fs| fs.open(&self.path_of(id))),
+        };
+        file.and_then(|file| file.set_len(seal.file_bytes)).map_err(|it| self.file_error(id, it))
+    }
+
     /// All files, held or not.
     pub(crate) fn ids(&self) -> BTreeSet<TableId> {
         let files = self.files.lock();
@@ -159,19 +168,6 @@ impl TableFolder {
         self.files.lock().held.get(&id)?.upgrade()
     }
 
-    pub(crate) fn mark_damaged(&self, id: TableId) {
-        self.files.lock().damaged.insert(id);
-    }
-
-    pub(crate) fn forget_damage(&self, id: TableId) {
-        self.files.lock().damaged.remove(&id);
-    }
-
-    /// True once a merge has met damage in the file.
-    pub(crate) fn is_damaged(&self, id: TableId) -> bool {
-        self.files.lock().damaged.contains(&id)
-    }
-
     /// Holds a file that was just written.
     pub(super) fn add(self: &Arc<Self>, id: TableId, seal: Seal) -> Arc<TableFile> {
         self.has_unsynced_names.store(true, SeqCst);
@@ -183,7 +179,6 @@ impl TableFolder {
         // A reopened catalogue may have taken a new hold since the last one ended.
         if files.held.get(&id).is_some_and(|file| file.strong_count() == 0) {
             files.held.remove(&id);
-            files.damaged.remove(&id);
             files.unused.insert(id);
         }
     }
@@ -281,9 +276,14 @@ impl TableFolder {
         if let Some(open) = file.descriptor.get() {
             return Ok(open);
         }
-        let open = self.fs()?.open_to_read(&self.path_of(file.id))?;
-        open.disable_read_ahead();
+        let open = self.open_anew(file.id).map_err(unopened)?;
         file.descriptor.keep(&open, self.open_max());
+        Ok(open)
+    }
+
+    pub(super) fn open_anew(&self, id: TableId) -> io::Result<Arc<dyn File>> {
+        let open = self.fs()?.open_to_read(&self.path_of(id))?;
+        open.disable_read_ahead();
         Ok(open)
     }
 

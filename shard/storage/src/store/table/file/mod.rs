@@ -9,7 +9,7 @@
 //! this record, and no file has to be verified as a whole.
 //!
 //! * `block`, `layout`: the bytes, which `docs/internals/formats/table-file.md` describes.
-//! * `writer`, `reader`: one file. `lone` opens them to the fuzzer.
+//! * `writer`, `reader`: one file, and `damage` what happens if a read of it fails. `lone` opens them to the fuzzer.
 //! * `folder`: all files of a store, who holds them, and their removal. `failed_reads`: where they are damaged.
 //! * `cache`, `descriptor`: the blocks that stay in memory, and the files that stay open.
 //!
@@ -17,8 +17,9 @@
 
 pub(crate) mod block;
 mod cache;
+mod damage;
 mod descriptor;
-mod failed_reads;
+pub(crate) mod failed_reads;
 pub(crate) mod folder;
 pub(crate) mod layout;
 pub(crate) mod lone;

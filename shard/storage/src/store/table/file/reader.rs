@@ -2,11 +2,9 @@
 //!
 //! A block that cannot be read fails every request for a key that it may have, and no other.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
-
-use bytes::Bytes;
 
 use super::block::Block;
 use super::descriptor::Descriptor;
@@ -14,9 +12,8 @@ use super::folder::TableFolder;
 use super::layout::{Address, Child, FOOTER_BYTES, Footer, Seal, decode_summary};
 use super::read_ahead::ReadAhead;
 use crate::GroupId;
-use crate::fs::read_exact_at;
 use crate::range::KeyRange;
-use crate::store::error::{FailedRead, StoreError};
+use crate::store::error::StoreError;
 use crate::store::table::summary::Summary;
 use crate::store::table::totals::Totals;
 use crate::store::table::{Entry, TableId, bloom};
@@ -31,50 +28,26 @@ const COMPRESSION_MAX: u64 = 255;
 /// Why a part of a table file could not be read.
 #[derive(Debug)]
 pub(crate) enum ReadError {
-    /// The file is not what was written.
+    /// The file is not what was written, or the disk cannot read it.
     Damage(String),
-    /// As `Damage`, which hides the entry under this key, if there is one.
-    Loss(String, Bytes),
-    /// The operating system failed, which says nothing about the content.
+    /// The process lacks descriptors, memory or permissions, which says nothing about the content.
     Io(io::Error),
     /// The store is closed.
     Closed,
 }
 
-impl ReadError {
-    /// Records that damage has kept a reader from `key`.
-    pub(crate) fn at(self, key: &[u8]) -> ReadError {
-        let ReadError::Damage(what) = self else { return self };
-        ReadError::Loss(what, Bytes::copy_from_slice(key))
-    }
-}
-
-impl From<io::Error> for ReadError {
-    fn from(error: io::Error) -> ReadError {
-        match error.kind() {
-            ErrorKind::NotFound => damage("the file is missing"),
-            ErrorKind::UnexpectedEof => damage("the file is shorter than its record says"),
-            _ => ReadError::Io(error),
-        }
-    }
-}
-
-fn damage(what: &str) -> ReadError {
-    ReadError::Damage(what.to_owned())
-}
-
 fn malformed() -> ReadError {
-    damage("a block is malformed")
+    ReadError::Damage("a block is malformed".to_owned())
 }
 
 /// A complete table file. It stays on the disk at least as long as this value lives.
 pub(crate) struct TableFile {
-    folder: Arc<TableFolder>,
+    pub(super) folder: Arc<TableFolder>,
     pub(crate) id: TableId,
     pub(crate) seal: Seal,
     pub(super) descriptor: Descriptor,
     /// Footer and root stay in memory from their first use: about 200 bytes for each MiB of rows.
-    top: OnceLock<(Footer, Arc<Block>)>,
+    pub(super) top: OnceLock<(Footer, Arc<Block>)>,
     summary: OnceLock<Summary>,
 }
 
@@ -122,6 +95,7 @@ impl TableFile {
             reverse,
             path,
             blocks: 0,
+            uses_cache: true,
             ahead: ReadAhead::default(),
         })
     }
@@ -156,60 +130,8 @@ impl TableFile {
         if let Some(summary) = self.summary.get() {
             return Ok(summary);
         }
-        let summary = decode_summary(&self.read(self.footer()?.summary)?).ok_or_else(malformed)?;
+        let summary = decode_summary(&self.read(self.top()?.0.summary)?).ok_or_else(malformed)?;
         Ok(self.summary.get_or_init(|| summary))
-    }
-
-    /// Reads every block for `clip` past the cache, which verifies it.
-    pub(crate) fn check(&self, clip: &KeyRange) -> Result<(), ReadError> {
-        let footer = self.footer().map_err(|error| error.at(&clip.start))?;
-        self.check_block(footer.root, 1, clip)?;
-        self.read(footer.summary).map(drop)
-    }
-
-    fn check_block(
-        &self,
-        address: Address,
-        depth: usize,
-        keys: &KeyRange,
-    ) -> Result<(), ReadError> {
-        let block = self.read(address).map_err(|error| error.at(&keys.start))?;
-        let block = Block::parse(block).ok_or_else(malformed)?;
-        let separator = |at| Bytes::copy_from_slice(block.key(at));
-        let mut ahead = ReadAhead::default();
-        for at in block.span(keys, true).filter(|_| depth < DEPTH) {
-            let own =
-                KeyRange::new(separator(at), (at + 1 < block.len()).then(|| separator(at + 1)));
-            let child = child_at(&block, at)?;
-            if depth + 1 == DEPTH {
-                self.prefetch(ahead.window(child.address, false));
-            }
-            self.check_block(child.address, depth + 1, &own.clip(keys).ok_or_else(malformed)?)?;
-            child.filter.map(|filter| self.read(filter)).transpose()?;
-        }
-        Ok(())
-    }
-
-    /// The keys of the bad block or index on the way to `key`, if there is one. Reads past the cache.
-    pub(crate) fn bad_block_at(&self, key: &[u8]) -> Result<Option<KeyRange>, ReadError> {
-        let mut keys = KeyRange::whole();
-        let mut descend = || -> Result<(), ReadError> {
-            let mut address = self.footer()?.root;
-            for _ in 1..DEPTH {
-                let index = Block::parse(self.read(address)?).ok_or_else(malformed)?;
-                let at = index.floor(key).ok_or_else(malformed)?;
-                keys.start = Bytes::copy_from_slice(index.key(at));
-                if at + 1 < index.len() {
-                    keys.end = Some(Bytes::copy_from_slice(index.key(at + 1)));
-                }
-                address = child_at(&index, at)?.address;
-            }
-            self.read(address).map(drop)
-        };
-        match descend() {
-            Err(ReadError::Damage(_)) => Ok(Some(keys)),
-            read => read.map(|()| None),
-        }
     }
 
     /// Counts a failure of a reader of `group`, and returns the error that names shard and file.
@@ -219,16 +141,12 @@ impl TableFile {
                 self.folder.corruptions_total.inc();
                 StoreError::Corrupt { group, table: self.id.name(), what }
             }
-            ReadError::Loss(what, key) => {
-                self.folder.failed_reads.note(group, self.id, &key);
-                self.failed(group, ReadError::Damage(what))
-            }
             ReadError::Io(error) => self.folder.file_error(self.id, error),
             ReadError::Closed => StoreError::Reopened,
         }
     }
 
-    fn top(&self) -> Result<&(Footer, Arc<Block>), ReadError> {
+    pub(super) fn top(&self) -> Result<&(Footer, Arc<Block>), ReadError> {
         if let Some(top) = self.top.get() {
             return Ok(top);
         }
@@ -237,15 +155,18 @@ impl TableFile {
         Ok(self.top.get_or_init(|| (footer, Arc::new(root))))
     }
 
-    fn footer(&self) -> Result<Footer, ReadError> {
-        let offset = self.seal.file_bytes.saturating_sub(FOOTER_BYTES as u64);
-        let bytes = self.read_bytes(offset, FOOTER_BYTES)?;
-        let footer = Footer::decode(&bytes).filter(|_| has_checksum(&bytes, self.seal.checksum));
-        footer.ok_or_else(|| damage("the footer is damaged, or the file is from another directory"))
+    pub(super) fn footer(&self) -> Result<Footer, ReadError> {
+        Footer::decode(&self.fetch(self.footer_address())?).ok_or_else(malformed)
+    }
+
+    pub(super) fn footer_address(&self) -> Address {
+        let (bytes, Seal { file_bytes, checksum, .. }) = (FOOTER_BYTES as u32, self.seal);
+        let offset = file_bytes.saturating_sub(bytes.into());
+        Address { offset, stored_bytes: bytes, plain_bytes: bytes, checksum }
     }
 
     /// A block from the cache or from the disk. `keeps`: add it to the cache.
-    fn block(
+    pub(super) fn block(
         &self,
         address: Address,
         parse: fn(Vec<u8>) -> Option<Block>,
@@ -264,20 +185,18 @@ impl TableFile {
         Ok(block)
     }
 
+    /// Refuses an address that would take more memory than the file can fill.
+    pub(super) fn check_address(&self, address: Address) -> Result<(), ReadError> {
+        let Address { offset, stored_bytes, plain_bytes, .. } = address;
+        let fits = offset.saturating_add(stored_bytes.into()) <= self.seal.file_bytes
+            && u64::from(plain_bytes) <= u64::from(stored_bytes) * COMPRESSION_MAX;
+        fits.then_some(()).ok_or_else(malformed)
+    }
+
     /// The verified and decompressed bytes of a block.
     fn read(&self, address: Address) -> Result<Vec<u8>, ReadError> {
-        let Address { offset, stored_bytes, plain_bytes, checksum } = address;
-        if offset.saturating_add(stored_bytes.into()) > self.seal.file_bytes
-            || u64::from(plain_bytes) > u64::from(stored_bytes) * COMPRESSION_MAX
-        {
-            return Err(malformed());
-        }
-        let stored = self.read_bytes(offset, stored_bytes as usize)?;
-        if !has_checksum(&stored, checksum) {
-            return Err(ReadError::Damage(format!(
-                "the block at byte {offset} fails its checksum"
-            )));
-        }
+        self.check_address(address)?;
+        let (stored, Address { stored_bytes, plain_bytes, .. }) = (self.fetch(address)?, address);
         if stored_bytes == plain_bytes {
             return Ok(stored);
         }
@@ -286,20 +205,12 @@ impl TableFile {
     }
 
     /// Only a hint: the read that follows reports a file that cannot be opened.
-    fn prefetch(&self, window: Option<Range<u64>>) {
+    pub(super) fn prefetch(&self, window: Option<Range<u64>>) {
         if let Some(window) = window
             && let Ok(file) = self.folder.open(self)
         {
             file.prefetch(window.start, window.end - window.start);
         }
-    }
-
-    fn read_bytes(&self, offset: u64, len: usize) -> Result<Vec<u8>, ReadError> {
-        let mut bytes = vec![0; len];
-        read_exact_at(&*self.folder.open(self)?, &mut bytes, offset)
-            .map_err(|error| io::Error::new(error.kind(), FailedRead(error)))?;
-        self.folder.metrics.read_bytes_total.inc_by(len as u64);
-        Ok(bytes)
     }
 }
 
@@ -311,16 +222,11 @@ impl Drop for TableFile {
     }
 }
 
-/// A fuzzer cannot guess checksums, and would never reach the decoders behind them.
-fn has_checksum(bytes: &[u8], checksum: u32) -> bool {
-    crc32c::crc32c(bytes) == checksum || cfg!(fuzzing)
-}
-
-fn child_at(index: &Block, at: usize) -> Result<Child, ReadError> {
+pub(super) fn child_at(index: &Block, at: usize) -> Result<Child, ReadError> {
     Child::decode(index.value(at)).ok_or_else(malformed)
 }
 
-fn child_for(index: &Block, key: &[u8]) -> Result<Child, ReadError> {
+pub(super) fn child_for(index: &Block, key: &[u8]) -> Result<Child, ReadError> {
     child_at(index, index.floor(key).ok_or_else(malformed)?)
 }
 
@@ -332,17 +238,18 @@ pub(crate) struct FileWalk {
     /// The blocks from the root to the current one, each with the entries that are left.
     path: Vec<(Arc<Block>, Range<usize>)>,
     blocks: usize,
+    uses_cache: bool,
     ahead: ReadAhead,
 }
 
 impl FileWalk {
-    /// A key of the scan's range in the block at which it has failed.
-    pub(crate) fn failed_key(&self) -> &[u8] {
-        let separator = self.path.last().and_then(|(index, left)| {
-            let at = if self.reverse { left.clone().next_back() } else { left.clone().next() };
-            at.map(|at| index.key(at))
-        });
-        separator.unwrap_or_default().max(&self.range.start[..])
+    /// Makes the scan read from the disk also what is in memory, so that it finds damage before a restart would.
+    pub(crate) fn past_cache(self) -> FileWalk {
+        if let Err(ReadError::Damage(_)) = self.file.footer().and_then(|it| self.file.read(it.root))
+        {
+            self.file.folder.corruptions_total.inc();
+        }
+        FileWalk { uses_cache: false, ..self }
     }
 
     /// The next entry. After an error the scan stays before the block that failed.
@@ -365,7 +272,10 @@ impl FileWalk {
             if !keeps && depth + 1 == DEPTH {
                 self.file.prefetch(self.ahead.window(address, self.reverse));
             }
-            let child = self.file.block(address, Block::parse, keeps)?;
+            let child = match self.uses_cache {
+                true => self.file.block(address, Block::parse, keeps)?,
+                false => Arc::new(Block::parse(self.file.read(address)?).ok_or_else(malformed)?),
+            };
             *left = rest;
             self.blocks += 1;
             let span = child.span(&self.range, depth + 1 < DEPTH);

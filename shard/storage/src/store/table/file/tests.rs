@@ -89,10 +89,7 @@ fn every_flipped_byte_and_every_cut_is_found_and_gives_no_wrong_row() {
             fs.put(&path, content);
             let file = folder(&fs).hold(id, seal);
             assert!(
-                matches!(
-                    file.check(&KeyRange::whole()),
-                    Err(ReadError::Damage(_) | ReadError::Loss(..))
-                ),
+                matches!(file.check(&KeyRange::whole()), Err(ReadError::Damage(_))),
                 "byte {at}"
             );
             for (key, value) in &rows {

@@ -164,8 +164,12 @@ mod tests {
     #[test]
     #[ignore = "slow"]
     fn every_scene_is_well_without_a_bug() {
+        // Several mutations may share one long scene.
+        let mut played = std::collections::BTreeSet::new();
         for mutation in Mutation::ALL {
-            if let Some(scene) = plan::of(mutation).scene {
+            if let Some(scene) = plan::of(mutation).scene
+                && played.insert(scene as usize)
+            {
                 let (found, _) = with(None, || play(scene));
                 assert_eq!(found, None, "{}", mutation.name());
             }

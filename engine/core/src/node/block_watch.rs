@@ -25,7 +25,12 @@ pub(super) fn start(folder: &Path, store: &Store, lanes: &Lanes) -> io::Result<P
             let _ = store.check_table_files(shard);
         }
         let mut shards = store.bad_blocks();
-        shards.retain(|shard| lanes.report(*shard).is_none_or(|it| it.members.voters.len() <= 1));
+        // Only leaders have a report, and a sole voter may not lead yet.
+        shards.retain(|shard| {
+            lanes
+                .report(*shard)
+                .map_or(list.shards.contains(shard), |it| it.members.voters.len() == 1)
+        });
         list.update(&shards | &unread);
         prober.tick();
     };

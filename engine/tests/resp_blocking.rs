@@ -228,6 +228,19 @@ fn an_entry_wakes_all_readers_and_one_consumer_of_each_group() {
 }
 
 #[test]
+fn the_pipeline_of_a_client_that_is_gone_runs_up_to_its_blocking_command() {
+    let mut scene = Scene::start();
+    let mut client = scene.cluster.client(0);
+    let list = format!("CLIENT LIST ID {}", client.ask("CLIENT ID")[1..].trim());
+    let steps = "INCR count\r\nPUBLISH news text\r\n".repeat(20);
+    client.send_inline(&format!("{steps}BLPOP queue 0\r\nINCR count"));
+    drop(client);
+    eventually("the connection ends", || such_that(scene.ask(&list), |it| !it.contains("id=")));
+    assert_eq!(scene.ask("GET count"), "$2\r\n20\r\n");
+    scene.stop();
+}
+
+#[test]
 fn a_wait_ends_without_taking_anything() {
     let mut scene = Scene::start();
     assert_eq!(scene.ask("BLPOP a z 0.01"), NULL);

@@ -65,7 +65,8 @@ fn take_use(rest: &mut &str) -> Option<()> {
         return Some(());
     }
     let KeyPositions { first, last, step } = command.keys;
-    if first != 1 || step != 1 {
+    // With movable keys, such as those of `SORT` and `ZUNIONSTORE`, later arguments name further ones.
+    if first != 1 || step != 1 || command.has_flag("movablekeys") {
         return None;
     }
     // Check each key. If the command has only one, the remaining arguments are not keys.
@@ -124,6 +125,9 @@ mod tests {
             "return redis.call('mget', KEYS[1], 'other')",
             "return redis.call('copy', KEYS[1], 'other')",
             "return redis.call('mset', KEYS[1], 'value', 'other', 'value')",
+            "return redis.call('sort_ro', KEYS[1], 'get', 'job:*')",
+            "return redis.call('zunionstore', KEYS[1], 1, ARGV[1])",
+            "return redis.call('georadiusbymember', KEYS[1], 'a', 1, 'km', 'store', 'other')",
             "return redis.call('keys', '*')",
             "return redis.call('dbsize')",
             "redis.call('select', 1) return redis.call('get', KEYS[1])",

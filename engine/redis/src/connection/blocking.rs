@@ -18,13 +18,15 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
     /// Interrupts the blocking command if its client has disconnected or the server stops. Call
     /// this before polling the command.
-    pub(super) fn poll_blocked(&mut self, context: &mut Context<'_>) -> std::io::Result<()> {
-        while !self.ended
-            && self.shedding.is_none()
-            && self.turn.bytes > 0
-            && self.may_buffer_behind()
-            && self.poll_store(context)?
-        {}
+    pub(super) fn poll_blocked(&mut self, context: &mut Context<'_>) {
+        if self.poll_behind_blocked(context).is_err() {
+            self.note_read_error();
+        }
+        if self.is_broken {
+            // Unlike a client that has only closed its sending end, this one cannot receive an element.
+            self.closing = true;
+            return self.pipeline.cancel_last();
+        }
         let blocked = &self.state.client.blocked;
         if self.ended {
             blocked.interrupt(Interrupt::Gone);
@@ -33,6 +35,15 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         } else if self.refuses() || self.stop == Shutdown::Last {
             blocked.interrupt(Interrupt::Stopping);
         }
+    }
+
+    fn poll_behind_blocked(&mut self, context: &mut Context<'_>) -> std::io::Result<()> {
+        while !self.ended
+            && self.shedding.is_none()
+            && self.turn.bytes > 0
+            && self.may_buffer_behind()
+            && self.poll_store(context)?
+        {}
         Ok(())
     }
 

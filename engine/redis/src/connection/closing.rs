@@ -107,7 +107,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         }
         match self.stop {
             Shutdown::Now => return None,
-            Shutdown::Move if !self.closing && self.is_over() => {
+            Shutdown::Move if !self.closing && !self.is_broken && self.is_over() => {
                 let Connection { stream, state, decoder, input, .. } = self;
                 return Some(MovedConnection { stream, state, decoder, input });
             }

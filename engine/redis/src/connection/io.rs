@@ -63,6 +63,9 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         if self.poll_announcing(context) || self.poll_corked(context) {
             return Ok(false);
         }
+        if self.is_broken {
+            return Ok(self.discard_replies());
+        }
         let mut wrote = false;
         while self.unsent() > 0 {
             let stream = Pin::new(&mut self.stream);
@@ -88,6 +91,28 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             self.is_unflushed = Pin::new(&mut self.stream).poll_flush(context)?.is_pending();
         }
         Ok(wrote)
+    }
+
+    /// Returns true if there were any.
+    fn discard_replies(&mut self) -> bool {
+        self.is_unflushed = false;
+        self.accounting.note_taken(true);
+        std::mem::take(&mut self.output).len() > 0
+    }
+
+    /// After a reset the kernel still delivers the bytes that had arrived, and then the end of the stream. After
+    /// other errors that end may never come.
+    pub(super) fn note_write_error(&mut self, error: &std::io::Error) {
+        use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset};
+        let is_reset = matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset);
+        self.ended |= !is_reset;
+        self.closing |= self.is_unauthenticated();
+        self.is_broken = true;
+    }
+
+    pub(super) fn note_read_error(&mut self) {
+        self.closing |= self.is_unauthenticated();
+        (self.ended, self.is_broken) = (true, true);
     }
 
     /// Reads from the socket if more requests may be accepted, or stores them undecoded if the

@@ -30,6 +30,7 @@
 //! * Unsent replies count against the node's budget. When all connections together hold too many, each gets a smaller limit.
 //! * A connection handles a few requests per turn. If they are refused for lack of memory or of a login, it pauses before its
 //!   next turn ([`throttle`](crate::flow_control::throttle)).
+//! * Writes that have arrived are executed even if their client is gone, up to its first blocking command or timeout.
 //! * No request is planned behind a [`Barrier`], such as a `WATCH`, until that has its reply.
 //!
 //! Accepting connections is the job of `server`, and the meaning of commands that of `commands`.
@@ -141,6 +142,11 @@ pub struct Connection<B: Backend, S> {
     reply_bytes: usize,
     /// The client has closed its sending end.
     ended: bool,
+    /// The stream has failed, so replies are discarded.
+    is_broken: bool,
+    /// A request was turned away or has timed out since the connection was last idle. If its client is gone, the later
+    /// ones are dropped: they would leave a gap, and might take effect minutes later.
+    has_met_outage: bool,
     /// No more requests are accepted.
     closing: bool,
     /// The client gets time to read the reason before the connection is closed.
@@ -218,6 +224,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             scratch: BytesMut::new(),
             reply_bytes: FIRST_REPLY_BYTES,
             ended: false,
+            is_broken: false,
+            has_met_outage: false,
             closing: false,
             linger: false,
             stop: Shutdown::Not,
@@ -302,11 +310,14 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             if self.is_listening() {
                 self.take_users();
             }
-            if self.is_blocked() && self.poll_blocked(context).is_err() {
-                return Poll::Ready(());
+            if self.is_blocked() {
+                self.poll_blocked(context);
             }
             let mut progressed = self.poll_invalidations(context);
             progressed |= self.poll_answers(context);
+            if self.is_broken && self.has_met_outage {
+                return Poll::Ready(());
+            }
             match self.poll_messages(context) {
                 Ok(wrote) => progressed |= wrote,
                 Err(SlowSubscriber) => return Poll::Ready(()),
@@ -324,14 +335,20 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             }
             match self.poll_write(context) {
                 Ok(wrote) => progressed |= wrote,
-                Err(_) => return Poll::Ready(()),
+                Err(error) => {
+                    self.note_write_error(&error);
+                    continue;
+                }
             }
             if self.is_over() {
                 return Poll::Ready(());
             }
             match self.poll_read(context) {
                 Ok(read) => progressed |= read,
-                Err(_) => return Poll::Ready(()),
+                Err(_) => {
+                    self.note_read_error();
+                    continue;
+                }
             }
             if !progressed {
                 self.end_turn(context, begun, requests);
@@ -362,6 +379,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     fn poll_housekeeping(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let unsent = self.unsent();
         let idle = self.pipeline.len() == usize::from(self.is_blocked()) && unsent == 0;
+        self.has_met_outage &= !(idle && self.input.is_empty() && self.read_ahead.bytes() == 0);
         self.accounting.hold(self.held_bytes());
         if !self.accounting.poll_tick(context, idle) {
             return Poll::Pending;
@@ -400,6 +418,14 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         self.read_bytes = READ_BYTES_MIN;
     }
 
+    fn note_failure(&mut self, kind: ErrorKind) {
+        self.context.server.metrics.failed(kind);
+        if matches!(kind, ErrorKind::Busy | ErrorKind::TryAgain | ErrorKind::InDoubt) {
+            self.has_met_outage = true;
+            self.closing |= self.is_broken;
+        }
+    }
+
     /// Writes finished replies to the output buffer.
     fn poll_answers(&mut self, context: &mut Context<'_>) -> bool {
         let mut progressed = false;
@@ -422,7 +448,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             let (found, missing) = finished.looked_up;
             self.context.server.metrics.looked_up(found, missing);
             if let Some(error) = finished.error {
-                self.context.server.metrics.failed(error.kind);
+                self.note_failure(error.kind);
                 if error.kind == ErrorKind::Busy {
                     self.throttle.note_refused();
                 }

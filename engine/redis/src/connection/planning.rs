@@ -136,6 +136,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 let reply = self.scratch.split().freeze();
                 self.pipeline.push_reply(reply, format);
             }
+            // Nobody receives the reply, and a backlog of large reads could take hours.
+            Ok(plan) if self.is_broken && self.only_replies(command, &plan) => {}
             Ok(plan) => {
                 let access = self.pipeline.access(&plan);
                 let request = PlannedRequest { plan, access, format, request_bytes, summary };
@@ -148,6 +150,14 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 self.refuse(error, format);
             }
         }
+    }
+
+    /// True for a read that holds back no later request, so that only its reply shows whether it ran.
+    fn only_replies(&mut self, command: &Command, plan: &Plan) -> bool {
+        let access = self.pipeline.access(plan);
+        command.has_flag("readonly")
+            && !command.has_flag("blocking")
+            && (self.pipeline.admits(&access) || self.pipeline.lets_wait(plan, &access))
     }
 
     /// Refuses a request whose command does not exist.
@@ -182,7 +192,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
     /// Replies with an error, in the order of the requests.
     pub(super) fn refuse(&mut self, error: CommandError, format: ReplyFormat) {
-        self.context.server.metrics.failed(error.kind);
+        self.note_failure(error.kind);
         if self.is_unauthenticated() {
             self.throttle.note_refused();
         }

@@ -339,8 +339,10 @@ fn the_size_of_large_replies_is_expected() {
         assert!((1..=4).contains(&held), "{held} are in flight together with those of others");
         others.sub(12 << 20);
         drop(client.stream);
-        // The connection checks the limit when it has a reply to write.
-        client.fake.release(0);
+        while client.fake.held() > 0 {
+            client.fake.release(0);
+            settle().await;
+        }
         client.served.await.unwrap();
         assert_eq!(budget.part_bytes(flotilla_shard::Part::Expected), 0);
     });

@@ -350,3 +350,37 @@ fn a_stopping_server_completes_requests_in_flight() {
         client.expect_end().await;
     });
 }
+
+/// Sends `requests`, closes the connection, and lets the backend answer until the connection has ended.
+async fn send_and_leave(fake: &Fake, requests: &str) {
+    let Client { mut stream, served, stop: _stop, .. } = Client::new(fake.clone());
+    stream.write_all(requests.as_bytes()).await.unwrap();
+    drop(stream);
+    settle().await;
+    while !served.is_finished() {
+        if fake.held() > 0 {
+            fake.release(0);
+        }
+        settle().await;
+    }
+    served.await.unwrap();
+}
+
+#[test]
+fn the_writes_of_a_client_that_is_gone_are_executed_and_its_further_reads_are_not() {
+    let (fake, reads) = (Fake::holding(), "GET other\r\n".repeat(2000));
+    // The last request is incomplete.
+    let requests = format!("PING\r\nINCR n\r\nINCR n\r\n{reads}INCR n\r\nINCR n");
+    block_on(send_and_leave(&fake, &requests));
+    assert_eq!(fake.number("n"), 3);
+    assert!(fake.started() < 100, "{}", fake.started());
+}
+
+#[test]
+fn the_backlog_of_a_client_that_is_gone_does_not_outlast_an_outage() {
+    let fake = Fake::holding();
+    fake.fail(RouteError::NoLeader { group: None });
+    block_on(send_and_leave(&fake, &"MSET a 1 b 2\r\n".repeat(50)));
+    // The second starts before the first reply shows that the client is gone.
+    assert_eq!(fake.started(), 2);
+}

@@ -237,6 +237,13 @@ impl<B: Backend> Pipeline<B> {
         self.push(Work::Replied(reply), access, None, format, 0, None);
     }
 
+    /// Ends the newest request without a reply.
+    pub fn cancel_last(&mut self) {
+        if let Some(last) = self.requests.back_mut() {
+            last.work = Work::Replied(Bytes::new());
+        }
+    }
+
     /// Assigns the futures of started operations to the queued requests, in order.
     ///
     /// # Panics

@@ -93,7 +93,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         Ok(wrote)
     }
 
-    /// Returns true if there were any.
+    /// Drops the replies that a broken stream cannot take. Returns true if there were any.
     fn discard_replies(&mut self) -> bool {
         self.is_unflushed = false;
         self.accounting.note_taken(true);

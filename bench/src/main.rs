@@ -14,7 +14,7 @@ use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand};
 use flotilla::server::process::{ServeArgs, arguments, outlives_terminal, serve};
 use flotilla_bench::benchmark::interrupt::Interrupt;
-use flotilla_bench::benchmark::{compare, embedded, idle, peers, run, scale, size};
+use flotilla_bench::benchmark::{applications, compare, embedded, idle, peers, run, scale, size};
 use flotilla_bench::cluster::{Cluster, ClusterArgs};
 use flotilla_bench::faults::{
     absence, backups, chaos, crash, edges, elastic, endurance, failover, increments, machines,
@@ -43,7 +43,15 @@ enum Command {
     /// Measure one workload against one store: latencies, throughput and costs.
     Run(Box<RunCommand>),
     /// Compare with etcd, NATS, Redis, redb and fjall in one run.
-    Peers(Box<peers::PeersArgs>),
+    Peers {
+        #[command(flatten)]
+        args: Box<peers::PeersArgs>,
+        /// Simulated round-trip time between the nodes of Flotilla and of etcd, such as 2ms.
+        #[arg(long, value_name = "TIME", default_value = "0ms", value_parser = flotilla::settings::typed::seconds)]
+        round_trip: std::time::Duration,
+    },
+    /// Measure a job queue, a file system's metadata and sessions, with and without borders between their keys.
+    Applications(applications::ApplicationsArgs),
     /// Measure one workload over numbers of shards and of clients, or of nodes.
     Scale(Box<scale::ScaleArgs>),
     /// Measure data larger than memory: rates, CPU time, bytes read and written, memory and disk.
@@ -230,7 +238,7 @@ fn start(command: Command) -> anyhow::Result<ExitCode> {
         let keeps = matches!(command, Command::Cluster(_));
         let has_rounds = match &command {
             Command::Run(args) => args.run.load.workload != transfers::WORKLOAD,
-            other => matches!(other, Command::Scale(_) | Command::Peers(_)),
+            other => matches!(other, Command::Scale(_) | Command::Peers { .. }),
         };
         let interrupt = Interrupt::default();
         let mut work = pin!(run(command, &interrupt));
@@ -286,7 +294,10 @@ async fn run(command: Command, interrupt: &Interrupt) -> anyhow::Result<ExitCode
         Command::Size(args) => size::run(&args).await.map(|()| true),
         Command::Idle(args) => idle::run(&args).await,
         Command::Embedded(args) => embedded::run(&args).await,
-        Command::Peers(args) => peers::run(&args, interrupt).await,
+        Command::Peers { args, round_trip } => {
+            peers::run_delayed(&args, round_trip, interrupt).await
+        }
+        Command::Applications(args) => applications::run(&args).await,
         Command::Cluster(args) => keep_cluster(&args).await,
         Command::Failover(args) => failover::run(&args).await,
         Command::Crash(args) => crash::run(&args).await,

@@ -13,6 +13,7 @@
 mod admin;
 mod control_groups;
 mod cpu_groups;
+mod delay;
 pub mod handovers;
 mod members;
 mod memory_groups;
@@ -24,6 +25,7 @@ pub mod proxy;
 mod rest;
 
 pub use cpu_groups::{CpuGroups, Quota};
+pub(crate) use delay::DelayedLinks;
 #[doc(hidden)]
 pub use memory_groups::MemoryGroups;
 pub use options::{ClusterArgs, Layout};
@@ -68,6 +70,7 @@ pub struct Cluster {
     directory: Option<TempDir>,
     layout: Layout,
     proxies: Option<Proxies>,
+    _links: DelayedLinks,
 }
 
 impl Cluster {
@@ -89,6 +92,21 @@ impl Cluster {
         Cluster::start_at(args, Placement::loopback(args.nodes)?.through_proxies().await?).await
     }
 
+    /// As [`Cluster::start_at`], on links with this `round_trip` time.
+    pub(crate) async fn start_delayed(
+        args: &ClusterArgs,
+        mut placement: Placement,
+        round_trip: Duration,
+    ) -> anyhow::Result<Cluster> {
+        let mut links = DelayedLinks::default();
+        for node in placement.addresses.values_mut() {
+            node.peer = links.add(node.peer, round_trip).await?;
+        }
+        let mut cluster = Cluster::start_at(args, placement).await?;
+        cluster._links = links;
+        Ok(cluster)
+    }
+
     /// As [`Cluster::start`], with the addresses and directories of `placement`.
     ///
     /// # Errors
@@ -100,9 +118,11 @@ impl Cluster {
         let Placement { addresses, proxies, mut data_directories, mut wrappers } = placement;
         // Nodes dial the proxies as `localhost`, while each node itself listens on a different
         // address.
-        let peers = addresses.iter().map(|(id, node)| match &proxies {
-            Some(_) => format!("{id}=localhost:{}", node.peer.port()),
-            None => format!("{id}={}", node.peer),
+        let peers = addresses.iter().map(|(id, node)| {
+            match proxies.is_some() || node.peer.ip() == proxy::BEHIND {
+                true => format!("{id}=localhost:{}", node.peer.port()),
+                false => format!("{id}={}", node.peer),
+            }
         });
         let peers = peers.collect::<Vec<_>>().join(",");
         let mut cluster = Cluster {
@@ -111,6 +131,7 @@ impl Cluster {
             directory: Some(directory),
             layout: layout.clone(),
             proxies,
+            _links: DelayedLinks::default(),
         };
         for (id, addresses) in addresses {
             let shards = match &layout {

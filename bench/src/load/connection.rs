@@ -254,6 +254,38 @@ impl Connection {
         Ok(Ok(numbers))
     }
 
+    /// Sends `commands` as a pipeline, and returns the text of all replies, with arrays flattened. Null is an empty text.
+    /// Fails with the first error reply, or with the reason why the connection broke.
+    pub(crate) async fn pipeline(&mut self, commands: &[&[&str]]) -> Result<Vec<String>, String> {
+        for command in commands {
+            resp::put_command(
+                &mut self.output,
+                &Vec::from_iter(command.iter().map(|word| word.as_bytes())),
+            );
+        }
+        let (mut texts, mut left) = (Vec::new(), commands.len());
+        let text = |reply: Reply<'_>| match reply {
+            Reply::Simple(text) | Reply::Bulk(Some(text)) => {
+                Ok(String::from_utf8_lossy(text).into_owned())
+            }
+            Reply::Bulk(None) => Ok(String::new()),
+            Reply::Integer(number) => Ok(number.to_string()),
+            Reply::Error(text) => Err(String::from_utf8_lossy(text).into_owned()),
+        };
+        while left > 0 {
+            let elements = self.receive(|input| {
+                if input.starts_with(b"*") {
+                    return resp::parse_array(input);
+                }
+                let Some((reply, length)) = resp::parse(input)? else { return Ok(None) };
+                texts.push(text(reply));
+                Ok(Some((0, length)))
+            });
+            left = left - 1 + elements.await?;
+        }
+        texts.into_iter().collect()
+    }
+
     /// Sends the queued commands and reads one reply.
     async fn exchange<T>(&mut self, read: impl FnOnce(Reply<'_>) -> T) -> Result<T, String> {
         let mut read = Some(read);

@@ -68,7 +68,7 @@ impl Daemon {
         Ok(Daemon { name: name.to_owned(), log, child })
     }
 
-    pub(super) fn process(&self) -> u32 {
+    pub(crate) fn process(&self) -> u32 {
         self.child.id()
     }
 

@@ -24,6 +24,7 @@ mod verified;
 
 pub use plan::ConnectionMode;
 pub use stores::Kind;
+pub(crate) use stores::spawn_redis;
 pub use table::render;
 
 use std::path::{Path, PathBuf};
@@ -112,6 +113,25 @@ pub struct PeersArgs {
 ///
 /// If an installed store does not start, fails the check, or ends.
 pub async fn run(args: &PeersArgs, interrupt: &Interrupt) -> anyhow::Result<bool> {
+    run_delayed(args, Duration::ZERO, interrupt).await
+}
+
+/// As [`run`], with this `round_trip` time between the nodes.
+///
+/// # Errors
+///
+/// As [`run`].
+#[doc(hidden)]
+pub async fn run_delayed(
+    args: &PeersArgs,
+    round_trip: Duration,
+    interrupt: &Interrupt,
+) -> anyhow::Result<bool> {
+    if !round_trip.is_zero() && args.only.contains(&Kind::Nats) {
+        bail!(
+            "the nodes of NATS find each other past the delay of --round-trip: leave it out, as with --only etcd,flotilla"
+        );
+    }
     let (keys, value_bytes) = (args.keys, args.value_size);
     let plan = plan::measurements(&args.workloads, &args.ways, keys, value_bytes)?;
     let missing = |kind: &&Kind| kind.missing().is_some();
@@ -139,7 +159,7 @@ pub async fn run(args: &PeersArgs, interrupt: &Interrupt) -> anyhow::Result<bool
     let mut comparison = Comparison::new(args, home.path()).await?;
     let mut results = Vec::new();
     let work = async {
-        comparison.start(&kinds, &mut results).await?;
+        comparison.start(&kinds, round_trip, &mut results).await?;
         comparison.measure(&plan, &mut results).await
     };
     let measured = match interrupt.run(work).await {
@@ -154,6 +174,11 @@ pub async fn run(args: &PeersArgs, interrupt: &Interrupt) -> anyhow::Result<bool
     };
     if results.is_empty() {
         return measured.map(|()| false);
+    }
+    if !round_trip.is_zero() {
+        results.iter_mut().for_each(|it| {
+            it.notes.push(format!("simulated round trips of {round_trip:?} between nodes"))
+        });
     }
     // Results before a failure are reported too.
     let is_clean = results.iter().all(RunResult::is_clean);
@@ -190,9 +215,14 @@ impl<'a> Comparison<'a> {
     }
 
     /// Starts, checks and fills all stores.
-    async fn start(&mut self, kinds: &[&Kind], results: &mut Vec<RunResult>) -> anyhow::Result<()> {
+    async fn start(
+        &mut self,
+        kinds: &[&Kind],
+        round_trip: Duration,
+        results: &mut Vec<RunResult>,
+    ) -> anyhow::Result<()> {
         for kind in kinds {
-            let start = StartOptions { cluster: &self.args.cluster, home: self.home };
+            let start = StartOptions { cluster: &self.args.cluster, home: self.home, round_trip };
             let peer = Peer::start(**kind, &start).await?;
             let (target, nodes) = (Arc::clone(&peer.target), peer.nodes());
             // Register the store before the check, so that its files are kept if the check fails.

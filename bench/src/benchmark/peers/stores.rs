@@ -4,13 +4,14 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::ValueEnum;
 
 use super::daemon::{self, Daemon};
 use crate::cluster::free_ports;
-use crate::cluster::{Cluster, ClusterArgs};
+use crate::cluster::{Cluster, ClusterArgs, DelayedLinks, Placement};
 use crate::load::target::Target;
 use crate::load::target::etcd::Etcd;
 use crate::load::target::fjall::Fjall;
@@ -67,7 +68,7 @@ impl Kind {
     }
 
     /// Why the store cannot be started on this machine, with a remedy; `None` if it can.
-    pub(super) fn missing(self) -> Option<String> {
+    pub(crate) fn missing(self) -> Option<String> {
         let (program, package) = self.program()?;
         match daemon::find(program) {
             Some(_) => None,
@@ -83,6 +84,7 @@ pub(super) struct Peer {
     /// Dropped after the target, so that clients end before servers.
     daemons: Vec<Daemon>,
     cluster: Option<Cluster>,
+    _links: Option<DelayedLinks>,
 }
 
 /// Options for starting a store.
@@ -91,6 +93,8 @@ pub(super) struct StartOptions<'a> {
     pub(super) cluster: &'a ClusterArgs,
     /// An existing directory; each store creates its own below it.
     pub(super) home: &'a Path,
+    /// The round-trip time between the nodes of Flotilla and of etcd.
+    pub(super) round_trip: Duration,
 }
 
 impl Peer {
@@ -131,7 +135,7 @@ impl Peer {
 }
 
 fn in_process(kind: Kind, target: Arc<dyn Target>) -> anyhow::Result<Peer> {
-    Ok(Peer { kind, target, daemons: Vec::new(), cluster: None })
+    Ok(Peer { kind, target, daemons: Vec::new(), cluster: None, _links: None })
 }
 
 fn program(kind: Kind) -> anyhow::Result<PathBuf> {
@@ -152,7 +156,8 @@ async fn flotilla(kind: Kind, start: &StartOptions<'_>) -> anyhow::Result<Peer> 
     if kind == Kind::FlotillaOneShard {
         (args.shards, args.split_at) = (1, None);
     }
-    let cluster = Cluster::start(&args).await?;
+    let cluster =
+        Cluster::start_delayed(&args, Placement::loopback(args.nodes)?, start.round_trip).await?;
     let hosts = hosts(&cluster.resp_addresses());
     let target = RespTarget::open(Dialect::Flotilla, &hosts, cluster.processes()).await;
     let target: Arc<dyn Target> = match target {
@@ -162,7 +167,7 @@ async fn flotilla(kind: Kind, start: &StartOptions<'_>) -> anyhow::Result<Peer> 
             return Err(error);
         }
     };
-    Ok(Peer { kind, target, daemons: Vec::new(), cluster: Some(cluster) })
+    Ok(Peer { kind, target, daemons: Vec::new(), cluster: Some(cluster), _links: None })
 }
 
 async fn etcd(start: &StartOptions<'_>) -> anyhow::Result<Peer> {
@@ -173,6 +178,7 @@ async fn etcd(start: &StartOptions<'_>) -> anyhow::Result<Peer> {
     let url = |address: &SocketAddr| format!("http://{address}");
     let cluster: Vec<String> =
         (1..=nodes).zip(members).map(|(node, member)| format!("n{node}={}", url(member))).collect();
+    let mut links = DelayedLinks::default();
     let mut daemons = Vec::with_capacity(nodes);
     for (at, (client, member)) in clients.iter().zip(members).enumerate() {
         let name = format!("etcd-{}", at + 1);
@@ -182,7 +188,7 @@ async fn etcd(start: &StartOptions<'_>) -> anyhow::Result<Peer> {
             ("--data-dir", directory.join("data").display().to_string()),
             ("--listen-client-urls", url(client)),
             ("--advertise-client-urls", url(client)),
-            ("--listen-peer-urls", url(member)),
+            ("--listen-peer-urls", url(&links.add(*member, start.round_trip).await?)),
             ("--initial-advertise-peer-urls", url(member)),
             ("--initial-cluster", cluster.join(",")),
             ("--initial-cluster-token", "flotilla-bench".to_owned()),
@@ -195,7 +201,13 @@ async fn etcd(start: &StartOptions<'_>) -> anyhow::Result<Peer> {
     }
     let (hosts, processes) = (hosts(clients), processes(&daemons));
     let opened = daemon::wait_open(&mut daemons, || Etcd::open(&hosts, processes.clone())).await?;
-    Ok(Peer { kind: Kind::Etcd, target: Arc::new(opened), daemons, cluster: None })
+    Ok(Peer {
+        kind: Kind::Etcd,
+        target: Arc::new(opened),
+        daemons,
+        cluster: None,
+        _links: Some(links),
+    })
 }
 
 async fn nats(start: &StartOptions<'_>) -> anyhow::Result<Peer> {
@@ -227,13 +239,14 @@ async fn nats(start: &StartOptions<'_>) -> anyhow::Result<Peer> {
     }
     let (hosts, processes) = (hosts(clients), processes(&daemons));
     let opened = daemon::wait_open(&mut daemons, || Nats::open(&hosts, processes.clone())).await?;
-    Ok(Peer { kind: Kind::Nats, target: Arc::new(opened), daemons, cluster: None })
+    Ok(Peer { kind: Kind::Nats, target: Arc::new(opened), daemons, cluster: None, _links: None })
 }
 
-async fn redis(start: &StartOptions<'_>) -> anyhow::Result<Peer> {
+/// Starts a Redis that syncs each write, with its data below `home`.
+pub(crate) fn spawn_redis(home: &Path) -> anyhow::Result<(Daemon, SocketAddr)> {
     let program = program(Kind::Redis)?;
     let ports = free_ports(1)?;
-    let directory = start.home.join("redis");
+    let directory = home.join("redis");
     let flags = [
         ("--bind", ports[0].ip().to_string()),
         ("--port", ports[0].port().to_string()),
@@ -247,9 +260,14 @@ async fn redis(start: &StartOptions<'_>) -> anyhow::Result<Peer> {
     ];
     let arguments: Vec<String> =
         flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect();
-    let mut daemons = vec![Daemon::spawn(&program, &arguments, &directory, "redis")?];
-    let (hosts, processes) = (hosts(&ports), processes(&daemons));
+    Ok((Daemon::spawn(&program, &arguments, &directory, "redis")?, ports[0]))
+}
+
+async fn redis(start: &StartOptions<'_>) -> anyhow::Result<Peer> {
+    let (daemon, address) = spawn_redis(start.home)?;
+    let mut daemons = vec![daemon];
+    let (hosts, processes) = (hosts(&[address]), processes(&daemons));
     let open = || RespTarget::open(Dialect::Redis, &hosts, processes.clone());
     let opened = daemon::wait_open(&mut daemons, open).await?;
-    Ok(Peer { kind: Kind::Redis, target: Arc::new(opened), daemons, cluster: None })
+    Ok(Peer { kind: Kind::Redis, target: Arc::new(opened), daemons, cluster: None, _links: None })
 }

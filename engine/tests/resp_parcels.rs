@@ -24,7 +24,7 @@ fn oks() -> String {
 }
 
 /// Two shards, of which the second begins at `m`.
-fn start() -> Served {
+pub fn start() -> Served {
     let served = Served::in_memory(&["m"]);
     eventually("the shards are upgraded", || {
         served.engine.upgrade_status()[0].shards == FORMATS[1]
@@ -48,6 +48,16 @@ fn step(served: &Served, step: TransactionStep) {
     assert!(matches!(answer, Ok(Answer::Written(WriteOutcome::Transaction(_)))), "{answer:?}");
 }
 
+/// Locks a key of the first shard, and returns the function that releases it.
+pub fn lock(served: &Served, key: &'static str) -> impl FnOnce() {
+    let name = Origin { session: 7, session_born_ms: 1, sequence: 1, lowest_unacknowledged: 1 };
+    let transaction = Transaction { name, anchor: key.into(), lifetime_ms: u32::MAX };
+    let (keys, reads, guards, ranges) = (vec![key.into()], Vec::new(), Vec::new(), Vec::new());
+    let lock = Lock { transaction, keys, reads, guards, ranges, waits: false, stores: true };
+    step(served, TransactionStep::Lock(lock));
+    move || step(served, TransactionStep::Release { name, decision: Decision::default() })
+}
+
 #[test]
 fn a_locked_key_holds_up_no_other_request_of_its_parcel() {
     let served = start();
@@ -57,11 +67,7 @@ fn a_locked_key_holds_up_no_other_request_of_its_parcel() {
     writer.expect(oks() + &oks(), "the first writes");
     reader.write(sets("c", 7) + &sets("x", 7));
     reader.expect(oks() + &oks(), "the first writes");
-    let name = Origin { session: 7, session_born_ms: 1, sequence: 1, lowest_unacknowledged: 1 };
-    let transaction = Transaction { name, anchor: "a3".into(), lifetime_ms: u32::MAX };
-    let (keys, reads, guards, ranges) = (vec!["a3".into()], Vec::new(), Vec::new(), Vec::new());
-    let lock = Lock { transaction, keys, reads, guards, ranges, waits: false, stores: true };
-    step(&served, TransactionStep::Lock(lock));
+    let release = lock(&served, "a3");
     writer.write(sets("a", 7) + &sets("z", 7));
     reader.await_reply("EXISTS z0 z15", ":2");
     reader.await_reply("EXISTS a0 a1 a2 a4", ":4");
@@ -69,8 +75,7 @@ fn a_locked_key_holds_up_no_other_request_of_its_parcel() {
     reader.expect("$1\r\n7\r\n".repeat(4), "the reads before that of the locked key");
     assert_eq!(metric_sum(&served.engine, DISSOLVED), 2.0);
 
-    let decision = Decision { version: 0, rows: Vec::new() };
-    step(&served, TransactionStep::Release { name, decision });
+    release();
     writer.expect(oks() + &oks(), "both parcels");
     assert!(reader.text().starts_with('$'));
     reader.check("EXISTS a2 a3 a4", ":3\r\n");

@@ -153,6 +153,7 @@ pub struct RouterMetrics {
     transactions: [IntCounter; TransactionEnd::NAMES.len()],
     handovers: [IntCounter; HandoverEnd::NAMES.len()],
     pub(crate) handed_bytes: IntCounter,
+    pub(crate) group_commit_writes: Histogram,
     pub(crate) parcel_requests: Histogram,
     pub(crate) parcels_dissolved: IntCounter,
     pub(crate) forwarded: IntCounter,
@@ -165,6 +166,11 @@ pub struct RouterMetrics {
     pub(crate) map_changes: IntCounter,
     pub(crate) read_pins: IntGauge,
     pub(crate) read_point_retries: IntCounter,
+}
+
+/// A histogram of how many requests travel together.
+fn sizes(name: &str, help: &str) -> prometheus::Result<Histogram> {
+    Histogram::with_opts(HistogramOpts::new(name, help).buckets(vec![2.0, 4.0, 8.0, 16.0, 32.0]))
 }
 
 impl RouterMetrics {
@@ -199,8 +205,6 @@ impl RouterMetrics {
         )?;
         let handovers =
             labelled("flotilla_router_handovers_total", "Splits and merges, by their end.", "end")?;
-        let parcels =
-            HistogramOpts::new("flotilla_router_parcel_requests", "Requests in a parcel.");
         let metrics = RouterMetrics {
             handovers: HandoverEnd::NAMES.map(|end| handovers.with_label_values(&[end])),
             handed_bytes: IntCounter::new(
@@ -214,9 +218,11 @@ impl RouterMetrics {
             durations: OperationKind::NAMES
                 .map(|operation| durations.with_label_values(&[operation])),
             retries: Cause::NAMES.map(|cause| retries.with_label_values(&[cause])),
-            parcel_requests: Histogram::with_opts(
-                parcels.buckets(vec![2.0, 4.0, 8.0, 16.0, 32.0]),
+            group_commit_writes: sizes(
+                "flotilla_router_group_commit_writes",
+                "Writes in a group commit across shards.",
             )?,
+            parcel_requests: sizes("flotilla_router_parcel_requests", "Requests in a parcel.")?,
             parcels_dissolved: IntCounter::new(
                 "flotilla_router_parcels_dissolved_total",
                 "Parcels whose requests had to be sent alone.",
@@ -270,8 +276,9 @@ impl RouterMetrics {
         Ok(metrics)
     }
 
-    fn unlabelled(&self) -> [Box<dyn Collector>; 13] {
+    fn unlabelled(&self) -> [Box<dyn Collector>; 14] {
         [
+            Box::new(self.group_commit_writes.clone()),
             Box::new(self.parcel_requests.clone()),
             Box::new(self.parcels_dissolved.clone()),
             Box::new(self.read_pins.clone()),

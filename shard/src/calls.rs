@@ -19,6 +19,7 @@ pub use crate::compat::in_calls::*;
 
 use crate::command::{Call, Called, TransactionId};
 use crate::format::Format;
+use crate::load_sample::SampledTransaction;
 use crate::machine::{Locks, Overlay, OverlayClock, OverlayContext};
 use allowance::Allowance;
 use bytes::Bytes;
@@ -61,6 +62,18 @@ pub(crate) const HELD: TransactionId = TransactionId { session: 0, sequence: 1 }
 /// The pseudo transaction in the end of a write that must run as a long call, and hold its keys.
 pub(crate) const NEEDS_HOLD: TransactionId = TransactionId { session: 0, sequence: 2 };
 
+/// What is known about the writes of a call before it runs.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Intent {
+    /// The call never writes.
+    Reads,
+    /// The call is likely to write.
+    Writes,
+    /// That depends on the script with this hash.
+    Script(u64),
+}
+
 /// The interpreter of calls.
 pub trait RunCalls: Send + Sync {
     /// Does `work` on another thread, where it may take long.
@@ -79,6 +92,12 @@ pub trait RunCalls: Send + Sync {
     /// True if the call is known to write. As a long call it then holds its keys without waiting for a conflict.
     fn is_write(&self, _call: &Call) -> bool {
         false
+    }
+
+    /// Whether the call writes. One that does not needs no locks.
+    #[doc(hidden)]
+    fn intent(&self, _call: &Call) -> Intent {
+        Intent::Writes
     }
 
     /// True if the call heeds its time limit and its [`Allowance`], so that its locks may be renewed while it runs.
@@ -187,10 +206,23 @@ pub struct CallBatchResult {
 impl CallBatch {
     /// Runs the calls. May take long.
     pub fn run(self, runner: &dyn RunCalls) -> CallBatchResult {
-        allowance::within(self.allowance.clone(), || self.run_each(runner))
+        self.run_sampled(runner, None)
     }
 
-    fn run_each(self, runner: &dyn RunCalls) -> CallBatchResult {
+    /// As [`CallBatch::run`], and adds the calls that succeed to `sample`.
+    pub(crate) fn run_sampled(
+        self,
+        runner: &dyn RunCalls,
+        sample: Option<&mut Vec<SampledTransaction>>,
+    ) -> CallBatchResult {
+        allowance::within(self.allowance.clone(), || self.run_each(runner, sample))
+    }
+
+    fn run_each(
+        self,
+        runner: &dyn RunCalls,
+        mut sample: Option<&mut Vec<SampledTransaction>>,
+    ) -> CallBatchResult {
         let CallBatch { rows, locks, range, closed, version, clock, calls, is_long, .. } = self;
         let CallBatch { format, value_bytes_max, entry_bytes_max, serial, .. } = self;
         let context = OverlayContext {
@@ -204,6 +236,7 @@ impl CallBatch {
             serial,
         };
         let mut overlay = Overlay::new(rows, locks, context);
+        overlay.set_watched(self.watched);
         let (begun, mut ends) = (runner.now(), Vec::with_capacity(calls.len()));
         let (mut reply_bytes, mut rewritten) = (0, Vec::new());
         for call in &calls {
@@ -211,7 +244,19 @@ impl CallBatch {
             let end = match chore::run(call, &mut overlay) {
                 Some(end) => end,
                 None if runner.can_run(self.group, call) => {
-                    deadline::excusing_disk(|| runner.run(call, &mut overlay, deadline))
+                    let run = |it: &mut Overlay| {
+                        deadline::excusing_disk(|| runner.run(call, it, deadline))
+                    };
+                    match &mut sample {
+                        Some(sample) => {
+                            let (end, used) = overlay.sampled(&call.keys, run);
+                            if matches!(end, CallEnd::Done(_) | CallEnd::Read(_)) {
+                                sample.extend(used);
+                            }
+                            end
+                        }
+                        None => run(&mut overlay),
+                    }
                 }
                 None => CallEnd::passed_back(),
             };
@@ -227,7 +272,7 @@ impl CallBatch {
             if let CallEnd::Done(reply) | CallEnd::Read(reply) = &end {
                 reply_bytes += reply.len();
             }
-            let is_watched = |key: &Bytes| self.watched.iter().any(|range| range.contains(key));
+            let is_watched = |key: &Bytes| overlay.is_watched(key);
             let is_full = !ends.is_empty() && overlay.bytes() + reply_bytes > BYTES_MAX;
             if is_full || overlay.awaits_commit() || overlay.rewritten().any(is_watched) {
                 // Discard this call's writes; it runs again with the next batch.

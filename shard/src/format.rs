@@ -16,7 +16,7 @@
 //! | 19 | entries of up to 32 MiB, levels in the store, users, transactions, splits and merges, watches, collections, clients without data; the peer messages for them |
 //! | 20 | a commit needs the lock of its anchor; repaired ranges keep no locks outside; a step that exceeds a size fails its transaction; handovers can be withdrawn; aliases of keys; the peak size in stores; sessions and cursors by user; comparisons of replicas; splits by adoption; reservations of pages for large collections that move or are renamed; cells and preferred leaders; read points, and reverse scans in them and under locks; large removals; procedures at leaders; more sessions per shard; peer messages for the recovery of handovers and for joining in place |
 //! | 21 | evidence about open findings of comparisons; voters state their whole lease promise; peer messages about lost files; shared locks; watches that stay near their own keys; the names of state machines; parcels; table files; counts in slices; flushes ahead of an adoption |
-//! | 22 | a write that reads rows takes a version even without effect; comparisons read shards of one voter |
+//! | 22 | a write that reads rows takes a version even without effect; comparisons read shards of one voter; group commits; scripts and transactions in the batches of pipelines; the guard for unwatched keys |
 //!
 //! Releases have stored only two other numbers: [`FORMAT_FOUNDED`] and [`FORMAT_WITH_USERS`].
 

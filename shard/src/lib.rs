@@ -33,6 +33,8 @@
 #![forbid(unsafe_code)]
 
 pub mod admission;
+#[doc(hidden)]
+pub mod border;
 pub mod calls;
 pub mod codec;
 pub mod collection;
@@ -48,6 +50,7 @@ pub mod format;
 pub mod heartbeats;
 pub mod lanes;
 pub mod lifecycle;
+mod load_sample;
 #[doc(hidden)]
 pub mod loss;
 pub mod machine;

@@ -12,10 +12,11 @@ use crate::commands::dispatch::dispatch;
 use crate::commands::table;
 use crate::cursor::CallCursors;
 use crate::lua::{self, RunningScripts, ScriptRunner};
+use crate::notifications::classes::Classes;
 use crate::options::RespOptions;
 use crate::pubsub::Subscriptions;
 use bytes::{Bytes, BytesMut};
-use flotilla_shard::calls::{COMMAND_TIME_MAX, CallEnd, RunCalls, Threads, allowance};
+use flotilla_shard::calls::{COMMAND_TIME_MAX, CallEnd, Intent, RunCalls, Threads, allowance};
 use flotilla_shard::machine::{Overlay, OverlayError};
 use flotilla_shard::{Call, Guard};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -69,11 +70,52 @@ impl CallRunner {
         self.scripts.kill()
     }
 
+    /// Runs a call, or a member of a pipeline, within its limits.
+    fn run_request(
+        &self,
+        request: &CallRequest,
+        guards: &[Guard],
+        events: Classes,
+        overlay: &mut Overlay,
+        deadline: Option<Instant>,
+    ) -> CallEnd {
+        if allowance::is_short() && has_command(request, |it| it.len() > SHORT_ARGUMENTS_MAX) {
+            return CallEnd::TooLong;
+        }
+        let (what, time_max, way_out) = match request.has_script() {
+            true => ("script", SCRIPT_TIME_MAX, "divide the work among several scripts"),
+            false => ("command", COMMAND_TIME_MAX, "work on a part of the collection at a time"),
+        };
+        let until = deadline.unwrap_or_else(|| Instant::now() + time_max);
+        let mut execution =
+            Execution::new(self.dispatch, &self.options, &self.subscriptions, overlay, until);
+        execution.notifier.classes = events;
+        execution.scans.cursors = Some(&self.cursors);
+        let run = AssertUnwindSafe(|| self.run_parts(request, guards, deadline, &mut execution));
+        match catch_unwind(run) {
+            Ok(CallEnd::TooLong) if deadline.is_none() => {
+                let text = format!(
+                    "ERR the {what} was ended after {} seconds and has written nothing: {way_out}",
+                    time_max.as_secs_f64()
+                );
+                failed(request.protocol, text.as_bytes())
+            }
+            Ok(end) => end,
+            Err(_) if execution.is_in_script => {
+                lua::discard_interpreter();
+                let is_of_command = matches!(execution.failed, Some(Abort::Panicked));
+                failed(request.protocol, if is_of_command { PANICKED } else { LUA_PANICKED })
+            }
+            Err(_) => failed(request.protocol, PANICKED),
+        }
+    }
+
     /// Runs the parts of a call in order, if the watched keys in `guards` are unchanged.
     fn run_parts(
         &self,
         request: &CallRequest,
         guards: &[Guard],
+        deadline: Option<Instant>,
         execution: &mut Execution<'_>,
     ) -> CallEnd {
         let protocol = request.protocol;
@@ -84,7 +126,6 @@ impl CallRunner {
             Err(error) => return aborted(error.into(), protocol),
         }
         execution.user = request.rights.as_ref().map(|rights| Arc::new(User::read(b"", rights)));
-        execution.notifier.classes = request.events;
         execution.effects.is_in_transaction = request.transaction.is_some();
         let mut out = BytesMut::new();
         if let Some(count) = request.transaction {
@@ -103,8 +144,11 @@ impl CallRunner {
                 }
                 CallPart::Attempt(attempt) => attempt.execute(execution, protocol, &mut out),
                 CallPart::Pipeline(entries) => {
-                    let may_write = entries.iter().any(may_write);
-                    execute_pipeline(entries, may_write, execution, protocol, &mut out)
+                    let run =
+                        |member: &CallRequest, overlay: &mut Overlay, own: Option<Instant>| {
+                            self.run_request(member, &[], request.events, overlay, own.or(deadline))
+                        };
+                    execute_pipeline(entries, may_write, &run, execution, protocol, &mut out)
                 }
                 CallPart::Script(script) => {
                     let scripts = scripts.as_ref().expect("the request has a script");
@@ -146,7 +190,19 @@ impl RunCalls for CallRunner {
 
     fn is_write(&self, call: &Call) -> bool {
         let request = CallRequest::decode(call.body.clone());
-        request.is_ok_and(|request| has_command(&request, is_write_command))
+        let writes = |request: &CallRequest| has_command(request, is_write_command);
+        // Only the first request of a pipeline can be long.
+        let first_writes = |part: &CallPart| matches!(part, CallPart::Pipeline(all) if matches!(all.first(), Some(PipelineEntry::Call(it)) if writes(it)));
+        request.is_ok_and(|request| writes(&request) || request.parts.iter().any(first_writes))
+    }
+
+    fn intent(&self, call: &Call) -> Intent {
+        let Ok(request) = CallRequest::decode(call.body.clone()) else { return Intent::Writes };
+        let mut intents = request.parts.iter().map(intent_of).filter(|it| *it != Intent::Reads);
+        match (intents.next(), intents.next()) {
+            (only, None) => only.unwrap_or(Intent::Reads),
+            _ => Intent::Writes,
+        }
     }
 
     fn can_interrupt(&self, _: &Call) -> bool {
@@ -158,34 +214,7 @@ impl RunCalls for CallRunner {
             Ok(request) => request,
             Err(error) => return CallEnd::Unread(format!("a script that cannot be read: {error}")),
         };
-        if allowance::is_short() && has_command(&request, |it| it.len() > SHORT_ARGUMENTS_MAX) {
-            return CallEnd::TooLong;
-        }
-        let (what, time_max, way_out) = match request.has_script() {
-            true => ("script", SCRIPT_TIME_MAX, "divide the work among several scripts"),
-            false => ("command", COMMAND_TIME_MAX, "work on a part of the collection at a time"),
-        };
-        let until = deadline.unwrap_or_else(|| Instant::now() + time_max);
-        let mut execution =
-            Execution::new(self.dispatch, &self.options, &self.subscriptions, overlay, until);
-        execution.scans.cursors = Some(&self.cursors);
-        let run = AssertUnwindSafe(|| self.run_parts(&request, &call.guards, &mut execution));
-        match catch_unwind(run) {
-            Ok(CallEnd::TooLong) if deadline.is_none() => {
-                let text = format!(
-                    "ERR the {what} was ended after {} seconds and has written nothing: {way_out}",
-                    time_max.as_secs_f64()
-                );
-                failed(request.protocol, text.as_bytes())
-            }
-            Ok(end) => end,
-            Err(_) if execution.is_in_script => {
-                lua::discard_interpreter();
-                let is_of_command = matches!(execution.failed, Some(Abort::Panicked));
-                failed(request.protocol, if is_of_command { PANICKED } else { LUA_PANICKED })
-            }
-            Err(_) => failed(request.protocol, PANICKED),
-        }
+        self.run_request(&request, &call.guards, request.events, overlay, deadline)
     }
 }
 
@@ -196,10 +225,21 @@ fn has_command(request: &CallRequest, matches: impl Fn(&Arguments) -> bool) -> b
         CallPart::Attempt(attempt) => matches(&Arguments::of(&attempt.arguments)),
         CallPart::Pipeline(entries) => entries.iter().any(|entry| match entry {
             PipelineEntry::Command { arguments, .. } => matches(arguments),
-            PipelineEntry::Operation(_) => false,
+            PipelineEntry::Operation(_) | PipelineEntry::Call(_) => false,
         }),
         CallPart::Script(_) | CallPart::Reply(_) => false,
     })
+}
+
+fn intent_of(part: &CallPart) -> Intent {
+    match part {
+        CallPart::Command { arguments, .. } if is_write_command(arguments) => Intent::Writes,
+        CallPart::Script(script) if !script.is_read_only => {
+            Intent::Script(script.digest.iter().fold(0, |hash, byte| hash << 8 | u64::from(*byte)))
+        }
+        CallPart::Command { .. } | CallPart::Script(_) | CallPart::Reply(_) => Intent::Reads,
+        CallPart::Attempt(_) | CallPart::Pipeline(_) => Intent::Writes,
+    }
 }
 
 fn is_write_command(arguments: &Arguments) -> bool {
@@ -209,6 +249,7 @@ fn is_write_command(arguments: &Arguments) -> bool {
 fn may_write(entry: &PipelineEntry) -> bool {
     match entry {
         PipelineEntry::Operation(operation) => operation.is_write(),
+        PipelineEntry::Call(call) => call.parts.iter().any(|part| intent_of(part) != Intent::Reads),
         PipelineEntry::Command { arguments, .. } => {
             let command = table::find(arguments.get(0));
             command.is_some_and(|command| !command.has_flag("readonly"))

@@ -32,6 +32,8 @@ pub struct ServerContext<B> {
 /// The state of a server besides its data: all that planning a command needs.
 pub struct ServerState {
     pub options: RespOptions,
+    /// True if all requests of a connection take effect in their order, whatever their keys are.
+    pub has_full_order: bool,
     /// The password and TLS settings that clients must satisfy.
     pub protection: Protection,
     /// The ACL users and their permissions.

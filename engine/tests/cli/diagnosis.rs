@@ -202,3 +202,42 @@ fn a_user_who_may_only_watch_reads_no_keys() {
     assert!(!await_answer(&node, &command, &["put #"]).contains("private"));
     assert!(ask(&node, "slow").contains("put private-key"));
 }
+
+/// Runs `test` while `clients` store orders and add to one total.
+fn with_orders(node: &Node, clients: usize, test: &dyn Fn()) {
+    let order = format!("MULTI\r\nSET order{clients} items\r\nINCR total\r\nEXEC\r\n");
+    match clients {
+        0 => test(),
+        _ => with_client((node, "shop"), (&order, Duration::ZERO), || {
+            with_orders(node, clients - 1, test)
+        }),
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_border_that_cuts_contended_writes_is_named_and_not_made_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = serve(directory.path(), &["--split-at", "p"]);
+    command.env("FLOTILLA_LANES", "2");
+    for (name, value) in [("SPLIT_LOAD", "20"), ("LOAD_PERIOD", "1s"), ("SPLIT_IDLE_PERCENT", "0")]
+    {
+        command.env(format!("FLOTILLA_PLACEMENT__{name}"), value);
+    }
+    let node = Node::of(Process::start(&mut command));
+    node.await_ready();
+    crate::kit::await_success(&["placement", "pause", "--admin-addr", &node.admin]);
+    with_orders(&node, 8, &|| {
+        _ = await_answer(
+            &node,
+            "explain",
+            &["wait for the key total", "`flotilla shard merge 1 2`"],
+        )
+    });
+    crate::kit::await_success(&["shard", "merge", "1", "2", "--admin-addr", &node.admin]);
+    with_orders(&node, 8, &|| {
+        ask(&node, "placement resume");
+        await_answer(&node, "explain", &["does not split by load", "share the key total"]);
+        await_answer(&node, "placement", &["cut its transactions"]);
+    });
+}

@@ -16,6 +16,7 @@
 //! Several shards:
 //!
 //! * `scan` reads ranges and sets of keys, [`watch`] follows their changes, and [`transaction`] writes them atomically.
+//! * `straddling` tells whether such a read may show half of an expiry.
 //! * [`read_point`] reads ranges as of one moment.
 //! * `page_copy` copies a large collection to another shard while it is served.
 //! * `ownership` tells which shard has which keys, and which keys are between two shards.
@@ -34,6 +35,7 @@ pub(crate) mod pending;
 pub mod read_point;
 pub(crate) mod scan;
 pub(crate) mod session;
+mod straddling;
 mod target;
 mod timing;
 pub mod transaction;

@@ -17,7 +17,7 @@
 
 use crate::error::RouteError;
 use crate::route::pending::Pending;
-use crate::route::transaction::expiry::expires_within;
+use crate::route::straddling::{CLOCK_JITTER, may_straddle, stamps};
 use crate::router::Router;
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
@@ -29,13 +29,13 @@ use futures_util::future::Either;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// Optimistic attempts of a multi-shard read before it takes locks.
 const OPTIMISTIC_READS_MAX: u64 = 3;
 
-/// The clocks of two shards usually differ by less than this, since both follow the same wall clocks.
-const CLOCK_JITTER: Duration = Duration::from_millis(3);
+/// Attempts that may straddle an expiry before the read takes locks. They are more, since no writer causes them.
+const STRADDLING_READS_MAX: u64 = 8;
 
 /// Limits and direction of one page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -294,17 +294,23 @@ impl Router {
         let mut begun = self.core.environment.now();
         let mut read = self.read_optimistically(keys.clone(), bytes_max, keys_only, deadline);
         async move {
-            for attempts in 1.. {
+            let (mut torn, mut straddling, mut earlier) = (0, 0, None);
+            let mut can_lock = router.core.cluster.has_format(FORMAT_19);
+            loop {
                 if let Some(values) = read.await? {
-                    if attempts > OPTIMISTIC_READS_MAX
-                        || !router.may_straddle_expiry(&values, begun)
-                    {
+                    let took = router.core.environment.now() - begun;
+                    if !can_lock || !may_straddle(&values, earlier.as_ref(), took) {
                         return Ok(values);
                     }
+                    (straddling, earlier) = (straddling + 1, Some(stamps(&values)));
+                    drop(values);
                     let expired = router.core.environment.after(CLOCK_JITTER);
                     expired.await.map_err(|_| RouteError::Shutdown)?;
+                } else {
+                    torn += 1;
                 }
-                if attempts == OPTIMISTIC_READS_MAX
+                if (torn == OPTIMISTIC_READS_MAX || straddling == STRADDLING_READS_MAX)
+                    && std::mem::take(&mut can_lock)
                     && let Some(values) = router.read_locked(&keys, deadline).await?
                 {
                     return Ok(values);
@@ -312,16 +318,7 @@ impl Router {
                 begun = router.core.environment.now();
                 read = router.read_optimistically(keys.clone(), bytes_max, keys_only, deadline);
             }
-            unreachable!("the deadline ends it")
         }
-    }
-
-    /// True if a key of a read may be absent only because its shard was asked later than that of a key which is present.
-    fn may_straddle_expiry(&self, values: &[Option<Entry>], begun: Instant) -> bool {
-        let spread = self.core.environment.now() - begun + CLOCK_JITTER;
-        values.contains(&None)
-            && values.iter().flatten().any(|entry| expires_within(entry, spread))
-            && self.core.cluster.has_format(FORMAT_19)
     }
 
     /// One optimistic read of `keys`. `None` if the values may include only part of a transaction.

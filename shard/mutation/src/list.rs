@@ -357,6 +357,14 @@ mutations! {
     TrustBackupWallClocks "restore by wall clocks that were wrong",
     /// A transaction compares times that two leaders have converted by different offsets.
     ExtendInheritedLocks "grant further locks to a transaction of an earlier leader",
+    /// A call that has read several shards without locks is answered without reading their versions again.
+    SkipCallValidation "answer a reading call without validation",
+    /// The members of a group commit run again although their commit may have taken effect.
+    DissolveGroupInDoubt "dissolve a group commit that is in doubt",
+    /// All members of a group commit write with the same version.
+    ShareGroupVersion "give the members of a group commit one version",
+    /// A guard holds although an earlier member of the same group commit has written its key.
+    IgnoreEarlierMember "check a guard without the writes of earlier members",
 }
 
 impl Mutation {

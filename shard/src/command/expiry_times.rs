@@ -37,7 +37,8 @@ impl Write {
             },
             _ => return,
         };
-        rows.iter_mut().for_each(|row| visit(&mut row.expiry));
+        let rows = rows.iter_mut().filter(|row| row.marked_offset().is_none());
+        rows.for_each(|row| visit(&mut row.expiry));
     }
 
     /// Shifts the absolute expiry times of a write.

@@ -15,6 +15,7 @@
 //! | `members` | changes of the shard's members |
 //! | `call` | programs that the leader executes, and their effects |
 //! | `transaction` | the steps of writes over several shards |
+//! | `group_rows` | the rows of a transaction that carries several writes |
 //! | `restore` | loading the rows of a backup |
 //! | `handover` | moving keys to a neighbour, when shards split or merge |
 //! | `watch` | changes of watched keys, and the position of a watcher |
@@ -33,6 +34,7 @@
 mod bundle;
 mod call;
 mod expiry_times;
+mod group_rows;
 mod handover;
 mod members;
 mod operands;
@@ -45,6 +47,7 @@ mod write;
 
 pub use bundle::{BUNDLED_BYTES_MAX, BUNDLED_WRITES_MAX, Bundle, Commands};
 pub use call::{Call, Called, CalledRow};
+pub(crate) use group_rows::versioned_rows;
 pub use handover::{
     GiftState, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep, OfferedGift,
     StagedPages,

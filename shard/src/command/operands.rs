@@ -1,5 +1,6 @@
 //! The types that several writes and outcomes contain: origins, entries, expiries, conditions on keys, and new rows.
 
+use super::group_rows::MARK_TAG;
 use crate::codec;
 use crate::codec::{Codec, DecodeError, Reader, Writer};
 use crate::collection::Kind;
@@ -189,6 +190,11 @@ impl Guard {
     /// No key ever has this version.
     pub const NEVER: u64 = u64::MAX;
 
+    /// Requires that no program watches the values of the key. The leader decides that for an atomic write, so it is never
+    /// logged. From format 22 on.
+    #[doc(hidden)]
+    pub const UNWATCHED: u64 = u64::MAX - 1;
+
     /// The lowest pseudo-version that encodes an absence. Real versions count writes and stay far
     /// below.
     const ABSENCES: u64 = 1 << 63;
@@ -219,12 +225,16 @@ pub struct NewRow {
     pub kind: Kind,
 }
 
-/// The byte after the key is 0 without a value, else 1 plus the value's kind.
+/// The byte after the key is 0 without a value, else 1 plus the value's kind. Version marks have another (`group_rows`).
 impl Codec for NewRow {
     const BYTES_MIN: usize = 4 + 1 + 1;
 
     fn encode(&self, out: &mut Writer<'_>) {
         out.bytes(&self.key);
+        if let Some(offset) = self.marked_offset() {
+            out.u8(MARK_TAG);
+            return out.u8(offset);
+        }
         out.u8(if self.value.is_some() { 1 + self.kind as u8 } else { 0 });
         self.value.iter().for_each(|value| out.bytes(value));
         out.put(&self.expiry);
@@ -232,7 +242,11 @@ impl Codec for NewRow {
 
     fn decode(input: &mut Reader) -> Result<NewRow, DecodeError> {
         let key = input.bytes()?;
-        let kind = input.u8()?.checked_sub(1).map(Kind::decode).transpose()?;
+        let tag = input.u8()?;
+        if tag == MARK_TAG {
+            return Ok(NewRow::version_mark(key, input.u8()?));
+        }
+        let kind = tag.checked_sub(1).map(Kind::decode).transpose()?;
         let value = kind.map(|_| input.bytes()).transpose()?;
         Ok(NewRow { key, value, expiry: input.take()?, kind: kind.unwrap_or_default() })
     }

@@ -208,7 +208,7 @@ impl TransactionStep {
 pub struct Decision {
     /// The commit version of all rows: above the version counters that all locked shards reported.
     pub version: u64,
-    /// The rows in key order, each key once.
+    /// The rows in key order, each key once. A group commit lists those of each write in turn, with rising versions.
     pub rows: Vec<NewRow>,
 }
 

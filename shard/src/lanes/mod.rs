@@ -46,7 +46,7 @@ use crate::replica::ReplicaStart;
 use crate::replica::effects::Event;
 use crate::request::{Answer, Operation, Request};
 use crate::snapshot::{SnapshotEvent, SnapshotHandle, SnapshotSink};
-use crate::status::{Role, SampledKey, ShardLag, ShardStatus, SharedStatus};
+use crate::status::{LoadSample, Role, ShardLag, ShardStatus, SharedStatus};
 use bytes::Bytes;
 use flotilla_raft::ReplicaId;
 use flotilla_storage::GroupId;
@@ -502,25 +502,27 @@ impl Lanes {
         led.filter(|entry| entry.is_shard()).map(reading).collect()
     }
 
-    /// The local replicas that may store pages of collections.
+    /// The local replicas that store more than about `bytes` in pages of collections.
     #[doc(hidden)]
-    pub fn with_pages(&self) -> Vec<GroupId> {
+    pub fn with_pages(&self, bytes: u64) -> Vec<GroupId> {
         let statuses = self.inner.shared.statuses.load();
-        let found = statuses.values().filter(|entry| entry.status.may_have_pages.load(Relaxed));
+        let found = statuses.values().filter(|entry| entry.status.page_bytes.load(Relaxed) > bytes);
         found.map(|entry| entry.descriptor.group).collect()
     }
 
     /// Returns the keys of requests to `group` that were sampled since the last call, and starts a
     /// new sample of `next` keys.
     pub fn sample_keys(&self, group: GroupId, next: u32) -> Vec<Bytes> {
-        self.sample_requests(group, next).into_iter().map(|it| it.key).collect()
+        self.sample_requests(group, next).keys
     }
 
-    /// As [`Lanes::sample_keys`], with the bounds of the writes that the keys belong to.
+    /// As [`Lanes::sample_keys`], with the transactions.
     #[doc(hidden)]
-    pub fn sample_requests(&self, group: GroupId, next: u32) -> Vec<SampledKey> {
+    pub fn sample_requests(&self, group: GroupId, next: u32) -> LoadSample {
         let statuses = self.inner.shared.statuses.load();
-        statuses.get(&group).map_or_else(Vec::new, |entry| entry.status.requests.sample(next))
+        statuses
+            .get(&group)
+            .map_or_else(LoadSample::default, |entry| entry.status.requests.sample(next))
     }
 
     /// True while the disk is full, or will soon be.

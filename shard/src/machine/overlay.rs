@@ -13,9 +13,12 @@
 //!
 //! What is absent: the calls themselves, and proposing their effects (`replica::calls`).
 
+mod members;
+
 use crate::collection::{CollectionWrite, Kind};
 use crate::command::{
-    Called, CalledRow, Claim, Entry, Expiry, Guard, NewRow, Step, StepOutcome, TransactionId,
+    Called, CalledRow, Claim, CommandFailure, Entry, Expiry, Guard, NewRow, Step, StepOutcome,
+    TransactionId, WriteOutcome,
 };
 use crate::format::{FORMAT_19, FORMAT_20, FORMAT_NEWEST, Format};
 use crate::machine::base_rows::{BaseRows, LockedRows, UnlockedReads};
@@ -27,6 +30,7 @@ use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, PageId};
 use flotilla_storage::store::{PinnedRows, Row, RowChange, StoreError};
+use members::Members;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -147,6 +151,8 @@ pub struct Overlay {
     error: RefCell<Option<String>>,
     /// The error, if a row has failed its checksum.
     damage: RefCell<Option<String>>,
+    uses_shard_state: Cell<bool>,
+    members: Members,
 }
 
 impl Overlay {
@@ -257,6 +263,8 @@ impl Overlay {
             awaits_commit: false,
             error: RefCell::default(),
             damage: RefCell::default(),
+            uses_shard_state: Cell::new(false),
+            members: Members::default(),
         }
     }
 
@@ -267,7 +275,14 @@ impl Overlay {
 
     /// As [`Overlay::now_ms`], on the scale of the expiry times that clients give and get.
     pub fn client_now_ms(&self) -> u64 {
+        self.uses_shard_state.set(true);
         self.clock.now_ms.saturating_add_signed(self.clock.shift_ms.saturating_neg())
+    }
+
+    /// True if a call has asked for [`Overlay::client_now_ms`], or has met the shard's limit on values.
+    #[doc(hidden)]
+    pub fn uses_shard_state(&self) -> bool {
+        self.uses_shard_state.get()
     }
 
     /// The shard's clock, in microseconds since the Unix epoch.
@@ -308,9 +323,13 @@ impl Overlay {
                     });
                 }
                 let mut execution = self.execution();
+                execution.has_whole_steps = !self.is_over_locked();
                 let mut outcome = execution.write(&write).map_err(|_| self.unread())?;
                 outcome.for_each_entry(&mut |entry| self.convert(entry));
                 let changes = execution.finish().0.unwrap_or_default();
+                if matches!(outcome, WriteOutcome::Failed(CommandFailure::TooLarge)) {
+                    self.uses_shard_state.set(true);
+                }
                 self.stores |= changes.iter().any(|change| matches!(change, RowChange::Put { .. }));
                 changes.into_iter().for_each(|change| self.note(change));
                 if self.own_bytes > self.entry_bytes_max {
@@ -395,13 +414,12 @@ impl Overlay {
         self.kept_bytes + self.own_bytes + self.read_bytes.get()
     }
 
-    /// The keys that both the current call and an earlier one have written. Excludes keys that hold
-    /// a collection both times: watchers learn only that a collection has changed, not how.
+    /// The keys of which the current call hides a value that an earlier call, or an earlier one of its members, has written.
     pub(crate) fn rewritten(&self) -> impl Iterator<Item = &Bytes> {
-        let is_head = |row: &Option<Row>| row.as_ref().is_some_and(|row| row.flags != 0);
-        self.own.iter().filter_map(move |(key, row)| {
-            self.kept.get(key).filter(|kept| !is_head(kept) || !is_head(row)).map(|_| key)
-        })
+        let of_earlier_calls = self.own.iter().filter_map(|(key, row)| {
+            self.kept.get(key).filter(|kept| hides(row, kept)).map(|_| key)
+        });
+        of_earlier_calls.chain(&self.members.rewritten)
     }
 
     /// The keys that the current call has written, without pages.
@@ -411,6 +429,7 @@ impl Overlay {
 
     /// Keeps the current call's writes, for the following calls and for the log.
     pub fn keep(&mut self) {
+        self.members.end_call();
         self.kept_bytes += std::mem::take(&mut self.own_bytes);
         // Not `append`, which would rebuild the maps for each call.
         for (key, row) in std::mem::take(&mut self.own) {
@@ -429,6 +448,7 @@ impl Overlay {
 
     /// Discards the current call's writes.
     pub fn forget(&mut self) {
+        self.members.end_call();
         self.own_bytes = 0;
         self.own.clear();
         self.own_pages.clear();
@@ -545,6 +565,7 @@ impl Overlay {
     }
 
     fn check_range(&self, key: &Bytes) -> Result<(), OverlayError> {
+        self.members.note_use(key);
         if self.format < FORMAT_20 && pages::is_alias(key) {
             return Err(OverlayError::Unread(crate::format::ALIAS_TOO_EARLY.to_owned()));
         }
@@ -577,8 +598,10 @@ impl Overlay {
         if let Some(id) = PageId::of(&key).filter(|_| pages::is_name(&key)) {
             let replaced = self.own_pages.insert(id, (key, row.map(|row| row.value)));
             self.own_bytes -= replaced.as_ref().map_or(0, page_bytes);
+            self.members.note_page(id, replaced);
             return;
         }
+        self.members.note_row(&key, &self.own);
         let length = key.len();
         if let Some(replaced) = self.own.insert(key, row) {
             self.own_bytes -= length + size(&replaced);
@@ -734,7 +757,9 @@ impl Overlay {
         if self.own_bytes > self.entry_bytes_max { Err(OverlayError::TooLarge) } else { Ok(()) }
     }
 
-    pub(super) fn is_over_locked(&self) -> bool {
+    /// True if the call runs as a transaction.
+    #[doc(hidden)]
+    pub fn is_over_locked(&self) -> bool {
         matches!(self.rows, BaseRows::Locked(..))
     }
 
@@ -772,4 +797,10 @@ impl Overlay {
 
 fn page_bytes((name, page): &(Bytes, Option<Bytes>)) -> usize {
     name.len() + page.as_ref().map_or(0, Bytes::len)
+}
+
+/// True if a watcher misses a change when `row` replaces the uncommitted row `earlier`. Of a collection, watchers learn
+/// only that it has changed.
+fn hides(row: &Option<Row>, earlier: &Option<Row>) -> bool {
+    ![row, earlier].iter().all(|it| it.as_ref().is_some_and(|row| row.flags != 0))
 }

@@ -16,6 +16,7 @@
 use super::execution::{ATOMIC_BYTES_MAX, Execution, MissingRows, ResolvedExpiry};
 use super::sessions::SessionLookup;
 use super::{Fetched, Machine, Transactions};
+use crate::command::versioned_rows;
 use crate::command::{
     Claim, Command, CommandFailure, Decision, Lock, Locked, NewRow, Origin, TransactionId,
     TransactionOutcome, TransactionStep, Write, WriteOutcome,
@@ -229,13 +230,23 @@ impl Machine {
         WriteOutcome::Transaction(TransactionOutcome::Committed)
     }
 
-    /// Writes the rows of a transaction. The shard's counter moves beyond their version.
+    /// Writes the rows of a transaction. The writes of a group commit are stored one by one, so that watchers see each.
     fn store(&mut self, version: u64, rows: &[NewRow], stamp_ms: u64) {
         if rows.is_empty() {
             return;
         }
+        let versioned = Vec::from_iter(versioned_rows(version, rows));
+        for write in versioned.chunk_by(|one, next| one.0 == next.0) {
+            self.store_write(write, stamp_ms);
+        }
+        self.recent_writes.note(&mut self.transactions, rows, self.shard.version());
+    }
+
+    /// Writes rows of one version. The shard's counter moves beyond it.
+    fn store_write(&mut self, rows: &[(u64, &NewRow)], stamp_ms: u64) {
         let mut changes = Vec::with_capacity(rows.len());
-        for NewRow { key, value, expiry, kind } in rows.iter().cloned() {
+        for &(version, row) in rows {
+            let NewRow { key, value, expiry, kind } = row.clone();
             let (value, expires_at_ms) = match (value, ResolvedExpiry::of(expiry, None, stamp_ms)) {
                 (Some(value), ResolvedExpiry::Never) => (value, None),
                 (Some(value), ResolvedExpiry::At(at_ms)) => (value, Some(at_ms)),
@@ -251,8 +262,7 @@ impl Machine {
             }
             changes.push(RowChange::Restore { key, row });
         }
-        let written_at = self.change_rows(changes);
-        self.recent_writes.note(&mut self.transactions, rows, written_at);
+        self.change_rows(changes);
     }
 }
 

@@ -728,13 +728,13 @@ impl Replica {
         self.status.publish_lag(&self.raft, self.machine.descriptor(), lag, self.lag.due());
         if std::mem::take(&mut self.recount) {
             self.status.count_rows(self.machine.shard());
+            self.status.publish_pages(self.machine.shard());
         }
         let (is_installing, is_restoring) =
             (self.raft.installing().is_some(), self.machine.restoring().is_some());
         self.status.publish_rows(self.rows_lost, is_installing, is_restoring);
         self.publish_damage();
         self.status.publish_handover(self.is_handing_over());
-        self.status.publish_pages(self.machine.may_have_pages());
         self.status.publish_lock(self.oldest_lock());
         self.status.publish_format(self.machine.format());
         self.status.publish_pending(!self.proposals.is_empty() || self.has_queued_writes());

@@ -8,7 +8,7 @@ pub(crate) mod direct_reads;
 mod request_counters;
 
 #[doc(hidden)]
-pub use request_counters::SampledKey;
+pub use crate::load_sample::{LoadSample, SampledTransaction};
 
 use crate::descriptor::{Descriptor, Epoch, META_GROUP, NodeId};
 use crate::format::Format;
@@ -23,6 +23,9 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+
+/// The change of size, in bytes, after which the pages of a shard are summed again.
+const PAGES_SUMMED_EVERY: u64 = 16 << 20;
 
 /// A replica's role in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,7 +128,9 @@ pub struct PublishedStatus {
     installing: AtomicBool,
     restoring: AtomicBool,
     handing_over: AtomicBool,
-    pub(crate) may_have_pages: AtomicBool,
+    /// About the stored bytes of the pages of collections, and the size of the shard when they were summed.
+    pub(crate) page_bytes: AtomicU64,
+    pages_summed_at: AtomicU64,
     leased: AtomicBool,
     has_pending: AtomicBool,
     stalled: AtomicBool,
@@ -307,8 +312,14 @@ impl PublishedStatus {
         self.handing_over.store(is_handing_over, Relaxed);
     }
 
-    pub(crate) fn publish_pages(&self, may_have_pages: bool) {
-        self.may_have_pages.store(may_have_pages, Relaxed);
+    /// Sums the bytes of the pages again if the shard's size has changed much.
+    pub(crate) fn publish_pages(&self, shard: &Shard) {
+        let bytes = self.bytes_estimate();
+        if bytes.abs_diff(self.pages_summed_at.load(Relaxed)) >= PAGES_SUMMED_EVERY {
+            self.pages_summed_at.store(bytes, Relaxed);
+            self.page_bytes
+                .store(shard.view().stored_bytes_in(&flotilla_storage::pages::range()), Relaxed);
+        }
     }
 
     pub(crate) fn publish_lock(&self, since: Option<Time>) {

@@ -1,76 +1,78 @@
-//! A replica's request load: counters, and a sample of the keys on demand.
+//! A replica's request load: counters, and a sample of its keys and transactions on demand.
 //!
 //! Only the replica's lane writes the counters. No key is copied unless a sample is wanted.
 //!
 //! What is absent: rates, which the reader of the counters computes.
 
-use crate::request::{Operation, Request, Target};
+use crate::command::Write;
+use crate::load_sample::{LoadSample, SampledTransaction};
+use crate::request::{Request, Target};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
-
-/// A key of a request.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct SampledKey {
-    /// The key.
-    pub key: Bytes,
-    /// For a write, the lowest and the highest of all its keys.
-    pub write: Option<(Bytes, Bytes)>,
-}
-
-/// The lowest and the highest key of a write.
-fn bounds(operation: &Operation) -> Option<(Bytes, Bytes)> {
-    let Target::Write(write) = operation.target() else { return None };
-    let mut keys = Vec::new();
-    write.for_each_key(|key| keys.push(key.clone()));
-    Some((Bytes::copy_from_slice(keys.iter().min()?), Bytes::copy_from_slice(keys.iter().max()?)))
-}
 
 /// Counts and samples the keys of the requests to one replica.
 #[derive(Debug, Default)]
 pub(crate) struct RequestCounters {
     read: AtomicU64,
     written: AtomicU64,
-    /// Number of keys that are still to be sampled.
+    /// The most keys of the present sample; 0 if none is being taken.
     wanted: AtomicU32,
-    sample: Mutex<Vec<SampledKey>>,
+    sample: Mutex<LoadSample>,
+}
+
+/// Visits the keys of a request. A range counts as its first key.
+fn for_each_key(request: &Request, mut visit: impl FnMut(&Bytes)) {
+    match request.operation.target() {
+        Target::Keys(keys) => keys.iter().for_each(visit),
+        Target::Range(range) => visit(&range.start),
+        Target::Write(write) => write.for_each_key(visit),
+    }
 }
 
 impl RequestCounters {
-    /// Counts the keys of a request. A range counts as its first key.
+    /// Counts the keys of a request.
     pub(crate) fn count(&self, request: &Request) {
-        let operation = &request.operation;
-        let (mut keys, mut write) = (0, None);
-        let mut count = |key: &Bytes| {
-            keys += 1;
-            if self.wanted.load(Relaxed) > 0 {
-                // A split between the keys of a parcel costs no transaction.
-                let alone = request.is_parcel_of_writes().then(|| Bytes::copy_from_slice(key));
-                let alone = alone.map(|key| (key.clone(), key));
-                self.keep(
-                    key,
-                    alone.or_else(|| write.get_or_insert_with(|| bounds(operation)).clone()),
-                );
-            }
-        };
-        match operation.target() {
-            Target::Keys(keys) => keys.iter().for_each(count),
-            Target::Range(range) => count(&range.start),
-            Target::Write(write) => write.for_each_key(count),
-        }
-        let counter = if operation.is_write() { &self.written } else { &self.read };
+        let mut keys = 0;
+        for_each_key(request, |_| keys += 1);
+        let counter = if request.operation.is_write() { &self.written } else { &self.read };
         counter.store(counter.load(Relaxed) + keys, Relaxed);
+        if self.is_sampling() {
+            self.sample_request(request, keys);
+        }
+    }
+
+    pub(crate) fn is_sampling(&self) -> bool {
+        self.wanted.load(Relaxed) > 0
     }
 
     #[cold]
-    fn keep(&self, key: &[u8], write: Option<(Bytes, Bytes)>) {
-        let mut sample = self.sample.lock();
-        if let Some(wanted) = self.wanted.load(Relaxed).checked_sub(1) {
-            self.wanted.store(wanted, Relaxed);
-            // A slice would keep the whole request in memory.
-            sample.push(SampledKey { key: Bytes::copy_from_slice(key), write });
+    fn sample_request(&self, request: &Request, keys: u64) {
+        let (mut sample, wanted) = (self.sample.lock(), self.wanted.load(Relaxed) as usize);
+        sample.key_count += keys;
+        for_each_key(request, |key| {
+            if sample.keys.len() < wanted {
+                // A slice would keep the whole request in memory.
+                sample.keys.push(Bytes::copy_from_slice(key));
+            }
+        });
+        // Routers divide parcels and deletions by shard. Calls are sampled when they run.
+        if let Target::Write(write) = request.operation.target()
+            && keys > 1
+            && !request.is_parcel_of_writes()
+            && !matches!(write, Write::Call(_) | Write::Delete { .. })
+        {
+            let mut transaction =
+                SampledTransaction { keys: Vec::new(), load: 0, is_write: write.changes_keys() };
+            write.for_each_key(|key| transaction.add(key));
+            sample.add(transaction);
         }
+    }
+
+    /// Adds calls that have run, and so have shown their undeclared keys.
+    pub(crate) fn sample_calls(&self, calls: Vec<SampledTransaction>) {
+        let mut sample = self.sample.lock();
+        calls.into_iter().for_each(|it| sample.add(it));
     }
 
     /// The numbers of keys that were read and written since the replica was opened.
@@ -78,9 +80,8 @@ impl RequestCounters {
         (self.read.load(Relaxed), self.written.load(Relaxed))
     }
 
-    /// Returns the keys that were sampled since the last call, and starts a new sample of `next`
-    /// keys.
-    pub(crate) fn sample(&self, next: u32) -> Vec<SampledKey> {
+    /// Returns what was sampled since the last call, and starts a new sample of `next` keys.
+    pub(crate) fn sample(&self, next: u32) -> LoadSample {
         let mut sample = self.sample.lock();
         self.wanted.store(next, Relaxed);
         std::mem::take(&mut sample)

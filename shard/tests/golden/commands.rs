@@ -155,6 +155,7 @@ fn transaction_steps() -> Samples<TransactionStep> {
         ),
         ("resolve", TransactionStep::Resolve { name: ORIGIN }),
         ("release", TransactionStep::Release { name: ORIGIN, decision: decision() }),
+        ("release.of_group", TransactionStep::Release { name: ORIGIN, decision: group_decision() }),
         ("forget", TransactionStep::Forget(vec![id(10), id(11)])),
     ]);
     every_variant!(samples, TransactionStep, [Lock, Commit, Resolve, Release, Forget])
@@ -300,4 +301,10 @@ fn commands_keep_their_bytes() {
         let bundles = Samples::of([("put_and_batch", bundled)]);
         file.codec("bundle", bundles, |it| bundle(it), |bytes| Commands::of(bytes)?.collect());
     });
+}
+
+fn group_decision() -> flotilla_shard::Decision {
+    let mut decision = decision();
+    decision.rows.insert(0, flotilla_shard::NewRow::version_mark(decision.rows[0].key.clone(), 3));
+    decision
 }

@@ -369,8 +369,8 @@ impl Builder {
     }
 
     /// Splits shards whose keys and values exceed this many bytes. 0 disables splits by size, and
-    /// merges. Use the same value on all nodes. Default: 32 GiB on a lone node, and otherwise
-    /// from 256 MiB to 2 GiB, growing with the
+    /// merges. Use the same value on all nodes. Default: 32 GiB on a lone node, 2 GiB with at most one
+    /// node more than copies, and otherwise from 256 MiB to 2 GiB, growing with the
     /// data once there are two shards for each lane of the cluster.
     pub fn split_bytes(mut self, bytes: u64) -> Builder {
         self.options.placement.split_bytes = bytes;

@@ -59,6 +59,13 @@ pub fn protect(mut builder: Builder, tls: Tls, has_password: bool) -> Builder {
     builder
 }
 
+/// The size at which the shards of `engine` split now; 0 if they never do, or it is no running node.
+#[doc(hidden)]
+pub fn split_bytes(engine: &Engine) -> u64 {
+    let state = engine.first_node().and_then(|node| node.placement_state().ok());
+    state.map_or(0, |it| it.situation().policy.split_bytes)
+}
+
 /// The node of an engine, as its servers use it.
 pub trait Host {
     /// The router, for operations on any shard.

@@ -39,7 +39,9 @@ mod run;
 pub use attempt::{Attempt, AttemptResult};
 pub use events::{execute_with_events, may_notify};
 pub use execution::{Dispatch, Execution};
-pub use pipeline::{PipelineEntry, decode_answer, decode_results, execute_pipeline};
+pub use pipeline::{
+    PipelineEntry, decode_answer, decode_results, execute_pipeline, omit_repeated_sources,
+};
 pub use request::{CallAnswer, CallPart, CallRequest, Script};
 pub use rows::{Abort, Collection, RowAccess, RunError, RunResult};
 pub use run::{Blocking, Run, StoredValue};

@@ -3,7 +3,7 @@
 //! Invariant: the bytes are part of the protocol between nodes, from format 10 on. Later fields need a later format.
 
 use super::attempt::Attempt;
-use super::pipeline::PipelineEntry;
+use super::pipeline::{PipelineEntry, decode_entries};
 use crate::codec::{Arguments, Protocol};
 use crate::database::Database;
 use crate::notifications::classes::Classes;
@@ -74,9 +74,14 @@ pub struct Script {
 }
 
 impl CallRequest {
-    /// True if a part is a script.
+    /// True if a part is a script, or contains one.
     pub fn has_script(&self) -> bool {
-        self.parts.iter().any(|part| matches!(part, CallPart::Script(_)))
+        self.parts.iter().any(|part| match part {
+            CallPart::Pipeline(entries) => entries
+                .iter()
+                .any(|it| matches!(it, PipelineEntry::Call(call) if call.has_script())),
+            part => matches!(part, CallPart::Script(_)),
+        })
     }
 
     /// The bytes of [`Call::body`](flotilla_shard::Call::body).
@@ -131,6 +136,14 @@ impl CallRequest {
     ///
     /// [`DecodeError`] when bytes are missing or invalid.
     pub fn decode(bytes: Bytes) -> Result<CallRequest, DecodeError> {
+        CallRequest::decode_within(bytes, false)
+    }
+
+    /// As [`CallRequest::decode`]. A call `in_pipeline` has neither a blocking command nor a further pipeline.
+    pub(super) fn decode_within(
+        bytes: Bytes,
+        in_pipeline: bool,
+    ) -> Result<CallRequest, DecodeError> {
         let mut input = Reader::new(bytes);
         let first = input.u8()?;
         let protocol = match first & !(WITH_RIGHTS | WITH_EVENTS) {
@@ -160,8 +173,8 @@ impl CallRequest {
                     is_read_only: input.bool()?,
                 }),
                 2 => CallPart::Reply(input.bytes()?),
-                3 => CallPart::Attempt(Attempt::decode(&mut input)?),
-                4 => CallPart::Pipeline(input.list(6, PipelineEntry::decode)?),
+                3 if !in_pipeline => CallPart::Attempt(Attempt::decode(&mut input)?),
+                4 if !in_pipeline => CallPart::Pipeline(decode_entries(&mut input)?),
                 _ => return Err(DecodeError("unknown part")),
             });
         }

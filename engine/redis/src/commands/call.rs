@@ -13,8 +13,8 @@ use super::run::{detached, detached_until};
 use super::scripts::find_missing;
 use crate::acl::{AclRequest, User};
 use crate::backend::Backend;
-use crate::call::{CallAnswer, CallPart, CallRequest, may_notify};
-use crate::codec::{Arguments, elements_of};
+use crate::call::{CallAnswer, CallPart, CallRequest, PipelineEntry, may_notify};
+use crate::codec::{Arguments, Protocol, elements_of};
 use crate::context::ServerContext;
 use crate::database::Database;
 use crate::error::CommandError;
@@ -64,11 +64,20 @@ impl CallPlan {
     ) -> CallPlan {
         let rights = user.filter(|user| !user.is_free()).map(|user| user.describe_rights().into());
         let (protocol, events) = (request.connection.protocol, Classes::default());
+        let database = request.connection.database.unwrap_or_default();
+        CallPlan::of(
+            CallRequest { protocol, transaction: None, rights, events, parts },
+            keys,
+            database,
+        )
+    }
+
+    fn of(request: CallRequest, keys: Vec<Bytes>, database: Database) -> CallPlan {
         CallPlan {
-            request: CallRequest { protocol, transaction: None, rights, events, parts },
+            request,
             keys,
             guards: Vec::new(),
-            database: request.connection.database.unwrap_or_default(),
+            database,
             missing_sources: Vec::new(),
             counted_publishes: Vec::new(),
             uses_only_declared_keys: true,
@@ -89,6 +98,17 @@ impl CallPlan {
             counted_publishes: Vec::new(),
             ..*self
         }
+    }
+
+    /// The call that carries several requests of a pipeline.
+    pub fn of_pipeline(entries: Vec<PipelineEntry>, keys: Vec<Bytes>) -> CallPlan {
+        let (protocol, events, parts) =
+            (Protocol::Resp2, Classes::default(), vec![CallPart::Pipeline(entries)]);
+        CallPlan::of(
+            CallRequest { protocol, transaction: None, rights: None, events, parts },
+            keys,
+            Database::default(),
+        )
     }
 
     /// The name and arguments, if this is one command outside a transaction.

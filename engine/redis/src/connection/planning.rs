@@ -1,5 +1,6 @@
 //! Decoding and planning requests.
 
+use super::pipeline::keys::Keys;
 use super::pipeline::request::ReplyFormat;
 use super::shedding::DroppedRequests;
 use super::socket::Socket;
@@ -139,7 +140,10 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             // Nobody receives the reply, and a backlog of large reads could take hours.
             Ok(plan) if self.is_broken && self.only_replies(command, &plan) => {}
             Ok(plan) => {
-                let access = self.pipeline.access(&plan);
+                let mut access = self.pipeline.access(command, &plan);
+                if self.context.server.has_full_order {
+                    access.keys = Keys::All;
+                }
                 let request = PlannedRequest { plan, access, format, request_bytes, summary };
                 self.start_or_wait(request, deadline);
             }
@@ -154,10 +158,11 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
     /// True for a read that holds back no later request, so that only its reply shows whether it ran.
     fn only_replies(&mut self, command: &Command, plan: &Plan) -> bool {
-        let access = self.pipeline.access(plan);
+        let access = self.pipeline.access(command, plan);
         command.has_flag("readonly")
             && !command.has_flag("blocking")
-            && (self.pipeline.admits(&access) || self.pipeline.lets_wait(plan, &access))
+            && (self.pipeline.admits(&access)
+                || matches!(access.keys, Keys::One(_)) && self.lets_wait(plan))
     }
 
     /// Refuses a request whose command does not exist.

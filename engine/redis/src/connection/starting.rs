@@ -1,5 +1,6 @@
 //! Starting planned requests.
 
+use super::pipeline::member::BatchMember;
 use super::pipeline::request::Work;
 use super::socket::Socket;
 use super::{Barrier, Connection, PlannedRequest};
@@ -12,38 +13,53 @@ use crate::commands::run::run_compound;
 use std::time::Instant;
 
 impl<B: Backend, S: Socket> Connection<B, S> {
-    /// Starts a planned request, or lets it wait for earlier ones on its keys.
+    /// Starts a planned request, or lets it wait for earlier ones.
     pub(super) fn start_or_wait(
         &mut self,
         request: PlannedRequest,
         deadline: &mut Option<Instant>,
     ) {
-        if self.pipeline.admits(&request.access) {
-            if !self.defers(&request) {
-                return self.enqueue(request, deadline);
-            }
-            self.pipeline.note_deferred();
-            self.enqueue_waiting(request, deadline);
-        } else if self.pipeline.lets_wait(&request.plan, &request.access) {
-            self.has_waiting_successor |= !self.batch.is_empty();
-            self.pipeline.note_conflict();
-            self.enqueue_waiting(request, deadline);
-        } else {
-            self.stalled = Some(request);
+        let is_mixed = self.pipeline.is_mixed(&request.access);
+        let is_admitted = self.pipeline.admits(&request.access);
+        if is_admitted && !is_mixed && !self.defers(&request) {
+            return self.enqueue(request, deadline);
         }
+        if !self.lets_wait(&request.plan) {
+            return if is_admitted {
+                self.enqueue(request, deadline)
+            } else {
+                self.stalled = Some(request)
+            };
+        }
+        if is_admitted && !is_mixed {
+            self.pipeline.note_deferred();
+        } else {
+            self.has_waiting_successor |= !self.batch.is_empty();
+            self.pipeline.note_conflict(is_mixed);
+        }
+        self.enqueue_waiting(request, deadline);
     }
 
-    /// True if the request may share a batch with others that have arrived with it. Only the router knows their shards.
+    /// True if later requests may be planned while this one waits.
+    pub(super) fn lets_wait(&self, plan: &Plan) -> bool {
+        // The keyspace events of later requests must not overtake a message.
+        let precedes_events = matches!(plan, Plan::Compound(Compound::Publish(_)))
+            && self.context.server.notifications.setting.classes().is_on();
+        self.pipeline.lets_wait(plan) && !self.state.is_undecided() && !precedes_events
+    }
+
+    /// True for a write that may share a batch with others that have arrived with it. Only the router knows their shards.
     fn defers(&self, request: &PlannedRequest) -> bool {
-        (!self.input.is_empty() || self.pipeline.has_deferred())
+        !matches!(request.plan, Plan::Single { .. })
+            && request.access.write.is_some()
+            && (!self.input.is_empty() || self.pipeline.has_deferred())
             && self.context.backend.router().is_some()
-            && self.pipeline.lets_defer(&request.plan, &request.access)
     }
 
     /// Appends a request to the pipeline; single operations are started later, as a batch.
     pub(super) fn enqueue(&mut self, request: PlannedRequest, deadline: &mut Option<Instant>) {
         debug_assert_eq!(self.barrier, Barrier::Nothing, "no request starts behind a barrier");
-        let PlannedRequest { plan, access, format, request_bytes, summary } = request;
+        let PlannedRequest { plan, mut access, format, request_bytes, summary } = request;
         if let Plan::Subscription(change) = plan {
             // A subscription is admitted only into an empty pipeline, so all earlier replies are
             // already written.
@@ -73,6 +89,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 if self.state.is_undecided() {
                     self.barrier = Barrier::Exec;
                 }
+                let router = self.context.backend.router().filter(|_| access.write.is_some());
+                access.call_shard = router.and_then(|it| BatchMember::Call(&call).shard(&it.map()));
                 Work::Compound(run_call(&self.context, call, self.pipeline.next_turn(), deadline))
             }
             Plan::Compound(compound) => {
@@ -98,7 +116,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         self.account_expected_replies();
     }
 
-    /// Appends a request that is deferred, or that starts when earlier ones on its key have ended.
+    /// Appends a request that is deferred, or that starts when earlier ones have ended.
     fn enqueue_waiting(&mut self, request: PlannedRequest, deadline: &mut Option<Instant>) {
         let PlannedRequest { plan, access, format, request_bytes, summary } = request;
         let work = match plan {
@@ -106,7 +124,10 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 Work::Waiting { writer: reply, operation, is_alone: false }
             }
             Plan::Call(command) => Work::WaitingCommand { command, is_alone: false },
-            _ => unreachable!("the pipeline lets only single operations and commands wait"),
+            Plan::Compound(compound) => {
+                Work::WaitingCompound { compound: Box::new(compound), is_alone: false }
+            }
+            _ => unreachable!("the pipeline lets no other request wait"),
         };
         let timeout = self.context.server.options.request_timeout;
         let began = *deadline.get_or_insert_with(|| Instant::now() + timeout) - timeout;
@@ -114,7 +135,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         self.account_expected_replies();
     }
 
-    /// Starts requests that waited for others on their keys.
+    /// Starts requests that waited for others.
     pub(super) fn start_waiting(&mut self) {
         let deadline = Instant::now() + self.context.server.options.request_timeout;
         self.pipeline.start_waiting(&self.context, deadline);

@@ -40,6 +40,7 @@ pub struct LoadingServer {
     pub(super) moving: mpsc::UnboundedReceiver<MovedConnection<Detached>>,
     pub(super) protection: Protection,
     pub(super) local: Option<UnixListener>,
+    pub(super) has_full_order: bool,
 }
 
 impl LoadingServer {
@@ -68,12 +69,27 @@ impl LoadingServer {
             before: None,
             after: Some(after),
             cluster_mode: None,
+            has_full_order: false,
             protection: protection.clone(),
             local: None,
         };
         let server = RespServer::serve_all(listeners, NoData, wiring, handover)?;
         let local = None;
-        Ok(LoadingServer { server, listeners: kept, clients, moving, protection, local })
+        Ok(LoadingServer {
+            server,
+            listeners: kept,
+            clients,
+            moving,
+            protection,
+            local,
+            has_full_order: false,
+        })
+    }
+
+    /// Lets the next server execute all requests of a connection in their order.
+    #[doc(hidden)]
+    pub fn with_full_order(self, has_full_order: bool) -> LoadingServer {
+        LoadingServer { has_full_order, ..self }
     }
 
     /// Sets a Unix socket on which the next server accepts local operators, who need no login.

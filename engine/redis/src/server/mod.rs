@@ -98,6 +98,8 @@ struct Handover {
     after: Option<mpsc::UnboundedSender<MovedConnection<Detached>>>,
     /// Set to serve Redis Cluster clients.
     cluster_mode: Option<ClusterMode>,
+    /// See [`ServerState::has_full_order`].
+    has_full_order: bool,
     /// The password and TLS settings that clients must satisfy.
     protection: Protection,
     /// The Unix socket for local operators, who need no login.
@@ -162,8 +164,9 @@ impl RespServer {
         let cursors = Arc::new(Cursors::new(node, nonce, options.cursors_max));
         backend.share_positions(cursors.clone());
         let subscriptions = info.subscriptions();
-        let Handover { clients, loading, before, after, cluster_mode: mode, protection, local } =
-            handover;
+        let Handover {
+            clients, loading, before, after, cluster_mode: mode, protection, local, ..
+        } = handover;
         let access = AccessControl::new(info.users(), protection.password.clone())
             .counting(metrics.anonymous.clone());
         let access = if loading.is_some() { access.while_starting() } else { access };
@@ -177,6 +180,7 @@ impl RespServer {
             endpoint: Arc::downgrade(&endpoint),
         }));
         let server = ServerState {
+            has_full_order: handover.has_full_order,
             queue_memory: QueueMemory::new(&budget, &options),
             cursors,
             options,

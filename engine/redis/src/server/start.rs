@@ -108,10 +108,18 @@ impl RespServer {
         connections_max: usize,
         cluster_mode: Option<ClusterMode>,
     ) -> Result<RespServer, StartError> {
-        let LoadingServer { server, listeners, clients, moving, protection, local } = before;
+        let LoadingServer { server, listeners, clients, moving, protection, local, has_full_order } =
+            before;
         let before = Some(moving);
-        let handover =
-            Handover { clients, before, cluster_mode, protection, local, ..Handover::default() };
+        let handover = Handover {
+            clients,
+            before,
+            cluster_mode,
+            protection,
+            local,
+            has_full_order,
+            ..Handover::default()
+        };
         let mut next = start(engine, listeners, connections_max, handover)?;
         server.succeeded_by(&mut next);
         Ok(next)

@@ -51,6 +51,7 @@ impl ServerInfo for NoFacts {
 fn context(fake: Fake, options: RespOptions, loading: Option<String>) -> Arc<ServerContext<Fake>> {
     let budget = flotilla_shard::Budget::new(64 << 20);
     let server = ServerState {
+        has_full_order: false,
         slow_commands: crate::clients::slowlog::SlowCommands::new(Arc::default()),
         queue_memory: QueueMemory::new(&budget, &options),
         cursors: Arc::new(Cursors::new(NodeId(0), 1, options.cursors_max)),

@@ -83,7 +83,7 @@ fn requests_on_several_keys_can_be_in_front_of_those_that_wait() {
     block_on(async {
         let mut client = Client::new(Fake::holding());
         client.send("MSET a 1 b 2\r\nINCR a\r\nRENAME b c\r\nSET d 1\r\nGET c\r\n").await;
-        assert_eq!(client.fake.held(), 1, "RENAME keeps all others waiting");
+        assert_eq!(client.fake.held(), 2, "only `SET d` depends on nothing");
         while client.fake.held() > 0 {
             client.fake.release(client.fake.held() - 1);
             settle().await;
@@ -210,16 +210,17 @@ fn several_keys_wait_for_each_of_them() {
         client.fake.release(0);
         settle().await;
         client.send("DEL a x\r\nGET x\r\nGET y\r\n").await;
-        // The deletion waits for a key that is being read, and no later request overtakes it.
-        assert_eq!(client.fake.held(), 1);
-        client.fake.release(0);
-        settle().await;
-        assert_eq!(client.fake.held(), 2, "only the key of the deletion is busy");
-        client.fake.release(0);
-        settle().await;
-        assert_eq!(client.fake.held(), 2);
-        client.fake.release(0);
-        client.fake.release(0);
+        assert_eq!(
+            client.fake.held(),
+            2,
+            "the deletion waits for `MGET`, and only `GET y` overtakes it"
+        );
+        client.fake.release(1);
+        for next in ["MGET", "DEL", "GET x"] {
+            settle().await;
+            assert_eq!(client.fake.held(), 1, "{next}");
+            client.fake.release(0);
+        }
         client.expect("+OK\r\n*2\r\n$-1\r\n$1\r\n1\r\n:0\r\n$-1\r\n$-1\r\n").await;
     });
 }

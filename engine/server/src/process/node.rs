@@ -373,7 +373,8 @@ impl RunningNode {
             }
         };
         informed(&engine).await;
-        let loading = loading.with_local(listen_locally(settings));
+        let loading =
+            loading.with_local(listen_locally(settings)).with_full_order(settings.resp_full_order);
         register(engine.registry()).map_err(unregistered)?;
         let cluster_mode = settings.resp_cluster.then(|| ClusterMode {
             announced: settings.resp_announced().map(|(host, port)| (host.to_owned(), port)),

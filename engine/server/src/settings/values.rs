@@ -43,6 +43,9 @@ pub struct Settings {
     /// value on all nodes.
     #[serde(deserialize_with = "text_values::switch")]
     pub resp_cluster: bool,
+    /// Executes all commands of a Redis connection in their order, also those on different keys.
+    #[serde(deserialize_with = "text_values::switch")]
+    pub resp_full_order: bool,
     /// The address under which cluster-aware Redis clients reach this node: `host:port`. Empty: its
     /// listen address, or the host of its peer address.
     #[serde(deserialize_with = "text_values::text")]
@@ -271,7 +274,7 @@ pub struct LimitSettings {
 }
 
 /// All keys with their sections, in the order in which they are printed.
-pub(super) const KEYS: [&str; 55] = [
+pub(super) const KEYS: [&str; 56] = [
     "cluster_name",
     "node_id",
     "data_dir",
@@ -279,6 +282,7 @@ pub(super) const KEYS: [&str; 55] = [
     "peer_announce",
     "resp_addr",
     "resp_cluster",
+    "resp_full_order",
     "resp_announce",
     "admin_addr",
     "admin_hosts",
@@ -339,6 +343,7 @@ impl Default for Settings {
             peer_announce: String::new(),
             resp_addr: "127.0.0.1:7001".to_owned(),
             resp_cluster: false,
+            resp_full_order: false,
             resp_announce: String::new(),
             admin_addr: "127.0.0.1:7201".to_owned(),
             admin_hosts: Vec::new(),

@@ -143,7 +143,7 @@ impl<'v> PlannerInput<'v> {
         steps
     }
 
-    /// The shards that exceed the size limit but cannot split now, with the reasons.
+    /// The shards that exceed a limit but cannot split now, with the reasons.
     pub fn held(&self) -> Vec<(GroupId, Hold)> {
         self.held_at(&SizeLimits::new())
     }

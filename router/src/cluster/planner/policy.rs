@@ -79,6 +79,17 @@ impl Policy {
         }
     }
 
+    /// This policy with the size limit of a cluster in which every node, or all but one, keeps both halves of a shard.
+    /// A split by size spreads little there, and may part keys that are used together. A limit of 0 stays.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unspread(self) -> Policy {
+        match self.split_bytes {
+            0 => self,
+            bytes => Policy { split_bytes: bytes.max(GROWN_BYTES_MAX), ..self },
+        }
+    }
+
     /// This policy with the size limit of a lone node. A limit of 0 stays.
     #[doc(hidden)]
     #[must_use]

@@ -43,16 +43,18 @@ pub(super) fn waiting(
     due_splits(outlook, planner, steady).iter().map(|(shard, _)| shard.figures.group).collect()
 }
 
-/// The shards above the limit of bytes that cannot split now.
+/// The shards above a limit that cannot split now.
 pub(super) fn held(outlook: &PlannerInput<'_>, limits: &SizeLimits) -> Vec<(GroupId, Hold)> {
     let hold = |report: &ShardReport| {
         let figures = outlook.figures.shards.get(&report.descriptor.group)?;
         let (bytes, declined) = (figures.bytes, figures.declined);
-        if figures.version != report.descriptor.epoch.version
-            || !is_large(outlook, limits, figures)
-            || declined.is_handing_over()
-        {
+        if figures.version != report.descriptor.epoch.version || declined.is_handing_over() {
             return None;
+        }
+        if !is_large(outlook, limits, figures) {
+            let is_held =
+                declined.split_by_load && (1..figures.load).contains(&outlook.policy.split_load);
+            return is_held.then_some((figures.group, Hold::Indivisible(figures.load)));
         }
         let is_full =
             |node: &NodeId| outlook.figures.nodes.get(node).is_some_and(|it| !it.takes_replicas);

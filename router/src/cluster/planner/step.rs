@@ -151,7 +151,7 @@ impl fmt::Display for Reason {
     }
 }
 
-/// Why a shard above `placement.split_bytes` does not split.
+/// Why a shard above `placement.split_bytes` or `placement.split_load` does not split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Hold {
@@ -161,6 +161,8 @@ pub enum Hold {
     NoRoom(NodeId),
     /// The shard's last split has failed.
     Failed,
+    /// The shard is too busy, with this many keys a second, but no border would help.
+    Indivisible(u64),
 }
 
 impl fmt::Display for Hold {
@@ -175,6 +177,11 @@ impl fmt::Display for Hold {
             Hold::NoRoom(node) => {
                 write!(f, "the disk of node {node} is nearly full: make room there")
             }
+            Hold::Indivisible(load) => write!(
+                f,
+                "it serves {load} keys a second, but every border would leave the load on one side, or cut its \
+                 transactions: `flotilla explain` names the key that they share"
+            ),
             Hold::Failed => f.write_str(
                 "its last split has failed, and is tried again later: `flotilla events` says why",
             ),

@@ -174,6 +174,25 @@ impl Router {
         }
     }
 
+    /// The kind of parcel that `operation` could join.
+    #[doc(hidden)]
+    pub fn parcel_kind(operation: &Operation) -> Option<OperationKind> {
+        contents::key_of(operation).map(|_| operation.kind())
+    }
+
+    /// Sends the open parcels with writes of Redis connections for the shard of `key`, so that the next write leaves after them.
+    #[doc(hidden)]
+    pub fn send_parcels(&self, key: &[u8]) {
+        let Some(group) = self.core.map.load().lookup(key).map(|piece| piece.descriptor.group)
+        else {
+            return;
+        };
+        send_all(&self.core, group, |it| {
+            (it.address.group, it.address.caller) == (group, Caller::Connection)
+                && !it.written.is_empty()
+        });
+    }
+
     /// Starts `operation`, one of `count` that the caller starts now, in a parcel.
     ///
     /// # Errors
@@ -253,6 +272,10 @@ pub(crate) fn send_before(core: &RouterCore, group: GroupId, write: &Operation) 
         write.for_each_key(|key| shares_key |= parcel.written.contains(&hash(key)));
         shares_key
     };
+    send_all(core, group, is_earlier);
+}
+
+fn send_all(core: &RouterCore, group: GroupId, is_earlier: impl Fn(&OpenParcel) -> bool + Copy) {
     let mut stripe = core.parcels.stripe(group).lock();
     let mut deliveries = Vec::new();
     while let Some(at) = stripe.open.iter().position(is_earlier) {

@@ -16,6 +16,7 @@
 //!
 //! What is absent: computing the new rows (`writes`, and the closures of the engine).
 
+pub(super) mod group;
 mod settlement;
 
 use super::expiry::ExpiryWindow;
@@ -456,6 +457,16 @@ impl Coordinator {
         check_size(rows.iter().map(size).sum(), TRANSACTION_BYTES_MAX)?;
         let keys = rows.iter().map(|row| row.key.clone()).collect();
         self.extend(Footprint { keys, ..Footprint::default() }).await?;
+        self.decide(name, rows, reply).await
+    }
+
+    /// As [`Coordinator::commit_as`], for rows whose keys are locked. A page needs only the lock of its head.
+    pub(super) async fn decide(
+        &mut self,
+        name: Option<Origin>,
+        rows: Vec<NewRow>,
+        reply: WriteOutcome,
+    ) -> Result<Option<WriteOutcome>, RouteError> {
         self.settle_expiry().await?;
         let Some(current) = &mut self.current else { return Ok(None) };
         // Look the anchor's range up again: locked keys stay in their shards, but the shard
@@ -615,21 +626,27 @@ impl Coordinator {
     }
 
     async fn await_turn(&mut self) -> Result<(), RouteError> {
-        let left = self.deadline.saturating_duration_since(self.core.environment.now());
-        if left.is_zero() {
-            return Err(self.core.busy());
-        }
+        let until = self.latch_deadline()?;
         if self.latch.is_none() {
-            let keys: BTreeSet<&Bytes> = match self.sharing {
-                Sharing::Nothing => self.footprint.single_keys().collect(),
-                Sharing::Keys | Sharing::KeysAndRanges => self.footprint.keys.iter().collect(),
-            };
-            let keys = keys.into_iter().cloned().collect();
-            let until = self.deadline - left / SERVICE_TIME_DIVISOR;
-            let latch = self.core.transactions.latches.acquire(keys, until).await;
+            let latch = self.core.transactions.latches.acquire(self.latched_keys(), until).await;
             self.latch = Some(latch.ok_or_else(|| self.core.busy())?);
         }
         Ok(())
+    }
+
+    fn latch_deadline(&self) -> Result<Instant, RouteError> {
+        match self.deadline.saturating_duration_since(self.core.environment.now()) {
+            Duration::ZERO => Err(self.core.busy()),
+            left => Ok(self.deadline - left / SERVICE_TIME_DIVISOR),
+        }
+    }
+
+    fn latched_keys(&self) -> Vec<Bytes> {
+        let keys: BTreeSet<&Bytes> = match self.sharing {
+            Sharing::Nothing => self.footprint.single_keys().collect(),
+            Sharing::Keys | Sharing::KeysAndRanges => self.footprint.keys.iter().collect(),
+        };
+        keys.into_iter().cloned().collect()
     }
 
     /// Locks `wanted` for the current transaction. With `waits`, locks one shard at a time in key

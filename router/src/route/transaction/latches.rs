@@ -9,8 +9,12 @@
 //! * A transaction joins the queues of all its keys atomically. So all queues have the same order,
 //!   and the oldest transaction can always proceed.
 //! * A latch is held for at most [`LATCH_HOLD_MAX`], because a transaction's closure may never return.
+//! * A waiter either times out or is taken into a group, never both.
 
+use super::coordinator::group::Member;
+use crate::error::RouteError;
 use bytes::Bytes;
+use flotilla_shard::WriteOutcome;
 use parking_lot::Mutex;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -21,6 +25,9 @@ use tokio::sync::oneshot;
 /// Maximum time for which a transaction holds its latch. Then the next transaction proceeds, and
 /// waits for the locks if they are still held.
 const LATCH_HOLD_MAX: Duration = Duration::from_secs(1);
+
+/// The most waiters among which a group looks for members.
+const LOOKED_AT_MAX: usize = 256;
 
 /// The per-key latch queues of a router.
 #[derive(Default)]
@@ -42,8 +49,28 @@ struct Waiter {
     /// When the wait times out, or when the held latch expires. `None` from the moment the latch is
     /// granted until the next sweep.
     until: Option<Instant>,
-    /// Wakes the waiter. `None` once it holds the latch.
-    wake: Option<oneshot::Sender<()>>,
+    /// Wakes the waiter. `None` once it holds the latch, and while it is in a group.
+    wake: Option<oneshot::Sender<Turn>>,
+    /// The waiter's write, if a group may take it along.
+    member: Option<Arc<Member>>,
+}
+
+/// How a wait ends.
+pub(super) enum Turn {
+    Granted,
+    TimedOut,
+    /// A group has carried the write out.
+    Done(Result<WriteOutcome, RouteError>),
+    /// The waiter's place has expired in a group that had no effect on it.
+    Displaced,
+}
+
+/// A waiter that a group has taken along. It keeps its place in the queues.
+pub(super) struct Follower {
+    pub(super) member: Arc<Member>,
+    number: u64,
+    until: Option<Instant>,
+    wake: oneshot::Sender<Turn>,
 }
 
 /// A transaction's place in the queues of its keys. Dropping it leaves the queues.
@@ -56,12 +83,25 @@ impl Latches {
     /// Acquires the latch on all `keys`, which must be distinct. `None` if that does not happen
     /// before `until`.
     pub(super) async fn acquire(&self, keys: Vec<Bytes>, until: Instant) -> Option<Latch> {
-        let (number, turn) = self.queues.lock().join(keys, until);
+        let (latch, turn) = self.queue(keys, until, None).await;
+        matches!(turn, Turn::Granted).then_some(latch)
+    }
+
+    /// As [`Latches::acquire`], but meanwhile the holder may take `member` along.
+    pub(super) async fn queue(
+        &self,
+        keys: Vec<Bytes>,
+        until: Instant,
+        member: Option<Arc<Member>>,
+    ) -> (Latch, Turn) {
+        let (number, turn) = self.queues.lock().join(keys, until, member);
         let latch = Latch { queues: self.queues.clone(), number };
-        if let Some(turn) = turn {
-            turn.await.ok()?;
-        }
-        Some(latch)
+        let Some(turn) = turn else { return (latch, Turn::Granted) };
+        // Only a group that has lost its task leaves a waiter without an answer.
+        (
+            latch,
+            turn.await.unwrap_or(Turn::Done(Err(RouteError::Timeout { maybe_committed: true }))),
+        )
     }
 
     /// Removes the waiters that have timed out, and the latches that have expired.
@@ -78,12 +118,73 @@ impl Latches {
     /// Ends all waits.
     pub(crate) fn close(&self) {
         let mut queues = self.queues.lock();
-        (queues.by_key, queues.places) = Default::default();
+        queues.by_key.clear();
+        std::mem::take(&mut queues.places).values_mut().for_each(|it| it.end_wait(Turn::TimedOut));
+    }
+}
+
+impl Latch {
+    /// Takes along up to `count` of the waiters for this latch's most wanted key, and returns them with that key. They must
+    /// `fit`, and need no other latch. A waiter that is passed over loses nothing: it stays ahead of all that remain.
+    pub(super) fn take_followers(
+        &self,
+        count: usize,
+        mut fits: impl FnMut(&Member) -> bool,
+    ) -> Option<(Bytes, Vec<Follower>)> {
+        let Queues { by_key, places, .. } = &mut *self.queues.lock();
+        let own = places.get(&self.number)?.keys.iter().filter_map(|key| by_key.get_key_value(key));
+        let (key, queue) = own.max_by_key(|(_, queue)| queue.len())?;
+        let mut followers: Vec<Follower> = Vec::new();
+        for &number in queue.iter().skip(1).take(LOOKED_AT_MAX) {
+            let is_free = |key: &Bytes| {
+                let first = by_key[key][0];
+                first == self.number
+                    || first == number
+                    || followers.iter().any(|it| it.number == first)
+            };
+            if followers.len() < count
+                && let Some(place) = places.get_mut(&number)
+                && let Some(member) = place.member.clone()
+                && place.keys.iter().all(is_free)
+                && let Some(wake) = place.wake.take_if(|_| fits(&member))
+            {
+                followers.push(Follower { member, number, until: place.until.take(), wake });
+            }
+        }
+        (!followers.is_empty()).then(|| (key.clone(), followers))
+    }
+
+    /// Gives a follower its result. Without one, it waits again in its old place.
+    pub(super) fn dismiss(
+        &self,
+        follower: Follower,
+        result: Option<Result<WriteOutcome, RouteError>>,
+    ) {
+        let (Follower { number, until, wake, .. }, mut queues) = (follower, self.queues.lock());
+        let turn = match (result, queues.places.get_mut(&number)) {
+            (Some(result), _) => {
+                queues.leave(number);
+                Turn::Done(result)
+            }
+            (None, None) => Turn::Displaced,
+            (None, Some(place)) if place.behind == 0 => Turn::Granted,
+            (None, Some(place)) => {
+                (place.until, place.wake) = (until, Some(wake));
+                return;
+            }
+        };
+        // The node may be stopping.
+        let _ = wake.send(turn);
     }
 }
 
 impl Queues {
-    fn join(&mut self, keys: Vec<Bytes>, until: Instant) -> (u64, Option<oneshot::Receiver<()>>) {
+    fn join(
+        &mut self,
+        keys: Vec<Bytes>,
+        until: Instant,
+        member: Option<Arc<Member>>,
+    ) -> (u64, Option<oneshot::Receiver<Turn>>) {
         self.last += 1;
         let mut behind = 0;
         for key in &keys {
@@ -92,13 +193,17 @@ impl Queues {
             queue.push_back(self.last);
         }
         let (wake, turn) = (behind > 0).then(oneshot::channel).unzip();
-        self.places
-            .insert(self.last, Waiter { keys, behind, until: (behind > 0).then_some(until), wake });
+        self.places.insert(
+            self.last,
+            Waiter { keys, behind, until: (behind > 0).then_some(until), wake, member },
+        );
         (self.last, turn)
     }
 
     fn leave(&mut self, number: u64) {
-        for key in self.places.remove(&number).into_iter().flat_map(|place| place.keys) {
+        let Some(mut place) = self.places.remove(&number) else { return };
+        place.end_wait(Turn::TimedOut);
+        for key in place.keys {
             let Entry::Occupied(mut queue) = self.by_key.entry(key) else { continue };
             let Ok(at) = queue.get().binary_search(&number) else { continue };
             queue.get_mut().remove(at);
@@ -116,10 +221,16 @@ impl Waiter {
     /// it heads all its queues.
     fn advance(&mut self) {
         self.behind -= 1;
-        if let Some(wake) = self.wake.take_if(|_| self.behind == 0) {
+        if self.behind == 0 {
+            self.end_wait(Turn::Granted);
+        }
+    }
+
+    fn end_wait(&mut self, turn: Turn) {
+        if let Some(wake) = self.wake.take() {
             self.until = None;
             // If the caller is gone, its latch has been dropped too.
-            let _ = wake.send(());
+            let _ = wake.send(turn);
         }
     }
 }

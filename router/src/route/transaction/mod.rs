@@ -17,6 +17,10 @@
 //! | `long_call` | the time and the memory of a command or script |
 //! | `copies` | the pages of large collections that a write renames or copies |
 //! | `latches` | queueing this node's transactions that need the same key |
+//! | `coordinator::group` | committing the writes that wait for one key together |
+//! | `short_run` | running a write briefly, for a group or without locks |
+//! | `unlocked` | calls that only read, and so take no locks |
+//! | `contention` | the keys for which transactions compete, for operators |
 //!
 //! Invariants:
 //!
@@ -27,6 +31,8 @@
 //! What is absent: moving locks between shards. Splits and merges leave locked keys where they are
 //! until the locks are released.
 
+#[doc(hidden)]
+pub mod contention;
 mod coordinator;
 mod copies;
 pub(crate) mod expiry;
@@ -36,6 +42,8 @@ mod long_call;
 mod optimistic;
 mod reads;
 pub(crate) mod resolution;
+mod short_run;
+mod unlocked;
 pub(crate) mod writes;
 
 pub use coordinator::{Coordinator, TRANSACTION_BYTES_MAX};
@@ -65,6 +73,8 @@ pub(crate) struct Transactions {
     /// shards would otherwise have to keep for as long as a transaction takes.
     sessions: Sessions,
     pub(crate) latches: Latches,
+    reading_scripts: unlocked::ReadingScripts,
+    contention: contention::ContentionLog,
     /// Moving average of the time that a shard takes to grant locks, in microseconds.
     lock_micros: AtomicU64,
     large_reader: LargeReader,
@@ -88,6 +98,8 @@ impl Transactions {
         Transactions {
             sessions: Sessions::new(environment),
             latches: Latches::default(),
+            reading_scripts: Default::default(),
+            contention: Default::default(),
             lock_micros: AtomicU64::new(0),
             large_reader: LargeReader::default(),
             silent: Mutex::default(),

@@ -12,10 +12,12 @@
 //!
 //! What is absent: when a write becomes a transaction ([`Pending`](crate::Pending)).
 
+use super::coordinator::group::Member;
 use super::coordinator::{Coordinator, TRANSACTION_BYTES_MAX, check_size};
 use super::copies::Copies;
 use super::footprint::Footprint;
 use super::long_call::LongCall;
+use super::unlocked;
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::router::Router;
@@ -50,12 +52,12 @@ pub(crate) struct WriteId {
 }
 
 /// The result of running a write over locked rows, before the commit.
-struct OverlayRun {
-    outcome: WriteOutcome,
-    rows: Vec<NewRow>,
-    unlocked: UnlockedReads,
+pub(super) struct OverlayRun {
+    pub(super) outcome: WriteOutcome,
+    pub(super) rows: Vec<NewRow>,
+    pub(super) unlocked: UnlockedReads,
     /// The provisional collection ids that heads among the rows may have.
-    borrowed: BTreeMap<u128, BorrowedPages>,
+    pub(super) borrowed: BTreeMap<u128, BorrowedPages>,
     /// True if a call was aborted at one of its limits.
     is_cut_off: bool,
     /// True if the rows written by a call may need more space than they free.
@@ -85,7 +87,7 @@ pub(crate) fn has_script(core: &RouterCore, call: &Call) -> bool {
 /// Runs `write` as a transaction, in a task of its own: it holds locks, so it must not depend on being polled.
 pub(crate) fn transact(
     core: &Arc<RouterCore>,
-    mut write: Write,
+    write: Write,
     id: WriteId,
     has_lasting_guards: bool,
     turn: ReplyTurn,
@@ -95,17 +97,7 @@ pub(crate) fn transact(
     let (sender, result) = oneshot::channel();
     let owned = core.clone();
     core.spawn(async move {
-        let stores = !write.is_delete_only();
-        let mut footprint = Footprint::of(&mut write);
-        let sharing = footprint.share_reads_of(&write, has_lasting_guards);
-        let mut coordinator = Coordinator::new(owned.clone(), footprint, sharing, stores, deadline);
-        coordinator.rechecks_guards = true;
-        let mut done = write_locked(&owned, &mut coordinator, &write, id, &turn).await;
-        if matches!((&done, &write), (Err(RouteError::DiskFull), Write::Call(_))) {
-            coordinator.stores = false;
-            done = write_locked(&owned, &mut coordinator, &write, id, &turn).await;
-        }
-        drop(coordinator);
+        let done = carry_out(&owned, write, id, has_lasting_guards, &turn, deadline).await;
         if done.is_err() {
             permit.note_unserved();
         }
@@ -114,6 +106,46 @@ pub(crate) fn transact(
         let _ = sender.send(done.map(Answer::Written));
     });
     result
+}
+
+/// Carries `write` out by the cheapest means that suffices: without locks, in a group, or in a transaction of its own.
+async fn carry_out(
+    core: &Arc<RouterCore>,
+    mut write: Write,
+    id: WriteId,
+    has_lasting_guards: bool,
+    turn: &ReplyTurn,
+    deadline: Instant,
+) -> Result<WriteOutcome, RouteError> {
+    let mut footprint = Footprint::of(&mut write);
+    let (sharing, write) = (footprint.share_reads_of(&write, has_lasting_guards), Arc::new(write));
+    // Only the anchor shard knows whether an earlier attempt has taken effect.
+    let is_first = !id.may_repeat;
+    if is_first
+        && footprint.guards.is_empty()
+        && unlocked::is_promising(core, &write)
+        && let Some(outcome) =
+            Box::pin(unlocked::run(core, &write, footprint.reads.clone(), deadline)).await
+    {
+        return Ok(outcome);
+    }
+    let member =
+        is_first.then(|| Member::new(core, &write, &footprint, sharing, deadline)).flatten();
+    let mut coordinator =
+        Coordinator::new(core.clone(), footprint, sharing, !write.is_delete_only(), deadline);
+    coordinator.rechecks_guards = true;
+    if let Some(member) = member
+        && let Some(outcome) = coordinator.commit_in_group(member).await?
+    {
+        return Ok(outcome);
+    }
+    match write_locked(core, &mut coordinator, &write, id, turn).await {
+        Err(RouteError::DiskFull) if matches!(*write, Write::Call(_)) => {
+            coordinator.stores = false;
+            write_locked(core, &mut coordinator, &write, id, turn).await
+        }
+        done => done,
+    }
 }
 
 async fn write_locked(
@@ -138,6 +170,7 @@ async fn write_locked(
         else {
             continue;
         };
+        unlocked::note_run(core, write, &rows);
         if stores && !coordinator.stores {
             return Err(RouteError::DiskFull);
         }
@@ -208,13 +241,7 @@ async fn run_call(
     let no_result = || RouteError::Storage("this node cannot run the script".to_owned());
     let interpreter =
         Arc::clone(&*core.transactions.interpreter.load_full().ok_or_else(no_result)?);
-    let mut call = call.clone();
-    if !coordinator.guards_hold() {
-        // Add a guard that always fails, so that the interpreter produces its reply for a failed
-        // guard.
-        let key = rows.rows.keys().next().cloned().unwrap_or_default();
-        call.guards.push(Guard { key, version: Guard::NEVER });
-    }
+    let call = guarded(call, coordinator.guards_hold(), &rows);
     let left = coordinator.deadline().saturating_duration_since(core.environment.now());
     let timer = procedure::parse(&call).map(|_| core.environment.after(left.min(PROCEDURE_MAX)));
     let (sender, ran) = oneshot::channel();
@@ -270,7 +297,17 @@ async fn run_call(
     Ok(Some(OverlayRun { outcome, rows, unlocked, borrowed, is_cut_off, stores, needs_record }))
 }
 
-fn run_write(
+/// A copy of `call`. Unless `guards_hold`, it has a guard that fails, so that the interpreter gives its reply for that.
+pub(super) fn guarded(call: &Call, guards_hold: bool, rows: &LockedRows) -> Call {
+    let mut call = call.clone();
+    if !guards_hold {
+        let key = rows.rows.keys().next().cloned().unwrap_or_default();
+        call.guards.push(Guard { key, version: Guard::NEVER });
+    }
+    call
+}
+
+pub(super) fn run_write(
     write: &Write,
     guards_hold: bool,
     rows: Arc<LockedRows>,

@@ -508,7 +508,7 @@ impl Lane {
                     lifecycle_events.removed(group, replica);
                 }
             }
-            perform::perform(self.number, &self.inbox, wiring, &self.shared.diagnosis, effects);
+            perform::perform(self.number, &self.inbox, wiring, &self.shared, effects);
         }
     }
 

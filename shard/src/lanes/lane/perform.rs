@@ -9,7 +9,7 @@ use super::{Inbox, LaneEvent, prefetch};
 use crate::admission::{Budget, Part};
 use crate::calls::{CallBatch, RunCalls};
 use crate::descriptor::{META_GROUP, NodeId};
-use crate::diagnosis::Diagnosis;
+use crate::lanes::shared::LanesShared;
 use crate::metrics::ShardMetrics;
 use crate::outbox::{OutboundMessage, Outbox};
 use crate::replica::effects::{
@@ -70,9 +70,10 @@ pub(crate) fn perform(
     lane: usize,
     inbox: &Arc<Inbox>,
     wiring: &Wiring,
-    diagnosis: &Diagnosis,
+    shared: &LanesShared,
     effects: Effects,
 ) {
+    let diagnosis = &shared.diagnosis;
     let Effects { journal, outbound, log_reads, .. } = effects;
     let Effects { row_reads, cold_reads, expired_scans, page_scans, calls, .. } = effects;
     let Effects { frozen, removed, snapshots, observed, happened, slice_scans, .. } = effects;
@@ -91,7 +92,7 @@ pub(crate) fn perform(
         read_rows(inbox, wiring, row_reads);
     }
     read_cold(inbox, wiring, cold_reads);
-    calls.into_iter().for_each(|batch| run_calls(inbox, wiring, batch));
+    calls.into_iter().for_each(|batch| run_calls(inbox, wiring, shared, batch));
     expired_scans.into_iter().for_each(|scan| search_expired(inbox, wiring, scan));
     page_scans.into_iter().for_each(|scan| search_pages(inbox, wiring, scan));
     for scan in slice_scans {
@@ -157,16 +158,22 @@ fn read_rows(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<RowRead>) {
     });
 }
 
-fn run_calls(inbox: &Arc<Inbox>, wiring: &Wiring, batch: CallBatch) {
+fn run_calls(inbox: &Arc<Inbox>, wiring: &Wiring, shared: &LanesShared, batch: CallBatch) {
     let (group, serial) = (batch.group, batch.serial);
     let Some(runner) = wiring.calls.clone() else {
         inbox.put(LaneEvent::Replica(group, Event::CallsRan { serial, ran: None }));
         return;
     };
     let (inbox, threads, pool) = (inbox.clone(), runner.clone(), wiring.pool.handle().clone());
+    let status = shared.statuses.load().get(&group).map(|entry| entry.status.clone());
     threads.spawn(Box::new(move || {
         let (prefetch, wait) = (prefetch::for_calls(&pool, &batch), DiskWait::start());
-        let event = batch.perform(&*runner);
+        let mut sampled = status.filter(|it| it.requests.is_sampling()).map(|it| (it, Vec::new()));
+        let ran = batch.run_sampled(&*runner, sampled.as_mut().map(|(_, calls)| calls));
+        if let Some((status, calls)) = sampled {
+            status.requests.sample_calls(calls);
+        }
+        let event = Event::CallsRan { serial, ran: Some(Box::new(ran)) };
         drop(prefetch);
         pool.note_wait(wait);
         inbox.put(LaneEvent::Replica(group, event));

@@ -6,13 +6,13 @@
 //!
 //! What is absent: the pages of collections, which read points do not serve.
 
-use crate::command::{Entry, Expiry, NewRow};
+use crate::command::{Entry, Expiry, NewRow, versioned_rows};
 use crate::machine::Machine;
 use crate::replica::read_clock::ReadClock;
 use crate::request::{ForeignLocks, OwedRow};
 use bytes::Bytes;
 use flotilla_storage::{KeyRange, pages};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The most bytes of rows that an anchor returns. The router keeps them for as long as the read point lasts.
 const OWED_BYTES_MAX: usize = 4 << 20;
@@ -50,9 +50,12 @@ pub(super) fn owed_rows(
     let (mut rows, mut bytes) = (Vec::new(), 0);
     for held in locks {
         let Some(decision) = machine.transactions().owed(held.id, clock_ms) else { continue };
-        let (keys, version) = (BTreeSet::from_iter(&held.keys), decision.version);
-        let owed = decision.rows.into_iter().filter(|row| !pages::is_name(&row.key));
-        for NewRow { key, value, expiry, kind } in owed {
+        let keys = BTreeSet::from_iter(&held.keys);
+        // Of a key that a group commit writes several times, the last row counts.
+        let mut owed = BTreeMap::new();
+        owed.extend(versioned_rows(decision.version, &decision.rows).map(|it| (&it.1.key, it)));
+        for (version, row) in owed.into_values().filter(|(_, row)| !pages::is_name(&row.key)) {
+            let NewRow { key, value, expiry, kind } = row.clone();
             let key = pages::into_unaliased(key);
             // A row without a lock was released already, and may have been overwritten since.
             if !keys.contains(&key) && !held.ranges.iter().any(|range| range.encloses(&key)) {

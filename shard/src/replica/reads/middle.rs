@@ -4,6 +4,7 @@
 //! with pages, whose bytes count at the keys of their heads.
 
 use super::handover_pieces::paged_bytes;
+use crate::border;
 use bytes::Bytes;
 use flotilla_storage::store::{PageOptions, StoreError, View};
 use flotilla_storage::{KeyRange, pages};
@@ -15,13 +16,15 @@ const SAMPLES_MAX: usize = 1024;
 const ROW_BYTES: u64 = 16;
 
 /// The key that splits `range` into halves by bytes; `None` for fewer than two rows, or if
-/// `goes_on` returns false. Also returns the bytes that were counted.
+/// `goes_on` returns false. Also returns the bytes that were counted. If the split `is_automatic`, it may be uneven,
+/// so that keys with a common prefix stay together.
 pub(super) fn find_middle(
     view: &View,
     range: &KeyRange,
+    is_automatic: bool,
     goes_on: impl Fn() -> bool,
 ) -> Result<(Option<Bytes>, u64), StoreError> {
-    if let Some((key, bytes)) = estimate(view, range)? {
+    if let Some((key, bytes)) = estimate(view, range, is_automatic)? {
         return Ok((Some(key), bytes));
     }
     // Sampled keys, each with the total bytes before it.
@@ -46,16 +49,23 @@ pub(super) fn find_middle(
         }
         rest = page.more;
     }
+    let short = border::shortest(&samples, total).filter(|_| is_automatic);
     let middle = samples.into_iter().min_by_key(|(before, _)| before.abs_diff(total / 2));
-    Ok((middle.map(|(_, key)| key), total))
+    Ok((short.or(middle.map(|(_, key)| key)), total))
 }
 
-/// The first key from the store's estimate on, and the stored bytes. `None` if the rows must be read.
-fn estimate(view: &View, range: &KeyRange) -> Result<Option<(Bytes, u64)>, StoreError> {
+/// The border by the store's estimate, and the stored bytes. `None` if the rows must be read.
+fn estimate(
+    view: &View,
+    range: &KeyRange,
+    is_automatic: bool,
+) -> Result<Option<(Bytes, u64)>, StoreError> {
     if view.next_collection(0, (&mut Vec::new(), 1), |_| Ok(false))?.is_some() {
         return Ok(None);
     }
-    let Some((middle, bytes)) = view.estimate_middle(range)? else { return Ok(None) };
+    let Some((middle, bytes, bounds)) = view.estimate_middle(range)? else { return Ok(None) };
+    let short = border::shortest(&bounds, bytes).filter(|_| is_automatic);
+    let middle = short.clone().unwrap_or(middle);
     // The estimate includes dead rows, so either side may have no keys.
     let options = PageOptions { rows_max: 1, keys_only: true, ..PageOptions::default() };
     let below = KeyRange::new(range.start.clone(), Some(middle.clone()));
@@ -63,7 +73,9 @@ fn estimate(view: &View, range: &KeyRange) -> Result<Option<(Bytes, u64)>, Store
         return Ok(None);
     }
     let first = view.page(&KeyRange::new(middle, range.end.clone()), options)?.rows.pop();
-    Ok(first.filter(|(key, _)| !pages::has_marker(key)).map(|(key, _)| (key, bytes)))
+    Ok(first
+        .filter(|(key, _)| !pages::has_marker(key))
+        .map(|(key, _)| (short.unwrap_or(key), bytes)))
 }
 
 #[cfg(test)]
@@ -99,7 +111,14 @@ mod tests {
             is_scanned.set(true);
             true
         };
-        let key = find_middle(&shard.view(), &KeyRange::whole(), goes_on).unwrap().0.unwrap();
+        let find = |is_automatic| {
+            find_middle(&shard.view(), &KeyRange::whole(), is_automatic, goes_on)
+                .unwrap()
+                .0
+                .unwrap()
+        };
+        let (key, short) = (find(false), find(true));
+        assert!(short.len() <= 2, "an automatic split is at a round number, not at {short:?}");
         let number: u32 = std::str::from_utf8(&key).unwrap().parse().unwrap();
         ((number + 50) / 100 * 100, is_scanned.get())
     }

@@ -437,7 +437,8 @@ impl ColdRead {
             }
             _ => {
                 let goes_on = || !self.request.reply.is_abandoned();
-                let (middle, bytes) = find_middle(&self.view, &self.range, goes_on)?;
+                let is_automatic = matches!(query, HandoverQuery::Halves);
+                let (middle, bytes) = find_middle(&self.view, &self.range, is_automatic, goes_on)?;
                 match query {
                     HandoverQuery::Halves => HandoverAnswer::Halves { middle, bytes },
                     _ => HandoverAnswer::Middle(middle),

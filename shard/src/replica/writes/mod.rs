@@ -245,6 +245,7 @@ impl Replica {
         }
         write.prolong(self.expiry.clock.begun_ms());
         if let Write::Atomic { guards, .. } = write {
+            guards.retain(|it| it.version != Guard::UNWATCHED || self.may_be_watched(&it.key));
             self.decide_absences(guards);
         } else if let Write::Transaction { step, .. } = write
             && let TransactionStep::Lock(lock) = &mut **step
@@ -267,6 +268,9 @@ impl Replica {
     /// shard's log counts as ended.
     pub(super) fn decide_absences(&self, guards: &mut [Guard]) {
         for guard in guards.iter_mut() {
+            if guard.version == Guard::UNWATCHED {
+                guard.version = Guard::NEVER;
+            }
             let Some(raft::Index(marked)) = guard.absent_at() else { continue };
             let index = marked ^ self.log_mark();
             let is_own = index >> LOG_MARK_SHIFT == 0;

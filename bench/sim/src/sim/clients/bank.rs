@@ -18,6 +18,8 @@ pub const ACCOUNTS: usize = 8;
 #[derive(Debug)]
 pub struct Bank {
     keys: Vec<Bytes>,
+    /// True if most operations include the second account.
+    pub(super) has_hot_key: bool,
 }
 
 /// A transfer between bank accounts, or a read of accounts.
@@ -33,7 +35,7 @@ impl Bank {
     /// Creates the accounts, spread over `groups` shards.
     pub fn new(groups: u64) -> Bank {
         let key = |number| format!("{:02}/a{number}", number as u64 % groups).into();
-        Bank { keys: (0..ACCOUNTS).map(key).collect() }
+        Bank { keys: (0..ACCOUNTS).map(key).collect(), has_hot_key: false }
     }
 
     /// The keys of the accounts, indexed by account number.
@@ -51,6 +53,9 @@ impl Bank {
     pub fn choose(&self, random: &mut Random) -> (Operation, BankOperation) {
         let mut accounts: Vec<usize> =
             (0..random.between(1, 3)).map(|_| random.below(ACCOUNTS as u64) as usize).collect();
+        if self.has_hot_key && random.permille(800) {
+            accounts[0] = 1;
+        }
         accounts.sort_unstable();
         accounts.dedup();
         let turn = random.below(accounts.len() as u64);

@@ -151,7 +151,8 @@ impl Keys {
     pub fn new(options: &Options) -> Keys {
         // With more than two groups, the last one holds only the keys of restores.
         let groups = if options.groups > 2 { options.groups - 1 } else { options.groups };
-        let bank = Bank::new(groups);
+        let mut bank = Bank::new(groups);
+        bank.has_hot_key = options.embedding.surroundings.has_hot_key;
         Keys { groups, keys: options.keys, seen: BTreeMap::new(), keep_time: false, bank }
     }
 
@@ -196,6 +197,10 @@ impl Client {
 
     /// Chooses the next operation.
     pub fn choose(&mut self, keys: &Keys, options: &Options, request: u64, wall_ms: u64) -> Call {
+        // A write whose client has chosen its id joins no group.
+        if keys.bank.has_hot_key && self.number > 1 {
+            (self.at, self.session) = (usize::from(self.number.is_multiple_of(3)), None);
+        }
         if keys.keep_time && self.random.permille(options.transactions) {
             let (operation, business) =
                 match options.combined.is_some() && self.random.permille(400) {

@@ -11,10 +11,10 @@ use flotilla_shard::FORMAT_NEWEST;
 
 use super::scenes::{
     absent_keys, after_handover, cells, comparison, damage, duplicate_node, ended_groups,
-    expiry_pass, failed_checkpoint, gifts, late_birth, late_lock, later_member, leadership, levels,
-    lost_files, members, old_copy, optimistic, overwritten_entries::while_being_written, parcels,
-    procedures, quiescence, quorum_loss, read_points, reads, sessions, snapshot_install, timing,
-    upgrade, votes, watches,
+    expiry_pass, failed_checkpoint, gifts, group_commits, late_birth, late_lock, later_member,
+    leadership, levels, lost_files, members, old_copy, optimistic,
+    overwritten_entries::while_being_written, parcels, procedures, quiescence, quorum_loss,
+    read_points, reads, sessions, snapshot_install, timing, upgrade, votes, watches,
 };
 use crate::sim::disputes;
 use crate::sim::judges::Violation;
@@ -236,6 +236,12 @@ fn of_embedding(mutation: Mutation) -> Plan {
     match mutation {
         Mutation::IgnoreReadKeys => lives_or(programs, optimistic::a_key_that_was_read_changes),
         Mutation::IgnoreReadSpans => lives_or(programs, optimistic::two_insert_into_an_empty_span),
+        Mutation::DissolveGroupInDoubt => scene(group_commits::the_reply_to_a_group_is_lost),
+        Mutation::ShareGroupVersion => scene(group_commits::a_group_is_watched_and_read),
+        Mutation::IgnoreEarlierMember => scene(group_commits::the_guards_of_a_group_differ),
+        Mutation::SkipCallValidation => {
+            scene(group_commits::a_write_falls_between_the_reads_of_a_call)
+        }
         Mutation::DissolveParcelInDoubt => scene(parcels::a_shard_splits_under_a_parcel),
         Mutation::QueueParcelAtLock => scene(parcels::a_parcel_meets_a_lock),
         Mutation::WritePastSharedLock => {

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use flotilla_router::{Environment, LocalShards};
-use flotilla_shard::calls::{CallBatch, CallEnd, RunCalls, procedure};
+use flotilla_shard::calls::{CallBatch, CallEnd, Intent, RunCalls, procedure};
 use flotilla_shard::comparison::SliceScan;
 use flotilla_shard::effects::{Effects, Event, ExpiredScan, LogRead, PageScan, RowRead};
 use flotilla_shard::machine::{Overlay, OverlayError};
@@ -227,6 +227,15 @@ impl Interpreter {
 }
 
 impl RunCalls for Interpreter {
+    /// All programs of the bank count as one script, so that some which write are tried without locks too.
+    fn intent(&self, call: &Call) -> Intent {
+        match procedure::parse(call) {
+            Some(_) => Intent::Writes,
+            None if only_reads(call) => Intent::Reads,
+            None => Intent::Script(lists::is_call(call).into()),
+        }
+    }
+
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
         if self.slow_programs == 0 {
             return work();

@@ -285,6 +285,10 @@ impl Incarnation {
             book.has_members_of(replica);
         }
         sim.inspections.report(&mut sim.judges, name(self.at).0);
+        let group_commits = sim.inspections.take_group_commits();
+        if group_commits > 0 {
+            sim.add("group commits", group_commits);
+        }
         if book.has_new_epoch(replica) {
             sim.trace.describe(
                 sim.now,

@@ -42,6 +42,8 @@ struct InspectionState {
     /// That step must be applied as released versions apply it, so these locks may lie outside the
     /// range until the leader has ended them.
     stranded: BTreeSet<(GroupId, TransactionId)>,
+    /// The group commits that were not counted yet.
+    group_commits: u64,
 }
 
 enum Observation {
@@ -70,6 +72,11 @@ impl Inspections {
                 Observation::Collection(found) => judges.collection(group, index, &found),
             }
         }
+    }
+
+    /// The number of group commits since the last call.
+    pub(crate) fn take_group_commits(&self) -> u64 {
+        std::mem::take(&mut self.0.borrow_mut().group_commits)
     }
 
     /// The anchors of the transactions that have locks in `group`.
@@ -101,6 +108,7 @@ struct Commit {
     owed: usize,
     /// True if a duplicate without effect gets the same reply as the commit itself.
     is_reply_ambiguous: bool,
+    is_of_group: bool,
 }
 
 impl Inspector for ReplicaInspector {
@@ -138,13 +146,15 @@ impl Inspector for ReplicaInspector {
         if !locks.is_empty() {
             found.push(Observation::Locks { range: keys_of(&descriptor.range), locks });
         }
-        if let Some(Commit { id, anchor, locks, owed, is_reply_ambiguous }) = before.commit {
+        let is_of_group = before.commit.as_ref().is_some_and(|it| it.is_of_group);
+        if let Some(Commit { id, anchor, locks, owed, is_reply_ambiguous, .. }) = before.commit {
             let is_confirmed = *outcome == COMMITTED && !is_reply_ambiguous;
             if is_confirmed || has_written || owed_by(machine, id) > owed {
                 found.push(Observation::Commit { anchor, locks });
             }
         }
         if shared.is_first_at(machine, position) && (has_written || has_moved) {
+            shared.group_commits += u64::from(is_of_group);
             let touched = shared.touched_collections(machine, before.keys);
             let touched = touched.iter().filter_map(|key| read_collection(machine, key));
             found.extend(touched.map(Observation::Collection));
@@ -182,13 +192,14 @@ impl InspectionState {
 
 fn commit_of(machine: &Machine, write: &Write) -> Option<Commit> {
     let Write::Transaction { range, step } = write else { return None };
-    let TransactionStep::Commit { id, reply, .. } = &**step else { return None };
+    let TransactionStep::Commit { id, reply, rows, owed } = &**step else { return None };
     Some(Commit {
         id: *id,
         anchor: range.start.clone(),
         locks: locks_of(machine, |holder| holder == *id),
         owed: owed_by(machine, *id),
         is_reply_ambiguous: *reply == COMMITTED,
+        is_of_group: rows.iter().chain(&owed.rows).any(|row| row.marked_offset().is_some()),
     })
 }
 

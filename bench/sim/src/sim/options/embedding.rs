@@ -24,6 +24,8 @@ pub struct Embedding {
 pub(crate) struct Surroundings {
     /// The clients begin on one node, and share parcels.
     pub has_parcels: bool,
+    /// Most clients use the same two nodes, and their transfers the same account, so that they commit together.
+    pub has_hot_key: bool,
     /// If true, NTP slews the clocks by `drift_max_ppm`, and the nodes have the product's default bound instead of that.
     pub has_slews: bool,
     /// If true, the run ends with a replica that must catch up under load, over a narrow link.

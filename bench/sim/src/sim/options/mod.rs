@@ -179,6 +179,9 @@ impl Options {
     /// The options of `seed`, with `life` as the duration of the faults if given.
     pub fn of(seed: u64, life: Option<Duration>) -> Options {
         let options = Options::plain(seed, life).draw_calls().draw_surroundings();
+        if seed % 7 == 3 {
+            return options.heat_key(life);
+        }
         if CombinedOptions::is_drawn(seed) { options.combine(life) } else { options }
     }
 
@@ -199,6 +202,19 @@ impl Options {
         self.embedding.surroundings.checks_catch_up = random.permille(500);
         self.embedding.surroundings.has_parcels = random.permille(250);
         self
+    }
+
+    /// Lets many transactions across shards wait for one key.
+    fn heat_key(mut self, life: Option<Duration>) -> Options {
+        let ms = Duration::from_millis;
+        (self.embedding.surroundings.has_hot_key, self.changes.starts_newest) = (true, true);
+        (self.groups, self.clients, self.transactions) = (self.groups.max(2), 16, 900);
+        (self.life, self.keys) = (life.unwrap_or(ms(20_000)), self.keys.max(16));
+        // Groups dissolve if they time out, so the cluster is fast between its faults.
+        (self.latency.1, self.sync_max, self.lost) =
+            (self.latency.1.min(ms(2)), self.sync_max.min(ms(5)), self.lost.min(5));
+        self.fault_interval_max = self.fault_interval_max.max(ms(2000));
+        Options { think_max: ms(20), ..self }
     }
 
     /// Lets NTP slew the clocks of nodes that have default settings.
@@ -450,6 +466,9 @@ impl fmt::Display for Options {
         }
         if self.embedding.surroundings.has_slews {
             writeln!(f, "NTP slews the clocks, and leases have their default bound")?;
+        }
+        if self.embedding.surroundings.has_hot_key {
+            writeln!(f, "most transfers share a hot account")?;
         }
         if self.has_sorted_sets {
             writeln!(f, "sorted sets instead of lists")?;

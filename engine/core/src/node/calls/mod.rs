@@ -116,6 +116,14 @@ impl RunCalls for Interpreter {
         procedure::parse(call).is_none() && self.redis.is_write(call)
     }
 
+    #[cfg(feature = "redis")]
+    fn intent(&self, call: &Call) -> flotilla_shard::calls::Intent {
+        match procedure::parse(call) {
+            Some(_) => flotilla_shard::calls::Intent::Writes,
+            None => self.redis.intent(call),
+        }
+    }
+
     fn can_interrupt(&self, call: &Call) -> bool {
         procedure::parse(call).is_none()
     }

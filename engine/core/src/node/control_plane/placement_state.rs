@@ -42,7 +42,7 @@ pub(crate) struct PlacementState {
     pub(crate) changes: NodeChanges,
     pub(in crate::node) lanes: Lanes,
     pub(in crate::node) policy: Policy,
-    /// True if the plan uses [`Policy::grown`], and a higher limit on a lone node.
+    /// True if the plan uses [`Policy::grown`], and higher limits on few nodes.
     pub(in crate::node) split_bytes_grow: bool,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct PlacementSnapshot<'p> {
     leaders: BTreeMap<GroupId, NodeId>,
     figures: LoadStats,
     dead: BTreeSet<NodeId>,
-    policy: Policy,
+    pub(crate) policy: Policy,
     /// The shards that split at another size than that of the policy.
     pub(crate) size_limits: BTreeMap<GroupId, u64>,
 }
@@ -74,9 +74,14 @@ impl PlacementState {
             false => self.policy,
         };
         let mut size_limits = BTreeMap::new();
-        if self.split_bytes_grow && self.is_alone() {
-            // The split of a shard with pages scans its keys, and sweeps half of the pages twice.
-            let with_pages = self.lanes.with_pages().into_iter();
+        let nodes = self.changes.known();
+        let members = nodes.nodes.values().filter(|it| !it.state.has_left()).count();
+        if self.split_bytes_grow && members <= nodes.copies_wanted() + 1 {
+            policy = policy.unspread();
+        }
+        if self.split_bytes_grow && members == 1 {
+            // A split sweeps half of a shard's pages twice.
+            let with_pages = self.lanes.with_pages(self.policy.split_bytes).into_iter();
             size_limits.extend(with_pages.map(|group| (group, policy.split_bytes)));
             policy = policy.alone();
         }
@@ -89,11 +94,6 @@ impl PlacementState {
             policy,
             size_limits,
         }
-    }
-
-    /// True if the cluster has no other node.
-    pub(super) fn is_alone(&self) -> bool {
-        self.changes.known().nodes.values().filter(|it| !it.state.has_left()).count() == 1
     }
 
     /// True once the cluster is upgraded to the data format that automatic placement needs.
@@ -267,10 +267,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lone_node_has_a_higher_limit_unless_one_is_set() {
-        for (builder, limit) in
-            [(Builder::temporary(), 32 << 30), (Builder::temporary().split_bytes(1000), 1000)]
-        {
+    async fn few_nodes_have_a_higher_limit_unless_one_is_set() {
+        for (builder, limit) in [
+            (Builder::temporary(), 32 << 30),
+            (Builder::temporary().replicas(3), 2 << 30),
+            (Builder::temporary().split_bytes(1000), 1000),
+        ] {
             let engine = builder.request_timeout(DEADLINE).start().await.unwrap();
             assert_eq!(engine.placement_plan().await.unwrap().split_bytes, limit);
             engine.shutdown().await.unwrap();
@@ -281,13 +283,13 @@ mod tests {
     #[tokio::test]
     async fn the_plan_uses_a_limit_that_grows_with_the_data() {
         let builder = Builder::temporary().replicas(3).lanes(1).load_period(Duration::from_secs(1));
-        let mut builder = builder.request_timeout(DEADLINE);
+        let mut builder = builder.copies(1).request_timeout(DEADLINE);
         // The setter would also end the growth.
         builder.options.placement.split_bytes = 1000;
         let engine = builder.start().await.unwrap();
         engine.pause_placement().await.unwrap();
         let limit = async || engine.placement_plan().await.unwrap().split_bytes;
-        assert_eq!(limit().await, 1000);
+        eventually_async("the number of copies is known", async || limit().await == 1000).await;
         let mut rows = WriteBatch::new();
         for key in 0..100_u8 {
             rows.put([key], vec![key; 1000]);

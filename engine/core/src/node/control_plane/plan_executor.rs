@@ -10,7 +10,7 @@
 //!   periodically by itself.
 
 use super::placement_state::PlacementState;
-use super::split_key::dividing_key;
+use super::split_key::{Objection, dividing_key};
 use crate::background::wait;
 use crate::node::calls::Reports;
 use flotilla_router::cluster::handover::{HandoverError, SplitAt};
@@ -18,6 +18,7 @@ use flotilla_router::cluster::planner::Meter;
 use flotilla_router::cluster::planner::{Order, OrderKind};
 use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::{GroupId, NodeId};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
@@ -32,6 +33,9 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Timeout for checking whether a shard still has a single key. Such a shard answers at once.
 const RECOUNT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// After a split was declined for contention, so many samples in a row must be free of it.
+const CLEAN_SAMPLES: u8 = 3;
 
 /// The kinds of orders. One order of each kind can run at a time.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,6 +52,8 @@ enum OrderFailure {
     NotTaken,
     /// No split key divides the shard's load.
     Indivisible,
+    /// A split would cut contended transactions, or would have of late. This many further samples must be clean.
+    Contended(u8),
     /// The shard is too large, and has a single key.
     SingleKey,
     /// The split or merge was refused, or failed.
@@ -63,11 +69,18 @@ pub(super) struct PlanExecutor {
     /// The running check of a shard that had a single key. Its result is true if the shard still
     /// has only one.
     recount: Option<(GroupId, JoinHandle<bool>)>,
+    /// The number of clean samples that each shard needs before it splits by load, if more than one.
+    clean_samples_due: BTreeMap<GroupId, u8>,
 }
 
 impl PlanExecutor {
     pub(super) fn new(placement_state: PlacementState) -> PlanExecutor {
-        PlanExecutor { placement_state, running: Vec::new(), recount: None }
+        PlanExecutor {
+            placement_state,
+            running: Vec::new(),
+            recount: None,
+            clean_samples_due: BTreeMap::new(),
+        }
     }
 
     /// Records the results of finished orders, and starts the orders that were received.
@@ -76,7 +89,13 @@ impl PlanExecutor {
             match wait(task) {
                 Ok(Ok(true)) => meter.handover_completed(order.group),
                 Ok(Ok(false)) => {}
-                Ok(Err(failure)) => failure.note(meter, order.group),
+                Ok(Err(failure)) => {
+                    if let OrderFailure::Contended(due) = failure {
+                        self.clean_samples_due.insert(order.group, due);
+                        self.clean_samples_due.retain(|_, due| *due > 1);
+                    }
+                    failure.note(meter, order.group);
+                }
                 Err(error) if error.is_panic() => {
                     self.placement_state.lanes.halt("an order panicked")
                 }
@@ -92,7 +111,8 @@ impl PlanExecutor {
             };
             let is_wanted = meter.declined(order.group).is_some_and(|it| !it.includes(order.duty));
             if is_wanted && !self.running.iter().any(competes) && self.is_current(order) {
-                let execution = execute(self.placement_state.clone(), order);
+                let due = self.clean_samples_due.get(&order.group).copied().unwrap_or(1);
+                let execution = execute(self.placement_state.clone(), order, due);
                 self.running
                     .push((order, self.placement_state.lanes.handles()[0].spawn(execution)));
             }
@@ -147,7 +167,9 @@ impl OrderFailure {
         let now = Instant::now();
         match self {
             OrderFailure::NotTaken => meter.decline(now, group, |it| it.transfer = true),
-            OrderFailure::Indivisible => meter.decline(now, group, |it| it.split_by_load = true),
+            OrderFailure::Indivisible | OrderFailure::Contended(_) => {
+                meter.decline(now, group, |it| it.split_by_load = true)
+            }
             OrderFailure::SingleKey => meter.note_single_key(now, group, true),
             OrderFailure::Refused => meter.decline(now, group, |it| it.handover = true),
             OrderFailure::Stopped => meter.handover_stopped(now, group),
@@ -159,6 +181,7 @@ impl OrderFailure {
 async fn execute(
     placement_state: PlacementState,
     Order { group, version, duty }: Order,
+    clean_samples_due: u8,
 ) -> Result<bool, OrderFailure> {
     let (router, deadline) = (&placement_state.changes.router, Instant::now() + HANDOVER_TIMEOUT);
     let handed = match duty {
@@ -167,9 +190,17 @@ async fn execute(
         }
         OrderKind::SplitBySize => router.split_large(group, version, deadline).await.map(drop),
         OrderKind::SplitByLoad => {
-            let key = dividing_key(&placement_state.lanes, group, placement_state.is_alone())
-                .await
-                .ok_or(OrderFailure::Indivisible)?;
+            let key = match dividing_key(&placement_state.lanes, group).await {
+                Ok(_) if clean_samples_due > 1 => {
+                    return Err(OrderFailure::Contended(clean_samples_due - 1));
+                }
+                Ok(key) => key,
+                Err(Objection::Indivisible) => return Err(OrderFailure::Indivisible),
+                Err(Objection::Contended(key)) => {
+                    router.note_declined_split(group, key);
+                    return Err(OrderFailure::Contended(CLEAN_SAMPLES));
+                }
+            };
             router.split(group, SplitAt::Key(key), deadline).await.map(drop)
         }
         OrderKind::Merge(taker) => router.merge(group, taker, deadline).await,

@@ -1,53 +1,125 @@
-//! Finds a split key that divides a shard's load, from a sample of its requests.
+//! Finds a split key that divides a shard's load without cutting its transactions, from samples of its requests.
+//!
+//! A transaction across a border costs about three times as much. Those that share a key also wait for each other's locks,
+//! which no further lane or leader makes up for.
 
 use bytes::Bytes;
-use flotilla_shard::status::SampledKey;
-use flotilla_shard::{GroupId, Lanes};
-use std::time::Duration;
+use flotilla_shard::status::SampledTransaction;
+use flotilla_shard::{GroupId, Lanes, border};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 /// A sample takes `ROUNDS` rounds of up to `ROUND_KEYS` keys, so that it does not come from one
-/// client's pipeline.
+/// client's pipeline. One script may name dozens of keys.
 const ROUNDS: u32 = 5;
-const ROUND_KEYS: u32 = 64;
+const ROUND_KEYS: u32 = 512;
 const ROUND_TIME: Duration = Duration::from_millis(100);
 
-/// A key that leaves at least a quarter of the requests to `group` on each side; `None` if there is
-/// none. If the node `is_alone`, the key must also leave most writes whole: as transactions over two
-/// shards they would cost more than a second lane gains.
-pub(super) async fn dividing_key(lanes: &Lanes, group: GroupId, is_alone: bool) -> Option<Bytes> {
-    let earlier = sample(lanes, group).await;
-    let later = sample(lanes, group).await;
-    let keys = |sample: &[SampledKey]| sample.iter().map(|it| it.key.clone()).collect::<Vec<_>>();
-    let key = divide(keys(&earlier), &keys(&later))?;
-    let writes: Vec<_> = later.into_iter().map(|it| it.write).collect();
-    (!is_alone || !cuts_most(&writes, &key)).then_some(key)
+/// A border may cut this many writes a second that share one key.
+const CONTENDED_RATE_MAX: f64 = 20.0;
+
+/// Fewer sampled writes may share a key by chance.
+const SHARERS_MIN: usize = 4;
+
+/// Why a shard does not split by load.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Objection {
+    /// Every border leaves most of the load on one side, or makes transactions of most of it.
+    Indivisible,
+    /// The best border cuts many writes that share this key.
+    Contended(Bytes),
 }
 
-/// True if most sampled keys belong to writes with keys on both sides of `border`. `None` is a read.
-fn cuts_most(writes: &[Option<(Bytes, Bytes)>], border: &Bytes) -> bool {
-    let cut = writes.iter().flatten().filter(|(first, last)| first < border && border <= last);
-    cut.count() * 2 > writes.len()
+/// What a shard has received during both halves of a measurement.
+#[derive(Default)]
+struct Sample {
+    halves: [Vec<Bytes>; 2],
+    keys_per_second: f64,
+    transactions: Vec<SampledTransaction>,
+    transactions_per_second: f64,
 }
 
-async fn sample(lanes: &Lanes, group: GroupId) -> Vec<SampledKey> {
-    let mut keys = Vec::new();
-    for _ in 0..ROUNDS {
+/// A border that leaves at least a quarter of the requests to `group` on each side.
+pub(super) async fn dividing_key(lanes: &Lanes, group: GroupId) -> Result<Bytes, Objection> {
+    let (mut sample, begun, mut counts) = (Sample::default(), Instant::now(), (0, 0));
+    for round in 0..2 * ROUNDS {
         lanes.sample_requests(group, ROUND_KEYS);
         tokio::time::sleep(ROUND_TIME).await;
-        keys.extend(lanes.sample_requests(group, 0));
+        let taken = lanes.sample_requests(group, 0);
+        sample.halves[(round / ROUNDS) as usize].extend(taken.keys);
+        sample.transactions.extend(taken.transactions);
+        counts = (counts.0 + taken.key_count, counts.1 + taken.transaction_count);
     }
-    keys
+    let rate = |count: u64| count as f64 / begun.elapsed().as_secs_f64();
+    (sample.keys_per_second, sample.transactions_per_second) = (rate(counts.0), rate(counts.1));
+    // Sorting the sample would hold up the shards of this lane.
+    tokio::task::spawn_blocking(|| sample.divide()).await.unwrap_or(Err(Objection::Indivisible))
 }
 
-/// The key that best halves the `earlier` sample, provided that it also divides the `later` one.
-/// This rejects ascending keys: each sample has a median, but after a split all requests would go
-/// to one half.
-fn divide(mut earlier: Vec<Bytes>, later: &[Bytes]) -> Option<Bytes> {
-    earlier.sort_unstable();
-    let borders = (1..earlier.len()).filter(|at| earlier[at - 1] != earlier[*at]);
-    let key = earlier.swap_remove(borders.min_by_key(|at| at.abs_diff(earlier.len() / 2))?);
-    let below = later.iter().filter(|other| **other < key).count();
-    (below.min(later.len() - below) * 4 >= later.len().max(1)).then_some(key)
+impl Sample {
+    fn divide(mut self) -> Result<Bytes, Objection> {
+        self.halves.iter_mut().for_each(|keys| keys.sort_unstable());
+        let border = self.best_border().ok_or(Objection::Indivisible)?;
+        let cut = || self.transactions.iter().filter(|it| is_cut(it, &border));
+        let rate_of_each = self.transactions_per_second / self.transactions.len().max(1) as f64;
+        if let Some((key, count)) = writes_by_key(cut()).into_iter().max_by_key(|(_, count)| *count)
+            && count >= SHARERS_MIN
+            && count as f64 * rate_of_each > CONTENDED_RATE_MAX
+        {
+            return Err(Objection::Contended(key.clone()));
+        }
+        let cut_keys: u64 = cut().map(|it| it.load).sum();
+        if cut_keys as f64 * rate_of_each * 2.0 > self.keys_per_second {
+            return Err(Objection::Indivisible);
+        }
+        Ok(border)
+    }
+
+    /// The border that cuts the fewest contended writes, then the fewest transactions, then no hash tag, and then is the most even.
+    fn best_border(&self) -> Option<Bytes> {
+        let writes = writes_by_key(self.transactions.iter());
+        let is_contended =
+            |it: &&SampledTransaction| it.is_write && it.keys.iter().any(|key| writes[key] > 1);
+        let contended = Vec::from_iter(self.transactions.iter().filter(is_contended));
+        let of_transactions =
+            self.transactions.iter().flat_map(|it| [&it.keys[0], &it.keys[it.keys.len() - 1]]);
+        let keys =
+            Vec::from_iter(BTreeSet::from_iter(self.halves[0].iter().chain(of_transactions)));
+        let borders = keys.windows(2).filter_map(|pair| border::between(pair[0], pair[1]));
+        let rated = borders.filter_map(|border| {
+            let imbalance = self.imbalance(&border)?;
+            let contended = contended.iter().filter(|it| is_cut(it, &border)).count();
+            let all = self.transactions.iter().filter(|it| is_cut(it, &border)).count();
+            Some((contended, all, border::parts_hash_tag(&border), imbalance, border))
+        });
+        rated.min().map(|(.., border)| border)
+    }
+
+    /// The difference between the sides of `border`; `None` unless each has a quarter of the keys, in both halves of the
+    /// sample. This rejects ascending keys: each half has a median, but after a split all requests would go to one side.
+    fn imbalance(&self, border: &Bytes) -> Option<usize> {
+        let of_half = |keys: &Vec<Bytes>| {
+            let below = keys.partition_point(|key| key < border);
+            let above = keys.len() - below;
+            (below.min(above) * 4 >= keys.len().max(1)).then_some(below.abs_diff(above))
+        };
+        self.halves.iter().map(of_half).sum()
+    }
+}
+
+fn is_cut(transaction: &SampledTransaction, border: &Bytes) -> bool {
+    transaction.keys.first() < Some(border) && Some(border) <= transaction.keys.last()
+}
+
+fn writes_by_key<'a>(
+    transactions: impl Iterator<Item = &'a SampledTransaction>,
+) -> BTreeMap<&'a Bytes, usize> {
+    let mut counts = BTreeMap::new();
+    transactions
+        .filter(|it| it.is_write)
+        .flat_map(|it| &it.keys)
+        .for_each(|key| *counts.entry(key).or_default() += 1);
+    counts
 }
 
 #[cfg(test)]
@@ -55,17 +127,65 @@ mod tests {
     use super::*;
 
     fn divided(earlier: &str, later: &str) -> Option<char> {
-        let keys = |text: &str| text.bytes().map(|key| Bytes::from(vec![key])).collect::<Vec<_>>();
-        divide(keys(earlier), &keys(later)).map(|key| char::from(key[0]))
+        let keys = |text: &str| text.bytes().map(|key| Bytes::from(vec![key])).collect();
+        let sample = Sample { halves: [keys(earlier), keys(later)], ..Sample::default() };
+        sample.divide().ok().map(|key| char::from(key[0]))
+    }
+
+    /// Divides 100,000 keys a second like `named`, among which are `rate` transactions like `used`.
+    fn beside(
+        named: impl Fn(u32) -> String,
+        rate: f64,
+        used: impl Fn(u32) -> [String; 2],
+    ) -> Result<Bytes, Objection> {
+        let keys = Vec::from_iter((100..200).map(|number| Bytes::from(named(number))));
+        let transaction = |number| SampledTransaction {
+            keys: used(number).map(Bytes::from).into(),
+            load: 2,
+            is_write: true,
+        };
+        let transactions = (100..200).map(transaction).collect();
+        Sample {
+            halves: [keys.clone(), keys],
+            keys_per_second: 1e5,
+            transactions,
+            transactions_per_second: rate,
+        }
+        .divide()
     }
 
     #[test]
-    fn a_lone_node_keeps_most_writes_whole() {
-        let write = |first: &'static str, last: &'static str| Some((first.into(), last.into()));
-        let border = Bytes::from("m");
-        assert!(cuts_most(&[write("a", "z"), write("a", "m"), None], &border));
-        assert!(!cuts_most(&[write("a", "z"), write("m", "z"), write("a", "a")], &border));
-        assert!(!cuts_most(&[write("a", "z"), None, None], &border), "most of the load is reads");
+    fn contention_is_judged_by_its_rate_however_many_reads_there_are() {
+        let (read, order) =
+            (|it| format!("row{it}"), |it| [format!("order{it}"), "total".to_owned()]);
+        assert_eq!(beside(read, 30.0, order), Err(Objection::Contended("total".into())));
+        assert_eq!(beside(read, 10.0, order), Ok("row15".into()));
+    }
+
+    #[test]
+    fn transactions_without_a_common_key_are_cut_unless_they_are_most_of_the_load() {
+        let (read, pair) = (|it| format!("row{it}"), |it| [format!("a{it}"), format!("z{it}")]);
+        assert_eq!(beside(read, 10_000.0, pair), Ok("row15".into()));
+        assert_eq!(beside(read, 30_000.0, pair), Err(Objection::Indivisible));
+    }
+
+    #[test]
+    fn two_queues_are_parted_with_their_undeclared_keys() {
+        let queue = |it| if it < 130 { "q:mail" } else { "q:push" };
+        let named = |it| format!("{}:{}", queue(it), ["id", "wait"][it as usize % 2]);
+        assert_eq!(
+            beside(named, 50_000.0, |it| [
+                format!("{}:{it}", queue(it)),
+                format!("{}:wait", queue(it))
+            ]),
+            Ok("q:p".into())
+        );
+    }
+
+    #[test]
+    fn a_hash_tag_is_kept_whole() {
+        let named = |it| format!("{{{}}}{it}", if it < 130 { "a" } else { "b" });
+        assert_eq!(beside(named, 0.0, |_| ["x".into(), "y".into()]), Ok("{b".into()));
     }
 
     #[test]

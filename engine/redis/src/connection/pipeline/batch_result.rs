@@ -1,15 +1,17 @@
 //! A batch of requests in flight, and each one's share of its result.
 //!
-//! Operations on one key travel as one atomic write, which the shard executes in their order. It has no guards, and a step
-//! that fails does not affect the others. If a collection command is among them, the batch travels as one call instead. The
-//! leader then executes as many of the requests as fit into a short call (`call::pipeline`), and the rest wait for the next.
+//! Operations on one key travel as one atomic write, which the shard executes in their order. A step that fails does
+//! not affect the others. Any other batch travels as one call. The leader then executes as many of the requests as fit into
+//! a short call (`call::pipeline`), and the rest wait for the next.
 //!
 //! Invariant: requests are sent again only if their batch certainly had no effect on them.
 //!
 //! What is absent: which requests form a batch (`batches`).
 
+use super::batches::CALL_BATCH_MAX;
+use super::member::BatchMember;
 use crate::backend::Backend;
-use crate::call::{CallPart, PipelineEntry, decode_results};
+use crate::call::{decode_results, omit_repeated_sources};
 use crate::commands::answer::CompoundAnswer;
 use crate::commands::call::{CallPlan, run_call};
 use crate::context::ServerContext;
@@ -17,28 +19,34 @@ use crate::error::{CommandError, ErrorKind};
 use bytes::Bytes;
 use flotilla_router::RouteError;
 use flotilla_shard::admission::ReplyTurn;
-use flotilla_shard::{Answer, CommandFailure, Operation, Step, StepOutcome, Write, WriteOutcome};
+use flotilla_shard::{
+    Answer, CommandFailure, Guard, Operation, Step, StepOutcome, Write, WriteOutcome,
+};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-/// A waiting request that may be batched with others.
-#[derive(Clone, Copy)]
-pub enum BatchMember<'a> {
-    Operation(&'a Operation),
-    Command(&'a CallPlan),
-}
+/// The most requests of a connection's next call: twice as many as its last one has executed, if that ended early.
+/// So the requests that are sent in vain stay proportional to the others.
+#[derive(Clone)]
+pub struct CallLimit(Arc<AtomicUsize>);
 
-impl BatchMember<'_> {
-    /// True if the request may change data.
-    pub fn is_write(&self) -> bool {
-        match self {
-            BatchMember::Operation(operation) => operation.is_write(),
-            BatchMember::Command(command) => !command.is_read_only,
-        }
+impl CallLimit {
+    pub fn new() -> CallLimit {
+        CallLimit(Arc::new(AtomicUsize::new(CALL_BATCH_MAX.0)))
+    }
+
+    pub fn get(&self) -> usize {
+        self.0.load(Relaxed)
+    }
+
+    fn note(&self, sent: usize, executed: usize) {
+        let base = if executed < sent { executed } else { self.get() };
+        self.0.store((2 * base).min(CALL_BATCH_MAX.0), Relaxed);
     }
 }
 
@@ -70,22 +78,45 @@ enum State {
 }
 
 impl BatchResult {
-    /// Starts a batch. `turn` is that of the first member.
-    pub fn start<'a, B: Backend>(
+    /// Starts a batch as a call. `turn` is that of the first member.
+    pub fn start_call<B: Backend>(
         server: &Arc<ServerContext<B>>,
-        members: impl ExactSizeIterator<Item = BatchMember<'a>> + Clone,
+        members: &[BatchMember<'_>],
+        limit: CallLimit,
         turn: ReplyTurn,
         deadline: Instant,
     ) -> BatchResult {
-        let command =
-            |member| if let BatchMember::Command(call) = member { Some(call) } else { None };
-        let ended = match members.clone().find_map(command) {
-            Some(first) => run_call(server, call_of(first, members), turn, deadline)
-                .map(State::of_call)
-                .boxed(),
-            None => server.backend.start(write_of(members), deadline).map(State::of_write).boxed(),
+        let sent = members.len();
+        let ended = run_call(server, call_of(members), turn, deadline).map(State::of_call);
+        let note = move |state: &State| match state {
+            State::Ended(executed, _) if !executed.is_empty() => limit.note(sent, executed.len()),
+            _ => {}
         };
-        BatchResult(Arc::new(Mutex::new(State::Pending(ended))))
+        BatchResult(Arc::new(Mutex::new(State::Pending(ended.inspect(note).boxed()))))
+    }
+
+    /// Starts operations on one key as an atomic write. A watcher would see only its last value, so if the leader
+    /// `checks_watches`, it refuses the batch for a watched key.
+    pub fn start_write<B: Backend>(
+        backend: &B,
+        members: &[BatchMember<'_>],
+        checks_watches: bool,
+        deadline: Instant,
+    ) -> BatchResult {
+        let mut guards = Vec::new();
+        if checks_watches && members.iter().filter(|it| it.is_write()).count() > 1 {
+            members[0].for_each_key(|key| {
+                guards.push(Guard { key: key.clone(), version: Guard::UNWATCHED })
+            });
+        }
+        let steps = members.iter().map(|member| match member {
+            BatchMember::Operation(Operation::Get { key }) => Step::Get { key: key.clone() },
+            BatchMember::Operation(Operation::Write(write)) => Step::Write(write.clone()),
+            _ => unreachable!("only reads of a key and writes are merged"),
+        });
+        let ended = backend
+            .start(Operation::Write(Write::Atomic { guards, steps: steps.collect() }), deadline);
+        BatchResult(Arc::new(Mutex::new(State::Pending(ended.map(State::of_write).boxed()))))
     }
 
     /// Polls for the result of the request at position `at` of the batch.
@@ -103,38 +134,27 @@ impl BatchResult {
     }
 }
 
-fn write_of<'a>(members: impl Iterator<Item = BatchMember<'a>>) -> Operation {
-    let steps = members.map(|member| match member {
-        BatchMember::Operation(Operation::Get { key }) => Step::Get { key: key.clone() },
-        BatchMember::Operation(Operation::Write(write)) => Step::Write(write.clone()),
-        _ => unreachable!("only reads of a key and writes are merged"),
-    });
-    Operation::Write(Write::Atomic { guards: Vec::new(), steps: steps.collect() })
-}
-
-fn call_of<'a>(
-    first: &CallPlan,
-    members: impl ExactSizeIterator<Item = BatchMember<'a>>,
-) -> Box<CallPlan> {
-    let (mut requests, mut keys) = (Vec::with_capacity(members.len()), Vec::new());
+fn call_of(members: &[BatchMember<'_>]) -> Box<CallPlan> {
+    let mut entries = Vec::from_iter(members.iter().map(|member| member.entry()));
+    omit_repeated_sources(&mut entries);
+    let mut keys = Vec::new();
     for member in members {
-        match member {
-            BatchMember::Operation(operation) => {
-                requests.push(PipelineEntry::Operation(operation.clone()))
+        member.for_each_key(|key| {
+            if keys.last() != Some(key) {
+                keys.push(key.clone());
             }
-            BatchMember::Command(call) => {
-                let arguments = call.sole_command().cloned().unwrap_or_default();
-                requests.push(PipelineEntry::Command { database: call.database, arguments });
-                if !keys.ends_with(&call.keys) {
-                    keys.extend_from_slice(&call.keys);
-                }
-            }
+        });
+    }
+    let mut batch = CallPlan::of_pipeline(entries, keys);
+    for member in members {
+        let BatchMember::Call(call) = member else { continue };
+        batch.uses_only_declared_keys &= call.uses_only_declared_keys;
+        if call.sole_command().is_some() {
+            batch.request.protocol = call.request.protocol;
+            batch.request.rights.clone_from(&call.request.rights);
         }
     }
-    Box::new(CallPlan {
-        is_read_only: false,
-        ..first.with_part(CallPart::Pipeline(requests), keys)
-    })
+    Box::new(batch)
 }
 
 impl State {
@@ -147,6 +167,7 @@ impl State {
             Ok(Answer::Written(WriteOutcome::Failed(
                 CommandFailure::TooLarge | CommandFailure::RowDamaged,
             ))) => REFUSED,
+            Ok(Answer::Written(WriteOutcome::Atomic { outcomes: None, .. })) => REFUSED,
             Ok(_) => IN_DOUBT,
             Err(error) if error.may_spare_parts() => REFUSED,
             Err(error) => MemberResult::Answered(Err(error)),

@@ -9,9 +9,11 @@
 //! Invariant: the version of a key that a reply returned is remembered as long as a request that
 //! began before that reply is in flight.
 
+use super::ranks::WriteClass;
+use crate::commands::command::Command;
 use crate::commands::plan::{Compound, Plan};
 use bytes::Bytes;
-use flotilla_shard::{Entry, Operation};
+use flotilla_shard::{Entry, GroupId, Operation};
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
 
@@ -160,6 +162,16 @@ pub struct KeyAccess {
     /// True if the request needs exclusive access to its keys: it writes them, or reads them in a
     /// way that cannot be compared with other reads.
     pub alone: bool,
+    /// Set if the request may write.
+    pub write: Option<WriteClass>,
+    /// The shard to which the request was sent as a call, or in one.
+    pub call_shard: Option<GroupId>,
+}
+
+impl KeyAccess {
+    /// The access of a request that has its reply.
+    pub const NONE: KeyAccess =
+        KeyAccess { keys: Keys::None, alone: false, write: None, call_shard: None };
 }
 
 /// Hashes the keys of one connection.
@@ -168,23 +180,22 @@ pub struct KeyHasher(RandomState);
 
 impl KeyHasher {
     /// The keys that `plan` touches.
-    pub fn access(&self, plan: &Plan) -> KeyAccess {
-        match plan {
-            Plan::Replied => KeyAccess { keys: Keys::None, alone: false },
-            Plan::Subscription(_) => KeyAccess { keys: Keys::All, alone: false },
-            Plan::Compound(Compound::Publish(_)) => KeyAccess { keys: Keys::Message, alone: false },
+    pub fn access(&self, command: &Command, plan: &Plan) -> KeyAccess {
+        let (keys, alone) = match plan {
+            Plan::Replied => (Keys::None, false),
+            Plan::Subscription(_) => (Keys::All, false),
+            Plan::Compound(Compound::Publish(_)) => (Keys::Message, false),
             Plan::Single { operation, .. } | Plan::Once { operation, .. } => {
-                KeyAccess { keys: self.keys_of(operation), alone: operation.is_write() }
+                (self.keys_of(operation), operation.is_write())
             }
-            Plan::Call(call) => KeyAccess {
-                keys: self.hash_all(call.uses_only_declared_keys.then_some(&call.keys)),
-                alone: true,
-            },
-            Plan::Compound(compound) => KeyAccess {
-                keys: self.hash_all(compound.keys()),
-                alone: !matches!(compound, Compound::GetMany(_)),
-            },
-        }
+            Plan::Call(call) => {
+                (self.hash_all(call.uses_only_declared_keys.then_some(&call.keys)), true)
+            }
+            Plan::Compound(compound) => {
+                (self.hash_all(compound.keys()), !matches!(compound, Compound::GetMany(_)))
+            }
+        };
+        KeyAccess { keys, alone, write: WriteClass::of(command, plan), call_shard: None }
     }
 
     /// The keys of an operation that the connection starts in a batch.

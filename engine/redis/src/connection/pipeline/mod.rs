@@ -4,10 +4,10 @@
 //! second to see the effect of the first. The shard preserves this order for first attempts, but a
 //! request that is retried after a leader change would arrive late. So requests run concurrently
 //! only if their order does not matter: their keys differ, or all of them only read. A read that
-//! may have returned older rows than an earlier one is repeated (see [`keys`]). Other requests on
-//! one key wait for the earlier results, and are then sent as a batch (see [`batches`] and
-//! [`batch_result`]). A conflicting request on several keys, or on any key, waits outside the
-//! pipeline until the earlier replies are complete, and holds back all that follow.
+//! may have returned older rows than an earlier one is repeated (see [`keys`]). Other requests wait for
+//! those on which they depend (see [`schedule`] and [`ranks`]), or travel behind them in a batch (see [`batches`] and
+//! [`batch_result`]). A conflicting request that cannot wait here, such as a scan, waits outside the pipeline until the earlier
+//! replies are complete, and holds back all that follow.
 //!
 //! Small gets, puts and increments join the router's parcels, with those of other connections. Small additions to collections
 //! are deferred until the requests that have arrived are planned, and then form one batch for each shard.
@@ -25,9 +25,13 @@
 
 mod batch_result;
 mod batches;
+mod departure;
 pub mod keys;
+pub mod member;
 mod postponing;
+mod ranks;
 pub mod request;
+mod schedule;
 
 use super::buffers::Output;
 use crate::backend::Backend;
@@ -36,19 +40,19 @@ use crate::clients::transaction::WatchedKey;
 use crate::codec::Replies;
 use crate::commands::answer::CompoundAnswer;
 use crate::commands::blocking::may_block;
-use crate::commands::call::run_call;
+use crate::commands::command::Command;
 use crate::commands::plan::{Compound, Plan};
 use crate::commands::run::run_compound;
 use crate::context::ServerContext;
 use crate::error::CommandError;
-use batch_result::BatchResult;
-use batches::Starting;
+use batch_result::CallLimit;
 use bytes::Bytes;
 use flotilla_router::RouteError;
 use flotilla_shard::admission::{ReplyOrder, ReplyTurn};
 use flotilla_shard::calls::LARGE_REPLY_BYTES;
 use flotilla_shard::{Answer, Operation, is_counted};
 use keys::{KeyAccess, KeyHasher, KeyUses, Keys};
+use ranks::WriteCounts;
 use request::{ReadKeys, ReadRetry, ReplyFormat, RequestInFlight, Work};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -91,6 +95,12 @@ pub struct Pipeline<B: Backend> {
     order: ReplyOrder,
     /// Set while requests are deferred: the position of the first request that their start depends on.
     deferred_from: Option<usize>,
+    writes: WriteCounts,
+    /// The number of requests that may touch any key.
+    on_any_key: usize,
+    /// True if a write of the pipeline may be in a parcel that has not left yet.
+    has_parcels: bool,
+    call_limit: CallLimit,
 }
 
 impl<B: Backend> Pipeline<B> {
@@ -106,6 +116,10 @@ impl<B: Backend> Pipeline<B> {
             replied: 0,
             order: ReplyOrder::default(),
             deferred_from: None,
+            writes: WriteCounts::default(),
+            on_any_key: 0,
+            has_parcels: false,
+            call_limit: CallLimit::new(),
         }
     }
 
@@ -171,8 +185,8 @@ impl<B: Backend> Pipeline<B> {
     }
 
     /// The keys that `plan` touches.
-    pub fn access(&self, plan: &Plan) -> KeyAccess {
-        self.hasher.access(plan)
+    pub fn access(&self, command: &Command, plan: &Plan) -> KeyAccess {
+        self.hasher.access(command, plan)
     }
 
     /// True if a request with `access` may run concurrently with those in flight.
@@ -184,14 +198,14 @@ impl<B: Backend> Pipeline<B> {
             return false;
         }
         if access.keys == Keys::Message {
-            // If the last unanswered request is a `PUBLISH`, it passed this check too, so all
+            // If the last unanswered request is a `PUBLISH` that has started, all
             // unanswered requests are `PUBLISH` commands.
             let mut unanswered = self.requests.iter().rev().filter(|it| !it.work.is_answered());
-            return unanswered.next().is_none_or(|last| last.access.keys == Keys::Message);
+            return unanswered
+                .next()
+                .is_none_or(|last| last.access.keys == Keys::Message && !last.is_waiting());
         }
-        // A request that may touch any key is admitted only into an empty pipeline, so it can only
-        // be the first request.
-        if self.requests.front().is_some_and(|request| request.access.keys == Keys::All) {
+        if self.on_any_key > 0 || access.write.is_some_and(|class| self.writes.has_lower(class)) {
             return false;
         }
         if !self.tracking {
@@ -223,6 +237,10 @@ impl<B: Backend> Pipeline<B> {
         if self.tracking {
             self.uses.enter(access.keys.as_slice(), access.alone);
         }
+        self.on_any_key += usize::from(access.keys == Keys::All);
+        if let Some(class) = access.write {
+            *self.writes.of(class) += 1;
+        }
         self.request_bytes += request_bytes;
         let is_read = work.is_read();
         self.reads += usize::from(is_read);
@@ -233,57 +251,13 @@ impl<B: Backend> Pipeline<B> {
 
     /// Appends a complete reply, which waits only for the earlier ones.
     pub fn push_reply(&mut self, reply: Bytes, format: ReplyFormat) {
-        let access = KeyAccess { keys: Keys::None, alone: false };
-        self.push(Work::Replied(reply), access, None, format, 0, None);
+        self.push(Work::Replied(reply), KeyAccess::NONE, None, format, 0, None);
     }
 
     /// Ends the newest request without a reply.
     pub fn cancel_last(&mut self) {
         if let Some(last) = self.requests.back_mut() {
             last.work = Work::Replied(Bytes::new());
-        }
-    }
-
-    /// Assigns the futures of started operations to the queued requests, in order.
-    ///
-    /// # Panics
-    ///
-    /// If the numbers of futures and of queued requests differ.
-    pub fn started(&mut self, pendings: impl IntoIterator<Item = B::Pending>) {
-        let mut pendings = pendings.into_iter();
-        for request in self.requests.iter_mut() {
-            if let Work::Queued(writer) = request.work {
-                let pending = pendings.next().expect("every started operation has a future");
-                request.work = Work::Single(writer, Box::new(pending));
-            }
-        }
-        assert!(pendings.next().is_none(), "every future belongs to an operation");
-    }
-
-    /// Starts the `operations` of the queued requests, in parcels where that pays.
-    pub fn start_queued(
-        &mut self,
-        backend: &B,
-        operations: &mut Vec<Operation>,
-        deadline: Instant,
-    ) {
-        let (count, mut alone) = (operations.len(), Vec::new());
-        let mut operations = operations.drain(..);
-        for request in &mut self.requests {
-            if let Work::Queued(writer) = request.work {
-                let operation = operations.next().expect("every queued request has an operation");
-                match backend.join_parcel(operation, count, deadline) {
-                    Ok(item) => request.work = Work::InParcel(writer, item),
-                    Err(operation) if count == 1 => {
-                        request.work =
-                            Work::Single(writer, Box::new(backend.start(operation, deadline)));
-                    }
-                    Err(operation) => alone.push(operation),
-                }
-            }
-        }
-        if !alone.is_empty() {
-            self.started(backend.start_all(alone, deadline));
         }
     }
 
@@ -330,11 +304,16 @@ impl<B: Backend> Pipeline<B> {
             return None;
         }
         let request = self.requests.pop_front().inspect(|_| self.replied += 1)?;
+        self.on_any_key -= usize::from(request.access.keys == Keys::All);
+        if let Some(class) = request.access.write {
+            *self.writes.of(class) -= 1;
+        }
+        self.has_parcels &= !self.requests.is_empty();
         self.request_bytes -= request.request_bytes;
         self.reads -= usize::from(request.is_read);
         debug_assert!(!self.requests.is_empty() || (self.request_bytes, self.reads) == (0, 0));
         if self.tracking {
-            let KeyAccess { keys, alone } = &request.access;
+            let KeyAccess { keys, alone, .. } = &request.access;
             self.uses.leave(keys.as_slice(), *alone, request.work.rows());
             if self.requests.is_empty() {
                 assert!(self.uses.is_empty(), "a key is in use although no request is in flight");
@@ -404,22 +383,28 @@ impl<B: Backend> Pipeline<B> {
     }
 }
 
-/// Requests that wait inside the pipeline for earlier ones on their key, and then start as a batch.
+/// Requests that wait inside the pipeline for earlier ones.
 impl<B: Backend> Pipeline<B> {
     /// True if a request that [`Pipeline::admits`] refuses may wait inside the pipeline, without
     /// delaying later requests.
-    pub fn lets_wait(&self, plan: &Plan, access: &KeyAccess) -> bool {
-        let is_after_all =
-            self.requests.front().is_some_and(|request| request.access.keys == Keys::All);
-        let may_wait = match plan {
-            Plan::Single { .. } => true,
-            Plan::Call(it) => it.sole_command().is_some() && !may_block(it),
+    pub fn lets_wait(&self, plan: &Plan) -> bool {
+        match plan {
+            Plan::Single { .. }
+            | Plan::Compound(
+                Compound::Delete(_) | Compound::Transaction(_) | Compound::Publish(_),
+            ) => true,
+            // Each call with an unknown script would fetch it, and lose its place in a batch.
+            Plan::Call(call) => call.missing_sources.is_empty() && !may_block(call),
             _ => false,
-        };
-        may_wait && access.keys.as_slice().len() == 1 && !is_after_all
+        }
     }
 
-    /// True if the first request is waiting. The earlier requests on its key have then just
+    /// True for a write among writes of other classes. Only the whole [`schedule`] tells whether it can start.
+    pub fn is_mixed(&self, access: &KeyAccess) -> bool {
+        access.write.is_some_and(|class| self.writes.has_other(class))
+    }
+
+    /// True if the first request is waiting. The earlier requests have then just
     /// finished, so it can start.
     pub fn is_waiting(&self) -> bool {
         matches!(self.requests.front(), Some(first) if first.is_waiting())
@@ -441,11 +426,6 @@ impl<B: Backend> Pipeline<B> {
         }
     }
 
-    /// True for a write that gains from starting in a batch with the requests that have arrived with it.
-    pub fn lets_defer(&self, plan: &Plan, access: &KeyAccess) -> bool {
-        matches!(plan, Plan::Call(call) if !call.is_read_only) && self.lets_wait(plan, access)
-    }
-
     /// True if [`Pipeline::start_deferred`] has requests to start.
     pub fn has_deferred(&self) -> bool {
         self.deferred_from.is_some()
@@ -456,81 +436,11 @@ impl<B: Backend> Pipeline<B> {
         self.deferred_from.get_or_insert(self.requests.len());
     }
 
-    /// Notes that the next request waits for an earlier one, which may be anywhere in the pipeline.
-    pub fn note_conflict(&mut self) {
-        self.deferred_from = self.deferred_from.and(Some(0));
-    }
-
-    /// Starts the deferred requests. Call this before any request leaves the pipeline.
-    pub fn start_deferred(&mut self, server: &Arc<ServerContext<B>>, deadline: Instant) {
-        if let Some(from) = self.deferred_from {
-            self.start_from(from, server, deadline);
-        }
-    }
-
-    /// Starts all requests that wait and whose keys have no other requests in flight.
-    pub fn start_waiting(&mut self, server: &Arc<ServerContext<B>>, deadline: Instant) {
-        self.start_from(0, server, deadline);
-    }
-
-    fn start_from(&mut self, from: usize, server: &Arc<ServerContext<B>>, deadline: Instant) {
-        self.deferred_from = None;
-        let map = server.backend.router().map(|router| router.map());
-        let shard_of = |key: &[u8]| Some(map.as_ref()?.lookup(key)?.descriptor.group);
-        let starting = batches::startable(&self.requests, from, shard_of);
-        let mut alone = Vec::new();
-        for batch in starting.chunk_by(|one, other| one.batch == other.batch) {
-            let requests = || batch.iter().map(|it| &self.requests[it.position]);
-            if requests().any(|it| matches!(it.work, Work::WaitingCommand { .. }))
-                || batch.len() > 1 && requests().any(|it| it.member().is_write())
-            {
-                self.start_batch(server, batch, deadline);
-            } else {
-                // Reads run concurrently. The first is checked for staleness too, which is harmless.
-                alone.extend(batch.iter().map(|it| (it.position, batch.len() > 1)));
-            }
-        }
-        alone.sort_unstable();
-        let mut operations = Vec::with_capacity(alone.len());
-        for (at, is_concurrent) in alone {
-            let request = &mut self.requests[at];
-            let Work::Waiting { operation, writer, .. } = request.work.take() else {
-                unreachable!("it waits")
-            };
-            let keys = ReadKeys::of_operation(&operation, writer);
-            request.read_retry = keys.map(|keys| ReadRetry { keys, is_concurrent });
-            request.work = Work::Queued(writer);
-            operations.push(operation);
-        }
-        if !operations.is_empty() {
-            self.start_queued(&server.backend, &mut operations, deadline);
-        }
-    }
-
-    /// Starts a batch of several requests, or a single command on a collection.
-    fn start_batch(
-        &mut self,
-        server: &Arc<ServerContext<B>>,
-        batch: &[Starting],
-        deadline: Instant,
-    ) {
-        let turn = self.turn_at(batch[0].position);
-        if let [only] = batch {
-            let work = &mut self.requests[only.position].work;
-            let Work::WaitingCommand { command, .. } = work.take() else {
-                unreachable!("it waits")
-            };
-            *work = Work::Compound(run_call(server, command, turn, deadline));
-            return;
-        }
-        let members = batch.iter().map(|it| self.requests[it.position].member());
-        let result = BatchResult::start(server, members, turn, deadline);
-        for (at, member) in batch.iter().enumerate() {
-            let request = &mut self.requests[member.position];
-            // Never repeat a read of a batch: it would see the later writes.
-            request.read_retry = None;
-            let waiting = Box::new(request.work.take());
-            request.work = Work::InBatch { waiting, result: result.clone(), at };
+    /// Notes that the next request depends on earlier ones, which may be anywhere in the pipeline. If it `may_start` all the
+    /// same, it is deferred too.
+    pub fn note_conflict(&mut self, may_start: bool) {
+        if may_start || self.has_deferred() {
+            self.deferred_from = Some(0);
         }
     }
 }

@@ -18,7 +18,8 @@ impl<B: Backend> Pipeline<B> {
     pub fn postpone_reads(&mut self, is_scarce: impl Fn() -> bool, cancels: bool) {
         let mut overtaken: ByHash<()> = ByHash::default();
         for (position, request) in self.requests.iter_mut().enumerate().rev() {
-            if request.access.keys == Keys::Message || !is_scarce() {
+            let follows_all = matches!(request.access.keys, Keys::Message | Keys::All);
+            if follows_all && !request.is_waiting() || !is_scarce() {
                 return;
             }
             let keys = request.access.keys.as_slice();

@@ -1,19 +1,20 @@
 //! One request in a connection's pipeline, and the states through which it passes until its reply can be written.
 
-use super::batch_result::{BatchMember, BatchResult, MemberResult};
+use super::batch_result::{BatchResult, MemberResult};
 use super::keys::KeyAccess;
+use super::member::BatchMember;
 use crate::call::decode_answer;
 use crate::clients::slowlog::CommandSummary;
 use crate::codec::Protocol;
 use crate::commands::answer::{CompoundAnswer, CompoundFuture};
 use crate::commands::call::CallPlan;
 use crate::commands::plan::{Compound, Plan};
-use crate::commands::reply::ReplyWriter;
+use crate::commands::reply::{ReplyWriter, atomic_outcome};
 use crate::commands::table;
 use crate::error::{CommandError, ErrorKind};
 use bytes::Bytes;
 use flotilla_router::{ParcelItem, RouteError};
-use flotilla_shard::{Answer, Entry, Operation};
+use flotilla_shard::{Answer, Entry, Operation, WriteOutcome};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -56,10 +57,17 @@ pub enum Work<P> {
         /// True if the request must not be batched with others.
         is_alone: bool,
     },
-    /// A command on a collection that waits for earlier requests on its key.
+    /// A call that waits for earlier requests.
     WaitingCommand {
         /// The command's plan.
         command: Box<CallPlan>,
+        /// True if the request must not be batched with others.
+        is_alone: bool,
+    },
+    /// A deletion of several keys, a transaction or a message that waits for earlier requests.
+    WaitingCompound {
+        /// The request's plan.
+        compound: Box<Compound>,
         /// True if the request must not be batched with others.
         is_alone: bool,
     },
@@ -122,6 +130,9 @@ impl<P> Work<P> {
             | Work::Answered(writer, _) => writer.is_unbounded(),
             Work::Compound(_) | Work::CompoundAnswered(_) | Work::Postponed => true,
             Work::WaitingCommand { command, .. } => !only_adds(command),
+            Work::WaitingCompound { compound, .. } => {
+                matches!(**compound, Compound::Transaction(_))
+            }
             Work::InBatch { waiting, .. } => waiting.is_read(),
             Work::Replied(_) => false,
         }
@@ -134,7 +145,10 @@ impl<P> Work<P> {
                 Some((BatchMember::Operation(operation), *is_alone))
             }
             Work::WaitingCommand { command, is_alone } => {
-                Some((BatchMember::Command(command), *is_alone))
+                Some((BatchMember::Call(command), *is_alone))
+            }
+            Work::WaitingCompound { compound, is_alone } => {
+                Some((BatchMember::Compound(compound), *is_alone))
             }
             _ => None,
         }
@@ -154,6 +168,12 @@ impl<P> Work<P> {
             }
             (Work::WaitingCommand { command, .. }, MemberResult::Again { is_alone }) => {
                 Work::WaitingCommand { command, is_alone }
+            }
+            (Work::WaitingCompound { compound, .. }, MemberResult::Again { is_alone }) => {
+                Work::WaitingCompound { compound, is_alone }
+            }
+            (Work::WaitingCompound { compound, .. }, MemberResult::Done(result)) => {
+                Work::CompoundAnswered(compound_answer(*compound, result))
             }
             (Work::Waiting { writer, .. }, MemberResult::Done(result)) => {
                 match decode_answer(result) {
@@ -179,6 +199,20 @@ impl<P> Work<P> {
                 unreachable!("only requests that wait join a batch")
             }
         }
+    }
+}
+
+/// The answer to a `compound` that has travelled in a call, which has limited the size of its `result`.
+fn compound_answer(compound: Compound, result: Bytes) -> Result<CompoundAnswer, CommandError> {
+    let answer = decode_answer(result).ok_or_else(CommandError::unexpected_answer)?;
+    match (compound, atomic_outcome(Ok(answer), true)?) {
+        (Compound::Delete(_), WriteOutcome::Deleted { count, .. }) => {
+            Ok(CompoundAnswer::Number(count))
+        }
+        (Compound::Transaction(plan), WriteOutcome::Atomic { outcomes: Some(outcomes), .. }) => {
+            Ok(CompoundAnswer::Transaction(Some(plan.steps.answers(outcomes, usize::MAX)?)))
+        }
+        _ => Err(CommandError::unexpected_answer()),
     }
 }
 
@@ -231,7 +265,7 @@ impl<P> RequestInFlight<P> {
 
 impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> RequestInFlight<P> {
     pub fn is_waiting(&self) -> bool {
-        matches!(self.work, Work::Waiting { .. } | Work::WaitingCommand { .. })
+        self.work.waiting().is_some()
     }
 
     /// A request that waits, as a member of a batch.
@@ -244,7 +278,10 @@ impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> RequestInFlight<P> 
         match &mut self.work {
             Work::Replied(_) | Work::Answered(..) | Work::CompoundAnswered(_) => true,
             Work::Queued(_) => unreachable!("queued requests are started before any is polled"),
-            Work::Waiting { .. } | Work::WaitingCommand { .. } | Work::Postponed => false,
+            Work::Waiting { .. }
+            | Work::WaitingCommand { .. }
+            | Work::WaitingCompound { .. }
+            | Work::Postponed => false,
             Work::InBatch { waiting, result, at } => {
                 if let Poll::Ready(share) = result.poll(*at, context) {
                     self.work = waiting.take().after(share);

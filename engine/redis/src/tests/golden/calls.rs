@@ -18,7 +18,7 @@ fn database() -> Database {
     Database::new(5).unwrap()
 }
 
-fn pipeline() -> Vec<PipelineEntry> {
+fn entries() -> Vec<PipelineEntry> {
     let samples = Samples::of([
         (
             "command",
@@ -28,8 +28,20 @@ fn pipeline() -> Vec<PipelineEntry> {
             },
         ),
         ("operation", PipelineEntry::Operation(Operation::Get { key: "key".into() })),
+        (
+            "transaction",
+            PipelineEntry::Call(CallRequest {
+                transaction: Some(1),
+                ..request(CallPart::Reply("+OK\r\n".into()))
+            }),
+        ),
     ]);
-    every_variant!(samples, PipelineEntry, [Command, Operation]).values().cloned().collect()
+    every_variant!(samples, PipelineEntry, [Command, Operation, Call]).values().cloned().collect()
+}
+
+/// The entries of format 19.
+fn pipeline() -> Vec<PipelineEntry> {
+    entries()[..2].to_vec()
 }
 
 fn attempt(line: &str, may_take: bool) -> CallPart {
@@ -58,6 +70,7 @@ fn parts() -> Samples<CallPart> {
         ("attempt", attempt("BLPOP list 0", false)),
         ("attempt.taking", attempt("BLPOP list 0", true)),
         ("pipeline", CallPart::Pipeline(pipeline())),
+        ("pipeline.calls", CallPart::Pipeline(entries())),
     ]);
     every_variant!(samples, CallPart, [Command, Script, Reply, Attempt, Pipeline])
 }

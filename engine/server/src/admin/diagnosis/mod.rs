@@ -4,11 +4,13 @@
 //! | --- | --- |
 //! | `overview` | combines a one-second measurement of all nodes |
 //! | `thresholds` | detects the problems that only these statistics show |
+//! | `borders` | detects borders that cut contended transactions |
 //! | `lists` | the slow requests and the events of all nodes |
 //! | `redaction` | hides keys from read-only users |
 //!
 //! The JSON is stable for scripts: fields may be added, and the sentences may change.
 
+mod borders;
 mod lists;
 mod overview;
 mod redaction;

@@ -9,7 +9,7 @@ use flotilla_shard::diagnosis::Step;
 use serde::{Deserialize, Serialize};
 
 use super::lists::{EventView, StepView, merged};
-use super::{redaction, thresholds};
+use super::{borders, redaction, thresholds};
 use crate::admin::access::guard::SeesKeys;
 use crate::admin::cluster::Gathered;
 use crate::admin::health::NodeReport;
@@ -197,7 +197,9 @@ impl Diagnosis {
             }
         }
         let in_problems = problems.iter_mut().filter_map(|problem| match problem {
-            Problem::HotKey { key, .. } => Some(key),
+            Problem::HotKey { key, .. }
+            | Problem::CostlyBorder { key, .. }
+            | Problem::DeclinedSplit { key, .. } => Some(key),
             _ => None,
         });
         for key in overview.hot_keys.iter_mut().map(|hot| &mut hot.key).chain(in_problems) {
@@ -249,6 +251,7 @@ impl Diagnosis {
             ..Overview::default()
         };
         overview.hot_keys = hot_keys(&all, &overview);
+        problems.extend(borders::problems(&all, &overview.shards));
         thresholds::detect(&overview, &lags, &mut problems);
         let mut labels = wording::node_labels(&problems);
         for node in &mut overview.nodes {

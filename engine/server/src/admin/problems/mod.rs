@@ -148,6 +148,10 @@ pub(super) enum Problem {
     SlowWrites { total_ms: f64, step: String, step_ms: f64 },
     /// One key has a large `share` of all requests.
     HotKey { key: String, shard: u64, rate: f64, share: f64 },
+    /// Writes across two shards wait for one key.
+    CostlyBorder { key: String, shards: [u64; 2], rate: f64, can_merge: bool },
+    /// A busy shard does not split, because its transactions share a key.
+    DeclinedSplit { shard: u64, key: String },
     /// One shard has most of the load.
     HotShard { shard: u64, rate: f64, share: f64 },
     /// One client sends most of the commands. `name` may be empty.

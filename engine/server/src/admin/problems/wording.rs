@@ -209,6 +209,19 @@ fn load_finding(problem: &Problem) -> Option<String> {
             "The key {key} is hot: {rate:.0} requests a second, {:.0} % of all (shard {shard}).",
             share * 100.0
         ),
+        Problem::CostlyBorder { key, shards: [lower, upper], rate, can_merge } => {
+            let remedy = match can_merge {
+                true => format!("`flotilla shard merge {lower} {upper}` removes it"),
+                false => "Give the keys of each write a common prefix: docs/keys.md".to_owned(),
+            };
+            format!(
+                "The border between shards {lower} and {upper} slows {rate:.0} writes a second down, which wait \
+                 for the key {key}. {remedy}."
+            )
+        }
+        Problem::DeclinedSplit { shard, key } => format!(
+            "Shard {shard} does not split by load, because a border would cut transactions that share the key {key}."
+        ),
         Problem::HotShard { shard, rate, share } => {
             format!(
                 "Shard {shard} has {:.0} % of the load: {rate:.0} keys a second.",

@@ -2,16 +2,17 @@
 //!
 //! Nothing is measured until a measurement is requested.
 
+use flotilla_router::route::transaction::contention::Crossing;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flotilla_engine::host::Host;
+use flotilla_engine::host::{Host, split_bytes};
 use flotilla_engine::splits::escape_key;
 use flotilla_redis::ClientCount;
 use flotilla_redis::ServerInfo;
-use flotilla_shard::diagnosis::StepSums;
+use flotilla_shard::diagnosis::{KEY_BYTES_MAX, StepSums};
 use flotilla_shard::lanes::ShardCounters;
 use flotilla_shard::{GroupId, Lanes};
 use serde::{Deserialize, Serialize};
@@ -58,6 +59,15 @@ pub(crate) struct Activity {
     pub(crate) backup_at_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) certificate_warnings: Vec<String>,
+    /// The keys for which writes across a border have waited: each with its shard, the other shard, and the rate.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) crossings: Vec<(String, u64, u64, f64)>,
+    /// The size at which shards split; 0 if they do not, or there are no `crossings`.
+    #[serde(default)]
+    pub(crate) split_bytes: u64,
+    /// The shards that do not split by load, each with the key that its transactions share.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) declined_splits: Vec<(u64, String)>,
 }
 
 /// The key in `Activity::steps` for all steps together.
@@ -153,6 +163,7 @@ struct Counters {
     clients: BTreeMap<u64, ClientCount>,
     refusals: Vec<(&'static str, u64)>,
     steps: StepSums,
+    crossings: BTreeMap<Crossing, u64>,
 }
 
 impl Counters {
@@ -163,6 +174,7 @@ impl Counters {
             clients: node.clients().into_iter().map(|client| (client.id, client)).collect(),
             refusals: node.refusals(),
             steps: lanes.diagnosis().times.sums(),
+            crossings: node.engine().map(|it| Host::router(&it).crossings()).unwrap_or_default(),
         }
     }
 
@@ -209,6 +221,16 @@ impl Counters {
         pools
     }
 
+    fn crossings_since(&self, before: &Counters) -> Vec<(String, u64, u64, f64)> {
+        let rated = self.crossings.iter().filter_map(|(it, count)| {
+            let writes = count.saturating_sub(before.crossings.get(it).copied().unwrap_or(0));
+            (writes > 0).then(|| {
+                (shown_key(&it.key), it.shard.0, it.other.0, self.rate_since(before, writes))
+            })
+        });
+        rated.collect()
+    }
+
     fn refused_since(&self, before: &Counters) -> BTreeMap<String, f64> {
         let both = self.refusals.iter().zip(&before.refusals).filter(|(now, then)| now.1 > then.1);
         both.map(|(now, then)| (now.0.to_owned(), self.rate_since(before, now.1 - then.1)))
@@ -248,7 +270,15 @@ impl Activity {
             full_in_seconds: disk.full_in.map(|time| time.as_secs()),
             reserve_bytes: node.engine().and_then(|engine| engine.disk_reserve_bytes()),
         });
+        let crossings = now.crossings_since(before);
+        let declined = node.engine().into_iter().flat_map(|it| Host::router(&it).declined_splits());
         Activity {
+            split_bytes: node
+                .engine()
+                .filter(|_| !crossings.is_empty())
+                .map_or(0, |it| split_bytes(&it)),
+            crossings,
+            declined_splits: declined.map(|(shard, key)| (shard.0, shown_key(&key))).collect(),
             unreached: unreached(node, &report.view),
             refused: now.refused_since(before),
             report,
@@ -268,6 +298,10 @@ impl Activity {
             certificate_warnings: node.certificate_warnings(),
         }
     }
+}
+
+fn shown_key(key: &[u8]) -> String {
+    escape_key(&key[..key.len().min(KEY_BYTES_MAX)])
 }
 
 fn unreached(node: &dyn AdminNode, view: &NodeView) -> Vec<UnreachedShard> {

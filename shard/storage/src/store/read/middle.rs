@@ -14,13 +14,16 @@ use crate::store::row::Row;
 /// Rows in memory are summed in spans of the stored bytes divided by this.
 const SPAN_SHARE: u64 = 256;
 
-/// The key that about halves the bytes in `range`, and these bytes. `None` if the extents are too few
-/// to tell. `in_memory` yields the rows of the memtables in key order.
+/// Keys in order, each with about the bytes before it.
+pub(super) type Positions = Vec<(u64, Bytes)>;
+
+/// The key that about halves the bytes in `range`, these bytes, and the bounds of the tables. `None` if the extents are too
+/// few to tell. `in_memory` yields the rows of the memtables in key order.
 pub(super) fn estimate(
     state: &ShardState,
     range: &KeyRange,
     mut in_memory: impl FnMut() -> Result<Option<(Bytes, Row)>, StoreError>,
-) -> Result<Option<(Bytes, u64)>, StoreError> {
+) -> Result<Option<(Bytes, u64, Positions)>, StoreError> {
     if state.extents.len() < 2 {
         return Ok(None);
     }
@@ -38,7 +41,23 @@ pub(super) fn estimate(
             (first, bytes) = (None, 0);
         }
     }
-    Ok(halve(&spans))
+    Ok(halve(&spans).map(|(key, bytes)| (key, bytes, positions(&spans))))
+}
+
+/// The starts of `spans`. A span that a key divides counts half.
+fn positions(spans: &[(KeyRange, u64)]) -> Positions {
+    let starts = spans.iter().map(|(span, bytes)| (&span.start, true, bytes / 2));
+    let ends =
+        spans.iter().filter_map(|(span, bytes)| Some((span.end.as_ref()?, false, bytes / 2)));
+    let mut bounds = Vec::from_iter(starts.chain(ends));
+    bounds.sort_unstable();
+    let (mut positions, mut before) = (Positions::new(), 0);
+    for (key, is_start, bytes) in bounds {
+        positions.extend(is_start.then(|| (before, key.clone())));
+        before += bytes;
+    }
+    positions.dedup_by(|next, one| next.1 == one.1);
+    positions
 }
 
 /// The start of a span that best halves `spans`, and their bytes. Each side must have a third of

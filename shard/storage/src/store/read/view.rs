@@ -453,20 +453,34 @@ impl View {
         Ok(rows)
     }
 
-    /// A key that about halves the stored bytes in `range`, and these bytes. `None` if the shard has
-    /// too few tables to tell. Reads no table.
+    /// A key that about halves the stored bytes in `range`, these bytes, and the bounds of the tables. `None` if the shard
+    /// has too few tables to tell. Reads no table.
     ///
     /// # Errors
     ///
     /// As [`View::page`].
     #[doc(hidden)]
-    pub fn estimate_middle(&self, range: &KeyRange) -> Result<Option<(Bytes, u64)>, StoreError> {
+    pub fn estimate_middle(
+        &self,
+        range: &KeyRange,
+    ) -> Result<Option<(Bytes, u64, super::middle::Positions)>, StoreError> {
         let ((pinned, true), Some(state)) = (self.pinned(), self.snapshot.state(self.shard.group))
         else {
             return Ok(None);
         };
         let mut in_memory = Cursor::new(pinned, None, range.clone(), false, false, usize::MAX);
         super::middle::estimate(state, range, || in_memory.next())
+    }
+
+    /// The bytes of the tables that begin in `range`. Reads no table.
+    #[doc(hidden)]
+    pub fn stored_bytes_in(&self, range: &KeyRange) -> u64 {
+        let extents =
+            self.snapshot.state(self.shard.group).into_iter().flat_map(|state| &state.extents);
+        extents
+            .filter(|it| range.encloses(&it.clip.start))
+            .filter_map(|it| Some(it.totals?.bytes))
+            .sum()
     }
 
     /// The average size of the rows below the memtables; 0 if there are none.

@@ -17,6 +17,7 @@
 //! * `comparison`: the sums of replicas that drop expired rows at different times.
 //! * `optimistic`, `read_points`, `procedures`: embedding programs in a whole cluster (`world::stage`).
 //! * `timing`, `parcels`, `ended_groups`, `watches`: plain requests, merges and watches in such a cluster.
+//! * `group_commits`: writes that wait for one key, and calls that read without locks.
 //! * `votes`: two candidates of a trio. `upgrade`: the agreement on a format.
 //! * `duplicate_node`: two nodes over real sockets, and a copy of one of them.
 
@@ -30,6 +31,7 @@ pub mod ended_groups;
 pub mod expiry_pass;
 pub mod failed_checkpoint;
 pub mod gifts;
+pub mod group_commits;
 pub mod late_birth;
 pub mod late_lock;
 pub mod later_member;

@@ -29,7 +29,7 @@ fn is_confirmation(message: &PeerMessage) -> bool {
     matches!(step(message), Some(ReadPointStep::Confirm { .. }))
 }
 
-fn is_release_of_locks(message: &PeerMessage) -> bool {
+pub(super) fn is_release_of_locks(message: &PeerMessage) -> bool {
     let Some(Operation::Write(Write::Transaction { step, .. })) = operation(message) else {
         return false;
     };

@@ -2,7 +2,7 @@
 #![cfg(feature = "server")]
 
 use crate::kit::{Served, eventually, metric_sum};
-use crate::resp_parcels::start;
+use crate::resp_parcels::{lock, start};
 use flotilla::WriteBatch;
 use futures_util::future::try_join_all;
 
@@ -106,5 +106,70 @@ fn requests_that_only_read_start_no_transaction() {
         client.text().starts_with("*2") && transactions(&served) > before,
         "only a lock tells the shard's time"
     );
+    served.stop();
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_endless_script_and_a_closed_connection_fail_no_neighbour() {
+    let served = start();
+    let add = "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) while ARGV[1] == '3' do end return 1";
+    let (release, mut clients) =
+        (lock(&served, "count"), Vec::from_iter((0..9).map(|_| served.client())));
+    for (at, client) in clients.iter_mut().enumerate() {
+        client.send_words(&["EVAL", add, "2", "count", "total", &at.to_string()]);
+    }
+    drop(clients.remove(5));
+    release();
+    assert!(clients.remove(3).text().starts_with("-ERR the script was ended"));
+    clients.iter_mut().for_each(|client| assert_eq!(client.text(), ":1\r\n"));
+    clients[0].await_reply("MGET count total", "*2\r\n$1\r\n8\r\n$1\r\n8\r\n");
+    served.stop();
+}
+
+#[test]
+fn a_script_that_stays_in_its_shard_again_stops_taking_locks() {
+    let served = start();
+    let mut client = served.client();
+    let mut is_transaction = |key: &str| {
+        let before = transactions(&served);
+        client.send_words(&[
+            "EVAL",
+            "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])",
+            "1",
+            "count",
+            key,
+        ]);
+        assert!(client.text().starts_with(':'));
+        transactions(&served) > before
+    };
+    assert_eq!(["a", "z", "a"].map(&mut is_transaction), [false, true, true]);
+    eventually("the script runs in its shard", || !is_transaction("a"));
+    served.stop();
+}
+
+#[test]
+fn a_reading_script_sees_whole_collections_while_they_are_replaced_and_moved() {
+    let served = start();
+    let (mut writer, mut reader) = (served.client(), served.client());
+    let replace = "local n = redis.call('INCR', KEYS[2]) redis.call('DEL', KEYS[1]) \
+        for i = 1, 30 do redis.call('RPUSH', KEYS[1], string.rep(' ', 300) .. n) end return 1";
+    let compare =
+        "return (redis.call('LINDEX', KEYS[1], 15) or 0) - (redis.call('GET', KEYS[2]) or 0)";
+    let db = served.engine.blocking();
+    std::thread::scope(|scope| {
+        let moving = scope.spawn(|| {
+            for _ in 0..3 {
+                writer.send_words(&["EVAL", replace, "2", "list", "total"]);
+                assert_eq!(writer.text(), ":1\r\n");
+                let upper = db.split("k").unwrap();
+                db.merge(db.shards().unwrap()[0].id, upper).unwrap();
+            }
+        });
+        while !moving.is_finished() {
+            reader.send_words(&["EVAL_RO", compare, "2", "list", "total"]);
+            assert_eq!(reader.text(), ":0\r\n");
+        }
+    });
     served.stop();
 }

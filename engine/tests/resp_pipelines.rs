@@ -1,9 +1,10 @@
 //! Pipelines keep the order that programs rely on, and their batches have the effects of single requests.
 #![cfg(feature = "server")]
 
-use crate::kit::{Client, Node, Process, Served, eventually, serve};
+use crate::kit::{Client, Node, Process, Served, TestCluster, await_success, eventually, serve};
 use crate::resp_parcels::{lock, start};
 use flotilla::Change;
+use rustix::process::Signal;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 const ADD: &str = r#"EVAL "redis.call('RPUSH', 'list', redis.call('INCR', KEYS[1])) return redis.call('LLEN', 'list')" 1 count"#;
@@ -165,4 +166,37 @@ fn with_full_order_a_reader_of_one_write_finds_all_earlier_ones() {
         }
     });
     reader.check("STRLEN b", ":100\r\n");
+}
+
+#[test]
+#[ignore = "slow"]
+fn each_member_of_a_batch_runs_once_and_in_order_through_a_split_and_a_kill() {
+    let cluster = TestCluster::new(3).flags(&["--shards", "1"]);
+    let nodes = cluster.serve_all();
+    let leader = || {
+        let view: serde_json::Value =
+            serde_json::from_str(&nodes[0].get("/shards").text()).unwrap();
+        view["shards"][0]["leader"].as_u64().map(|id| id as usize - 1)
+    };
+    let leader = eventually("the shard has a leader", leader);
+    let follower = &nodes[(leader + 1) % 3];
+    follower.await_reply("RPUSH ready 1", ":1\r\n");
+    let (mut client, mut counts) = (follower.client(), [0; 2]);
+    let mut pipeline = |fault: &dyn Fn()| {
+        client.write(
+            format!("{ADD}\r\n{}\r\n", ADD.replace("'list'", "'zlist'").replace("count", "zcount"))
+                .repeat(20),
+        );
+        fault();
+        for at in 0..40 {
+            counts[at % 2] += 1;
+            assert_eq!(client.text(), format!(":{}\r\n", counts[at % 2]));
+        }
+    };
+    (0..5).for_each(|_| pipeline(&|| ()));
+    pipeline(&|| {
+        drop(await_success(&["shard", "split", "--at", "m", "--admin-addr", &follower.admin]))
+    });
+    pipeline(&|| nodes[leader].process.signal(Signal::KILL));
+    pipeline(&|| ());
 }

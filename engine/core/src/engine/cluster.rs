@@ -9,6 +9,7 @@ use crate::node::{Node, PlacementState};
 use crate::open_files;
 use bytes::Bytes;
 use flotilla_router::cluster::handover::{HandoverError, SplitAt};
+use flotilla_router::cluster::planner::Hold;
 use flotilla_router::cluster::planner::{Layout, LeaderPreference, PlannerInput, Step};
 use flotilla_router::cluster::verify::{VerifyError, VerifyProgress, VerifyReport};
 use flotilla_shard::diagnosis::EventKind;
@@ -492,7 +493,9 @@ impl PlacementPlan {
             .collect();
         let dead = outlook.dead.iter().copied().collect();
         let held = outlook.held_at(&situation.size_limits).into_iter().map(|(shard, hold)| {
-            PlacementStep { shard, action: "split".to_owned(), reason: hold.to_string() }
+            let action =
+                if matches!(hold, Hold::Indivisible(_)) { "split by load" } else { "split" };
+            PlacementStep { shard, action: action.to_owned(), reason: hold.to_string() }
         });
         let split_bytes = outlook.policy.split_bytes;
         let (held, Layout { cells, preference }) = (held.collect(), layout);

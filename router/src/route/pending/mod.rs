@@ -32,6 +32,7 @@ use crate::route::parcel;
 use crate::route::session::Ticket;
 use crate::route::target::{self, RetryState, Target};
 use crate::route::timing::{FinishedRequest, first_key};
+use crate::route::transaction::history::is_likely_crossing;
 use crate::route::transaction::writes::{self, WriteId};
 use flotilla_mutation::all::{Mutation, planted};
 use flotilla_shard::admission::ReplyTurn;
@@ -316,7 +317,8 @@ impl Pending {
             matches!(&self.operation, Operation::Write(it) if it.step_ranges().next().is_some());
         // A leader of an earlier release could not even pass a procedure back.
         let is_too_new = is_procedure(&self.operation) && !self.core.cluster.has_format(FORMAT_20);
-        if self.needs_locks || has_ranges || is_too_new {
+        let may_cross = first && is_likely_crossing(&self.core, &self.operation);
+        if self.needs_locks || has_ranges || is_too_new || may_cross {
             self.coordinate();
             return None;
         }

@@ -20,6 +20,7 @@
 //! | `coordinator::group` | committing the writes that wait for one key together |
 //! | `short_run` | running a write briefly, for a group or without locks |
 //! | `unlocked` | calls that only read, and so take no locks |
+//! | `history` | which scripts are likely to only read, or to leave their shard |
 //! | `contention` | the keys for which transactions compete, for operators |
 //!
 //! Invariants:
@@ -37,6 +38,7 @@ mod coordinator;
 mod copies;
 pub(crate) mod expiry;
 mod footprint;
+pub(crate) mod history;
 mod latches;
 mod long_call;
 mod optimistic;
@@ -73,7 +75,7 @@ pub(crate) struct Transactions {
     /// shards would otherwise have to keep for as long as a transaction takes.
     sessions: Sessions,
     pub(crate) latches: Latches,
-    reading_scripts: unlocked::ReadingScripts,
+    history: history::ScriptHistory,
     contention: contention::ContentionLog,
     /// Moving average of the time that a shard takes to grant locks, in microseconds.
     lock_micros: AtomicU64,
@@ -98,7 +100,7 @@ impl Transactions {
         Transactions {
             sessions: Sessions::new(environment),
             latches: Latches::default(),
-            reading_scripts: Default::default(),
+            history: Default::default(),
             contention: Default::default(),
             lock_micros: AtomicU64::new(0),
             large_reader: LargeReader::default(),

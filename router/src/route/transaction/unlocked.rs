@@ -8,17 +8,16 @@
 //! something is unusual, the request takes locks instead.
 
 use super::expiry::expires_within;
+use super::history;
 use super::short_run::{BYTES_MAX, with_runner};
 use crate::core::RouterCore;
 use crate::route::pending::Pending;
 use crate::route::straddling::CLOCK_JITTER;
 use bytes::Bytes;
 use flotilla_mutation::all::{Mutation, planted};
-use flotilla_shard::calls::Intent;
 use flotilla_shard::machine::LockedRows;
-use flotilla_shard::{Answer, Entry, NewRow, Operation, Step, Write, WriteOutcome, pages};
+use flotilla_shard::{Answer, Entry, Operation, Write, WriteOutcome, pages};
 use futures_util::future::try_join_all;
-use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
@@ -26,47 +25,10 @@ use std::time::Instant;
 /// The most rounds of reads for one request.
 const ROUNDS_MAX: u32 = 16;
 
-/// The most scripts that are remembered.
-const SCRIPTS_MAX: usize = 1024;
-
-/// The hashes of the scripts whose last run across shards on this node has written nothing.
-#[derive(Default)]
-pub(super) struct ReadingScripts(Mutex<BTreeSet<u64>>);
-
 /// The result of one round of reads.
 struct Round {
     rows: BTreeMap<Bytes, Option<Entry>>,
     is_of_one_shard: bool,
-}
-
-fn intent_of(core: &RouterCore, write: &Write) -> Intent {
-    match (write, &*core.transactions.interpreter.load()) {
-        (Write::Call(call), Some(interpreter)) => interpreter.intent(call),
-        (Write::Atomic { steps, .. }, _)
-            if steps.iter().all(|it| matches!(it, Step::Get { .. })) =>
-        {
-            Intent::Reads
-        }
-        _ => Intent::Writes,
-    }
-}
-
-/// True if `write` is likely to write nothing.
-pub(super) fn is_promising(core: &RouterCore, write: &Write) -> bool {
-    match intent_of(core, write) {
-        Intent::Script(hash) => core.transactions.reading_scripts.0.lock().contains(&hash),
-        intent => intent == Intent::Reads,
-    }
-}
-
-/// Notes that `write` has produced these `rows` under locks.
-pub(super) fn note_run(core: &RouterCore, write: &Write, rows: &[NewRow]) {
-    let Intent::Script(hash) = intent_of(core, write) else { return };
-    let mut reading = core.transactions.reading_scripts.0.lock();
-    if reading.len() >= SCRIPTS_MAX {
-        reading.clear();
-    }
-    _ = if rows.is_empty() { reading.insert(hash) } else { reading.remove(&hash) };
 }
 
 /// Runs a request without guards that names `keys`. `None` if it needs locks, for which half of its time is left.
@@ -100,6 +62,7 @@ pub(super) async fn run(
             if !planted(Mutation::SkipCallValidation) {
                 validate(core, &known, round, begun, deadline).await?;
             }
+            history::note_unlocked_run(core, write, known.rows.keys());
             return Some(run.outcome);
         }
     }

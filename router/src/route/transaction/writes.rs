@@ -17,7 +17,7 @@ use super::coordinator::{Coordinator, TRANSACTION_BYTES_MAX, check_size};
 use super::copies::Copies;
 use super::footprint::Footprint;
 use super::long_call::LongCall;
-use super::unlocked;
+use super::{history, unlocked};
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::router::Router;
@@ -123,7 +123,7 @@ async fn carry_out(
     let is_first = !id.may_repeat;
     if is_first
         && footprint.guards.is_empty()
-        && unlocked::is_promising(core, &write)
+        && history::is_likely_read(core, &write)
         && let Some(outcome) =
             Box::pin(unlocked::run(core, &write, footprint.reads.clone(), deadline)).await
     {
@@ -170,7 +170,7 @@ async fn write_locked(
         else {
             continue;
         };
-        unlocked::note_run(core, write, &rows);
+        history::note_run(core, write, &rows);
         if stores && !coordinator.stores {
             return Err(RouteError::DiskFull);
         }

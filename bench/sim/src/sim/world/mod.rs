@@ -183,7 +183,9 @@ impl World {
             let delay = sim.delay(Duration::from_secs(2));
             sim.after(delay, SimEvent::Client(client));
         }
-        sim.after(Duration::from_secs(1), SimEvent::Chance);
+        // Transfers begin once a comparison has found all nodes up and upgraded, which early faults can prevent for long.
+        let calm_seconds = if sim.options.embedding.surroundings.has_hot_key { 4 } else { 1 };
+        sim.after(Duration::from_secs(calm_seconds), SimEvent::Chance);
         sim.after(Duration::from_secs(2), SimEvent::Compare);
         sim.after(Duration::from_secs(1), SimEvent::BackUp);
         sim.after(Duration::from_secs(1), SimEvent::Watch);

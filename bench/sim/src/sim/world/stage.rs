@@ -226,6 +226,12 @@ impl Stage {
         self.lead(SHARDS[1], 1)
     }
 
+    /// How often something that lives count has happened.
+    #[cfg(test)]
+    pub fn count(&self, what: &str) -> u64 {
+        self.world.sim.counts.get(what).copied().unwrap_or(0)
+    }
+
     /// The number of shards that have keys and a leader.
     pub fn shards(&self) -> usize {
         self.world.led_shards().len()

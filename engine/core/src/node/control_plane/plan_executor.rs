@@ -13,6 +13,7 @@ use super::placement_state::PlacementState;
 use super::split_key::{Objection, dividing_key};
 use crate::background::wait;
 use crate::node::calls::Reports;
+use bytes::Bytes;
 use flotilla_router::cluster::handover::{HandoverError, SplitAt};
 use flotilla_router::cluster::planner::Meter;
 use flotilla_router::cluster::planner::{Order, OrderKind};
@@ -190,17 +191,11 @@ async fn execute(
         }
         OrderKind::SplitBySize => router.split_large(group, version, deadline).await.map(drop),
         OrderKind::SplitByLoad => {
-            let key = match dividing_key(&placement_state.lanes, group).await {
-                Ok(_) if clean_samples_due > 1 => {
-                    return Err(OrderFailure::Contended(clean_samples_due - 1));
-                }
-                Ok(key) => key,
-                Err(Objection::Indivisible) => return Err(OrderFailure::Indivisible),
-                Err(Objection::Contended(key)) => {
-                    router.note_declined_split(group, key);
-                    return Err(OrderFailure::Contended(CLEAN_SAMPLES));
-                }
-            };
+            let found = dividing_key(&placement_state.lanes, group).await;
+            if let Err(Objection::Contended(key)) = &found {
+                router.note_declined_split(group, key.clone());
+            }
+            let key = judge_sample(found, clean_samples_due)?;
             router.split(group, SplitAt::Key(key), deadline).await.map(drop)
         }
         OrderKind::Merge(taker) => router.merge(group, taker, deadline).await,
@@ -226,6 +221,19 @@ async fn execute(
     Ok(true)
 }
 
+/// The key at which a shard splits, unless it needs further clean samples after this one.
+fn judge_sample(
+    found: Result<Bytes, Objection>,
+    clean_samples_due: u8,
+) -> Result<Bytes, OrderFailure> {
+    match found {
+        Ok(_) if clean_samples_due > 1 => Err(OrderFailure::Contended(clean_samples_due - 1)),
+        Ok(key) => Ok(key),
+        Err(Objection::Indivisible) => Err(OrderFailure::Indivisible),
+        Err(Objection::Contended(_)) => Err(OrderFailure::Contended(CLEAN_SAMPLES)),
+    }
+}
+
 async fn transfer(
     placement_state: &PlacementState,
     group: GroupId,
@@ -246,4 +254,28 @@ async fn transfer(
         }
     }
     Err(OrderFailure::NotTaken)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_contention_only_the_third_clean_sample_in_a_row_splits() {
+        let mut due = 1;
+        let split_at =
+            [false, true, true, false, true, true, true].into_iter().position(|is_clean| {
+                let found = if is_clean {
+                    Ok("m".into())
+                } else {
+                    Err(Objection::Contended("total".into()))
+                };
+                let verdict = judge_sample(found, due);
+                if let Err(OrderFailure::Contended(left)) = verdict {
+                    due = left;
+                }
+                verdict.is_ok()
+            });
+        assert_eq!(split_at, Some(6));
+    }
 }

@@ -105,7 +105,7 @@ fn print(view: &PlacementView) {
         say!("Node {node} has been away for longer than placement.replace_after.");
     }
     for held in view.held.iter().take(STEPS_MAX) {
-        let limit = if held.reason.starts_with("it serves") { "split_load" } else { "split_bytes" };
+        let limit = if held.action == "split by load" { "split_load" } else { "split_bytes" };
         say!(
             "Shard {} is above placement.{limit} and does not split: {}.",
             held.shard,

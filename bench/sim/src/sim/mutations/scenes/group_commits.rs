@@ -1,5 +1,8 @@
 //! Scenes in which writes across shards wait for one counter and commit together, or a call reads without locks.
 
+#[cfg(test)]
+mod tests;
+
 use std::future::poll_fn;
 use std::time::Duration;
 

@@ -17,9 +17,9 @@ use super::Coordinator;
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::route::transaction::footprint::{Footprint, Sharing};
+use crate::route::transaction::history;
 use crate::route::transaction::latches::Latch;
 use crate::route::transaction::short_run::{BYTES_MAX, with_runner};
-use crate::route::transaction::unlocked;
 use bytes::Bytes;
 use flotilla_mutation::all::{Mutation, planted};
 use flotilla_shard::{FORMAT_22, Origin, TransactionOutcome, Write, WriteOutcome};
@@ -178,7 +178,7 @@ async fn try_commit(
     };
     let mut results = vec![None; members.len()];
     for (at, run) in pass.runs {
-        unlocked::note_run(core, &members[at].write, &run.rows);
+        history::note_run(core, &members[at].write, &run.rows);
         results[at] = Some(decided.clone().map(|()| run.outcome));
     }
     Ok(Some(results))

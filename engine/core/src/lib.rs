@@ -5,20 +5,19 @@
 //!
 //! | folder | subject |
 //! | --- | --- |
-//! | [`backup`], `blocking`, [`typed`], [`host`] | layers over the engine: offline restore, blocking and typed calls, access for servers |
+//! | [`backup`], `blocking`, [`typed`], [`host`] | layers over the engine: backups, blocking and typed calls, access for servers |
 //! | `replicated`, `procedure` | the state machines and procedures of programs |
 //! | `engine` | [`Engine`] and its calls |
 //! | `node` | starts, connects and stops the parts of a node; its control plane |
 //! | `data` | the data directory and its disk |
 //! | `identity` | detects copied, stale and lost data directories |
-//! | `config`, `backup_file`, [`metrics`] | options; the files of backups; metrics of the node as a whole |
+//! | `config`, [`metrics`] | options; metrics of the node as a whole |
 //!
 //! What is absent: servers for other processes, configuration files, and the command line.
 #![forbid(unsafe_code)]
 
 mod background;
 pub mod backup;
-mod backup_file;
 mod batch;
 mod blocking;
 mod checksummed_file;
@@ -44,7 +43,6 @@ mod options;
 mod poller;
 mod procedure;
 mod replicated;
-mod restore_steps;
 mod scan;
 mod session;
 mod snapshot;

@@ -4,6 +4,7 @@
 //! directory or to other nodes are refused when the node starts.
 
 use crate::background::{Drivers, on_own_thread};
+use crate::backup::file::discarded_rows::DiscardedRowsFolder;
 use crate::config::bounds::budget_bytes_min;
 use crate::config::builder::Builder;
 use crate::config::check::refuse;
@@ -243,9 +244,9 @@ async fn start_nodes(all: Vec<NodeOptions>, limits: Limits) -> Result<Vec<LocalN
     let mut starts: Vec<_> = all.into_iter().zip(registries.iter().cloned()).collect();
     let nodes = if starts.len() == 1 {
         let (options, registry) = starts.remove(0);
-        vec![Node::start(options, limits, registry).await?]
+        vec![Node::start(options, limits, registry, DiscardedRowsFolder::writer).await?]
     } else {
-        Node::start_together(starts, limits).await?
+        Node::start_together(starts, limits, DiscardedRowsFolder::writer).await?
     };
     let members = nodes.into_iter().zip(registries);
     Ok(members.map(|(node, registry)| LocalNode { node, registry }).collect())

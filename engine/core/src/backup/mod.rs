@@ -18,14 +18,18 @@
 //! [`Engine::backup_to`]: crate::Engine::backup_to
 //! [`Engine::restore_backup`]: crate::Engine::restore_backup
 
-// `backup_file` reads and writes the files. This module has the parts that need a data directory or
+// `file` reads and writes the files. This module has the parts that need a data directory or
 // a node:
 //
+// * `running` has the methods of a running engine, with `restore_steps`.
 // * `restore` builds a data directory from a backup, with `new_directory` and `store_order`.
 // * `stopped` opens a stopped node for a backup.
 // * `survivor` reads the last directory of a lost cluster, in a `working_copy`.
+pub(crate) mod file;
 mod new_directory;
 mod restore;
+pub(crate) mod restore_steps;
+mod running;
 mod stopped;
 mod store_order;
 mod survivor;
@@ -33,7 +37,7 @@ mod survivor;
 mod tests;
 mod working_copy;
 
-pub use crate::backup_file::{
+pub use crate::backup::file::{
     BackupError, BackupFile, BackupInfo, BackupOptions, BackupStream, Encrypted, FORMAT_VERSION,
     FileKind, PinnedChunk, Progress, RestoreTarget, Source, SourceShard, create, decrypted, list,
     read_keys, read_rows, read_stream_keys, read_stream_rows, refuse_plain, restore_into,

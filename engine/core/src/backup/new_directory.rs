@@ -3,9 +3,9 @@
 use super::BackupError;
 use super::restore::RestoreOptions;
 use super::store_order::{CHUNK_BYTES, PageReorderer};
-use crate::backup_file::clock::BackupClock;
-use crate::backup_file::format::BackupHeader;
-use crate::backup_file::layers::LayerShard;
+use crate::backup::file::clock::BackupClock;
+use crate::backup::file::format::BackupHeader;
+use crate::backup::file::layers::LayerShard;
 use crate::config::node_options::NodeOptions;
 use crate::data::directory::{Directory, RESTORING_FILE};
 use crate::data::directory::{JOURNAL, STORE};

@@ -7,10 +7,10 @@
 use super::new_directory::NewDirectory;
 use super::store_order::SPOOLS;
 use super::{BackupError, BackupInfo};
-use crate::backup_file::folder::open_whole;
-use crate::backup_file::layers::{Input, Layers};
-use crate::backup_file::legacy_keys::LegacyKeyRenamer;
-use crate::backup_file::write::Progress;
+use crate::backup::file::folder::open_whole;
+use crate::backup::file::layers::{Input, Layers};
+use crate::backup::file::legacy_keys::LegacyKeyRenamer;
+use crate::backup::file::write::Progress;
 use crate::data::directory::RESTORING_FILE;
 use crate::data::directory::{JOURNAL, STORE};
 use crate::data::lists;

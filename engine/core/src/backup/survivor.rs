@@ -11,13 +11,12 @@ use super::restore::{check_new, restore};
 use super::working_copy::WorkingCopy;
 use super::{BackupError, BackupInfo, RestoreOptions};
 use crate::background::wait;
-use crate::backup_file::source::{Source, SourceShard};
-use crate::backup_file::write::{Progress, write_to};
+use crate::backup::file::source::{Source, SourceShard};
+use crate::backup::file::write::{Progress, write_to};
 use crate::config::node_options::Remaining;
 use crate::data::directory::Directory;
 use crate::data::lists;
 use crate::data::owner::Owner;
-use crate::host::Host;
 use crate::splits::escape_range;
 use crate::{BlockingEngine, Engine, Error};
 use bytes::Bytes;
@@ -127,7 +126,7 @@ impl Survivor {
         let has_others = has_others(copy.path())?;
         let mut survivor =
             Survivor { engine, remaining, has_others, has_lost_blocks: false, _copy: copy };
-        Host::router(survivor.engine.engine()).learn(record.descriptors());
+        survivor.engine.engine().router().learn(record.descriptors());
         if lacks_users {
             let text = "the list of users: `default` is off, and others may be missing. Use `flotilla acl`";
             survivor.remaining.lock().damage.push(text.to_owned());
@@ -173,7 +172,7 @@ impl Survivor {
     /// key ranges of which the node has no copy, and whether it has a copy of any range.
     fn settle(&self) -> Result<(Vec<KeyRange>, bool), BackupError> {
         let (router, remaining) =
-            (Host::router(self.engine.engine()), self.remaining.lock().shards.clone());
+            (self.engine.engine().router(), self.remaining.lock().shards.clone());
         // The shards' logs may contain handovers, which change their key ranges.
         let deadline = std::time::Instant::now() + START_TIMEOUT;
         wait(router.mend_ranges_alone(&remaining, deadline))
@@ -206,7 +205,7 @@ impl Survivor {
     }
 
     /// Takes a backup point of the node's rows, as a source for [`write_to`] and
-    /// [`create`](crate::backup_file::create).
+    /// [`create`](super::create).
     ///
     /// # Errors
     ///

@@ -4,8 +4,8 @@
 use super::{
     BackupError, BackupOptions, PinnedChunk, RestoreOptions, Source, SourceShard, restore_from,
 };
-use crate::backup_file::create;
-use crate::backup_file::folder::Chain;
+use crate::backup::file::create;
+use crate::backup::file::folder::Chain;
 use crate::data::directory::{Directory, RESTORING_FILE};
 use bytes::Bytes;
 use flotilla_shard::machine::ShardMeta;

@@ -1,7 +1,7 @@
 //! A copy of a data directory that is deleted after use, so that the original is only read.
 
 use super::BackupError;
-use crate::backup_file::discarded_rows;
+use crate::backup::file::discarded_rows;
 use crate::data::directory::{BACKUP_COPY, COPY_MARK as MARK, JOURNAL, STORE, is_copy};
 use crate::data::losses;
 use flotilla_storage::fs::{

@@ -31,7 +31,6 @@ pub use view::{BlockingTypedView, BlockingView};
 pub use watches::BlockingWatch;
 
 use crate::background::wait;
-use crate::backup_file::{BackupError, BackupFile, BackupInfo, BackupOptions, Source};
 use crate::batch::{Applied, WriteBatch};
 use crate::cluster_nodes::{ClusterNodes, NodeOrder};
 use crate::engine::{LoadError, Loaded, PlacementPlan};
@@ -45,7 +44,6 @@ use crate::session::{SessionName, WriteName};
 use crate::status::Status;
 use crate::{Builder, ClusterShard, Consistency, Engine, GroupId};
 use bytes::Bytes;
-use flotilla_router::backup::restore::Cancelled;
 use flotilla_router::cluster::planner::LeaderPreference;
 use flotilla_router::cluster::verify::{VerifyProgress, VerifyReport};
 use std::net::SocketAddr;
@@ -101,40 +99,6 @@ impl BlockingEngine {
     /// As [`Engine::with_timeout`].
     pub fn with_timeout(&self, timeout: Duration) -> BlockingEngine {
         BlockingEngine::new(self.engine.with_timeout(timeout))
-    }
-
-    /// As [`Engine::backup_to`].
-    pub fn backup_to(
-        &self,
-        target: impl AsRef<Path>,
-        options: BackupOptions,
-    ) -> Result<BackupFile, BackupError> {
-        wait(self.engine.backup_to(target, options))
-    }
-
-    /// As [`Engine::restore_backup`].
-    pub fn restore_backup(
-        &self,
-        backup: impl AsRef<Path>,
-        prefix: impl AsRef<[u8]>,
-    ) -> Result<BackupInfo, BackupError> {
-        wait(self.engine.restore_backup(backup, prefix))
-    }
-
-    /// As [`Engine::cancel_restore`].
-    pub fn cancel_restore(&self) -> Result<Cancelled, BackupError> {
-        wait(self.engine.cancel_restore())
-    }
-
-    /// Takes a backup point: pins the rows of all shards as of one moment, for
-    /// [`write_to`](crate::backup::write_to) and [`create`](crate::backup_file::create). The rows
-    /// are released when the source is dropped.
-    ///
-    /// # Errors
-    ///
-    /// As [`Engine::backup`].
-    pub fn take_cut(&self) -> Result<impl Source + use<>, BackupError> {
-        wait(self.engine.take_cut())
     }
 
     /// As [`Engine::get`].

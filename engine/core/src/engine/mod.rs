@@ -11,7 +11,6 @@
 //! | `load` | bulk loads |
 //! | `transaction` | transactions |
 //! | `cluster` | nodes, shards and their placement |
-//! | `backups` | backup and restore while the cluster runs |
 //! | `damage` | giving up data that cannot be read |
 //! | `lifecycle`, `subscribers`, `collector` | status, metrics and shutdown |
 //! | `status_report` | the status for the admin servers of other nodes |
@@ -25,7 +24,6 @@
 //!
 //! What is absent: routing, and the parts of a node.
 
-mod backups;
 pub(crate) mod client_thread;
 mod cluster;
 mod collector;

@@ -7,7 +7,8 @@ mod forced_recovery;
 mod redis_backend;
 
 pub use self::forced_recovery::ForcedRecovery;
-pub use crate::backup_file::source::BackupPointSource;
+pub use crate::backup::file::source::BackupPointSource;
+pub use crate::backup::restore_steps::RestoreSteps;
 #[doc(hidden)]
 pub use crate::compat::{CutSource, Ending, Recovering};
 #[doc(hidden)]
@@ -28,7 +29,6 @@ pub use crate::mounts::Mount;
 pub use crate::node::{check_not_removed, has_asked_to_join};
 pub use crate::open_files::check_spare_files;
 pub use crate::options::VALUE_BYTES_LIMIT;
-pub use crate::restore_steps::RestoreSteps;
 
 /// Certificates and passwords from files.
 pub mod protection {
@@ -38,7 +38,7 @@ pub mod protection {
     };
 }
 
-use crate::backup_file::BackupError;
+use crate::backup::file::BackupError;
 use crate::cluster_nodes::ClusterNodes;
 use crate::config::builder::Builder;
 use crate::engine::Engine;

@@ -20,7 +20,6 @@ use super::stop::{NodeServices, Provisional};
 use super::upgrade::{UpgradeContext, UpgradeThread};
 use super::{Node, NodeHandles};
 use super::{block_watch, file_watch};
-use crate::backup_file::discarded_rows::DiscardedRowsFolder;
 use crate::config::node_options::{Network, NodeOptions};
 use crate::data::crash_recovery::{self, OpenStorage};
 use crate::data::directory::{Directory, JOURNAL, STORE};
@@ -33,6 +32,7 @@ use crate::health::HealthSource;
 use crate::identity::stale_directory::StaleDirectoryCheck;
 use crate::options::Limits;
 use flotilla_router::cluster::bootstrap::BootstrapRecord;
+use flotilla_router::cluster::forced_recovery::SetAsideWriter;
 use flotilla_router::cluster::planner::Policy;
 use flotilla_router::transport::{LocalNetwork, Transport};
 use flotilla_router::{Router, RouterMetrics, RouterOptions, TransportSlot};
@@ -90,6 +90,11 @@ pub(super) fn start_lanes(
     .map_err(|error| Error::Storage(format!("the node's threads cannot be started: {error}")))
 }
 
+/// Makes the writer for rows that replicas give up, from the data directory, the cluster and the disk's reserve. Backups are built
+/// on nodes, so it is passed in.
+pub(crate) type SetAsideFactory =
+    fn(&std::path::Path, &BootstrapRecord, u64) -> Arc<dyn SetAsideWriter>;
+
 /// Opens the directory's data and starts all parts of the node. Stops them again if that fails.
 pub(super) async fn assemble(
     options: NodeOptions,
@@ -98,6 +103,7 @@ pub(super) async fn assemble(
     bootstrap: BootstrapRecord,
     lanes: Provisional<Lanes>,
     registry: Registry,
+    set_aside: SetAsideFactory,
 ) -> Result<Node, Error> {
     let (OpenStorage { journal, store, replicas, inventory }, files, metrics) =
         open_disk(&options, &mut directory, &bootstrap, &registry)?;
@@ -111,8 +117,7 @@ pub(super) async fn assemble(
     let slot = Provisional::new(TransportSlot::new(), |slot| slot.empty());
     let budget = Budget::paced(options.budget_bytes, Pace::of_budget(options.budget_bytes));
     let router = new_router(&options, &lanes, &slot, &budget, &registry)?;
-    let aside = DiscardedRowsFolder::new(directory.path(), &bootstrap, options.disk_reserve_bytes);
-    router.set_aside_with(Arc::new(aside));
+    router.set_aside_with(set_aside(directory.path(), &bootstrap, options.disk_reserve_bytes));
     let (outbox, counters) = (Arc::new(slot.clone()), metrics.snapshots);
     let (snapshot_handle, snapshots) =
         start_snapshots(&options, &directory, &store, &checkpointer, &outbox, &lanes, counters)?;

@@ -38,7 +38,7 @@ pub(crate) mod shared_settings;
 mod stop;
 mod upgrade;
 
-use self::assemble::{assemble, start_lanes};
+use self::assemble::{SetAsideFactory, assemble, start_lanes};
 use self::scripts::Scripts;
 use crate::background::run_on;
 use crate::config::node_options::{Network, NodeOptions};
@@ -122,13 +122,14 @@ impl Node {
         mut options: NodeOptions,
         limits: Limits,
         registry: Registry,
+        set_aside: SetAsideFactory,
     ) -> Result<Node, Error> {
         let lanes = start_lanes(&options, 1)?;
         let (directory, record) = Node::bootstrap(&mut options, &lanes).await?;
         let founds = directory.boot() == 1
             && record.nodes.keys().eq([&options.node_id])
             && matches!(&options.network, Network::Open { join, .. } if join.is_empty());
-        let node = assemble(options, limits, directory, record, lanes, registry).await?;
+        let node = assemble(options, limits, directory, record, lanes, registry, set_aside).await?;
         if founds {
             node.await_claims().await;
         }
@@ -229,6 +230,7 @@ impl Node {
     pub(crate) async fn start_together(
         nodes: Vec<(NodeOptions, Registry)>,
         limits: Limits,
+        set_aside: SetAsideFactory,
     ) -> Result<Vec<Node>, Error> {
         let mut directories = Vec::new();
         for (options, _) in &nodes {
@@ -241,7 +243,8 @@ impl Node {
         for ((options, registry), directory) in nodes.into_iter().zip(directories) {
             let lanes = start_lanes(&options, bootstrap.nodes.len())?;
             started.push(
-                assemble(options, limits, directory, bootstrap.clone(), lanes, registry).await?,
+                assemble(options, limits, directory, bootstrap.clone(), lanes, registry, set_aside)
+                    .await?,
             );
         }
         Ok(started)

@@ -15,8 +15,7 @@
 //! | `legacy_keys` | renames keys of early releases that collide with the pages of collections |
 //! | `discarded_rows` | saves the rows that a replica gives up in a forced recovery |
 //!
-//! What is absent: nodes and data directories. The engine and its nodes use this folder; [`crate::backup`] uses them in
-//! turn, and is the public path of the items here.
+//! What is absent: nodes and data directories. [`crate::backup`] is the public path of the items here.
 
 pub(crate) mod clock;
 pub(crate) mod create;

@@ -1,14 +1,14 @@
 //! Backups of the running cluster, and restores into it.
 
-use super::Engine;
 use crate::background::wait;
-use crate::backup_file::source::BackupPointSource;
-use crate::backup_file::{
-    BackupError, BackupFile, BackupInfo, BackupOptions, BackupStream, RestoreTarget, create,
-    restore_into,
+use crate::backup::file::source::BackupPointSource;
+use crate::backup::file::{
+    BackupError, BackupFile, BackupInfo, BackupOptions, BackupStream, RestoreTarget, Source,
+    create, restore_into,
 };
+use crate::backup::restore_steps::RestoreSteps;
 use crate::node::Node;
-use crate::restore_steps::RestoreSteps;
+use crate::{BlockingEngine, Engine};
 use bytes::Bytes;
 use flotilla_router::backup::restore::{Begun, Cancelled};
 use flotilla_shard::{GroupId, Row};
@@ -167,6 +167,42 @@ impl Engine {
     /// [`BackupError::Restore`] if a shard cannot be reached.
     pub async fn cancel_restore(&self) -> Result<Cancelled, BackupError> {
         RestoreSteps(self).cancel(None).await
+    }
+}
+
+impl BlockingEngine {
+    /// As [`Engine::backup_to`].
+    pub fn backup_to(
+        &self,
+        target: impl AsRef<Path>,
+        options: BackupOptions,
+    ) -> Result<BackupFile, BackupError> {
+        wait(self.engine().backup_to(target, options))
+    }
+
+    /// As [`Engine::restore_backup`].
+    pub fn restore_backup(
+        &self,
+        backup: impl AsRef<Path>,
+        prefix: impl AsRef<[u8]>,
+    ) -> Result<BackupInfo, BackupError> {
+        wait(self.engine().restore_backup(backup, prefix))
+    }
+
+    /// As [`Engine::cancel_restore`].
+    pub fn cancel_restore(&self) -> Result<Cancelled, BackupError> {
+        wait(self.engine().cancel_restore())
+    }
+
+    /// Takes a backup point: pins the rows of all shards as of one moment, for
+    /// [`write_to`](crate::backup::write_to) and [`create`](crate::backup::create). The rows
+    /// are released when the source is dropped.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::backup`].
+    pub fn take_cut(&self) -> Result<impl Source + use<>, BackupError> {
+        wait(self.engine().take_cut())
     }
 }
 

@@ -1,8 +1,8 @@
 //! The async steps of a restore into a running cluster.
 //!
-//! What is absent: the order of the steps, and reading the backup (`backup_file::live_restore`).
+//! What is absent: the order of the steps, and reading the backup (`file::live_restore`).
 
-use crate::backup_file::BackupError;
+use crate::backup::file::BackupError;
 use crate::engine::Engine;
 use crate::splits::escape_key;
 use bytes::Bytes;

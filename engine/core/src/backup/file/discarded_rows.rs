@@ -40,20 +40,20 @@ pub(crate) struct DiscardedRowsFolder {
 }
 
 impl DiscardedRowsFolder {
-    pub(crate) fn new(
+    pub(crate) fn writer(
         directory: &Path,
         record: &BootstrapRecord,
         reserve_bytes: u64,
-    ) -> DiscardedRowsFolder {
+    ) -> Arc<dyn SetAsideWriter> {
         let path = directory.join(FOLDER);
         let path = std::path::absolute(&path).unwrap_or(path);
-        DiscardedRowsFolder {
+        Arc::new(DiscardedRowsFolder {
             path,
             cluster_id: record.cluster_id as u64,
             cluster_name: record.cluster_name.clone(),
             reserve_bytes,
             writing: Arc::default(),
-        }
+        })
     }
 
     fn write_file(&self, copy: PinnedCopy) -> SetAsideOutcome {

@@ -26,6 +26,10 @@ const INSTRUCTIONS: u32 = 100;
 /// The cache of compiled scripts is cleared when it reaches this many.
 const SCRIPTS_MAX: usize = 1000;
 
+/// Most commands of scripts, and their replies, fit into buffers of these sizes.
+const COMMAND_BYTES: usize = 256;
+const REPLY_BYTES: usize = 64;
+
 const KILLED: &str = "ERR Error running script: Script killed by user with SCRIPT KILL...";
 const TOO_MUCH_MEMORY: &str = "ERR the script needs more than 64 MiB of memory, and has written nothing: work on less at a time";
 
@@ -88,7 +92,10 @@ impl Interpreter {
         execution.is_read_only = false;
         // Encoding the reply counts against the script's limits.
         let ended = ended.and_then(|(has_succeeded, value)| match has_succeeded {
-            true => values::write(&value, &mut Replies::new(out, protocol), 0).map(|()| None),
+            true => limits::unmetered(&self.lua, 0, || {
+                values::write(&value, &mut Replies::new(out, protocol), 0)
+            })
+            .map(|()| None),
             false => Ok(Some(value)),
         });
         let stop = limits::end();
@@ -152,17 +159,17 @@ impl Interpreter {
     ) -> mlua::Result<(bool, Value)> {
         let lua = &self.lua;
         let list = |items: &[bytes::Bytes]| {
-            let table = lua.create_table_with_capacity(items.len(), 0)?;
-            for (place, item) in items.iter().enumerate() {
-                table.raw_set(place + 1, lua.create_string(item)?)?;
-            }
-            Ok::<_, mlua::Error>(table)
+            let bytes = items.iter().map(|item| item.len() + 1).sum();
+            limits::unmetered(lua, bytes, || {
+                lua.create_sequence_from(items.iter().map(mlua::LuaString::wrap))
+            })
         };
         let (keys, arguments) = (list(&script.keys)?, list(&script.arguments)?);
         lua.scope(|scope| {
-            let command = scope.create_function(|lua, (count, words): (usize, Table)| {
+            let command = |lua: &Lua, (count, words): (usize, Table)| {
                 execute(lua, &mut execution.borrow_mut(), count, &words)
-            })?;
+            };
+            let command = limits::unmetered(lua, 0, || scope.create_function(command))?;
             self.run.call((function, keys, arguments, command))
         })
     }
@@ -198,31 +205,34 @@ fn execute(
         return failed("ERR Please specify at least one argument for this redis lib call");
     }
     // Convert one argument at a time: Rust code can hold only a limited number of Lua values.
-    let (mut words, mut bytes) = (Vec::new(), 0);
-    for place in 1..=count {
-        let word = match arguments.raw_get(place)? {
-            Value::String(text) => text.as_bytes().to_vec(),
-            Value::Integer(number) => values::number_text(number as f64, 17).into_bytes(),
-            Value::Number(number) => values::number_text(number, 17).into_bytes(),
-            _ => {
-                return failed("ERR Lua redis lib command arguments must be strings or integers");
-            }
-        };
+    let (mut frame, mut bytes) = (Vec::with_capacity(COMMAND_BYTES), 0);
+    let mut push = |word: &[u8]| {
         bytes += word.len();
         if bytes > execution.bytes_max() {
             return Err(limits::exceed(Limit::ScriptArguments));
         }
-        words.push(word);
-    }
-    let mut out = BytesMut::new();
-    let arguments = Arguments::of(&words);
+        frame.extend((word.len() as u32).to_le_bytes());
+        frame.extend_from_slice(word);
+        Ok(())
+    };
+    arguments.for_each_value(|value| match value {
+        Value::String(text) => push(&text.as_bytes()),
+        Value::Integer(number) => push(values::number_text(number as f64, 17).as_bytes()),
+        Value::Number(number) => push(values::number_text(number, 17).as_bytes()),
+        _ => Ok(()),
+    })?;
+    // Values of other types were left out, and a nil has ended the list.
+    let Some(arguments) = Arguments::take_length_prefixed(&mut frame.into(), count) else {
+        return failed("ERR Lua redis lib command arguments must be strings or integers");
+    };
+    let mut out = BytesMut::with_capacity(REPLY_BYTES);
     execution.execute(&arguments, Protocol::Resp2, &mut out).map_err(|_| {
         // `execution` keeps the reason for the abort.
         mlua::Error::runtime("the script cannot go on")
     })?;
     // The command may have brought the deadline of the call forward.
     limits::set_deadline(execution.until);
-    let reply = values::read(lua, &mut &out[..])?;
+    let reply = limits::unmetered(lua, out.len(), || values::read(lua, &mut &out[..]))?;
     Ok((out[0] == b'-', reply))
 }
 

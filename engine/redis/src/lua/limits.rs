@@ -6,6 +6,7 @@
 
 use crate::limit::Limit;
 use flotilla_shard::calls::deadline;
+use mlua::Lua;
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,6 +18,9 @@ pub const MEMORY_MAX: usize = 64 << 20;
 
 /// Rust functions read the clock once per this many invocations of `check`.
 const CHECKS: u32 = 256;
+
+/// The most bytes that [`unmetered`] turns into values. These may take a hundred times as much.
+const UNMETERED_BYTES_MAX: usize = 64 << 10;
 
 /// The scripts that run now, for `SCRIPT KILL`.
 #[derive(Debug, Default)]
@@ -99,6 +103,28 @@ pub fn check() -> mlua::Result<()> {
         true => Err(stopped()),
         false => Ok(()),
     }
+}
+
+/// Lets `convert`, which runs no Lua code, make values of so many `bytes`. The memory limit is off meanwhile if they cannot
+/// reach it: under a limit, the bindings wrap each new string and field in a protected call.
+pub fn unmetered<T, E: From<mlua::Error>>(
+    lua: &Lua,
+    bytes: usize,
+    convert: impl FnOnce() -> Result<T, E>,
+) -> Result<T, E> {
+    if bytes > UNMETERED_BYTES_MAX || lua.used_memory() > MEMORY_MAX / 2 {
+        return convert();
+    }
+
+    /// A script may catch even a panic, and must not go on without its limit.
+    struct Meter<'a>(&'a Lua, usize);
+    impl Drop for Meter<'_> {
+        fn drop(&mut self) {
+            let _ = self.0.set_memory_limit(self.1);
+        }
+    }
+    let _meter = Meter(lua, lua.set_memory_limit(0)?);
+    convert()
 }
 
 /// Stops the script because it has hit `limit`, unless it is stopped already. Returns the Lua error

@@ -149,7 +149,12 @@ fn take_line<'a>(bytes: &mut &'a [u8]) -> (u8, &'a [u8]) {
 /// arguments of commands.
 pub fn number_text(number: f64, digits: usize) -> String {
     if number == number.trunc() && number.abs() < 10f64.powi(digits.min(15) as i32) {
-        return format!("{number:.0}");
+        // Integers are formatted much faster, but have no negative zero.
+        return if number == 0.0 && number.is_sign_negative() {
+            "-0".to_owned()
+        } else {
+            (number as i64).to_string()
+        };
     }
     if !number.is_finite() {
         return if number.is_nan() {
@@ -184,6 +189,8 @@ mod tests {
     fn numbers_are_written_as_c_does() {
         for (number, text) in [
             (3.0, "3"),
+            (-0.0, "-0"),
+            (-1e14, "-100000000000000"),
             (-0.5, "-0.5"),
             (0.1, "0.10000000000000001"),
             (1e17, "1e+17"),

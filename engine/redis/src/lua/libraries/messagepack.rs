@@ -4,6 +4,7 @@ use super::functions::{
     Failure, Results, VALUES_MAX, add, check, exceeded, number, one, raised, text,
 };
 use crate::limit::Limit;
+use crate::lua::limits::unmetered;
 use mlua::{IntoLua, Lua, MultiValue, Result, Table, Value};
 
 /// Tables within tables beyond this depth become nil.
@@ -62,7 +63,7 @@ fn unpack_all(
         if values.len() == VALUES_MAX {
             return exceeded(Limit::ScriptValues);
         }
-        values.push(unpack(lua, rest, 0)?);
+        values.push(unmetered(lua, rest.len(), || unpack(lua, rest, 0))?);
     }
     Ok(values)
 }

@@ -37,7 +37,7 @@ elif [ -n "$built" ]; then
     fi
     cmp -s "$built" "$flotilla" || install -D "$built" "$flotilla"
 else
-    cargo build --locked --profile "$profile"
+    cargo build --locked --profile "$profile" --features s3
 fi
 
 # engine/Cargo.toml takes these from there.

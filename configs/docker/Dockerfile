@@ -1,4 +1,4 @@
-# The program, the libraries that it links, and BusyBox for health checks and scripts. From the repository's root:
+# The program, the libraries that it links, root certificates for buckets, and BusyBox for health checks and scripts. From the repository's root:
 #
 #   docker build -f configs/docker/Dockerfile --build-arg FLOTILLA_COMMIT=$(git rev-parse --short=12 HEAD) -t localhost/flotilla .
 
@@ -6,11 +6,11 @@ FROM rust:1-slim-bookworm AS build
 SHELL ["/bin/bash", "-o", "pipefail", "-c"]
 # Debian keeps only the newest version of a package.
 # hadolint ignore=DL3008
-RUN apt-get update && apt-get install -y --no-install-recommends busybox && rm -rf /var/lib/apt/lists/*
+RUN apt-get update && apt-get install -y --no-install-recommends busybox ca-certificates && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .
 ARG FLOTILLA_COMMIT
-RUN cargo build --release --locked --bin flotilla
+RUN cargo build --release --locked --bin flotilla --features s3
 
 # The program keeps its symbols, so that backtraces name functions. A new volume inherits the owner of its mount point.
 WORKDIR /image
@@ -19,6 +19,7 @@ RUN install -D /source/target/release/flotilla bin/flotilla \
  && busybox --list | grep -vx busybox | xargs -I NAME ln -s busybox bin/NAME \
  && ldd bin/flotilla bin/busybox | grep -oE '\s/\S+' | sort -u | xargs cp --parents -t . \
  && cp --parents -t . /usr/share/doc/busybox/copyright /usr/share/doc/libc6/copyright /usr/share/doc/libgcc-s1/copyright \
+ && cp --parents -t . /etc/ssl/certs/ca-certificates.crt /usr/share/doc/ca-certificates/copyright \
  && install -D -m 644 -t usr/share/doc/flotilla /source/LICENSE-* \
  && install -D -m 644 -t etc/flotilla /source/configs/docker/flotilla.toml \
  && echo 'flotilla:x:10001:10001::/var/lib/flotilla:/bin/sh' > etc/passwd \

@@ -35,7 +35,8 @@ tests:
       - series: 'flotilla_backup_timestamp_seconds{job="flotilla", cluster="c", instance="a"}'
         values: '0x4 3600x40 0x200'
       - series: 'flotilla_backup_timestamp_seconds{job="flotilla", cluster="c", instance="b"}'
-        values: '0x240'
+        # Its clock is a year ahead.
+        values: '0x8 31536000x232'
       - series: 'flotilla_backup_timestamp_seconds{job="flotilla", cluster="d", instance="c"}'
         values: '0x240'
     alert_rule_test:

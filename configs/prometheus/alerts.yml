@@ -17,11 +17,11 @@ groups:
     rules:
       - record: cluster:flotilla_backup_timestamp_seconds:max
         # Nodes forget their last backup when they restart. This rule reads its own series, and so remembers it for as long
-        # as the cluster is scraped.
+        # as the cluster is scraped. It drops times in the future, which would silence the alert.
         expr: |
           max by (cluster) (
-            max_over_time(flotilla_backup_timestamp_seconds[1w])
-              or max_over_time(cluster:flotilla_backup_timestamp_seconds:max[1w])
+            last_over_time(flotilla_backup_timestamp_seconds[1w]) < time() + 600
+              or last_over_time(cluster:flotilla_backup_timestamp_seconds:max[1w]) < time() + 600
           ) and on (cluster) max_over_time(flotilla_backup_timestamp_seconds[1w])
 
       - record: cluster:flotilla_peers_unlinked:undiscovered

@@ -16,7 +16,7 @@ use crate::kit::{
 };
 
 /// Runs `backup create` with `--same-disk`, because tests write to the disk of the nodes.
-fn create(admin: &str, target: &str, more: &[&str]) -> Ended {
+pub fn create(admin: &str, target: &str, more: &[&str]) -> Ended {
     run_with(&[&["backup", "create", target, "--admin-addr", admin, "--same-disk"], more].concat())
 }
 

@@ -3,12 +3,14 @@
 
 mod backup;
 mod broken_transfers;
+mod buckets;
 mod clients;
 mod cluster;
 mod collections;
 mod contexts;
 mod data;
 mod diagnosis;
+mod disasters;
 mod kubernetes;
 mod logs;
 mod manual;

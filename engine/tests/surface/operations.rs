@@ -12,6 +12,7 @@ use flotilla::{
     Status, Uncompared, UpgradeOrder, UpgradeStatus, VerifyProgress, VerifyReport, WriteBatch,
 };
 use std::io;
+use std::num::NonZeroUsize;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -87,6 +88,11 @@ fn upgrades(db: &Engine, it: UpgradeStatus) {
 fn backups(path: &Path, file: BackupFile, saved: Recovered, error: BackupError) -> io::Result<()> {
     let options = BackupOptions::default().encrypted(true);
     is::<[bool; 3]>([options.is_full, options.is_replacing, options.is_encrypted]);
+    is::<Result<Vec<BackupFile>, BackupError>>(backup::list_unneeded(path, NonZeroUsize::MIN));
+    is::<Result<Vec<std::path::PathBuf>, BackupError>>(backup::delete_unneeded(
+        &file,
+        NonZeroUsize::MIN,
+    ));
     is::<(u64, Option<BackupError>)>((file.file_bytes, file.replaced));
     is::<(u32, u64)>((backup::FORMAT_VERSION, saved.info.cluster_id));
     is::<(Option<SystemTime>, Vec<String>)>((saved.newest_write, saved.damage));
@@ -95,6 +101,11 @@ fn backups(path: &Path, file: BackupFile, saved: Recovered, error: BackupError) 
     is::<Result<BackupInfo, BackupError>>(backup::verify_stream(io::empty()));
     is::<Result<BlockingEngine, BackupError>>(backup::open_stopped(path));
     is::<Result<bool, BackupError>>(backup::has_others(path));
+    is::<Vec<bytes::Bytes>>(saved.info.boundaries);
+    is::<Result<(), BackupError>>(backup::use_bucket(
+        path,
+        &backup::BucketOptions::from_env().variable("", "").role(false),
+    ));
     backup::use_secret(b"secret");
     backup::refuse_plain();
     is::<Box<dyn io::Read>>(backup::decrypted(io::empty())?);

@@ -403,6 +403,12 @@ impl BackupPoint {
         self.replicas().ask_all(&shards, CutStep::Release).await;
     }
 
+    /// Releases the pinned rows of the shard at index `at`.
+    #[doc(hidden)]
+    pub async fn release(&self, at: usize) {
+        self.replicas().ask_all(&self.shards[at..=at], CutStep::Release).await;
+    }
+
     /// Reads the record of the shard at index `at` of `shards()`.
     ///
     /// # Errors

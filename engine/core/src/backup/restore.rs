@@ -102,6 +102,11 @@ const WRITTEN: [&str; 13] = [
 /// Checks that a restore may use `directory`: it must be missing, empty, or hold only the leftovers
 /// of an interrupted restore.
 pub(super) fn check_new(directory: &Path) -> Result<(), BackupError> {
+    if super::is_url(directory) {
+        return Err(BackupError::Target(
+            "a data directory cannot be a URL: name a local folder".to_owned(),
+        ));
+    }
     if !directory.exists() {
         return Ok(());
     }
@@ -197,7 +202,7 @@ fn copy_content(
         let list = UserList::decode(&mut Reader::new(users)).map_err(damaged)?;
         lists::save_users(path, &list)?;
     }
-    let mut progress = Progress::default();
+    let mut progress = layers.progress();
     while let Some(shard) = layers.next_shard()? {
         target.begin_source(&shard)?;
         let mut renaming = LegacyKeyRenamer::default();

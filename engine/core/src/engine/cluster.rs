@@ -78,6 +78,8 @@ pub struct PlacementPlan {
     pub led_elsewhere: Vec<PlacementStep>,
     /// The sets of nodes that hold shards together. Empty if shards may be on any nodes, as in small clusters.
     pub cells: Vec<Vec<NodeId>>,
+    /// How long neighbours must be small and quiet before they merge: see [`Builder::merge_after`](crate::Builder::merge_after).
+    pub merge_after: std::time::Duration,
 }
 
 /// One step of a [`PlacementPlan`].
@@ -506,6 +508,7 @@ impl PlacementPlan {
             waits_for,
             held,
             split_bytes,
+            merge_after: outlook.policy.merge_after,
             led_elsewhere: led_elsewhere(&outlook, &preference),
             preference,
             cells,

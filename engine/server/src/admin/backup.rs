@@ -44,6 +44,10 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(45);
 /// Timeout for reporting that a backup is complete.
 const DONE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Clocks that differ by more than this cannot both be right.
+#[doc(hidden)]
+pub const CLOCKS_APART_MAX: Duration = Duration::from_secs(600);
+
 /// Attempts to read a record or a chunk over connections that break. `READ_PAUSE` is the time between them.
 const READ_ATTEMPTS: u32 = 6;
 const READ_PAUSE: Duration = Duration::from_millis(200);
@@ -91,6 +95,13 @@ pub enum BackupOrder {
     End {
         /// [`BackupView::backup`].
         backup: String,
+    },
+    /// Releases the pinned rows of one shard. Releases before 0.2.4 refuse it.
+    Release {
+        /// [`BackupView::backup`].
+        backup: String,
+        /// The position of the shard in [`BackupView::shards`].
+        shard: usize,
     },
 }
 
@@ -199,7 +210,13 @@ pub(super) async fn order(
             backups.source(&backup, 0).map(|_| StatusCode::NO_CONTENT.into_response())
         }
         BackupOrder::Done { backup } => backups.source(&backup, 0).map(|source| {
-            node.backed_up(source.created());
+            if source.missing().is_empty() {
+                node.backed_up(source.created());
+            }
+            StatusCode::NO_CONTENT.into_response()
+        }),
+        BackupOrder::Release { backup, shard } => backups.source(&backup, shard).map(|source| {
+            tokio::spawn(async move { source.release(shard).await });
             StatusCode::NO_CONTENT.into_response()
         }),
         BackupOrder::End { backup } => {
@@ -385,6 +402,10 @@ pub struct RemoteSource {
     view: BackupView,
     shards: Vec<SourceShard>,
     missing: Vec<KeyRange>,
+    /// The time of the backup point by the clock of this machine.
+    begun: SystemTime,
+    /// The number of shards that were released; `None` if all stay pinned.
+    released: Option<usize>,
     /// Dropping this stops the keep-alive thread.
     _keeper: Sender<()>,
 }
@@ -423,7 +444,44 @@ impl RemoteSource {
         let missing = missing.collect::<Option<_>>().ok_or_else(invalid)?;
         let keeper = keep(address.to_owned(), view.backup.clone())?;
         let address = address.to_owned();
-        Ok(RemoteSource { address, timeout, view, shards, missing, _keeper: keeper })
+        Ok(RemoteSource {
+            address,
+            timeout,
+            view,
+            shards,
+            missing,
+            begun: SystemTime::now(),
+            released: None,
+            _keeper: keeper,
+        })
+    }
+
+    /// Releases each shard once a later one is read, so that its node can free old files.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn releasing_shards(mut self) -> RemoteSource {
+        self.released = Some(0);
+        self
+    }
+
+    /// The time of the backup point by the clocks of the node and of this machine, if they are far apart.
+    #[doc(hidden)]
+    pub fn differing_clocks(&self) -> Option<[SystemTime; 2]> {
+        let apart = Duration::from_millis(self.view.created_ms.abs_diff(milliseconds(self.begun)));
+        (apart > CLOCKS_APART_MAX).then(|| [self.time_of_node(), self.begun])
+    }
+
+    fn time_of_node(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.view.created_ms)
+    }
+
+    fn release_before(&mut self, at: usize) {
+        while let Some(shard) = self.released.filter(|shard| *shard < at) {
+            self.released = Some(shard + 1);
+            // After a failure the rows stay pinned until the end.
+            let order = BackupOrder::Release { backup: self.view.backup.clone(), shard };
+            let _ = ask_for(&self.address, &order, self.timeout.min(DONE_TIMEOUT));
+        }
     }
 
     /// How long writes were held back to take the backup point.
@@ -434,6 +492,10 @@ impl RemoteSource {
     /// Reports that the backup is complete and durable, for the node's backup age metric. Errors
     /// are ignored: earlier releases lack that metric, and the backup is not affected.
     pub fn report_done(&self) {
+        // Earlier releases would count a partial backup.
+        if !self.missing.is_empty() {
+            return;
+        }
         let order = BackupOrder::Done { backup: self.view.backup.clone() };
         let _ = ask_for(&self.address, &order, self.timeout.min(DONE_TIMEOUT));
     }
@@ -490,8 +552,13 @@ impl Source for RemoteSource {
         u64::from_str_radix(&self.view.cluster_id, 16).unwrap_or(0)
     }
 
+    /// A date in the future would pass to all later backups of a folder, so in doubt it is the earlier one.
     fn created(&self) -> SystemTime {
-        UNIX_EPOCH + Duration::from_millis(self.view.created_ms)
+        self.differing_clocks().map_or(self.time_of_node(), |[node, own]| node.min(own))
+    }
+
+    fn is_read_once(&self) -> bool {
+        self.released.is_some()
     }
 
     fn shards(&self) -> &[SourceShard] {
@@ -517,6 +584,7 @@ impl Source for RemoteSource {
         after: Option<Bytes>,
         since: u64,
     ) -> Result<PinnedChunk, BackupError> {
+        self.release_before(at);
         let (backup, after) = (self.view.backup.clone(), after.map(|after| escape_key(&after)));
         let order = BackupOrder::Rows { backup, shard: at, after, since };
         let body = self.read(&order, rows_in_chunk)?;

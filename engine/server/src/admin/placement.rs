@@ -50,6 +50,9 @@ pub struct PlacementView {
     /// The sets of nodes that hold shards together. Empty if shards may be on any nodes.
     #[serde(default)]
     pub cells: Vec<Vec<u64>>,
+    /// The setting `placement.merge_after`. Earlier releases omit it.
+    #[serde(default)]
+    pub merge_after_seconds: Option<u64>,
 }
 
 /// One step of the plan.
@@ -106,6 +109,7 @@ impl From<PlacementPlan> for PlacementView {
             waits_for: plan.waits_for,
             held: plan.held.into_iter().map(step).collect(),
             split_bytes: Some(plan.split_bytes),
+            merge_after_seconds: Some(plan.merge_after.as_secs()),
             preferred_zone,
             preferred_node,
             led_elsewhere: plan.led_elsewhere.into_iter().map(step).collect(),

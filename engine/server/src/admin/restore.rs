@@ -203,6 +203,12 @@ impl RemoteTarget {
         Some(self.begun.load(Relaxed)).filter(|restore| *restore > 0)
     }
 
+    /// The admin addresses, beginning with the one that has responded last.
+    #[doc(hidden)]
+    pub fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
     /// Sends a request, and retries on the other nodes in turn after a transient error.
     fn ask(&mut self, path: &str, body: &Sent<'_>) -> Result<Bytes, BackupError> {
         let mut attempt = 1;

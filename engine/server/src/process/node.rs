@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use flotilla_router::Removal;
 use parking_lot::Mutex;
@@ -133,7 +133,8 @@ struct NodeAccess {
     /// The metrics registry that is used until the engine runs.
     starting: Registry,
     is_stopping: AtomicBool,
-    last_backup: Mutex<Option<SystemTime>>,
+    /// The time of the last backup, and when it was reported.
+    last_backup: Mutex<Option<(SystemTime, Instant)>>,
     /// The data directory held a journal when the node was started.
     had_data: bool,
     /// Advice about the start, for `/status`.
@@ -281,8 +282,7 @@ impl AdminNode for NodeAccess {
     }
 
     fn backed_up(&self, moment: SystemTime) {
-        let mut last = self.last_backup.lock();
-        *last = (*last).max(Some(moment));
+        *self.last_backup.lock() = Some((moment, Instant::now()));
         if let Some(lanes) = self.engine.get().and_then(Host::lanes) {
             let text =
                 format!("has given a backup as of {}", humantime::format_rfc3339_seconds(moment));
@@ -291,7 +291,9 @@ impl AdminNode for NodeAccess {
     }
 
     fn last_backup(&self) -> Option<SystemTime> {
-        *self.last_backup.lock()
+        // A clock that was ahead, and has been corrected, must not keep the backup young.
+        let (moment, reported) = (*self.last_backup.lock())?;
+        Some(moment.min(SystemTime::now() - reported.elapsed()))
     }
 
     fn certificate_end(&self) -> Option<SystemTime> {

@@ -1,25 +1,24 @@
-//! Writes a new backup to a file.
+//! Writes a new backup to a file, on a disk or in a bucket.
 //!
-//! The file is written under a name that ends in `.partial`, and renamed when it is complete and
+//! On a disk the file is written under a name that ends in `.partial`, and renamed when it is complete and
 //! durable. The next attempt reuses the partial file of an interrupted one, so it need not read the
 //! same rows from the cluster again.
 
-use super::encryption::{Encrypted, is_encrypted};
-use super::folder::{BackupFile, Chain, EXTENSION, list_unauthenticated, open};
+use super::destination::{Destination, is_same_cluster_and_shards};
+use super::encryption::Encrypted;
+use super::folder::{BackupFile, note_of, open};
 use super::layers::{Input, Layers};
 use super::source::Source;
 use super::write::{BaseBackup, Progress, write};
 use super::{BackupError, BackupInfo};
-use flotilla_storage::fs::{FileSystem, RealFs, WriteBehind, rename_durably};
+use crate::backup::storage::bucket::BucketFolder;
+use crate::backup::storage::local;
+use crate::backup::storage::upload::Upload;
+use flotilla_storage::fs::{WriteBehind, rename_durably};
 use std::ffi::OsString;
 use std::fs::{File, TryLockError};
-use std::io::{BufWriter, ErrorKind, Seek};
-use std::path::{Path, PathBuf, is_separator};
-use std::time::{Duration, SystemTime};
-
-/// After this many incremental backups in a folder the next one is full, because a restore reads
-/// the whole chain.
-const CHANGES_MAX: usize = 30;
+use std::io::{BufWriter, ErrorKind, Write};
+use std::path::{Path, PathBuf};
 
 const WRITE_BYTES: usize = 1 << 20;
 
@@ -56,14 +55,15 @@ impl BackupOptions {
 }
 
 /// Writes a backup to the file `target`, or as a new file into the folder `target`. In a folder the
-/// backup is incremental if possible. A path that ends in a slash is a folder. Blocks.
+/// backup is incremental if possible. A path that ends in a slash is a folder, and so is a URL that does not end
+/// in `.backup`. Blocks.
 ///
 /// `on_progress` is called repeatedly, and may sleep to throttle the backup.
 ///
 /// # Errors
 ///
 /// [`BackupError`]; `target` is then unchanged. The rows that a full backup has read so far are
-/// kept beside it for the next attempt, except after an IO error.
+/// kept beside it for the next attempt, except after an IO error or in a bucket.
 pub fn create(
     source: &mut dyn Source,
     target: &Path,
@@ -71,156 +71,98 @@ pub fn create(
     on_progress: &mut dyn FnMut(&Progress),
 ) -> Result<BackupFile, BackupError> {
     let place = Destination::of(target, source, options)?;
-    let partial = with_suffix(&place.unfinished, ".partial");
-    let interrupted = with_suffix(&place.unfinished, ".interrupted");
-    let file = claim(&partial, &interrupted).map_err(|error| error.at(&partial))?;
-    let mut is_full = place.base.is_none();
-    let mut written = match &place.base {
-        Some(base) => base.open().and_then(|layers| {
-            let older = Some(BaseBackup { layers, is_base: true });
-            write_file(source, place.created, options, older, &file, on_progress)
-        }),
-        None => {
-            let older = open_interrupted(&interrupted, source);
-            write_file(source, place.created, options, older, &file, on_progress)
+    let mut job = Job { source, place, options, on_progress };
+    let written = match job.write() {
+        Err(error) if job.place.is_error_of_base(&error) => {
+            if job.source.is_read_once() {
+                return Err(BackupError::BadBase(Box::new(error)));
+            }
+            (job.place.base, job.place.bad_base) = (None, Some(error));
+            job.write()
         }
+        Err(BackupError::HeavyBase) if !job.source.is_read_once() => {
+            job.place.base = None;
+            job.write()
+        }
+        written => written,
     };
-    let mut replaced = None;
-    if let Err(BackupError::File { .. }) = &written
-        && !is_full
-    {
-        // The older backup is damaged: write a full backup without it.
-        replaced = written.err();
-        is_full = true;
-        written = write_file(source, place.created, options, None, &file, on_progress);
-    }
-    let written = written.and_then(|info| {
-        rename_durably(&file, &partial, &place.path)?;
-        Ok(info)
-    });
-    let is_io = matches!(written, Err(BackupError::Io(_)));
-    if written.is_err() && (is_io || !is_full) {
-        // Do not keep the partial file after an IO error, as the disk may be full, nor for an
-        // incremental backup, which is cheap to repeat.
-        let _ = std::fs::remove_file(&partial);
-    }
-    if written.is_ok() || is_io {
-        let _ = std::fs::remove_file(&interrupted);
-    }
     match written {
-        Ok(info) => {
-            let file_bytes = file.metadata().map_or(0, |found| found.len());
-            Ok(BackupFile { path: place.path, file_bytes, info: Ok(info), replaced })
-        }
-        Err(error @ BackupError::Io(_)) => Err(error.at(&place.path)),
+        Ok(file) => Ok(BackupFile { replaced: job.place.bad_base, ..file }),
+        Err(error @ BackupError::Io(_)) => Err(error.at(&job.place.path)),
         Err(error) => Err(error),
     }
 }
 
-/// Writes the whole file from its beginning.
-fn write_file(
-    source: &mut dyn Source,
-    created: SystemTime,
+/// A backup that is to be written.
+struct Job<'a> {
+    source: &'a mut dyn Source,
+    place: Destination,
     options: BackupOptions,
-    older: Option<BaseBackup>,
-    file: &File,
-    on_progress: &mut dyn FnMut(&Progress),
-) -> Result<BackupInfo, BackupError> {
-    file.set_len(0)?;
-    let mut file = file;
-    file.rewind()?;
-    let mut out = BufWriter::with_capacity(WRITE_BYTES, WriteBehind::new(file));
-    let info = match options.is_encrypted {
-        true => {
-            let mut encrypted = Encrypted::new(&mut out)?;
-            let info = write(source, created, older, &mut encrypted, on_progress)?;
-            encrypted.finish()?;
-            info
-        }
-        false => write(source, created, older, &mut out, on_progress)?,
-    };
-    out.into_inner().map_err(std::io::IntoInnerError::into_error)?;
-    Ok(info)
+    on_progress: &'a mut dyn FnMut(&Progress),
 }
 
-/// The path of a new backup, and the base backup if it is incremental.
-struct Destination {
-    path: PathBuf,
-    /// The backup's timestamp. In a folder it is later than that of every other backup, even if a
-    /// clock was set back, because a restore picks the newest.
-    created: SystemTime,
-    /// The path of the incomplete file, without its suffix.
-    unfinished: PathBuf,
-    base: Option<Chain>,
-}
-
-impl Destination {
-    fn of(
-        target: &Path,
-        source: &dyn Source,
-        options: BackupOptions,
-    ) -> Result<Destination, BackupError> {
-        let is_folder = target.to_string_lossy().ends_with(is_separator) || target.is_dir();
-        if !is_folder {
-            if target.exists() && !options.is_replacing {
-                return Err(BackupError::Exists.at(target));
-            }
-            let (path, created) = (target.to_owned(), source.created());
-            return Ok(Destination { unfinished: path.clone(), path, created, base: None });
-        }
-        RealFs.create_dir_all(target).map_err(|error| BackupError::from(error).at(target))?;
-        let others = list_unauthenticated(target)?;
-        let is_locked = |other: &BackupFile| matches!(&other.info, Err(BackupError::Locked(_)));
-        if let Some(locked) = others.iter().find(|other| is_locked(other)) {
-            // Do not add a backup that can be read without the secret of the folder's other
-            // backups.
-            let text = "it is encrypted, and the new backup is not, or with another secret: give the same --secret-file, or use another folder";
-            return Err(BackupError::Locked(text.to_owned()).at(&locked.path));
-        }
-        let others = others.into_iter().filter_map(|other| Some(other.info.ok()?.created));
-        let later = others.max().map(|newest| newest + Duration::from_millis(1));
-        let created = later.map_or(source.created(), |later| later.max(source.created()));
-        let time = humantime::format_rfc3339_millis(created).to_string().replace(':', "-");
-        let path = target.join(format!("{time}.{EXTENSION}"));
-        if path.exists() {
-            return Err(BackupError::Exists.at(&path));
-        }
-        let is_full = options.is_full || !source.missing().is_empty();
-        let base = if is_full { None } else { base(target, source, options)? };
-        Ok(Destination { path, created, unfinished: target.join("unfinished"), base })
-    }
-}
-
-/// The newest backup in the folder, if it can be the base of the new backup.
-fn base(
-    folder: &Path,
-    source: &dyn Source,
-    options: BackupOptions,
-) -> Result<Option<Chain>, BackupError> {
-    let Some(newest) = list_unauthenticated(folder)?.into_iter().rfind(BackupFile::may_be_whole)
-    else {
-        return Ok(None);
-    };
-    let Ok(chain) = Chain::of(&newest.path) else { return Ok(None) };
-    for file in &chain.files {
-        if is_encrypted(&file.path)? != options.is_encrypted {
-            // Do not mix encrypted and plain files in a chain: a plain base would leave most keys
-            // readable.
-            return Ok(None);
+impl Job<'_> {
+    fn write(&mut self) -> Result<BackupFile, BackupError> {
+        let layers = self.place.base.as_ref().map(|base| base.open()).transpose()?;
+        let base = layers.map(|layers| BaseBackup { layers, is_base: true });
+        match self.place.bucket.clone() {
+            Some(folder) => self.write_to_bucket(folder, base),
+            None => self.write_to_disk(base),
         }
     }
-    let Ok(layers) = chain.open() else { return Ok(None) };
-    let (changes, full) = chain.files.split_at(chain.files.len() - 1);
-    let bytes = |files: &[BackupFile]| files.iter().map(|file| file.file_bytes).sum::<u64>();
-    let is_short = changes.len() < CHANGES_MAX && bytes(changes) <= bytes(full);
-    Ok((is_short && is_same_cluster_and_shards(&layers, source)).then_some(chain))
-}
 
-/// True if the backup in `layers` has the same cluster and the same shards as `source`.
-fn is_same_cluster_and_shards(layers: &Layers, source: &dyn Source) -> bool {
-    let begin = layers.begin();
-    let ranges = source.shards().iter().map(|shard| &shard.range);
-    begin.cluster_id == source.cluster_id() && begin.shards.iter().eq(ranges)
+    fn write_to_bucket(
+        &mut self,
+        folder: BucketFolder,
+        base: Option<BaseBackup>,
+    ) -> Result<BackupFile, BackupError> {
+        let mut upload = Upload::new(folder);
+        let info = self.write_content(base, &mut upload)?;
+        let name = self.place.path.file_name().unwrap_or_default().to_string_lossy();
+        let stored = upload.commit(&name, note_of(&info), || self.place.check_base())?;
+        self.place.namesakes.iter().try_for_each(|old| old.delete())?;
+        Ok(BackupFile::new(stored, Ok(info)))
+    }
+
+    fn write_to_disk(&mut self, base: Option<BaseBackup>) -> Result<BackupFile, BackupError> {
+        let partial = with_suffix(&self.place.unfinished, ".partial");
+        let interrupted = with_suffix(&self.place.unfinished, ".interrupted");
+        let file = claim(&partial, &interrupted).map_err(|error| error.at(&partial))?;
+        let (is_full, older) =
+            (base.is_none(), base.or_else(|| open_interrupted(&interrupted, self.source)));
+        let mut out = BufWriter::with_capacity(WRITE_BYTES, WriteBehind::new(&file));
+        let written = self.write_content(older, &mut out).and_then(|info| {
+            out.into_inner().map_err(std::io::IntoInnerError::into_error)?;
+            self.place.check_base()?;
+            local::note::write(&partial, &note_of(&info));
+            rename_durably(&file, &partial, &self.place.path)?;
+            Ok(info)
+        });
+        let is_io = matches!(written, Err(BackupError::Io(_)));
+        if written.is_err() && (is_io || !is_full) {
+            // Do not keep the partial file after an IO error, as the disk may be full, nor for an
+            // incremental backup, which is cheap to repeat.
+            let _ = std::fs::remove_file(&partial);
+        }
+        if written.is_ok() || is_io {
+            let _ = std::fs::remove_file(&interrupted);
+        }
+        written.map(|info| BackupFile::new(local::file(self.place.path.clone()), Ok(info)))
+    }
+
+    fn write_content(
+        &mut self,
+        older: Option<BaseBackup>,
+        out: &mut dyn Write,
+    ) -> Result<BackupInfo, BackupError> {
+        if !self.options.is_encrypted {
+            return write(self.source, self.place.created, older, out, self.on_progress);
+        }
+        let mut encrypted = Encrypted::new(out)?;
+        let info = write(self.source, self.place.created, older, &mut encrypted, self.on_progress)?;
+        encrypted.finish()?;
+        Ok(info)
+    }
 }
 
 /// Opens the partial file of an interrupted attempt, if it is of the same cluster and shards.

@@ -11,10 +11,8 @@
 use parking_lot::Mutex;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::{hkdf, pbkdf2};
-use std::fs::File;
 use std::io::{self, Cursor, ErrorKind, Read, Write};
 use std::num::NonZeroU32;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The first bytes of an encrypted file.
@@ -182,9 +180,9 @@ impl<W: Write> Write for Encrypted<W> {
 }
 
 /// True if the file is encrypted.
-pub(crate) fn is_encrypted(path: &Path) -> io::Result<bool> {
+pub(crate) fn is_encrypted(file: impl Read) -> io::Result<bool> {
     let mut first = Vec::new();
-    File::open(path)?.take(MAGIC.len() as u64).read_to_end(&mut first)?;
+    file.take(MAGIC.len() as u64).read_to_end(&mut first)?;
     Ok(first == MAGIC)
 }
 

@@ -4,12 +4,13 @@
 //!
 //! A pipe or device can stand for a file with a full backup. It is opened and read once.
 
-use super::encryption::{decrypted, unauthenticated};
+use super::encryption::{decrypted, is_encrypted, unauthenticated};
 use super::file_kind::FileKind;
 use super::format::{Decoder, unread};
 use super::layers::{Input, Layers};
 use super::legacy_keys::LegacyKeyRenamer;
 use super::{BackupError, BackupInfo};
+use crate::backup::storage::{Location, SUFFIX, StoredFile, is_compressed, local};
 use crate::entry::Entry;
 use crate::splits::escape_key;
 use bytes::Bytes;
@@ -17,14 +18,14 @@ use flotilla_shard::Kind;
 use flotilla_storage::pages::into_unaliased;
 use flotilla_storage::store::Row;
 use std::collections::HashSet;
-use std::fs::File;
-use std::io::{BufReader, Read};
+use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
 
-/// The file extension of complete backups in a folder.
-pub(crate) const EXTENSION: &str = "backup";
-
-const READ_BYTES: usize = 256 << 10;
+/// How much is fetched from a bucket at a time. A chain has one full backup, and up to thirty of changes.
+const FULL_RANGE_BYTES: u64 = 4 << 20;
+const RANGE_BYTES: u64 = 512 << 10;
 
 /// Wraps the reader of a possibly encrypted file in a reader that yields the plaintext.
 type Decrypt = fn(Box<dyn Read>) -> std::io::Result<Box<dyn Read>>;
@@ -33,7 +34,7 @@ type Decrypt = fn(Box<dyn Read>) -> std::io::Result<Box<dyn Read>>;
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct BackupFile {
-    /// The file's path.
+    /// The file's path or URL.
     pub path: PathBuf,
     /// The file's size.
     pub file_bytes: u64,
@@ -42,30 +43,73 @@ pub struct BackupFile {
     /// Set if a new backup was written in full because its intended base is damaged: the base's
     /// error.
     pub replaced: Option<BackupError>,
+    pub(crate) stored: Arc<dyn StoredFile>,
 }
 
 impl BackupFile {
-    fn read(path: &Path, decrypt: Decrypt) -> BackupFile {
-        let file_bytes = path.metadata().map_or(0, |found| found.len());
-        let begin = open(path).and_then(|input| decrypt(Box::new(input)).map_err(unread));
-        let begin = begin.and_then(|input| Decoder::new(input).begin());
-        let info = begin.map(|begin| BackupInfo::of(&begin));
-        BackupFile { path: path.to_owned(), file_bytes, info, replaced: None }
+    pub(super) fn new(
+        stored: Arc<dyn StoredFile>,
+        info: Result<BackupInfo, BackupError>,
+    ) -> BackupFile {
+        BackupFile {
+            path: stored.path().to_owned(),
+            file_bytes: stored.bytes(),
+            info,
+            replaced: None,
+            stored,
+        }
     }
 
-    fn id(&self) -> Option<u64> {
+    fn read(stored: Arc<dyn StoredFile>, decrypt: Decrypt) -> BackupFile {
+        // That a compressed file does not look encrypted would be the wrong complaint.
+        let decrypt = if is_compressed(stored.path()) { unauthenticated } else { decrypt };
+        let begin =
+            reader_of(&*stored, RANGE_BYTES).and_then(|input| decrypt(input).map_err(unread));
+        let begin = begin.and_then(|input| Decoder::new(input).begin());
+        let noted_keys =
+            |id: u64| stored.note()?.strip_prefix(&format!("{id:016x} "))?.parse().ok();
+        let info = begin
+            .map(|it| BackupInfo { keys: noted_keys(it.id).unwrap_or(0), ..BackupInfo::of(&it) });
+        BackupFile::new(stored, info)
+    }
+
+    /// The time of the backup, which for an unreadable file is that in its name.
+    pub(super) fn created(&self) -> Option<SystemTime> {
+        let named = || {
+            let (day, time) =
+                self.path.file_name()?.to_str()?.split_once(SUFFIX)?.0.split_once('T')?;
+            humantime::parse_rfc3339(&format!("{day}T{}", time.replace('-', ":"))).ok()
+        };
+        self.info.as_ref().ok().map(|info| info.created).or_else(named)
+    }
+
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.stored.open(RANGE_BYTES).and_then(is_encrypted).unwrap_or(false)
+    }
+
+    pub(super) fn id(&self) -> Option<u64> {
         self.info.as_ref().ok().map(|info| info.id)
     }
 
-    /// False for a partial backup, which lacks shards. A partial backup is never used as a base,
-    /// and is restored only if its file is named.
-    pub(crate) fn may_be_whole(&self) -> bool {
-        self.info.as_ref().is_ok_and(|info| info.missing.is_empty()) || self.info.is_err()
+    /// False if the header is unreadable, and for a partial backup, which lacks shards. That is never used as a base, and is
+    /// restored only if its file is named.
+    pub(super) fn has_all_shards(&self) -> bool {
+        self.info.as_ref().is_ok_and(|info| info.missing.is_empty())
     }
 
-    fn base(&self) -> Option<u64> {
+    pub(super) fn base(&self) -> Option<u64> {
         self.info.as_ref().ok().and_then(|info| info.base)
     }
+}
+
+/// The name that a backup of this time gets in a folder.
+pub(super) fn generated_name(created: SystemTime) -> String {
+    humantime::format_rfc3339_millis(created).to_string().replace(':', "-") + SUFFIX
+}
+
+/// What is noted beside a file, since only its end tells the number of keys.
+pub(super) fn note_of(info: &BackupInfo) -> String {
+    format!("{:016x} {}", info.id, info.keys)
 }
 
 /// Lists the backups in a folder, from the oldest to the newest, or the single backup in a file.
@@ -85,25 +129,34 @@ pub(crate) fn list_unauthenticated(path: &Path) -> Result<Vec<BackupFile>, Backu
 }
 
 fn list_by(path: &Path, decrypt: Decrypt) -> Result<Vec<BackupFile>, BackupError> {
-    let failed = |error: std::io::Error| BackupError::from(error).at(path);
-    if !path.metadata().map_err(failed)?.is_dir() {
-        return Ok(vec![BackupFile::read(path, decrypt)]);
+    let location = Location::of(path)?;
+    match location.is_folder() {
+        true => list_folder(&location, decrypt),
+        false => Ok(vec![BackupFile::read(location.file()?, decrypt)]),
     }
+}
+
+/// The backups in the folder `location`, or beside that file, from the oldest to the newest.
+pub(super) fn list_folder(
+    location: &Location,
+    decrypt: Decrypt,
+) -> Result<Vec<BackupFile>, BackupError> {
     let mut found = Vec::new();
-    for entry in path.read_dir().map_err(failed)? {
-        let path = entry.map_err(failed)?.path();
-        if path.extension().is_some_and(|extension| extension == EXTENSION) {
-            found.push(BackupFile::read(&path, decrypt));
+    for stored in location.files_of_folder()? {
+        match BackupFile::read(stored, decrypt) {
+            BackupFile { info: Err(error), path, .. } if error.is_outage() => {
+                return Err(error.at(&path));
+            }
+            file => found.push(file),
         }
     }
-    let created = |file: &BackupFile| file.info.as_ref().ok().map(|info| info.created);
-    found.sort_by(|one, other| (created(one), &one.path).cmp(&(created(other), &other.path)));
+    found.sort_by_cached_key(|file| (file.created(), file.path.clone()));
     Ok(found)
 }
 
 /// Verifies the backup in a file, or all backups in a folder: reads each with its bases to the end,
 /// and checks every row. Blocks. A base is checked as part of the backup that builds on it, so its
-/// own key count stays 0.
+/// own key count may stay 0.
 ///
 /// # Errors
 ///
@@ -112,24 +165,36 @@ fn list_by(path: &Path, decrypt: Decrypt) -> Result<Vec<BackupFile>, BackupError
 pub fn verify(path: &Path) -> Result<Vec<BackupFile>, BackupError> {
     if is_stream(path) {
         let info = open_whole(path).and_then(read_all);
-        let path = path.to_owned();
-        return Ok(vec![BackupFile { path, file_bytes: 0, info, replaced: None }]);
+        return Ok(vec![BackupFile::new(local::file(path.to_owned()), info)]);
     }
     let mut found = list(path)?;
     if found.is_empty() {
         return Err(no_backups(path));
     }
-    let mut verified = HashSet::new();
+    let (location, mut verified) = (Location::of(path)?, HashSet::new());
+    // A copy has the id of its original, and in a bucket two writers may choose one name.
+    let identity = |file: &BackupFile| (file.id(), file.path.clone());
     for at in (0..found.len()).rev() {
-        if found[at].info.is_err() || found[at].id().is_some_and(|id| verified.contains(&id)) {
+        if found[at].info.is_err() || verified.contains(&identity(&found[at])) {
             continue;
         }
-        let chain = Chain::of_file(&found[at].path);
+        let chain = Chain::of_file(&location, found[at].stored.clone());
         let read = chain.and_then(|chain| Ok((read_all(chain.open()?)?, chain)));
-        found[at].info = read.map(|(info, chain)| {
-            verified.extend(chain.files.iter().filter_map(BackupFile::id));
-            info
-        });
+        match read {
+            Ok((info, chain)) => {
+                verified.extend(chain.files.iter().map(identity));
+                found[at].info = Ok(info);
+            }
+            Err(error) if error.is_outage() => return Err(error),
+            // Retention has deleted it meanwhile.
+            Err(_)
+                if at + 1 < found.len()
+                    && found[at].stored.exists().is_ok_and(|exists| !exists) =>
+            {
+                drop(found.remove(at))
+            }
+            Err(error) => found[at].info = Err(error),
+        }
     }
     Ok(found)
 }
@@ -258,31 +323,44 @@ pub(crate) struct Chain {
 impl Chain {
     /// The chain of the backup in a file, or of the newest backup in a folder.
     pub(crate) fn of(path: &Path) -> Result<Chain, BackupError> {
-        if !path.is_dir() {
-            return Chain::of_file(path);
+        let location = Location::of(path)?;
+        if !location.is_folder() {
+            return Chain::of_file(&location, location.file()?);
         }
-        let found = list_unauthenticated(path)?;
+        let mut found = list_folder(&location, unauthenticated)?;
         let clusters = found.iter().filter_map(|file| Some(file.info.as_ref().ok()?.cluster_id));
         if clusters.collect::<HashSet<_>>().len() > 1 {
             return Err(BackupError::Clusters.at(path));
         }
-        let is_empty = found.is_empty();
-        match found.into_iter().rfind(BackupFile::may_be_whole) {
-            Some(newest) => Chain::of_file(&newest.path),
-            None if is_empty => Err(no_backups(path)),
-            None => Err(BackupError::Partial.at(path)),
+        let usable = found.iter().rposition(BackupFile::has_all_shards);
+        let later = found.split_off(usable.map_or(0, |at| at + 1));
+        let is_empty = later.is_empty();
+        let unreadable =
+            later.into_iter().rev().find_map(|file| Some(file.info.err()?.at(&file.path)));
+        match (found.pop(), unreadable) {
+            (Some(newest), None) => Chain::among(newest, found),
+            (Some(older), Some(error)) => {
+                Err(BackupError::UnreadableNewest { error: Box::new(error), older: older.path })
+            }
+            (None, Some(error)) => Err(error),
+            (None, None) if is_empty => Err(no_backups(path)),
+            (None, None) => Err(BackupError::Partial.at(path)),
         }
     }
 
-    fn of_file(path: &Path) -> Result<Chain, BackupError> {
-        let mut files = vec![BackupFile::read(path, unauthenticated)];
-        let mut others = Vec::new();
+    fn of_file(location: &Location, stored: Arc<dyn StoredFile>) -> Result<Chain, BackupError> {
+        let file = BackupFile::read(stored, unauthenticated);
+        let others = file.base().map(|_| list_folder(location, unauthenticated)).transpose()?;
+        Chain::among(file, others.unwrap_or_default())
+    }
+
+    /// The chain of `newest`, whose bases are among `others`.
+    pub(super) fn among(
+        newest: BackupFile,
+        mut others: Vec<BackupFile>,
+    ) -> Result<Chain, BackupError> {
+        let mut files = vec![newest];
         while let Some(base) = files.last().and_then(BackupFile::base) {
-            if files.len() == 1 {
-                others = list_unauthenticated(
-                    path.parent().filter(|it| *it != Path::new("")).unwrap_or(Path::new(".")),
-                )?;
-            }
             match others.iter().position(|other| other.id() == Some(base)) {
                 Some(at) => files.push(others.swap_remove(at)),
                 None => {
@@ -302,15 +380,20 @@ impl Chain {
 
     pub(crate) fn open(&self) -> Result<Layers, BackupError> {
         let input = |file: &BackupFile| -> Result<Input, BackupError> {
-            Ok(Input::file(&file.path, open(&file.path)?))
+            let range_bytes = if file.base().is_none() { FULL_RANGE_BYTES } else { RANGE_BYTES };
+            Ok(Input::file(&file.path, reader_of(&*file.stored, range_bytes)?))
         };
-        Layers::open(self.files.iter().map(input).collect::<Result<_, _>>()?)
+        let mut layers = Layers::open(self.files.iter().map(input).collect::<Result<_, _>>()?)?;
+        layers.keys_estimate = self.files[0].info.as_ref().map_or(0, |info| info.keys);
+        Ok(layers)
     }
 }
 
-pub(crate) fn open(path: &Path) -> Result<impl Read + use<>, BackupError> {
-    match File::open(path) {
-        Ok(file) => Ok(BufReader::with_capacity(READ_BYTES, file)),
-        Err(error) => Err(BackupError::from(error).at(path)),
-    }
+/// Opens a local file, pipe or device.
+pub(crate) fn open(path: &Path) -> Result<Box<dyn Read>, BackupError> {
+    reader_of(&*local::file(path.to_owned()), RANGE_BYTES)
+}
+
+fn reader_of(file: &dyn StoredFile, range_bytes: u64) -> Result<Box<dyn Read>, BackupError> {
+    file.open(range_bytes).map_err(|error| BackupError::from(error).at(file.path()))
 }

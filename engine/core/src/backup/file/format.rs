@@ -55,13 +55,15 @@ pub struct BackupInfo {
     /// The number of shards.
     pub shards: usize,
     /// The number of keys, including expired keys that were not yet removed. 0 if the backup was
-    /// not read to its end.
+    /// not read to its end, and its writer's note of the number is lost.
     pub keys: u64,
     /// Bytes of keys and values, plus a few bytes of overhead per row. 0 if the backup was not read
     /// to its end.
     pub bytes: u64,
     /// Key ranges that the backup lacks, because their shards had no replica left when it was made.
     pub missing: Vec<KeyRange>,
+    /// The first key of each shard but the first.
+    pub boundaries: Vec<Bytes>,
 }
 
 /// The decoded content of one block of a backup.
@@ -340,6 +342,7 @@ impl BackupInfo {
             keys: 0,
             bytes: 0,
             missing: begin.missing.clone(),
+            boundaries: begin.shards.iter().skip(1).map(|range| range.start.clone()).collect(),
         }
     }
 }

@@ -9,7 +9,7 @@ use super::clock::BackupClock;
 use super::encryption::decrypted;
 use super::format::{BackupHeader, Decoder, Part, milliseconds, unread};
 use super::legacy_keys::{allows_pages, in_memory};
-use super::{BackupError, BackupInfo};
+use super::{BackupError, BackupInfo, Progress};
 use bytes::Bytes;
 use flotilla_shard::KeyRange;
 use flotilla_shard::machine::ShardMeta;
@@ -75,6 +75,8 @@ pub(crate) struct Layers {
     /// The backup may be truncated: a read error then ends it instead of failing.
     is_unfinished: bool,
     is_cut: bool,
+    /// The number of keys that the writer has noted; 0 if unknown.
+    pub(crate) keys_estimate: u64,
 }
 
 impl Layers {
@@ -113,6 +115,7 @@ impl Layers {
             bytes: 0,
             is_unfinished: false,
             is_cut: false,
+            keys_estimate: 0,
         }
     }
 
@@ -124,6 +127,16 @@ impl Layers {
     /// The summary of the newest layer, with the keys and bytes of the shards read so far.
     pub(crate) fn info(&self) -> BackupInfo {
         BackupInfo { keys: self.keys, bytes: self.bytes, ..BackupInfo::of(self.begin()) }
+    }
+
+    /// The memory of the blocks that are being merged.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.layers.iter().map(|layer| layer.block_bytes).sum()
+    }
+
+    /// The progress before the first row.
+    pub(crate) fn progress(&self) -> Progress {
+        Progress { keys_estimate: self.keys_estimate, ..Progress::default() }
     }
 
     /// True once reading an unfinished backup has reached the point where it is truncated.
@@ -239,6 +252,8 @@ struct Layer {
     last_key: Option<Bytes>,
     /// Rows that were read ahead. Tombstones have an empty stored form.
     next: VecDeque<(Bytes, Bytes)>,
+    /// The memory that the last block of rows has taken.
+    block_bytes: usize,
     /// The stored row count and digest of the shard, set once all its rows were read.
     end: Option<(u64, u64)>,
 }
@@ -263,6 +278,7 @@ impl Layer {
             allows_pages: true,
             last_key: None,
             next,
+            block_bytes: 0,
             end: None,
         })
     }
@@ -305,6 +321,7 @@ impl Layer {
                 }
                 _ => return Err(self.decoder.damaged("rows are missing")),
             };
+            self.block_bytes = 0;
             for (key, stored) in rows.map_err(|what| self.decoder.damaged(what))? {
                 let key = in_memory(key, self.allows_pages);
                 if !self.range.contains(&key) {
@@ -314,6 +331,7 @@ impl Layer {
                     return Err(self.decoder.damaged("keys are out of order"));
                 }
                 self.last_key = Some(key.clone());
+                self.block_bytes += key.len() + stored.len() + size_of::<(Bytes, Bytes)>();
                 self.next.push_back((key, stored));
             }
         }

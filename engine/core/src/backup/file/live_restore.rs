@@ -21,6 +21,10 @@ const PIECE_BYTES: usize = 1 << 20;
 
 /// A running cluster that a backup is restored into. Calls block, and each may be retried.
 pub trait RestoreTarget {
+    /// Tells the target which backup the next [`RestoreTarget::begin`] is for.
+    #[doc(hidden)]
+    fn announce(&mut self, _backup: &BackupInfo) {}
+
     /// Begins a restore: closes the keys with `prefix` to clients. No such key may exist yet.
     ///
     /// # Errors
@@ -96,11 +100,13 @@ fn load(
     prefix: &Bytes,
     on_progress: &mut dyn FnMut(&Progress),
 ) -> Result<BackupInfo, BackupError> {
+    let info = BackupInfo::of(layers.begin());
+    target.announce(&info);
     let restore = match target.begin(layers.begin().id, prefix)? {
         Begun::Closed(restore) => restore,
         Begun::Complete => return read_all(layers),
     };
-    let info = BackupInfo::of(layers.begin());
+
     let error = match fill(target, restore, layers, prefix, on_progress) {
         Ok(info) => return Ok(info),
         Err(error) => error,
@@ -125,7 +131,7 @@ fn fill(
     // With a prefix the restored keys differ from the original keys, so retries of earlier session
     // writes cannot affect the restored keys.
     let mut sessions_ms = if prefix.is_empty() { layers.begin().created_ms } else { 0 };
-    let (mut progress, mut piece, mut piece_bytes) = (Progress::default(), Vec::new(), 0);
+    let (mut progress, mut piece, mut piece_bytes) = (layers.progress(), Vec::new(), 0);
     let mut rows = 0;
     while let Some(shard) = layers.next_shard()? {
         let (meta, clock) = shard.meta()?;

@@ -51,6 +51,12 @@ pub trait Source {
         None
     }
 
+    /// True if reading a shard releases those before it.
+    #[doc(hidden)]
+    fn is_read_once(&self) -> bool {
+        false
+    }
+
     /// The encoded metadata of the shard with index `at`.
     ///
     /// # Errors
@@ -133,6 +139,14 @@ impl BackupPointSource {
     /// How long writes were held back to take the backup point.
     pub fn held(&self) -> Duration {
         self.cut.held()
+    }
+
+    /// Releases the rows of the shard with index `at`, which cannot be read afterwards.
+    #[doc(hidden)]
+    pub async fn release(&self, at: usize) {
+        if let Ok(place) = self.places[at] {
+            self.cut.release(place).await;
+        }
     }
 
     /// As [`Source::record`], without blocking.

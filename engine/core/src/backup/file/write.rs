@@ -25,6 +25,9 @@ const BLOCK_BYTES: usize = 1 << 20;
 /// The most bytes of an older backup that are compared at once with a chunk.
 const COMPARED_BYTES_MAX: usize = 64 << 20;
 
+/// A chain ends once reading it takes this much memory.
+const CHAIN_BYTES_MAX: usize = 72 << 20;
+
 /// The progress of a backup or restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -304,6 +307,9 @@ impl<'a> OlderRows<'a> {
     fn read(&mut self) -> Result<bool, BackupError> {
         let Some(layers) = &mut self.layers else { return Ok(false) };
         let row = layers.next_row()?;
+        if layers.held_bytes() > CHAIN_BYTES_MAX && layers.begin().base.is_some() {
+            return Err(BackupError::HeavyBase);
+        }
         let is_row = row.is_some();
         self.next.extend(row);
         Ok(is_row)

@@ -18,6 +18,8 @@ use flotilla::splits::{check_splits, even_splits, parse_key};
 use serde_json::json;
 
 use super::database::{OneDatabase, databases_in};
+use super::spreading::SpreadingTarget;
+use super::target::{BucketArgs, warn_of_unreadable};
 use crate::client::target::db_number;
 use crate::context::destination::{AdminAddr, Origin};
 use crate::files::ownership::KeptOwner;
@@ -41,7 +43,7 @@ use crate::transfer::into_databases;
 /// Keys keep their versions and expiry.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// A backup folder (its newest backup is restored), a backup file, a pipe, or - for standard
+    /// A backup folder or s3://BUCKET/FOLDER/ (its newest backup is restored), a backup file, a pipe, or - for standard
     /// input.
     #[arg(value_name = "TARGET", required_unless_present = "cancel")]
     target: Option<PathBuf>,
@@ -61,6 +63,9 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "N", value_parser = db_number, conflicts_with = "data_dir")]
     db: Option<u8>,
 
+    /// Load into the shards that the cluster has. Otherwise one with more nodes than copies first splits as the backup did.
+    #[arg(long, conflicts_with = "data_dir")]
+    keep_shards: bool,
     /// Cancel an interrupted restore into the running cluster, and delete the keys that it has
     /// restored.
     #[arg(long, conflicts_with_all = ["target", "prefix", "db", "data_dir"])]
@@ -84,6 +89,8 @@ pub struct RestoreArgs {
 
     #[command(flatten)]
     secret: ReadSecretArgs,
+    #[command(flatten)]
+    bucket: BucketArgs,
 
     #[command(flatten)]
     format: Format,
@@ -92,6 +99,10 @@ pub struct RestoreArgs {
 impl RestoreArgs {
     pub(super) fn run(&self) -> Result<(), Failure> {
         self.secret.apply()?;
+        if let Some(target) = &self.target {
+            self.bucket.apply(target)?;
+            warn_of_unreadable(target)?;
+        }
         match (&self.data_dir, &self.target) {
             (Some(directory), Some(target)) => self.make(target, directory),
             (None, Some(_)) if !self.has_cluster()? => Err(Failure::usage(
@@ -148,8 +159,14 @@ impl RestoreArgs {
         if self.db.is_some() || !prefix.is_empty() {
             return self.load_databases(target, &prefix, &cluster);
         }
-        let info = read_into(&mut cluster, target)?;
+        let info = match self.keep_shards {
+            true => read_into(&mut cluster, target)?,
+            false => read_into(&mut SpreadingTarget::new(cluster), target)?,
+        };
         self.say_restored(&info, info.keys, "");
+        complain(
+            "users were not restored: create them with `flotilla acl`. If this is a new cluster, give it a new backup folder",
+        );
         self.format.print(&restored_json(&info, info.keys), || ())
     }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use flotilla::KeyRange;
 use flotilla::backup::{BackupError, BackupInfo, Progress};
@@ -15,6 +15,9 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::output::Format;
+
+/// The time between two lines of progress in a log.
+pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Set if the command's result lacks keys, so that it exits with code 3.
 static LACKS_KEYS: AtomicBool = AtomicBool::new(false);
@@ -32,7 +35,7 @@ pub fn failed(error: &BackupError) -> Failure {
                 _ => Failure::usage(text),
             }
         }
-        BackupError::NotEmpty => Failure::usage(error),
+        BackupError::NotEmpty | BackupError::Target(_) => Failure::usage(error),
         BackupError::Incomplete(_) => {
             Failure::usage(format!("{error}. To get what there is, add --partial"))
         }
@@ -125,7 +128,17 @@ pub fn with_progress<T>(
     run: impl FnOnce(&mut dyn FnMut(&Progress)) -> Result<T, BackupError>,
 ) -> Result<T, Failure> {
     let bar = progress(false);
-    let restored = run(&mut |progress| bar.set_position(progress.keys));
+    let mut said_at = Instant::now();
+    let restored = run(&mut |progress| {
+        let total = Some(progress.keys_estimate).filter(|total| *total > 0);
+        let of_all = total.map_or_else(String::new, |total| format!(" of {}", HumanCount(total)));
+        if bar.is_hidden() && said_at.elapsed() >= PROGRESS_INTERVAL {
+            said_at = Instant::now();
+            complain(format_args!("{}{of_all} so far", keys(progress.keys)));
+        }
+        bar.set_position(progress.keys);
+        bar.set_message(of_all);
+    });
     bar.finish_and_clear();
     restored.map_err(|error| failed(&error))
 }
@@ -158,7 +171,7 @@ pub fn progress(has_end: bool) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
     let style = match has_end {
         true => "{wide_bar} {human_pos} of about {human_len} keys  {eta}",
-        false => "{spinner} {human_pos} keys",
+        false => "{spinner} {human_pos} keys{msg}",
     };
     bar.with_style(ProgressStyle::with_template(style).expect("a constant template is valid"))
 }

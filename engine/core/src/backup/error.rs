@@ -1,7 +1,6 @@
 //! Why a backup cannot be made, read or restored.
 
-use super::file_kind::FileKind;
-use super::format::FORMAT_VERSION;
+use super::file::{FORMAT_VERSION, FileKind};
 use flotilla_router::RouteError;
 use flotilla_router::backup::point::BackupPointError;
 use flotilla_router::backup::restore::RestoreError;
@@ -103,6 +102,25 @@ pub enum BackupError {
         /// The error.
         error: Box<BackupError>,
     },
+    /// The URL is invalid, or its bucket lacks credentials, a valid endpoint or the feature `s3`. No request was sent.
+    #[error("{0}")]
+    Target(String),
+    /// The newest backup of a folder cannot be read, and an older one is not taken unasked.
+    #[error("the newest backup cannot be read: {error}\nTo use the one before it, name {}", .older.display())]
+    UnreadableNewest {
+        /// The file, and what is wrong with it.
+        error: Box<BackupError>,
+        /// The newest backup whose header can be read.
+        older: PathBuf,
+    },
+    /// The base has turned out to be damaged, and the source cannot be read again. A full backup of a new one will succeed.
+    #[doc(hidden)]
+    #[error("{0}")]
+    BadBase(Box<BackupError>),
+    /// The chain must not grow, since a reader holds a block of each file. A full backup of a new source will succeed.
+    #[doc(hidden)]
+    #[error("the rows of the last backups are too large to read further ones beside them")]
+    HeavyBase,
 }
 
 impl BackupError {
@@ -121,6 +139,11 @@ impl BackupError {
             BackupError::Mistaken(_) => &BackupError::Foreign,
             error => error,
         }
+    }
+
+    /// True if a bucket or a network disk has not answered, which says nothing about its files.
+    pub(crate) fn is_outage(&self) -> bool {
+        matches!(self.cause(), BackupError::Io(error) if error.kind() == io::ErrorKind::TimedOut)
     }
 
     /// True if a shard has no leader: it may have lost its majority.

@@ -1,6 +1,9 @@
 //! Randomized tests: after any history of writes, deletes, interrupted backups and damaged files, a
 //! backup has exactly the rows of its backup point. One more test checks when its bytes reach the disk.
 
+mod memory;
+mod schedules;
+
 use super::{
     BackupError, BackupOptions, PinnedChunk, RestoreOptions, Source, SourceShard, restore_from,
 };
@@ -111,11 +114,21 @@ impl Cluster {
         });
         let rows = self.shards.iter().map(|shard| shard.view().pin_rows()).collect();
         let created = SystemTime::UNIX_EPOCH + Duration::from_secs(created);
-        Kept { created, shards: shards.collect(), rows, bytes_max, chunks_left }
+        Kept {
+            cluster_id: 7,
+            missing: Vec::new(),
+            created,
+            shards: shards.collect(),
+            rows,
+            bytes_max,
+            chunks_left,
+        }
     }
 }
 
 struct Kept {
+    cluster_id: u64,
+    missing: Vec<KeyRange>,
     created: SystemTime,
     shards: Vec<SourceShard>,
     rows: Vec<PinnedRows>,
@@ -130,7 +143,11 @@ impl Source for Kept {
     }
 
     fn cluster_id(&self) -> u64 {
-        7
+        self.cluster_id
+    }
+
+    fn missing(&self) -> &[KeyRange] {
+        &self.missing
     }
 
     fn created(&self) -> SystemTime {

@@ -155,6 +155,33 @@ async fn a_hot_range_is_split_where_its_load_is_and_led_by_several_nodes() {
     engine.shutdown().await.unwrap();
 }
 
+#[tokio::test]
+#[ignore = "slow"]
+async fn no_split_by_load_cuts_small_reads_that_are_all_of_the_load() {
+    let directory = tempfile::tempdir().unwrap();
+    let builder = builder_in(directory.path()).replicas(3).split_load(20);
+    let engine = builder.split_idle_percent(0).load_period(SECOND).start().await.unwrap();
+    let load = async {
+        let mut pace = tokio::time::interval(SECOND / 100);
+        loop {
+            pace.tick().await;
+            let _ = engine.get_many(["a", "b", "y", "z"]).await;
+        }
+    };
+    let is_declined = async || {
+        engine
+            .placement_plan()
+            .await
+            .is_ok_and(|plan| plan.held.iter().any(|it| it.action == "split by load"))
+    };
+    tokio::select! {
+        () = load => {}
+        () = eventually_async("the split is declined", is_declined) => {}
+    }
+    assert_eq!(shards(&engine).await.len(), 1);
+    engine.shutdown().await.unwrap();
+}
+
 #[cfg(feature = "server")]
 #[test]
 fn a_shard_of_one_large_key_says_why_it_does_not_split_until_it_can() {

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use flotilla_storage::pages;
 
-/// The most transactions of a sample.
-const TRANSACTIONS_MAX: usize = 128;
+/// The most transactions of a sample that write, and again that only read: many reads must not hide a few writes.
+const TRANSACTIONS_MAX: u64 = 128;
 
 /// The most keys that are kept of one transaction.
 const TRANSACTION_KEYS_MAX: usize = 32;
 
-/// A request whose keys must be read or written atomically. A border between them would make it take locks.
+/// A request whose keys must be read or written atomically. A border between them would cost locks or further reads.
 #[derive(Clone, Debug, Default)]
 pub struct SampledTransaction {
     /// Its keys in order. Of many, the first that it has used, the lowest and the highest.
@@ -42,15 +42,16 @@ pub struct LoadSample {
     pub key_count: u64,
     /// The transactions with several keys.
     pub transactions: Vec<SampledTransaction>,
-    /// The number of all such transactions.
-    pub transaction_count: u64,
+    /// The numbers of all such transactions that only read, and that write.
+    pub transaction_counts: [u64; 2],
 }
 
 impl LoadSample {
     pub(crate) fn add(&mut self, transaction: SampledTransaction) {
         if transaction.keys.len() > 1 {
-            self.transaction_count += 1;
-            if self.transactions.len() < TRANSACTIONS_MAX {
+            let count = &mut self.transaction_counts[usize::from(transaction.is_write)];
+            *count += 1;
+            if *count <= TRANSACTIONS_MAX {
                 self.transactions.push(transaction);
             }
         }

@@ -6,10 +6,13 @@
 
 use crate::command::Write;
 use crate::load_sample::{LoadSample, SampledTransaction};
-use crate::request::{Request, Target};
+use crate::request::{Operation, Request, Target};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+
+/// A read of so few keys costs a shard hardly more than a part of it would, so a border that cuts it spreads no load.
+const SMALL_READ_KEYS_MAX: u64 = 8;
 
 /// Counts and samples the keys of the requests to one replica.
 #[derive(Debug, Default)]
@@ -57,14 +60,20 @@ impl RequestCounters {
             }
         });
         // Routers divide parcels and deletions by shard. Calls are sampled when they run.
-        if let Target::Write(write) = request.operation.target()
-            && keys > 1
-            && !request.is_parcel_of_writes()
-            && !matches!(write, Write::Call(_) | Write::Delete { .. })
-        {
-            let mut transaction =
-                SampledTransaction { keys: Vec::new(), load: 0, is_write: write.changes_keys() };
-            write.for_each_key(|key| transaction.add(key));
+        let operation = &request.operation;
+        let (is_whole, is_write) = match operation {
+            Operation::Write(Write::Call(_) | Write::Delete { .. }) => return,
+            Operation::Write(write) if matches!(operation.target(), Target::Write(_)) => {
+                (!request.is_parcel_of_writes(), write.changes_keys())
+            }
+            Operation::GetMany { .. } | Operation::GetWithin { .. } => {
+                (keys <= SMALL_READ_KEYS_MAX && !operation.is_parcel_of_gets(), false)
+            }
+            _ => return,
+        };
+        if is_whole && keys > 1 {
+            let mut transaction = SampledTransaction { keys: Vec::new(), load: 0, is_write };
+            for_each_key(request, |key| transaction.add(key));
             sample.add(transaction);
         }
     }

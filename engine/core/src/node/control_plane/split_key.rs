@@ -36,22 +36,26 @@ struct Sample {
     halves: [Vec<Bytes>; 2],
     keys_per_second: f64,
     transactions: Vec<SampledTransaction>,
-    transactions_per_second: f64,
+    /// The rates of those that only read, and of those that write.
+    transactions_per_second: [f64; 2],
 }
 
 /// A border that leaves at least a quarter of the requests to `group` on each side.
 pub(super) async fn dividing_key(lanes: &Lanes, group: GroupId) -> Result<Bytes, Objection> {
-    let (mut sample, begun, mut counts) = (Sample::default(), Instant::now(), (0, 0));
+    let (mut sample, begun, mut counts) = (Sample::default(), Instant::now(), (0, [0; 2]));
     for round in 0..2 * ROUNDS {
         lanes.sample_requests(group, ROUND_KEYS);
         tokio::time::sleep(ROUND_TIME).await;
         let taken = lanes.sample_requests(group, 0);
         sample.halves[(round / ROUNDS) as usize].extend(taken.keys);
         sample.transactions.extend(taken.transactions);
-        counts = (counts.0 + taken.key_count, counts.1 + taken.transaction_count);
+        counts = (
+            counts.0 + taken.key_count,
+            [0, 1].map(|at| counts.1[at] + taken.transaction_counts[at]),
+        );
     }
     let rate = |count: u64| count as f64 / begun.elapsed().as_secs_f64();
-    (sample.keys_per_second, sample.transactions_per_second) = (rate(counts.0), rate(counts.1));
+    (sample.keys_per_second, sample.transactions_per_second) = (rate(counts.0), counts.1.map(rate));
     // Sorting the sample would hold up the shards of this lane.
     tokio::task::spawn_blocking(|| sample.divide()).await.unwrap_or(Err(Objection::Indivisible))
 }
@@ -61,18 +65,26 @@ impl Sample {
         self.halves.iter_mut().for_each(|keys| keys.sort_unstable());
         let border = self.best_border().ok_or(Objection::Indivisible)?;
         let cut = || self.transactions.iter().filter(|it| is_cut(it, &border));
-        let rate_of_each = self.transactions_per_second / self.transactions.len().max(1) as f64;
+        let [rate_of_read, rate_of_write] =
+            [false, true].map(|is_write| self.rate_of_each(is_write));
         if let Some((key, count)) = writes_by_key(cut()).into_iter().max_by_key(|(_, count)| *count)
             && count >= SHARERS_MIN
-            && count as f64 * rate_of_each > CONTENDED_RATE_MAX
+            && count as f64 * rate_of_write > CONTENDED_RATE_MAX
         {
             return Err(Objection::Contended(key.clone()));
         }
-        let cut_keys: u64 = cut().map(|it| it.load).sum();
-        if cut_keys as f64 * rate_of_each * 2.0 > self.keys_per_second {
+        let cut_load =
+            cut().map(|it| it.load as f64 * if it.is_write { rate_of_write } else { rate_of_read });
+        if cut_load.sum::<f64>() * 2.0 > self.keys_per_second {
             return Err(Objection::Indivisible);
         }
         Ok(border)
+    }
+
+    /// For how many transactions a second a sampled one of this kind stands.
+    fn rate_of_each(&self, is_write: bool) -> f64 {
+        let sampled = self.transactions.iter().filter(|it| it.is_write == is_write).count();
+        self.transactions_per_second[usize::from(is_write)] / sampled.max(1) as f64
     }
 
     /// The border that cuts the fewest contended writes, then the fewest transactions, then no hash tag, and then is the most even.
@@ -149,7 +161,7 @@ mod tests {
             halves: [keys.clone(), keys],
             keys_per_second: 1e5,
             transactions,
-            transactions_per_second: rate,
+            transactions_per_second: [0.0, rate],
         }
         .divide()
     }

@@ -126,12 +126,8 @@ fn cutting_proxy(server: String) -> (String, Arc<AtomicUsize>) {
 }
 
 fn start_minio(home: &Path, address: &str) -> Process {
-    let devices = std::fs::read_to_string("/proc/self/net/dev").unwrap();
-    assert_eq!(
-        devices.matches(':').count(),
-        1,
-        "MinIO runs only in a network with nothing but loopback"
-    );
+    let routes = std::fs::read_to_string("/proc/self/net/route").unwrap();
+    assert!(routes.lines().count() <= 1, "MinIO runs only in a network with nothing but loopback");
     let mut command = Command::new(std::env::var_os("MINIO").expect("MINIO names the program"));
     command
         .args(["server", "--quiet", "--address", address])

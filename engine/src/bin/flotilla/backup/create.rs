@@ -129,10 +129,13 @@ impl CreateArgs {
     }
 
     fn delete_old(&self, new: &BackupFile, keep_last: NonZeroUsize) -> Result<(), Failure> {
-        let deleted = delete_unneeded(new, keep_last).map_err(|error| Failure::runtime(format!("the backup is stored, but deleting old ones has stopped: {error}\nMend that file, or move it away")))?;
-        deleted
-            .iter()
-            .for_each(|path| self.format.remark(format_args!("deleted {}", path.display())));
+        let stopped = "the backup is stored, but deleting old ones has stopped";
+        let deleted = delete_unneeded(new, keep_last).map_err(|error| {
+            Failure::runtime(format!("{stopped}: {error}\nMend that file, or move it away"))
+        })?;
+        for path in deleted {
+            self.format.remark(format_args!("deleted {}", path.display()));
+        }
         Ok(())
     }
 

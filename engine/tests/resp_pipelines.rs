@@ -1,10 +1,13 @@
 //! Pipelines keep the order that programs rely on, and their batches have the effects of single requests.
 #![cfg(feature = "server")]
 
-use crate::kit::{Client, Node, Process, Served, TestCluster, await_success, eventually, serve};
+use crate::kit::relay::Relay;
+use crate::kit::{
+    Client, Node, Process, Served, TestCluster, eventually, serve, serve_redis, shut_down,
+    start_engine,
+};
 use crate::resp_parcels::{lock, start};
-use flotilla::Change;
-use rustix::process::Signal;
+use flotilla::{Change, Engine};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 const ADD: &str = r#"EVAL "redis.call('RPUSH', 'list', redis.call('INCR', KEYS[1])) return redis.call('LLEN', 'list')" 1 count"#;
@@ -170,33 +173,52 @@ fn with_full_order_a_reader_of_one_write_finds_all_earlier_ones() {
 
 #[test]
 #[ignore = "slow"]
-fn each_member_of_a_batch_runs_once_and_in_order_through_a_split_and_a_kill() {
-    let cluster = TestCluster::new(3).flags(&["--shards", "1"]);
-    let nodes = cluster.serve_all();
-    let leader = || {
-        let view: serde_json::Value =
-            serde_json::from_str(&nodes[0].get("/shards").text()).unwrap();
-        view["shards"][0]["leader"].as_u64().map(|id| id as usize - 1)
+fn a_batch_whose_reply_is_lost_runs_once_and_in_order_after_a_split_and_a_new_leader() {
+    let (runtime, cluster) = (tokio::runtime::Runtime::new().unwrap(), TestCluster::new(3));
+    let mut nodes = runtime.block_on(cluster.start_all(|it| it.shards(1).copies(3)));
+    runtime.block_on(nodes[0].pause_placement()).unwrap();
+    // This node has no replica, so only replies bring it the marker.
+    let relay = Relay::to(cluster.address(4));
+    let gateway = runtime.block_on(start_engine(cluster.builder(4).announce(&relay.address)));
+    let server = serve_redis(&gateway, 10);
+    let mut client = Client::connect(server.address());
+    client.await_reply("RPUSH ready 1", ":1");
+    replies(&mut client, &["GET none"; 200]);
+
+    let add = |key| format!("EVAL \"return 'marker' .. redis.call('INCR', KEYS[1])\" 1 {key}\r\n");
+    let count = |node: &Engine, key| {
+        let value = runtime.block_on(node.get(key)).unwrap();
+        value.map_or(0, |it| str::from_utf8(&it).unwrap().parse::<u32>().unwrap())
     };
-    let leader = eventually("the shard has a leader", leader);
-    let follower = &nodes[(leader + 1) % 3];
-    follower.await_reply("RPUSH ready 1", ":1\r\n");
-    let (mut client, mut counts) = (follower.client(), [0; 2]);
-    let mut pipeline = |fault: &dyn Fn()| {
-        client.write(
-            format!("{ADD}\r\n{}\r\n", ADD.replace("'list'", "'zlist'").replace("count", "zcount"))
-                .repeat(20),
-        );
-        fault();
-        for at in 0..40 {
-            counts[at % 2] += 1;
-            assert_eq!(client.text(), format!(":{}\r\n", counts[at % 2]));
+    let receive = |client: &mut Client, before: u32| {
+        relay.cut_at(None);
+        for at in 0..20 {
+            let reply = client.text();
+            assert!(
+                reply.ends_with(&format!("marker{}\r\n", before + at / 2 + 1)),
+                "{at}: {reply}"
+            );
         }
     };
-    (0..5).for_each(|_| pipeline(&|| ()));
-    pipeline(&|| {
-        drop(await_success(&["shard", "split", "--at", "m", "--admin-addr", &follower.admin]))
+    // A busy machine ends batches early.
+    let before = eventually("the reply of a batch with both keys is lost", || {
+        let before = count(&nodes[0], "a");
+        relay.cut_at(Some(b"marker"));
+        client.write((add("a") + &add("z")).repeat(10));
+        eventually("a reply is lost", || relay.has_cut());
+        if ["a", "z"].iter().all(|key| count(&nodes[0], key) > before + 1) {
+            return Some(before);
+        }
+        receive(&mut client, before);
+        None
     });
-    pipeline(&|| nodes[leader].process.signal(Signal::KILL));
-    pipeline(&|| ());
+    runtime.block_on(nodes[0].split("m")).unwrap();
+    let leader = eventually("the first shard has a leader", || {
+        runtime.block_on(nodes[0].shards()).unwrap()[0].leader
+    });
+    runtime.block_on(shut_down([nodes.remove(leader.0 as usize - 1)]));
+    receive(&mut client, before);
+    assert_eq!(["a", "z"].map(|key| count(&nodes[0], key)), [before + 10; 2]);
+    drop(server);
+    runtime.block_on(shut_down(nodes.into_iter().chain([gateway])));
 }

@@ -23,6 +23,8 @@ pub mod large_shard;
 #[cfg(feature = "server")]
 mod process;
 #[cfg(feature = "server")]
+pub mod relay;
+#[cfg(feature = "server")]
 mod resp;
 #[cfg(feature = "server")]
 mod served;

@@ -279,6 +279,39 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_lone_node_splits_only_shards_with_many_pages_early() {
+        use flotilla_shard::{Called, CalledRow, Kind, Operation, Write, pages};
+        let builder =
+            Builder::temporary().split_at(["m"]).cache_bytes(4 << 20).memtable_bytes(4 << 20);
+        let mut builder = builder.request_timeout(DEADLINE);
+        builder.options.placement.split_bytes = 8 << 20;
+        let engine = builder.start().await.unwrap();
+        let value = Bytes::from(vec![0; 1 << 20]);
+        // Without an owner page, the sweep leaves these alone.
+        let store_page = async |key: &[u8], page| {
+            let row =
+                CalledRow::Put { value: value.clone(), expires_at_ms: None, kind: Kind::String };
+            let called =
+                Called { rows: vec![(pages::name(key, 7, page), row)], ..Called::default() };
+            let write = Operation::Write(Write::Called(Box::new(called)));
+            engine.router().start(write, Instant::now() + DEADLINE).await.unwrap();
+        };
+        store_page(b"a", 1).await;
+        for number in 1..=50 {
+            engine.put([b'a', number], &value).await.unwrap();
+            store_page(b"z", number.into()).await;
+        }
+        let (state, shards) = (
+            engine.node("test").unwrap().placement_state().unwrap(),
+            engine.shards().await.unwrap(),
+        );
+        let situation = state.situation();
+        assert_eq!(situation.size_limits, [(shards[1].id, 2 << 30)].into());
+        assert_eq!(situation.policy.split_bytes, 32 << 30);
+        engine.shutdown().await.unwrap();
+    }
+
     /// Three lanes should have six shards, so the limit is a sixth of the data.
     #[tokio::test]
     async fn the_plan_uses_a_limit_that_grows_with_the_data() {

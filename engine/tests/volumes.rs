@@ -8,7 +8,8 @@ use tempfile::TempDir;
 
 use crate::kit::large_shard::{SETTINGS, await_store, load};
 use crate::kit::{
-    Client, Ended, Node, Process, eventually, flotilla, path_text, run, serve, such_that,
+    Client, Ended, Node, Process, TestCluster, eventually, flotilla, path_text, run, serve,
+    such_that,
 };
 
 /// A mount namespace, whose commands run in a temporary directory.
@@ -117,6 +118,52 @@ fn a_merge_without_space_gets_the_reserve_of_the_journal() {
     assert!(shell("rm disk/ballast"));
     eventually("the reserve returns", || shell("test -e disk/data/journal/reserve"));
     node.await_reply("SET k v", "+OK");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn nine_nodes_restore_twice_the_disk_of_one() {
+    let cluster = TestCluster::new(9)
+        .flags(&["--copies", "1"])
+        .variable("FLOTILLA_PLACEMENT__LOAD_PERIOD", "1s");
+    let mounts = Mounts::new(&format!(
+        "for node in $(seq -f '{}/node%g' 9); do mkdir $node; mount -t tmpfs -o size=96m none $node; done",
+        cluster.path().display()
+    ));
+    let settings = "limits.value_bytes_max = '1MiB'\nraft.election_timeout = '2s'\n[storage]\ncache_bytes = '4MiB'\nmemtable_bytes = '2MiB'\n\
+                    disk_reserve = '16MiB'\nsegment_bytes = '3MiB'\nlog_retain = '16MiB'\n";
+    std::fs::write(mounts.directory.path().join("small.toml"), settings).unwrap();
+    let old = mounts.serve("old", &["--split-at", "b,c,d,e,f,g,h,i"]);
+    let (mut client, mut value) = (old.client(), vec![0; 256 << 10]);
+    old.await_ready();
+    let keys = Vec::from_iter(
+        ('a'..='i').flat_map(|shard| (0..86).map(move |row| format!("{shard}{row}"))),
+    );
+    std::io::Read::read_exact(&mut std::fs::File::open("/dev/urandom").unwrap(), &mut value)
+        .unwrap();
+    for key in &keys {
+        client.send_words(&[b"SET", key.as_bytes(), &[key.as_bytes(), &value].concat()]);
+        client.expect("+OK\r\n", key);
+    }
+    let ended =
+        mounts.run(&["backup", "create", "all.backup", "--same-disk", "--admin-addr", &old.admin]);
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+
+    let start =
+        |id| Process::start(&mut mounts.enter(&cluster.command(id, &["--config", "small.toml"])));
+    let nodes = [1, 2, 3, 4, 5, 6, 7, 8, 9].map(start).map(Node::of);
+    nodes.iter().for_each(Node::await_ready);
+    let restore = flotilla(&["backup", "restore", "all.backup", "--admin-addr", &nodes[0].admin]);
+    let ended = mounts.enter(&restore).output().unwrap();
+    assert!(ended.status.success(), "{ended:?}");
+    let mut restored = nodes[8].client();
+    for key in &keys {
+        let [one, other] = [&mut client, &mut restored].map(|client| {
+            client.send_words(&["GET", key]);
+            client.reply()
+        });
+        assert!(one == other, "{key}");
+    }
 }
 
 #[test]

@@ -1,5 +1,9 @@
 //! Backups on a timer, and restores into clusters with more nodes than copies.
 
+use std::path::Path;
+use std::process::Command;
+use std::time::UNIX_EPOCH;
+
 use bytes::Bytes;
 use flotilla::backup::{RestoreTarget, Source};
 use flotilla::server::admin::backup::RemoteSource;
@@ -8,8 +12,11 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::backup::{create, restored};
+use crate::kit::large_shard::load;
+use crate::kit::relay::Relay;
 use crate::kit::{
-    Node, REQUEST_TIMEOUT, TestCluster, await_success, eventually, path_text, run_with,
+    Node, Process, REQUEST_TIMEOUT, TestCluster, await_success, eventually, flotilla,
+    free_addresses, path_text, run, run_with, serve,
 };
 
 fn listed(folder: &str, more: &[&str]) -> Vec<Value> {
@@ -99,6 +106,118 @@ fn a_backup_keeps_its_moment_after_a_release_and_never_takes_another() {
 
 #[test]
 #[ignore = "slow"]
+fn a_sum_holds_if_the_leader_restarts_after_the_first_shard_is_released() {
+    let (cluster, [admin]) = (TestCluster::new(1).flags(&["--split-at", "m"]), free_addresses());
+    let start = || Node::of(Process::start(&mut cluster.command(1, &["--admin-addr", &admin])));
+    let (node, folder) = (start(), cluster.path().join("backups/"));
+    load(&node, &["MSET"], b"padding", 5000);
+    node.await_reply("MSET a 5 z 5", "+OK");
+    // The backup cannot get the chunk with `z` before the restart.
+    let relay = Relay::to(&admin);
+    node.redis("SET zz marker");
+    relay.cut_at(Some(b"marker"));
+    let backup = Process::start(&mut flotilla(&[
+        "backup",
+        "create",
+        path_text(&folder),
+        "--same-disk",
+        "--admin-addr",
+        &relay.address,
+    ]));
+    eventually("the backup reads the second shard", || relay.has_cut());
+    backup.signal(Signal::STOP);
+    node.await_reply("MSET a 1 z 9", "+OK");
+    node.process.end_by(Signal::KILL);
+    let node = start();
+    node.await_ready();
+    relay.cut_at(None);
+    backup.signal(Signal::CONT);
+    let ended = backup.wait();
+    assert_eq!((ended.code, listed(path_text(&folder), &[]).len()), (Some(0), 1), "{ended:?}");
+    let copy = restored(path_text(&folder), &cluster.path().join("new"), &[]);
+    assert_eq!(copy.redis("MGET a z"), "*2\r\n$1\r\n1\r\n$1\r\n9\r\n");
+}
+
+/// Lets the wall clock of `command` follow the offset in a file.
+fn with_clock(mut command: Command, offset: &Path) -> Command {
+    let library =
+        format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
+    assert!(Path::new(&library).exists(), "install faketime");
+    command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", offset);
+    command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_CACHE_DURATION", "1");
+    command
+}
+
+/// `RELEASED` may name the program of an earlier release, which must restore the same.
+#[test]
+#[ignore = "needs faketime"]
+fn wrong_clocks_displace_no_backup_and_do_not_calm_the_alert() {
+    let is_present =
+        |seconds: f64| (seconds - UNIX_EPOCH.elapsed().unwrap().as_secs_f64()).abs() < 600.0;
+    for ahead in [&["node"][..], &["command"], &["node", "command"]] {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, folder) =
+            (|name: &str| dir.path().join(name), format!("{}/backups/", dir.path().display()));
+        let set = |clocks: &[&str], offset| {
+            for clock in clocks {
+                std::fs::write(path("next"), offset)
+                    .and_then(|()| std::fs::rename(path("next"), path(clock)))
+                    .unwrap();
+            }
+        };
+        set(&["node", "command"], "+0");
+        let node =
+            Node::of(Process::start(&mut with_clock(serve(&path("data"), &[]), &path("node"))));
+        node.await_ready();
+        for (number, offset) in ["+0", "+365d", "+0", "+0", "+0"].into_iter().enumerate() {
+            set(ahead, offset);
+            let is_right = number != 1 || !ahead.contains(&"node");
+            eventually("the node reads its clock", || {
+                is_present(node.redis("TIME").lines().nth(2).unwrap().parse().unwrap()) == is_right
+            });
+            let last = node.metric("flotilla_backup_timestamp_seconds").unwrap();
+            assert!(number == 0 || is_present(last), "{ahead:?}, {number}: {last}");
+            node.await_reply(&format!("SET number {number}"), "+OK");
+            let words = [
+                "backup",
+                "create",
+                &folder,
+                "--admin-addr",
+                &node.admin,
+                "--same-disk",
+                "--full",
+                "--keep-last",
+                "3",
+            ];
+            let ended = run(&mut with_clock(flotilla(&words), &path("command")));
+            let said =
+                ["correct the wrong clock", "new folder"].map(|it| ended.stderr.contains(it));
+            // Only two wrong clocks can date a backup in the future.
+            let due = [number == 1 && ahead.len() == 1, number > 1 && ahead.len() == 2];
+            assert_eq!((ended.code, said), (Some(0), due), "{ahead:?}, {number}: {ended:?}");
+        }
+        let files = listed(&folder, &[]);
+        assert_eq!(files.len(), 3);
+        for (file, number) in files.iter().zip(2..) {
+            let copy =
+                restored(file["file"].as_str().unwrap(), &path(&format!("copy{number}")), &[]);
+            assert_eq!(copy.redis("GET number"), format!("$1\r\n{number}\r\n"));
+        }
+        let programs = [Some(env!("CARGO_BIN_EXE_flotilla").into()), std::env::var_os("RELEASED")];
+        for (at, program) in programs.into_iter().flatten().enumerate() {
+            let new = path(&format!("new{at}"));
+            let ended = run(Command::new(program)
+                .env_clear()
+                .args(["backup", "restore", &folder, "--data-dir"])
+                .arg(&new));
+            assert_eq!(ended.code, Some(0), "{ended:?}");
+            Node::serve(&new, &[]).await_reply("GET number", "\r\n4\r\n");
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_restore_spreads_the_shards_first_and_loads_also_if_it_cannot() {
     let cluster = TestCluster::new(3)
         .flags(&["--copies", "1"])
@@ -141,4 +260,32 @@ fn a_restore_spreads_the_shards_first_and_loads_also_if_it_cannot() {
         .unwrap();
     let (hosts, said) = restore(&[], 0);
     assert_eq!(hosts, [1, 1, 2, 2, 3, 3], "{said}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_restore_goes_on_without_a_node_that_is_down() {
+    let cluster = TestCluster::new(4)
+        .flags(&["--copies", "3"])
+        .variable("FLOTILLA_PLACEMENT__LOAD_PERIOD", "1s");
+    let (old, file) = (
+        Node::serve(&cluster.path().join("old"), &["--split-at", "b,c"]),
+        cluster.path().join("all.backup"),
+    );
+    old.await_reply("MSET a 1 b 2 c 3", "+OK");
+    assert_eq!(create(&old.admin, path_text(&file), &[]).code, Some(0));
+    let mut nodes = cluster.serve_all();
+    nodes[0].await_reply("RPUSH ready 1", ":1");
+    nodes[0].redis("DEL ready");
+    nodes.pop();
+    nodes[0].await_disconnected(&[4]);
+    // The restore may wait a minute for moves, which is longer than other commands get.
+    let ended = flotilla(&["backup", "restore", path_text(&file), "--admin-addr", &nodes[0].admin])
+        .output()
+        .unwrap();
+    assert!(
+        ended.status.success() && String::from_utf8_lossy(&ended.stderr).contains("node 4 is down"),
+        "{ended:?}"
+    );
+    assert_eq!(nodes[1].redis("MGET a b c"), old.redis("MGET a b c"));
 }

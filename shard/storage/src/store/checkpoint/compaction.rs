@@ -7,7 +7,7 @@
 //! What is absent: the copying itself (`maintenance::compact`), and clocks: the caller does the
 //! waiting.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::store::catalog::RedbFile;
 use crate::store::catalog::compact::Compacted;
@@ -26,6 +26,10 @@ const READERS_PAUSE: Duration = Duration::from_millis(250);
 
 /// Backoff state of the file's compaction.
 pub(super) struct Compactions {
+    /// When the pause ends. Other work does not postpone this deadline.
+    pub(super) due_at: Option<Instant>,
+    /// The pause has ended, and no request is waiting.
+    pub(super) is_due: bool,
     delay: Duration,
     /// The file's size after the last attempt, if that attempt ran to its end and still left the
     /// file oversized. Another attempt is pointless until the file wastes clearly more.
@@ -34,7 +38,7 @@ pub(super) struct Compactions {
 
 impl Compactions {
     pub(super) fn new() -> Compactions {
-        Compactions { delay: DELAY_MIN, settled: None }
+        Compactions { due_at: None, is_due: false, delay: DELAY_MIN, settled: None }
     }
 
     /// The time after which [`Compactions::step`] is due; `None` if there is nothing to do.

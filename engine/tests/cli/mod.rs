@@ -2,6 +2,7 @@
 #![cfg(feature = "server")]
 
 mod backup;
+mod backup_clocks;
 mod broken_transfers;
 mod buckets;
 mod clients;

@@ -5,13 +5,17 @@ use crate::error::{Error, unexpected};
 use crate::keys::{Keys, with_prefix};
 use crate::options::{PutCondition, PutExpiry, PutOptions};
 use crate::session::{SessionName, WriteName};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use flotilla_shard::pages::{alias, into_unaliased};
 use flotilla_shard::{
     BatchChange, CommandFailure, Condition, ExpireCondition, Expiry, KeyRange, Kind, NewRow,
     Requirement, StepOutcome, Write, WriteOutcome,
 };
 use std::time::Duration;
+
+/// From this many steps on, small keys and values share buffers, which saves two allocations for each.
+const BUFFERED_STEPS_MIN: usize = 16;
+const BUFFER_BYTES: usize = 16 << 10;
 
 /// Writes that are applied atomically, in order, in whichever shards their keys lie: by
 /// [`Engine::write`](crate::Engine::write), by [`Engine::apply`](crate::Engine::apply), which returns a result for each, or as a
@@ -33,6 +37,8 @@ pub struct WriteBatch {
     pub(crate) steps: Vec<Step>,
     pub(crate) requirements: Vec<Requirement>,
     pub(crate) name: Option<(SessionName, WriteName)>,
+    /// Spare room for the next keys and values.
+    buffer: BytesMut,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,7 +119,7 @@ impl WriteBatch {
         if let Some(version) = options.version {
             self.require(&key, Expect::Version(version));
         }
-        let (key, value) = (copy(key), Some(copy(value)));
+        let (key, value) = (self.buffered(key.as_ref()), Some(self.buffered(value.as_ref())));
         self.push(Step::Row(NewRow {
             key,
             value,
@@ -124,12 +130,8 @@ impl WriteBatch {
 
     /// Adds the deletion of `key`, which may be absent.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> &mut WriteBatch {
-        self.push(Step::Row(NewRow {
-            key: copy(key),
-            value: None,
-            expiry: Expiry::Never,
-            kind: Kind::String,
-        }))
+        let key = self.buffered(key.as_ref());
+        self.push(Step::Row(NewRow { key, value: None, expiry: Expiry::Never, kind: Kind::String }))
     }
 
     /// Adds the deletion of all keys in `range`. The keys are locked and deleted one by one, which
@@ -183,6 +185,17 @@ impl WriteBatch {
     /// True if the batch contains no writes.
     pub fn is_empty(&self) -> bool {
         self.steps.is_empty()
+    }
+
+    fn buffered(&mut self, bytes: &[u8]) -> Bytes {
+        if self.steps.len() < BUFFERED_STEPS_MIN || bytes.len() > BUFFER_BYTES / 16 {
+            return copy(bytes);
+        }
+        if self.buffer.capacity() < bytes.len() {
+            self.buffer = BytesMut::with_capacity(BUFFER_BYTES);
+        }
+        self.buffer.extend_from_slice(bytes);
+        self.buffer.split().freeze()
     }
 
     fn push(&mut self, step: Step) -> &mut WriteBatch {

@@ -22,6 +22,9 @@ use std::time::Duration;
 /// Maximum number of rows per page: enough to make the round trip negligible.
 const PAGE_ROWS_MAX: u64 = 1024;
 
+/// The same after the first page. Each page seeks in all levels again, and leaves its first blocks in the cache.
+const LATER_PAGE_ROWS_MAX: u64 = 4096;
+
 /// Minimum number of rows per page if collections are skipped: there may be many before the limit is reached.
 const SKIPPING_ROWS_MIN: u64 = 64;
 
@@ -49,6 +52,7 @@ pub struct Scan {
     prefix: Bytes,
     /// Rows left until the limit is reached; `None`: no limit.
     rows_left: Option<u64>,
+    page_rows_max: u64,
     timeout: Duration,
     may_block: bool,
     consistency: Consistency,
@@ -91,6 +95,7 @@ impl Scan {
             after: None,
             prefix: Bytes::new(),
             rows_left: None,
+            page_rows_max: PAGE_ROWS_MAX,
             timeout,
             may_block,
             consistency: Consistency::Linearizable,
@@ -253,7 +258,7 @@ impl Scan {
         {
             let rows_min = if self.skips_collections { SKIPPING_ROWS_MIN } else { 0 };
             let options = PageOptions {
-                rows_max: rows_max.unwrap_or(u64::MAX).clamp(rows_min, PAGE_ROWS_MAX) as u32,
+                rows_max: rows_max.unwrap_or(u64::MAX).clamp(rows_min, self.page_rows_max) as u32,
                 bytes_max: PAGE_BYTES_MAX,
                 reverse: self.reverse != (end == End::Back),
                 keys_only: self.keys_only,
@@ -301,6 +306,10 @@ impl Scan {
             page => page.extend(rows),
         }
         self.rest = rest;
+        // A transaction conflicts with writes to all that it has fetched.
+        if !matches!(self.source, PageSource::Transaction(_)) {
+            self.page_rows_max = LATER_PAGE_ROWS_MAX;
+        }
     }
 }
 

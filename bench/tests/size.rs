@@ -3,7 +3,7 @@
 use std::process::Command;
 
 const PHASES: &str = "load:2,rest:10ms,get:16:50ms,absent:50ms,scan:50ms,put:50ms,batch:2:50ms,\
-                      restart,split:2:50ms,idle:10ms,bulk-load,full-scan";
+                      restart,split:2:50ms,idle:10ms,bulk-load,full-scan,expire:50ms";
 
 /// Runs the command, checks that it leaves nothing behind, and returns its output.
 fn size(arguments: &str) -> Result<String, String> {
@@ -19,7 +19,7 @@ fn size(arguments: &str) -> Result<String, String> {
 
 #[test]
 fn every_phase_is_measured_in_the_processes_that_hold_the_data() {
-    for (store, majority) in [("", 1), ("--cluster 3", 2)] {
+    for (store, bytes_min) in [("", 256), ("--mixed", 100), ("--cluster 3", 512)] {
         let arguments = format!("{store} --phases {PHASES}");
         let said = size(&arguments).unwrap_or_else(|said| {
             assert!(said.contains("cannot limit memory"), "{said}");
@@ -31,7 +31,7 @@ fn every_phase_is_measured_in_the_processes_that_hold_the_data() {
             assert_eq!(rows[at][0], phase, "{said}");
         }
         let written_per_row: u64 = rows[0][10].replace(',', "").parse().unwrap();
-        assert!(written_per_row >= 256 * majority && said.contains("split in"), "{said}");
+        assert!(written_per_row >= bytes_min && said.contains("split in"), "{said}");
     }
 }
 

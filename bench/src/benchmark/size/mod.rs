@@ -45,11 +45,14 @@ pub struct SizeArgs {
     /// Bytes of a value, which compress to half.
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = value_parser!(u32).range(16..=65_536))]
     value_size: u32,
+    /// Values of 32 bytes to 8 MiB, 248 on average, in which each size has a tenth of the bytes.
+    #[arg(long, conflicts_with = "value_size")]
+    mixed: bool,
     /// The memory of each measured process, including its page cache; 0 for no limit.
     #[arg(long, value_name = "SIZE", default_value = "2GiB")]
     memory: Size,
     /// The phases in their order, each as NAME:THREADS:TIME with optional threads and time, such as
-    /// get:16:30s. The default has all names but bulk-load.
+    /// get:16:30s. The default has all names but bulk-load and expire.
     #[arg(long, value_delimiter = ',', default_value = PHASES)]
     phases: Vec<Phase>,
     /// Turn off automatic splits.
@@ -64,7 +67,9 @@ pub struct SizeArgs {
 
 impl SizeArgs {
     fn rows(&self) -> Rows {
-        Rows { count: self.rows, value_bytes: self.value_size as usize }
+        let value_bytes =
+            if self.mixed { rows::MIXED_MEAN_BYTES } else { self.value_size as usize };
+        Rows { count: self.rows, value_bytes, is_mixed: self.mixed }
     }
 
     /// A line about the data and the store.
@@ -121,14 +126,19 @@ async fn run_phases(args: &SizeArgs, groups: Option<&MemoryGroups>) -> anyhow::R
     for phase in &args.phases {
         let measured = testbed.measure(phase).await;
         let (outcome, costs) = measured.with_context(|| format!("phase {}", phase.name))?;
-        if matches!(phase.kind, Kind::Load | Kind::BulkLoad | Kind::Put | Kind::Batch | Kind::Split)
-        {
+        if matches!(
+            phase.kind,
+            Kind::Load | Kind::BulkLoad | Kind::Put | Kind::Batch | Kind::Expire | Kind::Split
+        ) {
             written_rows += outcome.operations;
         }
         let per = match phase.kind {
-            Kind::Load | Kind::BulkLoad | Kind::Put | Kind::Batch | Kind::FullScan => {
-                (outcome.operations as f64, "row")
-            }
+            Kind::Load
+            | Kind::BulkLoad
+            | Kind::Put
+            | Kind::Batch
+            | Kind::Expire
+            | Kind::FullScan => (outcome.operations as f64, "row"),
             Kind::Get | Kind::Absent => (outcome.operations as f64, "get"),
             Kind::Scan => (outcome.operations as f64, "scan"),
             Kind::Rest if written_rows > 0 => (std::mem::take(&mut written_rows) as f64, "row"),

@@ -17,6 +17,7 @@ pub(super) enum Kind {
     FullScan,
     Put,
     Batch,
+    Expire,
     Restart,
     Split,
     Idle,
@@ -43,7 +44,9 @@ impl FromStr for Phase {
             Kind::from_str(name, false).map_err(|_| format!("there is no phase `{name}`"))?;
         let (has_threads, seconds) = match kind {
             Kind::Load => (true, 0),
-            Kind::Get | Kind::Absent | Kind::Scan | Kind::Put | Kind::Batch => (true, 10),
+            Kind::Get | Kind::Absent | Kind::Scan | Kind::Put | Kind::Batch | Kind::Expire => {
+                (true, 10)
+            }
             Kind::Split => (true, 3),
             Kind::BulkLoad | Kind::FullScan | Kind::Restart => (false, 0),
             Kind::Rest => (false, 600),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use flotilla::server::admin::shards::ShardOrderView;
-use flotilla::{BlockingEngine, ClusterShard, Error, WriteBatch};
+use flotilla::{BlockingEngine, ClusterShard, Error, PutOptions, WriteBatch};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,9 @@ const LOAD_ROWS: u64 = 1000;
 const LOAD_BYTES: u64 = 1 << 20;
 const BATCH_ROWS: usize = 10;
 const SCAN_ROWS: u64 = 20;
+
+/// The longest time to live of the rows that expire.
+const TTL_MS_MAX: u64 = 10_000;
 
 /// A restart ends when this many evenly spaced rows have been read.
 const RESTART_ROWS: u64 = 100;
@@ -109,14 +112,15 @@ impl Client {
             operations += match phase.kind {
                 Kind::Load => {
                     let positions = turn * batch..rows.count.min((turn + 1) * batch);
-                    self.write(&positions.map(|at| rows.shuffled(at)).collect::<Vec<_>>())?
+                    self.write_all(positions.map(|at| rows.shuffled(at)))?
                 }
                 Kind::BulkLoad => {
                     let ranks = (0..rows.count).map(|at| rows.shuffled(at));
                     self.engine.load(ranks.map(|it| (rows.key(it), rows.value(it))), |_| {})?.rows
                 }
-                Kind::Batch => self.write(&[(); BATCH_ROWS].map(|()| any()))?,
+                Kind::Batch => self.write_all((0..BATCH_ROWS).map(|_| any()))?,
                 Kind::Put | Kind::Split => self.write(&[any()])?,
+                Kind::Expire => self.put_expiring(any()).map(|()| 1)?,
                 Kind::Get => self.get(any()).map(|()| 1)?,
                 Kind::Restart => self.get(turn * rows.count / RESTART_ROWS).map(|()| 1)?,
                 Kind::Absent => self.get_absent(any()).map(|()| 1)?,
@@ -127,6 +131,13 @@ impl Client {
             waits.record(asked.elapsed());
         }
         Ok((operations, waits))
+    }
+
+    /// Writes rows in one batch, but very large ones by themselves, since a batch has a limit.
+    fn write_all(&self, ranks: impl Iterator<Item = u64>) -> anyhow::Result<u64> {
+        let (large, small): (Vec<_>, Vec<_>) =
+            ranks.partition(|it| self.rows.value_bytes(*it) as u64 > LOAD_BYTES);
+        large.chunks(1).chain([&small[..]]).map(|ranks| self.write(ranks)).sum()
     }
 
     /// Writes the rows of `ranks` atomically, and returns their number.
@@ -142,6 +153,14 @@ impl Client {
             self.engine.write(batch)
         })?;
         Ok(ranks.len() as u64)
+    }
+
+    /// Writes a row between two others. Reads of later phases take it for an error until it has expired.
+    fn put_expiring(&self, rank: u64) -> anyhow::Result<()> {
+        let ttl = Duration::from_millis(1 + rank % TTL_MS_MAX);
+        let (key, value) = (self.rows.absent_key(rank), self.rows.value(rank));
+        self.retry(|| self.engine.put_with(key, &value, &PutOptions::new().expires_in(ttl)))
+            .map(drop)
     }
 
     fn get(&self, rank: u64) -> anyhow::Result<()> {

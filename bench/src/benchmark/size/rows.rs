@@ -7,11 +7,18 @@ use serde::{Deserialize, Serialize};
 /// The length of a key: `user/` and 16 hex digits.
 const KEY_BYTES: usize = 21;
 
+/// Mixed values have 32 bytes times a power of four, up to 8 MiB. Each size is a quarter as frequent as the one before, so all
+/// have about the same share of the bytes.
+const MIXED_POWER_MAX: u32 = 9;
+pub(super) const MIXED_MEAN_BYTES: usize = 248;
+
 /// A set of rows with random keys, and values that compress to half.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Rows {
     pub(super) count: u64,
     pub(super) value_bytes: usize,
+    /// The sizes vary, and `value_bytes` is their mean.
+    pub(super) is_mixed: bool,
 }
 
 impl Rows {
@@ -35,15 +42,24 @@ impl Rows {
         rank * interval + mix(!rank) % (interval - 1)
     }
 
-    /// Random bytes, followed by a copy of them.
+    pub(super) fn value_bytes(self, rank: u64) -> usize {
+        if self.is_mixed {
+            32 << (2 * (mix(rank).trailing_zeros() / 2).min(MIXED_POWER_MAX))
+        } else {
+            self.value_bytes
+        }
+    }
+
+    /// Random bytes, followed by a copy of them. Above 128 KiB the copy is too far away to be compressed.
     pub(super) fn value(self, rank: u64) -> Vec<u8> {
-        let half = self.value_bytes.div_ceil(2);
-        let mut value = Vec::with_capacity(self.value_bytes);
+        let bytes = self.value_bytes(rank);
+        let half = bytes.div_ceil(2);
+        let mut value = Vec::with_capacity(bytes);
         for word in 0..half.div_ceil(8) as u64 {
-            value.extend_from_slice(&mix((rank << 16) | word).to_le_bytes());
+            value.extend_from_slice(&mix((rank << 16) + word).to_le_bytes());
         }
         value.truncate(half);
-        value.extend_from_within(..self.value_bytes - half);
+        value.extend_from_within(..bytes - half);
         value
     }
 
@@ -100,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    const LARGE: Rows = Rows { count: 100_000_000, value_bytes: 256 };
+    const LARGE: Rows = Rows { count: 100_000_000, value_bytes: 256, is_mixed: false };
 
     #[test]
     fn the_load_has_every_row_once_and_each_batch_covers_the_key_space() {
@@ -119,6 +135,14 @@ mod tests {
             let absent = LARGE.absent_key(rank - 1);
             assert!(LARGE.key(rank - 1) < absent && absent < LARGE.key(rank));
         }
+    }
+
+    #[test]
+    fn mixed_values_have_all_sizes_and_their_stated_mean() {
+        let sizes =
+            || (0..4_000_000).map(|rank| Rows { is_mixed: true, ..LARGE }.value_bytes(rank));
+        assert_eq!((sizes().min(), sizes().max()), (Some(32), Some(8 << 20)));
+        assert!((sizes().sum::<usize>() / 4_000_000).abs_diff(MIXED_MEAN_BYTES) < 25);
     }
 
     #[test]
